@@ -39,8 +39,11 @@ func (b *testCluster) readTexts(n *Node) (map[string]string, error) {
 	}
 	defer r.Close()
 	texts := map[string]string{}
-	for k := range r.View().ResidentKeys("", "") {
-		if k, err = r.Load(k); err != nil {
+	for k, err := range (state.KeyReader{View: r.View(), Rows: r}).List("", "") {
+		if err == nil {
+			k, err = r.Load(k)
+		}
+		if err != nil {
 			return nil, err
 		}
 		texts[k.ID.Key()] = strings.Trim(k.Values[0].JSON(), `"`)

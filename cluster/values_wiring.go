@@ -37,7 +37,7 @@ func (n *Node) openValues(snapshots raft.SnapshotStore) (err error) {
 	return err
 }
 
-// stepDownAtStalls hands the leadership over when this node can't apply entries because its disk stalls, until ctx ends.
+// stepDownAtStalls hands the leadership over when this node can't apply entries or load keys because its disk stalls, until ctx ends.
 func (n *Node) stepDownAtStalls(ctx context.Context) {
 	for {
 		select {

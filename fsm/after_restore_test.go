@@ -325,6 +325,11 @@ func stateFeatures() []stateFeature {
 			script("trigger more c.a sticky=c/4"),
 		},
 		{
+			"parked keys",
+			script(parkedKey + "import c/2 timer:t=a/5s\nimport c/3 n=1 keep=1m\ntrigger r c.a sticky=c/1"),
+			script("load c/1 c/2 c/3\npark c/3"),
+		},
+		{
 			"events of keys",
 			script(storedClass + `trigger r c.a sticky=c/1
 				commit r.a n=1 event=1

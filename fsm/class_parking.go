@@ -57,9 +57,13 @@ func (m *Machine) parkUnusedKeys(ids []state.KeyID) int {
 	return len(ids)
 }
 
+// maxParkedBytes limits the memory of a key that is parked, so that its head fits into a command and a transfer. Only the steps of
+// failed timers can exceed it. It is part of the log's meaning.
+const maxParkedBytes = 2 << 20
+
 // CanPark reports whether a resident key may leave the memory.
 func CanPark(v state.View, id state.KeyID) bool {
-	if v.HasStickyKey(id) {
+	if k, _ := v.StoredKey(id); v.HasStickyKey(id) || k.Memory() > maxParkedBytes {
 		return false
 	}
 	_, isLive := v.LiveTenant(id.Tenant())
@@ -128,22 +132,21 @@ func (r verifiedRead) storedKey(v state.View, id state.KeyID) *state.StoredKey {
 
 // applyRead makes the parked keys of a read resident, and admits the runs that have waited for any of its keys.
 func (m *Machine) applyRead(read verifiedRead) {
+	m.st.UnparkKeys(read.heads)
+	m.admitRunsOfRead(read)
+}
+
+func (m *Machine) admitRunsOfRead(read verifiedRead) {
 	s := m.st
-	s.UnparkKeys(read.heads)
 	var emptied []state.KeyID // the classes whose last parked key is among the heads
 	for _, id := range read.ids {
 		if _, hasMore := s.ParkedClass(id); !hasMore && !slices.Contains(emptied, id.Class()) {
 			emptied = append(emptied, id.Class())
 		}
-		first := s.OldestKeyRun(id, state.KeyDeferred)
-		if first == nil {
-			continue
+		if s.KeyHasRuns(id) {
+			m.admitDeferredRuns(id, nil)
+			m.noteKey(id)
 		}
-		if k := read.parked[id]; k != nil && len(k.Timers) == 0 && k.ExpiresAt != 0 && k.ExpiresAt <= first.CreatedAt {
-			m.replaceStoredKey(id, nil) // a resident key would have expired before this run
-		}
-		m.admitDeferredRuns(id, nil)
-		m.noteKey(id)
 	}
 	for _, class := range emptied {
 		for id := range s.AwaitedKeys(class, "") {
@@ -159,13 +162,12 @@ func (m *Machine) loadKeys(c *limpetv1.LoadKeys) (Result, *Refusal) {
 	if refusal != nil {
 		return Result{}, refusal
 	}
-	m.applyRead(read)
+	s.UnparkKeys(read.heads)
 	for _, h := range read.heads {
-		id := h.Key.ID
-		k, exists := s.StoredKey(id)
-		_, isLive := s.LiveTenant(id.Tenant())
-		switch {
-		case !exists || s.KeyHasRuns(id): // the next entry fires its timers
+		k, id := h.Key, h.Key.ID
+		switch _, isLive := s.LiveTenant(id.Tenant()); {
+		case s.KeyHasRuns(id):
+			m.catchUpBefore(s.OldestKeyRun(id, state.KeyDeferred), k)
 		case !isLive:
 			s.DeleteStoredKey(id)
 		case k.IsDueBy(s.View, s.Now()):
@@ -174,7 +176,28 @@ func (m *Machine) loadKeys(c *limpetv1.LoadKeys) (Result, *Refusal) {
 			}
 		}
 	}
+	m.admitRunsOfRead(read)
 	return Result{Ignored: len(read.ids) == 0}, nil
+}
+
+// catchUpBefore does what would have happened to the key k before its first waiting run arrived, if k had been resident: it expires,
+// or its timers start. Their runs are newer, so they are admitted first, with a higher priority. The next entry fires later timers.
+func (m *Machine) catchUpBefore(first *state.Run, k *state.StoredKey) {
+	arrival := max(first.CreatedAt, m.st.MustTaskRun(first.Tasks[0]).QueuedAt) // a replay keeps CreatedAt
+	if len(k.Timers) == 0 && k.IsDueBy(m.st.View, arrival) {
+		m.replaceStoredKey(k.ID, nil)
+	}
+	for i, t := range k.Timers {
+		if !t.IsDueBy(m.st.View, arrival) {
+			continue
+		}
+		m.startTimer(k.ID, i, t, min(first.Priority+1, highestPriority))
+		if started, _ := m.st.StoredKey(k.ID); started.Timers[i].IsRunning {
+			m.admitRun(started.Timers[i].Run, nil)
+			for m.limits.StartNextRun() { //nolint:revive // otherwise, the run would ask for its turn only at the end of the command
+			}
+		}
+	}
 }
 
 // releaseAfterRuns makes a key leave its worker after the last of its ready runs.

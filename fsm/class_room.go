@@ -54,13 +54,11 @@ func checkRoomForState(s state.View, id state.KeyID, more storedGrowth) *cause.R
 	return nil
 }
 
-// HasMemoryToLoad reports whether the leader may load further keys of a tenant that calls wait for. Commits stop at the limit, and
-// loads an eighth above it, so that calls can still read and shrink keys.
-func HasMemoryToLoad(v state.View, tenant state.TenantID) bool {
-	limit := maxStoredMemory(v)
-	memory := sharedResource{v.StoredTotal().MemoryBytes, v.UsageOf(tenant).StoredMemory, 0, limit + limit/awaitedEventMemoryDivisor}
-	if t, ok := v.Tenant(tenant); ok && t.Limits.StoredBytes > 0 {
-		memory.own = 0 // its own limit applies instead of the fair share
+// FreeStoredMemory returns by how many bytes the resident keys of a tenant can grow before its commits fail. It can be negative.
+func FreeStoredMemory(v state.View, tenant state.TenantID) int {
+	free := maxStoredMemory(v) - v.StoredTotal().MemoryBytes
+	if t, ok := v.Tenant(tenant); !ok || t.Limits.StoredBytes > 0 || v.IsOnlyTenant(tenant) {
+		return free
 	}
-	return !exceedsFairShare(v, tenant, memory)
+	return (free - v.UsageOf(tenant).StoredMemory) / 2 // see exceedsFairShare
 }

@@ -57,6 +57,7 @@ func featuresInUse() []featureInUse {
 		{"a limit that cancels new runs", "workflow w SOFT a:limit=1/newest;retries=1 b<a" + two, 0},
 		{"a limit that keeps the newest queued run", "workflow w HARD a:runlimit=1/keep-newest b<a" + three, 0},
 		{"a limit that keeps the oldest queued task", "workflow w NONE a:limit=1/keep-oldest b<a" + three, 0},
+		{"a parked key", strings.Replace(stored, "trigger first", "import c/1 n=1\nimport c/2 n=2\npark c/1 c/2\ntrigger r", 1) + "trigger s c.a sticky=c/1\ntrigger t c.a sticky=c/new", 0},
 		{"a rate limit", "rate api 1 3s\nworkflow w HARD a:rate=api;retries=1 b<a" + three, 3 * time.Second},
 		{"batches", "workflow w NONE a:batch=2/2s;retries=1" + three, 2 * time.Second},
 		{"HARD batches", "workflow w HARD a b<a:batch=2/2s\non-lost w repin" + three + "\ncomplete r.a\ncomplete s.a", 2 * time.Second},
@@ -83,6 +84,9 @@ type disturbance struct{ name, script string }
 func disturbances(v state.View) (all []disturbance) {
 	if v.StoredTotal().Keys > 0 {
 		all = []disturbance{{"deletion of the key", "delete-key c/1"}, {"import of the key", "import c/1 replace n=7 timer:t=a/1h"}}
+	}
+	if v.StoredTotal().ParkedKeys > 0 {
+		all = append(all, disturbance{"load of the key", "load c/1"})
 	}
 	return append(all, []disturbance{
 		{"progress", "complete TASK"},
@@ -183,7 +187,7 @@ func (p *scenarioPlayer) branch(t *testing.T, name string) *scenarioPlayer {
 	t.Helper()
 	return &scenarioPlayer{actionsOfWorkflows: p.actionsOfWorkflows, testCluster: &testCluster{
 		t: namedTB{t, name}, m: p.m.Clone(), now: p.now, createdIDs: p.createdIDs, entries: slices.Clip(p.entries), history: slices.Clip(p.history),
-		names: maps.Clone(p.names), incarnation: maps.Clone(p.incarnation),
+		names: maps.Clone(p.names), incarnation: maps.Clone(p.incarnation), rows: p.rows,
 	}}
 }
 
@@ -261,11 +265,15 @@ func reportsOfAllWorkers(v state.View) (reports []fsm.Command) {
 	return reports
 }
 
-// endOneWait unpauses the workflow, pushes the awaited event, or brings a worker back. It returns false if none of these
+// endOneWait loads a key, unpauses the workflow, pushes the awaited event, or brings a worker back. It returns false if none of these
 // is needed.
 func (p *scenarioPlayer) endOneWait() bool {
 	p.t.Helper()
 	v := p.m.Peek()
+	if awaited := slices.Collect(v.AwaitedKeys("", "")); len(awaited) > 0 {
+		p.playLines("load " + awaited[0].Name())
+		return true
+	}
 	for w := range v.Workflows(testTenant) {
 		if w.Pause != nil {
 			p.playLines("let-go " + w.Name)

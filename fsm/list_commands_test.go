@@ -23,7 +23,7 @@ func newPlayerForLists(t *testing.T) *scenarioPlayer {
 		"trigger r w", "trigger s w", "trigger t w", "trigger e waits", "trigger f waits", "start r.a", "start s.a",
 	)
 	p.apply(putSchedules(&limpetv1.ScheduleSpec{Id: p.id("x"), Workflow: "w", Due: 100}, &limpetv1.ScheduleSpec{Id: p.id("y"), Workflow: "w", Due: 200}))
-	p.playLines("import c/x n=1", "import c/y n=1")
+	p.playLines("import c/x n=1", "import c/y n=1", "import d/x n=1", "import d/y n=1", "park d/x d/y")
 	return p
 }
 
@@ -45,6 +45,8 @@ func listCommands(p *scenarioPlayer) []fsm.Command {
 		publish("chat", "1", "1", "2"),
 		importKeys(true, p.importedKey("c/z", "n=1"), p.importedKey("c/x", "n=2"), p.importedKey("c/zz", "n=3")),
 		deleteKeys("c", "x", "x", "y"),
+		parkKeys("c/x", "c/x", "c/y"),
+		p.loadKeys("d/x", "d/x", "d/y"),
 		{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{TenantId: testTenant, Ids: []string{p.id("r"), p.id("r"), s}}}},
 		{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{TenantId: testTenant, Ids: []string{p.id("r"), string(p.task("r.b").ID), s}}}},
 		{Kind: &limpetv1.Command_DeleteSchedules{DeleteSchedules: &limpetv1.DeleteSchedules{TenantId: testTenant, Ids: []string{p.id("x"), p.id("x"), p.id("y")}}}},

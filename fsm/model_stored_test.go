@@ -12,7 +12,7 @@ func (m *model) changeStoredKey() {
 	i := m.draw(0, len(m.storedKeys)-1, "stored key")
 	key := fmt.Sprint(i)
 	if m.oneIn(3, "delete the stored key") {
-		m.applyAndCompare(deleteKeys("stored", key), func() modelAnswer {
+		m.applyAndCompare(m.withHeads(deleteKeys("stored", key)), func() modelAnswer {
 			if m.storedKeys[i] == "" {
 				return repeatedAnswer()
 			}
@@ -21,7 +21,7 @@ func (m *model) changeStoredKey() {
 		}, "delete the stored key %s", key)
 	} else {
 		value, replace := fmt.Sprintf("%s=%d", []string{"a", "b"}[m.draw(0, 1, "field")], len(m.script)), m.oneIn(2, "replace")
-		m.applyAndCompare(importKeys(replace, m.importedKey("stored/"+key, value)), func() modelAnswer {
+		m.applyAndCompare(m.withHeads(importKeys(replace, m.importedKey("stored/"+key, value))), func() modelAnswer {
 			if m.storedKeys[i] != "" && !replace {
 				return refusedAnswer(fsm.CodeConflict)
 			}
@@ -29,10 +29,20 @@ func (m *model) changeStoredKey() {
 			return acceptedAnswer()
 		}, "import %s into the stored key %s (replace: %t)", value, key, replace)
 	}
+	m.moveStoredKey("stored/" + key)
 	for i, want := range m.storedKeys {
-		if k, _ := m.m.Peek().StoredKey(testKeyID(fmt.Sprint("stored/", i))); describeFields(k) != want {
+		if k, _ := m.keys().Get(testKeyID(fmt.Sprint("stored/", i))); describeFields(k) != want {
 			m.failWithScript("the stored key %d has %q, want %q", i, describeFields(k), want)
 		}
+	}
+}
+
+// moveStoredKey may park or load a key, which must not change its data.
+func (m *model) moveStoredKey(name string) {
+	moves := map[string]fsm.Command{"resident": parkKeys(name), "parked": m.loadKeys(name)}
+	if place := m.describePlace(testKeyID(name)); moves[place] != nil && m.oneIn(2, "move the stored key") {
+		m.applyAndCompare(moves[place], func() modelAnswer { return acceptedAnswer() }, "move the %s key %s", place, name)
+		m.moveStoredKey(name)
 	}
 }
 

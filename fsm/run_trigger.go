@@ -14,6 +14,9 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
+// highestPriority is the highest priority of a run. The lowest is 1.
+const highestPriority = 3
+
 // runPlan describes a run that a command is about to start. If the run already exists, the plan contains its ID. Then no
 // run starts, and the trigger returns the existing one.
 type runPlan struct {
@@ -130,7 +133,7 @@ func (m *Machine) planRun(tenant state.TenantID, spec *limpetv1.RunSpec) (runPla
 	if refusal := checkNotFreeWorkflow(s.View, w, "name", spec.GetVerdict().GetStickyKey() != nil); refusal != nil {
 		return p, refusal
 	}
-	if pr := spec.GetPriority(); pr < 0 || pr > 3 {
+	if pr := spec.GetPriority(); pr < 0 || pr > highestPriority {
 		return p, refuse(CodeInvalid, "priority", itoa(pr), cause.PriorityUnknown)
 	}
 	labels := sizeLimit{"desired_worker_labels.length", len(spec.GetLabels()), maxDesiredLabels}

@@ -20,6 +20,7 @@ import (
 //	step RUN.TASK NAME OUTCOME | ? method-steps RUN.TASK   see class_step_test.go
 //	no-commit RUN.TASK   complete a call like an old worker
 //	import SPACE/KEY [replace] CHANGE ... | delete-key SPACE/KEY
+//	park SPACE/KEY ... | load SPACE/KEY ... | ? place SPACE/KEY   see class_parking_test.go
 //	name-timer SPACE/KEY TIMER RUN   give the latest run of a timer a name
 //	jump 1h   move only the wall clock | skip 1h   let time pass without entries
 //	? state SPACE/KEY | ? timers SPACE/KEY | ? input RUN | ? is-stored WORKFLOW
@@ -55,10 +56,14 @@ func (p *scenarioPlayer) playStored(verb string, args []string) bool {
 		p.apply(reportCommand("completed", string(p.task(args[0]).ID), -1, ""))
 	case "import":
 		changes := slices.DeleteFunc(slices.Clone(args[1:]), func(a string) bool { return a == "replace" })
-		p.apply(importKeys(slices.Contains(args, "replace"), p.importedKey(args[0], changes...)))
+		p.apply(p.withHeads(importKeys(slices.Contains(args, "replace"), p.importedKey(args[0], changes...))))
 	case "delete-key":
 		space, key, _ := strings.Cut(args[0], "/")
-		p.apply(deleteKeys(space, key))
+		p.apply(p.withHeads(deleteKeys(space, key)))
+	case "park":
+		p.apply(parkKeys(args...))
+	case "load":
+		p.apply(p.loadKeys(args...))
 	case "name-timer":
 		k, ok := p.m.Peek().StoredKey(testKeyID(args[0]))
 		if !ok {
@@ -170,9 +175,11 @@ func describeEvents(v state.View, id state.KeyID) string {
 }
 
 func (p *scenarioPlayer) answerStoredQuery(args []string) string {
-	v := p.m.Peek()
+	v, _ := p.keys().ViewWith(testKeyID(args[1]))
 	k, exists := v.StoredKey(testKeyID(args[1]))
 	switch {
+	case args[0] == "place":
+		return p.describePlace(testKeyID(args[1]))
 	case args[0] == "input":
 		return string(v.MustRun(state.RunID(p.id(args[1]))).Input)
 	case args[0] == "is-stored":

@@ -36,6 +36,7 @@ type testCluster struct {
 	fencedReportCount int
 	entries           []*fsm.Entry
 	history           []*state.Archived // the runs that have left the state, oldest first
+	rows              parkedRows
 	// If withoutScheduler is true, apply doesn't call the scheduler.
 	withoutScheduler bool
 	// If skipsInvariantChecks is true, apply doesn't check the invariants, which saves time.
@@ -146,7 +147,10 @@ func (b *testCluster) checkStep(step func() fsm.Outcome) []fsm.Result {
 		before = b.m.View()
 	}
 	out := step()
-	writtenValues.Add(fsm.ValueWritesOf(b.m))
+	if writes := fsm.ValueWritesOf(b.m); len(writes) > 0 {
+		writtenValues.Add(writes)
+		b.rows = b.rows.after(writes)
+	}
 	b.history = append(b.history, out.Forgotten...)
 	b.fencedReportCount, b.effects = b.fencedReportCount+out.Fenced, append(b.effects, out.Effects...)
 	if lists := fsm.UnfinishedWork(b.m); len(lists) > 0 {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -14,10 +15,13 @@ import (
 // also starts its timers or deletes it, so no key is loaded ahead of its time.
 //
 // A backlog of timers stays on the disk. For each class, only a window of keys waits for a worker, so that other calls wait
-// behind few of them. The window also keeps log entries short. With 256 keys, other calls took seconds.
+// behind few of them. If other calls wait too, the window grows by their number, so that timers get half of the workers' time.
 
 const (
-	window = 32
+	// minWindow also limits the timers of a class in one command. With 256, entries became so long that other calls took seconds.
+	minWindow = 32
+	// runBytes is roughly the memory of a timer's run.
+	runBytes = 2 << 10
 	// duePause is the shortest time between two searches that find nothing to load. A busy leader applies far more entries.
 	duePause = 5 * time.Millisecond
 	// afterAllRanks is the rank of a queue's position if the queue is empty.
@@ -110,13 +114,18 @@ func (l *dueLoader) nextDue(v state.View) (next state.Instant) {
 	return next
 }
 
-// updateWindow forgets the keys that no longer wait for a worker. Calls of a paused method are in nobody's way.
+// updateWindow forgets the keys that no longer wait for a worker.
 func (c *dueClass) updateWindow(v state.View) {
-	c.waiting = slices.DeleteFunc(c.waiting, func(id state.KeyID) bool {
-		r := v.OldestKeyRun(id, state.KeyReady)
-		_, isBound := v.Binding(id)
-		return isBound || r == nil || v.PauseOf(v.MustTaskRun(r.Tasks[0])) != nil
-	})
+	c.waiting = slices.DeleteFunc(c.waiting, func(id state.KeyID) bool { return waitingRun(v, id) == nil })
+}
+
+// waitingRun returns the next run of a key if it waits for a worker, or nil. The call of a paused method is in nobody's way.
+func waitingRun(v state.View, id state.KeyID) *state.Run {
+	r := v.OldestKeyRun(id, state.KeyReady)
+	if r == nil || v.OldestKeyRun(id, state.KeyStaying) != nil || v.PauseOf(v.MustTaskRun(r.Tasks[0])) != nil {
+		return nil
+	}
+	return r
 }
 
 // isDue reports whether the keys with a rank must be loaded. Only the keys of deleted tenants are read from [state.BySize].
@@ -131,23 +140,59 @@ func (l *dueLoader) indexesToRead(v state.View, class state.KeyID) []state.KeyIn
 	c, indexes := l.class(class), []state.KeyIndex{state.ByExpiry} // an expired key needs no memory
 	if _, isLive := v.LiveTenant(class.Tenant()); !isLive {
 		indexes = []state.KeyIndex{state.BySize}
-	} else if len(c.waiting) <= window/2 && l.hasMemoryForTimers(v, class) {
+	} else if len(c.waiting) <= l.window(class)-minWindow/2 && l.hasMemoryForTimers(v, class) {
 		indexes = append(indexes, state.ByDelay, state.ByDate)
 	}
 	return slices.DeleteFunc(indexes, func(index state.KeyIndex) bool { return !isDue(v, index, c.positions[index].Rank) })
 }
 
-// hasMemoryForTimers reports whether more timers of a class may start. The unfinished timers of a class can use a share of the
-// memory, but never more than remains free, so a broken class doesn't stop the others. The last eighth is for other calls.
-func (l *dueLoader) hasMemoryForTimers(v state.View, class state.KeyID) bool {
-	free := new(v.Settings()).StoredMemory()/8*7 - v.StoredTotal().MemoryBytes
-	return (*l.timerBytes.Load())[class] < min(free, memoryShare(v))
+// classUsage describes the keys of a class that are in memory.
+type classUsage struct {
+	timerBytes  int // memory of the keys whose timers run or fail
+	waitingKeys int // keys whose next call waits for a worker, and doesn't come from a timer
 }
 
-// isCrowded reports whether the keys of a class should leave their workers after their timers. Otherwise, a backlog would fill
+// measureClasses reads all keys in memory of the classes that have parked timers.
+func measureClasses(v state.View) map[state.KeyID]classUsage {
+	all := map[state.KeyID]classUsage{}
+	for _, p := range slices.DeleteFunc(v.ParkedClasses(), func(p *state.ParkedClass) bool { return p.Timers == 0 }) {
+		var u classUsage
+		for k := range v.ResidentKeys(p.ID, "") {
+			if slices.ContainsFunc(k.Timers, func(t state.KeyTimer) bool { return t.IsRunning || t.Failures > 0 }) {
+				u.timerBytes += k.Memory() + runBytes
+			}
+		}
+		for id := range v.KeysWithRuns(p.ID.Tenant(), p.ID.Name()) {
+			if !id.HasSpaceOf(p.ID) {
+				break
+			}
+			if r := waitingRun(v, id); r != nil && !r.IsTimerCall() {
+				u.waitingKeys++
+			}
+		}
+		all[p.ID] = u
+	}
+	return all
+}
+
+func (l *dueLoader) window(class state.KeyID) int {
+	return minWindow + (*l.usage.Load())[class].waitingKeys
+}
+
+// hasMemoryForTimers reports whether more timers of a class may start. The unfinished timers of a class never use more memory than
+// remains free, so a broken class doesn't stop the others. One share always remains for other calls.
+func (l *dueLoader) hasMemoryForTimers(v state.View, class state.KeyID) bool {
+	return (*l.usage.Load())[class].timerBytes < fsm.FreeStoredMemory(v, class.Tenant())-memoryShare(v)
+}
+
+// isCrowded reports whether the keys of a class should leave their workers after their timers. Otherwise, timers would fill
 // the memory with keys that wait for the end of their idle time.
 func (l *dueLoader) isCrowded(v state.View, class state.KeyID) bool {
-	if !l.class(class).isBehind || v.StoredTotal().MemoryBytes < memoryShare(v) {
+	allowed := new(v.Settings()).StoredMemory() / 4
+	if l.class(class).isBehind {
+		allowed = memoryShare(v)
+	}
+	if v.StoredTotal().MemoryBytes < allowed {
 		return false
 	}
 	for w := range v.WorkersOfClass(class.Tenant(), class.Space()) {
@@ -186,12 +231,10 @@ func (l *dueLoader) load(ctx context.Context, classes []*state.ParkedClass) erro
 	return err
 }
 
-func (b *batch) isFull() bool { return len(b.ids) >= maxKeysPerCommand || b.bytes >= maxHeadBytes }
-
 // addDueKeys adds due keys of a class to b, and moves the positions past them.
 func (l *dueLoader) addDueKeys(b *batch, class state.KeyID) error {
 	v, c := b.keys.View, l.class(class)
-	indexes := l.indexesToRead(v, class)
+	indexes, window := l.indexesToRead(v, class), min(l.window(class), len(c.waiting)+minWindow)
 	c.turns, c.isBehind = c.turns+1, false
 	for i := range indexes {
 		index := indexes[(c.turns+i)%len(indexes)] // one index can fill the window

@@ -3,7 +3,9 @@ package parking
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -44,12 +46,22 @@ func (b *batch) add(id state.KeyID) error {
 	return nil
 }
 
+func (b *batch) isFull() bool { return len(b.ids) >= maxKeysPerCommand || b.bytes >= maxHeadBytes }
+
+func (b *batch) remove(ids map[state.KeyID]bool) {
+	b.ids = slices.DeleteFunc(b.ids, func(id string) bool { return ids[state.KeyID(id)] })
+	b.read.Heads = slices.DeleteFunc(b.read.GetHeads(), func(h *limpetv1.ParkedHead) bool { return ids[state.KeyID(h.GetId())] })
+}
+
 func (b *batch) loadCommand(crowdedClasses ...string) fsm.Command {
 	return &limpetv1.Command{Kind: &limpetv1.Command_LoadKeys{LoadKeys: &limpetv1.LoadKeys{Ids: b.ids, Read: b.read, CrowdedClasses: crowdedClasses}}}
 }
 
 // readHeads reads the first of the keys ids, until their heads have maxHeadBytes.
 func readHeads(ctx context.Context, n Node, ids []state.KeyID) (*batch, error) {
+	const readTimeout = 3 * time.Second
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
 	r, err := n.ReadValues(ctx)
 	if err != nil {
 		return nil, err
@@ -64,14 +76,18 @@ func readHeads(ctx context.Context, n Node, ids []state.KeyID) (*batch, error) {
 	return b, nil
 }
 
-// maxOutdatedReads limits the tries of an import or a deletion. A read is outdated only if one of its own keys has just been
-// parked or loaded, or if the node is far behind.
-const maxOutdatedReads = 10
+const (
+	// maxRetryTime limits how long an import or a deletion reads again. A read is outdated only if one of its own keys has just been
+	// parked or loaded, or if the node is far behind.
+	maxRetryTime = 8 * time.Second
+	// loadsWithoutMemory is the number of loads that precede a command even if the memory is full, so that keys can still be deleted.
+	loadsWithoutMemory = 2
+)
 
 // ProposeWithHeads proposes an import or a deletion together with the heads of its parked keys. ids must come from
 // [fsm.KeysToRead]. If the heads don't fit into the command, the first ones are loaded before it. Any node can call this function.
 func ProposeWithHeads(ctx context.Context, n Node, cmd fsm.Command, ids []state.KeyID, propose func(fsm.Command) (fsm.Result, error)) (fsm.Result, error) {
-	for outdated, loads := 0, 0; ; {
+	for began, loads := time.Now(), 0; ; {
 		next, isLoad := cmd, false
 		if v := n.View(); v.Has(feature.ParkedKeys) && !fsm.WasApplied(v, cmd) {
 			b, err := readHeads(ctx, n, ids)
@@ -82,7 +98,7 @@ func ProposeWithHeads(ctx context.Context, n Node, cmd fsm.Command, ids []state.
 			switch isLoad = len(b.ids) < len(ids); {
 			case !isLoad:
 				setRead(cmd, b.read)
-			case loads == len(ids) || !fsm.HasMemoryToLoad(v, ids[0].Tenant()):
+			case loads == len(ids), loads >= loadsWithoutMemory && !hasMemoryToLoad(v, ids[0]):
 				return fsm.Result{Refusal: refusal.New(fsm.CodeExhausted, "keys", strconv.Itoa(len(ids)), cause.Because(cause.NoMemoryForHeads))}, nil
 			default:
 				next, loads = b.loadCommand(), loads+1
@@ -90,8 +106,8 @@ func ProposeWithHeads(ctx context.Context, n Node, cmd fsm.Command, ids []state.
 		}
 		res, err := propose(next)
 		switch isOutdated := res.Refusal != nil && res.Refusal.Why.Code == cause.HeadsOld; {
-		case isOutdated && outdated < maxOutdatedReads:
-			outdated, cmd = outdated+1, proto.CloneOf(cmd) // the previous command may still be in use
+		case isOutdated && time.Since(began) < maxRetryTime && sleep(ctx, time.Millisecond):
+			cmd = proto.CloneOf(cmd) // the previous command may still be in use
 		case err != nil || res.Refusal != nil || !isLoad:
 			return res, err
 		}

@@ -31,9 +31,6 @@ const (
 // memoryShare returns how much memory keys may need before the duty saves some, in bytes.
 func memoryShare(v state.View) int { return min(new(v.Settings()).StoredMemory()/8, 32<<20) }
 
-// memoryOf estimates the memory of a resident key, in bytes.
-func memoryOf(k *state.StoredKey) int { return k.Cost() - k.ValueBytes() }
-
 func searchPause(v state.View, idleTime time.Duration) time.Duration {
 	total := v.StoredTotal()
 	return min(minSearchPause, idleTime) + time.Duration(total.Keys-total.ParkedKeys)*pausePerKey
@@ -48,24 +45,20 @@ func (d *Duty) parkIdleKeys(ctx context.Context) {
 			continue
 		}
 		hadKeys = hasKeys
-		keys, timerBytes := chooseKeys(v.AtWall(n.Wall()), d.cfg.IdleTime)
-		d.timerBytes.Store(&timerBytes)
+		d.usage.Store(new(measureClasses(v)))
 		signal(d.wakeDue)
-		if err := d.park(ctx, keys); err != nil {
+		if err := d.park(ctx, chooseKeys(v.AtWall(n.Wall()), d.cfg.IdleTime)); err != nil {
 			d.cfg.Log.Debug("failed to park keys", "error", err)
 		}
 	}
 }
 
-// chooseKeys returns the keys to park now, and the value for Duty.timerBytes.
-func chooseKeys(v state.View, idleTime time.Duration) (chosen []*state.StoredKey, timerBytes map[state.KeyID]int) {
+// chooseKeys returns the keys to park now.
+func chooseKeys(v state.View, idleTime time.Duration) (chosen []*state.StoredKey) {
 	soon := v.Now().Add(min(minResidence, idleTime) + searchPause(v, idleTime))
 	var unused []*state.StoredKey
-	unusedBytes, dueSoon, timerBytes := 0, map[state.KeyID][]*state.StoredKey{}, map[state.KeyID]int{}
+	unusedBytes, dueSoon := 0, map[state.KeyID][]*state.StoredKey{}
 	for k := range v.ResidentKeys("", "") {
-		if slices.ContainsFunc(k.Timers, func(t state.KeyTimer) bool { return t.IsRunning || t.Failures > 0 }) {
-			timerBytes[k.ID.Class()] += memoryOf(k)
-		}
 		idle := time.Duration(v.Wall() - k.UpdatedWall).Abs() // the clock may have been set back
 		if k.LoadedAt != 0 {
 			idle = v.Now().Sub(k.LoadedAt)
@@ -73,7 +66,7 @@ func chooseKeys(v state.View, idleTime time.Duration) (chosen []*state.StoredKey
 		if isJustLoaded := k.LoadedAt != 0 && idle < min(minResidence, idleTime); isJustLoaded || !fsm.CanPark(v, k.ID) {
 			continue
 		}
-		unused, unusedBytes = append(unused, k), unusedBytes+memoryOf(k)
+		unused, unusedBytes = append(unused, k), unusedBytes+k.Memory()
 		if k.IsDueBy(v, soon) {
 			dueSoon[k.ID.Class()] = append(dueSoon[k.ID.Class()], k)
 		} else if idle >= idleTime {
@@ -82,14 +75,14 @@ func chooseKeys(v state.View, idleTime time.Duration) (chosen []*state.StoredKey
 	}
 	// With several tenants, one of them can use only half of the limit.
 	if unusedBytes >= memoryShare(v) || v.StoredTotal().MemoryBytes > new(v.Settings()).StoredMemory()/3 {
-		return unused, timerBytes
+		return unused
 	}
 	for _, class := range slices.Sorted(maps.Keys(dueSoon)) {
 		if keys := dueSoon[class]; len(keys) > maxResidentDueKeys {
 			chosen = append(keys, chosen...)
 		}
 	}
-	return chosen, timerBytes
+	return chosen
 }
 
 // park proposes as many commands as the keys need.
@@ -97,7 +90,7 @@ func (d *Duty) park(ctx context.Context, keys []*state.StoredKey) error {
 	for len(keys) > 0 {
 		c := &limpetv1.ParkKeys{}
 		for bytes := 0; len(keys) > 0 && len(c.GetIds()) < maxKeysPerCommand && bytes < maxHeadBytes; keys = keys[1:] {
-			c.Ids, bytes = append(c.Ids, string(keys[0].ID)), bytes+memoryOf(keys[0])
+			c.Ids, bytes = append(c.Ids, string(keys[0].ID)), bytes+keys[0].Memory()
 		}
 		if err := propose(ctx, d.cfg.Node, &limpetv1.Command{Kind: &limpetv1.Command_ParkKeys{ParkKeys: c}}); err != nil {
 			return err

@@ -5,6 +5,7 @@ package parking
 import (
 	"cmp"
 	"context"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -25,6 +26,10 @@ const (
 	maxHeadBytes      = 512 << 10
 	// retryPause is the wait after a failed read or proposal.
 	retryPause = 20 * time.Millisecond
+	// failuresPerWarning is the number of failures in a row after which the duty warns.
+	failuresPerWarning = 500
+	// smallHeadBytes is the size up to which a head needs no more memory than the call that waits for it.
+	smallHeadBytes = 2 << 10
 )
 
 // Node contains the methods of a cluster's node that this package uses.
@@ -55,15 +60,15 @@ type Config struct {
 type Duty struct {
 	cfg                  Config
 	wakeAwaited, wakeDue chan struct{} // capacity 1
-	// timerBytes has, for each class, the memory of the keys whose timers run or fail. parkIdleKeys replaces it.
-	timerBytes atomic.Pointer[map[state.KeyID]int]
+	// usage describes each class that has parked timers. parkIdleKeys replaces it.
+	usage atomic.Pointer[map[state.KeyID]classUsage]
 }
 
 // NewDuty returns a duty that does nothing before Run is called.
 func NewDuty(cfg Config) *Duty {
 	cfg.IdleTime = cmp.Or(cfg.IdleTime, defaultIdleTime)
 	d := &Duty{cfg: cfg, wakeAwaited: make(chan struct{}, 1), wakeDue: make(chan struct{}, 1)}
-	d.timerBytes.Store(new(map[state.KeyID]int))
+	d.usage.Store(new(map[state.KeyID]classUsage))
 	return d
 }
 
@@ -90,12 +95,14 @@ func (d *Duty) NoticeEntry() {
 
 // repeat calls step until ctx ends. If step has found no work, repeat waits for idlePause, and then for a signal.
 func (d *Duty) repeat(ctx context.Context, wake <-chan struct{}, idlePause time.Duration, step func() (hasWorked bool, err error)) {
-	for ctx.Err() == nil {
-		switch hasWorked, err := step(); {
-		case err != nil:
-			d.cfg.Log.Debug("failed to load parked keys", "error", err) // the store itself reports damage
+	for failures := 0; ctx.Err() == nil; {
+		hasWorked, err := step()
+		if err != nil {
+			if failures++; failures%failuresPerWarning == 0 {
+				d.cfg.Log.Warn("calls or timers wait, because their keys can't be loaded from the disk; try `limpet cluster transfer-leader`", "error", err)
+			}
 			sleep(ctx, retryPause)
-		case !hasWorked:
+		} else if failures = 0; !hasWorked {
 			sleep(ctx, idlePause)
 			select {
 			case <-wake:
@@ -105,17 +112,15 @@ func (d *Duty) repeat(ctx context.Context, wake <-chan struct{}, idlePause time.
 	}
 }
 
-// loadAwaitedKeys continues after the last key of its previous command, so that all keys get their turn.
+// loadAwaitedKeys continues after the last key of its previous command, so that all keys get their turn. While the keys of a tenant
+// fill their memory, its large heads stay on the disk.
 func (d *Duty) loadAwaitedKeys(ctx context.Context) {
 	var next state.KeyID
+	postponed := map[state.KeyID]bool{}
 	d.repeat(ctx, d.wakeAwaited, 0, func() (bool, error) {
 		v := d.cfg.Node.View()
-		ids := loadableAwaitedKeys(v, next)
-		for _, id := range loadableAwaitedKeys(v, "") {
-			if id < next && len(ids) < maxKeysPerCommand {
-				ids = append(ids, id)
-			}
-		}
+		maps.DeleteFunc(postponed, func(id state.KeyID, _ bool) bool { return !v.IsAwaited(id) || hasMemoryToLoad(v, id) })
+		ids := nextAwaitedKeys(v, next, postponed)
 		if len(ids) == 0 {
 			return false, nil
 		}
@@ -124,25 +129,37 @@ func (d *Duty) loadAwaitedKeys(ctx context.Context) {
 			return false, err
 		}
 		next = ids[len(b.ids)-1] + "\x00"
+		for _, h := range b.read.GetHeads() {
+			if id := state.KeyID(h.GetId()); len(h.GetHead()) > smallHeadBytes && !hasMemoryToLoad(v, id) {
+				postponed[id] = true
+			}
+		}
+		if b.remove(postponed); len(b.ids) == 0 {
+			return true, nil
+		}
 		return true, propose(ctx, d.cfg.Node, b.loadCommand())
 	})
 }
 
-// loadableAwaitedKeys returns the awaited keys for one command, beginning at from. It skips tenants whose keys fill their memory.
-func loadableAwaitedKeys(v state.View, from state.KeyID) (ids []state.KeyID) {
-	for hasSkipped := true; hasSkipped; {
-		hasSkipped = false
-		for id := range v.AwaitedKeys("", from) {
-			if hasSkipped = !fsm.HasMemoryToLoad(v, id.Tenant()); hasSkipped {
-				from = state.KeyID(id.Tenant()) + "0" // this character follows the slash
+// nextAwaitedKeys returns the awaited keys for one command. It begins at from, and continues at the first key.
+func nextAwaitedKeys(v state.View, from state.KeyID, postponed map[state.KeyID]bool) (ids []state.KeyID) {
+	for round, start := range [...]state.KeyID{from, ""} {
+		for id := range v.AwaitedKeys("", start) {
+			if isRepeated := round > 0 && id >= from; isRepeated || len(ids) == maxKeysPerCommand {
 				break
 			}
-			if ids = append(ids, id); len(ids) == maxKeysPerCommand {
-				break
+			if !postponed[id] {
+				ids = append(ids, id)
 			}
 		}
 	}
 	return ids
+}
+
+// hasMemoryToLoad reports whether the tenant of a key has room for large heads. That is still true when its commits begin to fail,
+// so that calls can read and shrink keys.
+func hasMemoryToLoad(v state.View, id state.KeyID) bool {
+	return fsm.FreeStoredMemory(v, id.Tenant()) >= -memoryShare(v)
 }
 
 // propose returns a refusal as the error.

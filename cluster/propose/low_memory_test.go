@@ -128,6 +128,8 @@ func TestReserveOfEachCommand(t *testing.T) {
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_ResetTopic{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_ImportStoredKeys{ImportStoredKeys: &limpetv1.ImportStoredKeys{}}}, reserveLarge, reserveLarge},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_DeleteStoredKeys{}}, reserveNone, reserveNone},
+		{"", &limpetv1.Command{Kind: &limpetv1.Command_ParkKeys{}}, reserveNone, reserveNone},
+		{"", &limpetv1.Command{Kind: &limpetv1.Command_LoadKeys{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_DeleteTopic{}}, reserveNone, reserveNone},
 	} {
 		r := c.cmd.ProtoReflect()

@@ -171,6 +171,8 @@ func New(cfg Config) *Proposer {
 		inFlight:      make(chan proposal, maxInFlight),
 	}
 	p.memory.ownMemory = cfg.Memory
+	// The cluster time has stood still without a leader, so only a new entry shows how far the dates of timers are away.
+	p.emptyEntryRequested.Store(p.view.StoredTotal().Timers > 0)
 	p.loadControl = newLoadControl(&p.cfg, p.view.Counts(), time.Now())
 	p.newestInstant.Store(int64(cfg.Head.Stamp().Instant))
 	return p

@@ -36,8 +36,8 @@ type Config struct {
 	FS vfs.FS
 	// Disk determines when the disk counts as hanging. Its field WriteTime isn't used.
 	Disk logstore.DiskConfig
-	// Stalled is called when [Store.Write] blocks, and the disk has made no progress for Disk.WriteDeadline. It must not
-	// block, and may be nil.
+	// Stalled is called when [Store.Write] blocks or calls wait for parked keys, and the disk has made no progress for
+	// Disk.WriteDeadline. It must not block, and may be nil.
 	Stalled func()
 	// Fatal is called with [logstore.ErrDisk] or [logstore.ErrDamaged] when the node must stop.
 	Fatal func(error)
@@ -266,7 +266,7 @@ func (s *Store) watchProgress() (end func()) {
 			}
 			stalls++
 			s.mu.Lock()
-			isBlocking := s.hasRoom != nil
+			isBlocking := s.hasRoom != nil || s.view().CountAwaitedKeys() > 0
 			s.mu.Unlock()
 			if isBlocking && s.cfg.Stalled != nil {
 				s.cfg.Stalled()

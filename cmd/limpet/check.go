@@ -351,7 +351,7 @@ func checkWorkflows(st *limpetv1.GetClusterStatusResponse) (out []finding) {
 		switch p.GetCode() {
 		case limpetv1.ProblemTimerFails, limpetv1.ProblemTimerWaits:
 			noun = "method"
-		case limpetv1.ProblemCallsTimeOut:
+		case limpetv1.ProblemCallsTimeOut, limpetv1.ProblemTimersLate:
 			noun = "class"
 		}
 		out = append(out, finding{gradeWarning, fmt.Sprintf("%s %q of tenant %s %s", noun, p.GetWorkflow(), p.GetTenant(), describeWorkflowProblem(p))})
@@ -382,6 +382,9 @@ func describeWorkflowProblem(p *limpetv1.WorkflowProblem) string {
 	case limpetv1.ProblemTimerFails:
 		class := p.GetWorkflow()[:max(0, strings.LastIndexByte(p.GetWorkflow(), '.'))]
 		return "has timers that keep failing; see `" + commandWithValue("limpet key list --stored {} --failing", class) + "`"
+	case limpetv1.ProblemTimersLate:
+		return "has timers that are over a minute late, because they wait behind others; add workers, or look for a paused or failing method with `" +
+			commandWithValue("limpet class get {}", p.GetWorkflow()) + "`"
 	case limpetv1.ProblemTimerWaits:
 		return "has timers that are due, but no connected worker has this method; start one, or delete their keys if the class is gone"
 	case limpetv1.ProblemCallsTimeOut:

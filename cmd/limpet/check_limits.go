@@ -57,7 +57,7 @@ func limitAdvice(u *limpetv1.LimitUse) string {
 		}
 		return "delete keys with `limpet key delete`, give classes a shorter keep, or " + raise
 	case "stored-memory-bytes":
-		return "delete keys with `limpet key delete`, or raise max-live-bytes, of which the names and timers of stored keys can use half"
+		return "give classes a shorter idle time or a lower max_keys, or raise max-live-bytes, of which the names and timers of the keys in use can use half"
 	case "memory-bytes":
 		return "give the node more memory, or reduce the unfinished runs"
 	case "max-connections":

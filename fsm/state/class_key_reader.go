@@ -3,6 +3,7 @@ package state
 import (
 	"encoding/binary"
 	"iter"
+	"slices"
 	"strings"
 )
 
@@ -123,6 +124,9 @@ func (r KeyReader) firstFailing(prefix, from KeyID) (*StoredKey, error) {
 
 // FirstInIndex returns the first entry of a class's index that is not before from. ok is false if there is none.
 func (r KeyReader) FirstInIndex(index KeyIndex, class KeyID, from IndexEntry) (_ IndexEntry, ok bool, _ error) {
+	if _, hasRows := r.View.ParkedClass(class); !hasRows {
+		return IndexEntry{}, false, nil
+	}
 	prefix := string(index) + string(class)
 	row, _, err := r.Rows.FirstRow(indexRow(index, class, from), prefix+afterPrefix)
 	if len(row) < len(prefix)+rankBytes {
@@ -132,41 +136,38 @@ func (r KeyReader) FirstInIndex(index KeyIndex, class KeyID, from IndexEntry) (_
 	return IndexEntry{int64(binary.BigEndian.Uint64([]byte(row[:rankBytes]))), row[rankBytes:]}, true, nil
 }
 
-// Notable iterates over the keys that a search by the subject of an index must examine: the first parked keys of each class in
-// this index, up to limit, and all resident keys. From [ByFailingMethod], it takes only one key for each method. An empty tenant
-// means all tenants. An error ends the iteration.
+// Notable is like List, but has only the parked keys that are among the first of their class in an index, up to limit. From
+// [ByFailingMethod], it takes one key for each method. An empty tenant means all tenants.
 func (r KeyReader) Notable(tenant TenantID, index KeyIndex, limit int) iter.Seq2[*StoredKey, error] {
-	return func(yield func(*StoredKey, error) bool) {
-		for _, class := range r.View.ParkedClasses() {
-			if isWanted := tenant == "" || class.ID.Tenant() == tenant; isWanted && !r.eachInIndex(index, class.ID, limit, yield) {
-				return
-			}
+	ids, err := r.firstOfEachClass(tenant, index, limit)
+	slices.Sort(ids)
+	return r.merge(KeyID(tenant), "", func(_, from KeyID) (*StoredKey, error) {
+		if i, _ := slices.BinarySearch(ids, from); i < len(ids) {
+			return r.Get(ids[i])
 		}
-		r.View.eachStoredKey(KeyID(tenant), "", func(k *StoredKey) bool { return yield(k, nil) })
-	}
+		return nil, err
+	}, func(*StoredKey) bool { return true })
 }
 
-// eachInIndex returns false after an error, or if yield does.
-func (r KeyReader) eachInIndex(index KeyIndex, class KeyID, limit int, yield func(*StoredKey, error) bool) bool {
-	var from IndexEntry
-	for range limit {
-		e, ok, err := r.FirstInIndex(index, class, from)
-		var k *StoredKey
-		if ok {
-			k, err = r.Get(class + KeyID(e.Key))
+func (r KeyReader) firstOfEachClass(tenant TenantID, index KeyIndex, limit int) (ids []KeyID, _ error) {
+	for _, class := range r.View.ParkedClasses() {
+		if tenant != "" && class.ID.Tenant() != tenant {
+			continue
 		}
-		switch {
-		case err != nil:
-			yield(nil, err)
-			return false
-		case k == nil:
-			return true
-		case !yield(k, nil):
-			return false
-		}
-		if from = (IndexEntry{e.Rank, e.Key + "\x00"}); index == ByFailingMethod {
-			from = IndexEntry{Rank: e.Rank + 1}
+		var from IndexEntry
+		for range limit {
+			e, ok, err := r.FirstInIndex(index, class.ID, from)
+			if err != nil {
+				return nil, err
+			}
+			if !ok {
+				break
+			}
+			ids, from = append(ids, class.ID+KeyID(e.Key)), IndexEntry{e.Rank, e.Key + "\x00"}
+			if index == ByFailingMethod {
+				from = IndexEntry{Rank: e.Rank + 1}
+			}
 		}
 	}
-	return true
+	return ids, nil
 }

@@ -6,6 +6,7 @@ import (
 	"iter"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/cespare/xxhash/v2"
 
@@ -62,7 +63,7 @@ func DueIndexes() [3]KeyIndex { return [...]KeyIndex{ByDelay, ByDate, ByExpiry} 
 //go:noinline
 func (v View) DueTimeOfRank(index KeyIndex, rank int64) Instant {
 	if index == ByDate {
-		return v.dueTime(Timer{Kind: KeyDateTimer, At: Instant(rank)})
+		return v.Now().Add(time.Duration(rank - v.Wall()))
 	}
 	return Instant(Instant(rank).Moved(tablesOf(v).movedByRestores))
 }

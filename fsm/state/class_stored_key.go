@@ -150,14 +150,6 @@ func (t *KeyTimer) deadlines() (at, date Instant) {
 	return t.DueAt, Instant(t.DueWall)
 }
 
-// IsDue reports whether the timer must start a run now.
-func (t *KeyTimer) IsDue(v View) bool {
-	at, date := t.deadlines()
-	isDelayOver := at != 0 && at <= v.Now()
-	isDateReached := date != 0 && int64(date) <= v.Wall()
-	return isDelayOver || isDateReached
-}
-
 // deadlines returns the times of the key's StoredKeyTimer and KeyDateTimer. Each is 0 if the key needs no such timer.
 func (k *StoredKey) deadlines() (at, date Instant) {
 	if len(k.Timers) == 0 && !k.IsOverdue {
@@ -173,8 +165,19 @@ func (k *StoredKey) deadlines() (at, date Instant) {
 // IsDueBy reports whether a timer of the key or its expiry is due by a cluster time, if the wall clock doesn't jump.
 func (k *StoredKey) IsDueBy(v View, by Instant) bool {
 	at, date := k.deadlines()
-	isDateDue := date != 0 && v.dueTime(Timer{Kind: KeyDateTimer, At: date}) <= by
-	return isDateDue || (at != 0 && at <= by)
+	return v.isDueBy(at, date, by)
+}
+
+// IsDueBy is like [StoredKey.IsDueBy], for one timer.
+func (t *KeyTimer) IsDueBy(v View, by Instant) bool {
+	at, date := t.deadlines()
+	return v.isDueBy(at, date, by)
+}
+
+func (v View) isDueBy(at, date, by Instant) bool {
+	isDelayOver := at != 0 && at <= by
+	isDateReached := date != 0 && int64(date) <= v.Wall()+int64(by.Sub(v.Now()))
+	return isDelayOver || isDateReached
 }
 
 // FindField returns the position of a field in Values, or the position at which it belongs.
@@ -216,6 +219,9 @@ func (k *StoredKey) Cost() int {
 	}
 	return n
 }
+
+// Memory returns the part of Cost that a resident key needs in memory from level 9 on. It is 0 for nil.
+func (k *StoredKey) Memory() int { return k.Cost() - k.ValueBytes() }
 
 // StoredTotal describes the stored keys of all tenants.
 type StoredTotal struct {

@@ -34,6 +34,10 @@ func fillFields(v reflect.Value, next *int) {
 		v.Set(reflect.MakeSlice(v.Type(), 2, 2))
 		fillFields(v.Index(0), next)
 		fillFields(v.Index(1), next)
+	case reflect.Array:
+		for i := range v.Len() {
+			fillFields(v.Index(i), next)
+		}
 	case reflect.String:
 		v.SetString("text " + fmt.Sprint(*next))
 	case reflect.Bool:

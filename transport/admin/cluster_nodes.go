@@ -65,8 +65,9 @@ func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterSt
 // addProblems adds the problems of workflows, and the keys that are closest to a limit.
 func (s *Service) addProblems(ctx context.Context, own state.TenantID, out *limpetv1.GetClusterStatusResponse) error {
 	keys, done, err := s.readKeys(ctx)
-	if err != nil {
-		return err
+	if err != nil { // operators need the health of the nodes most when a disk stalls
+		s.calls.Warn(ctx, "classes and workflows were not checked: "+err.Error())
+		return nil
 	}
 	defer done()
 	if out.Problems, out.MoreProblems, err = s.findWorkflowProblems(ctx, keys); err == nil {

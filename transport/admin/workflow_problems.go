@@ -1,7 +1,9 @@
 package admin
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"strings"
 	"time"
 
@@ -43,10 +45,11 @@ func (s *Service) findWorkflowProblems(ctx context.Context, keys state.KeyReader
 		}
 	}
 	ofTimers, err := findTimerProblems(keys, unserved)
-	if err != nil {
+	backlogs, backlogErr := findTimerBacklogs(keys)
+	if err := cmp.Or(err, backlogErr); err != nil {
 		return nil, false, err
 	}
-	out = append(out, ofTimers...)
+	out = slices.Concat(out, ofTimers, backlogs)
 	ctx, cancel := context.WithTimeout(ctx, maxScheduleCheckTime)
 	defer cancel()
 	checked := 0
@@ -95,6 +98,29 @@ func findTimerProblems(keys state.KeyReader, unserved map[state.KeyID]bool) (out
 			if t, ok := v.LiveTenant(k.ID.Tenant()); ok && !isReported[method] {
 				isReported[method] = true
 				out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: k.ID.Space() + "." + timer.Method, Code: code})
+			}
+		}
+	}
+	return out, nil
+}
+
+// findTimerBacklogs returns a problem for each class with a parked timer that has been due for minTimerWait. A class without a
+// worker has a problem of its own.
+func findTimerBacklogs(keys state.KeyReader) (out []*limpetv1.WorkflowProblem, _ error) {
+	v := keys.View
+	for _, class := range v.ParkedClasses() {
+		t, isLive := v.LiveTenant(class.ID.Tenant())
+		if !isLive || class.Timers == 0 || !hasStoringWorker(v, t.ID, class.ID.Space()) {
+			continue
+		}
+		for _, index := range []state.KeyIndex{state.ByDate, state.ByDelay} {
+			first, exists, err := keys.FirstInIndex(index, class.ID, state.IndexEntry{})
+			if err != nil {
+				return nil, err
+			}
+			if exists && v.DueTimeOfRank(index, first.Rank) < v.Now().Add(-minTimerWait) {
+				out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: class.ID.Space(), Code: limpetv1.ProblemTimersLate})
+				break
 			}
 		}
 	}

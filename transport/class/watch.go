@@ -191,11 +191,10 @@ func (w *Watcher) Run(ctx context.Context, send func([]WatchItem) error) error {
 	pace := rate.NewLimiter(rate.Inf, stepBurst)
 	err := send([]WatchItem{{Kind: limpetv1.WatchItem_START, Cursor: w.reader.cursor.String()}})
 	for isIdle := false; err == nil; {
-		var view state.View
-		if view, err = w.newestView(ctx); err != nil {
+		var b *batch
+		if b, err = w.nextBatch(ctx, isIdle); err != nil {
 			break
 		}
-		b := w.reader.next(view)
 		steps := 1
 		if len(b.items) > 0 || isIdle {
 			if err = cpubudget.YieldIfLarge(ctx, b.size); err == nil {
@@ -229,6 +228,18 @@ func (w *Watcher) Run(ctx context.Context, send func([]WatchItem) error) error {
 		}
 	}
 	return err
+}
+
+// nextBatch doesn't read the disk for a keep-alive, because each change of the key wakes the watcher.
+func (w *Watcher) nextBatch(ctx context.Context, isKeepAlive bool) (*batch, error) {
+	if isKeepAlive && w.all.cfg.Cluster.Backend.View().MayBeParked(w.reader.key) {
+		return &batch{}, nil
+	}
+	view, err := w.newestView(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return w.reader.next(view), nil
 }
 
 // pauseAfter returns how long the watcher must wait after some steps.

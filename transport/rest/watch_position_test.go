@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
@@ -107,4 +108,28 @@ func TestCursorThatAFirstCallReturnsEndsWithTheDataOfThisCall(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestWatchersDontNoticeParking(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		b := newRoomCluster(t)
+		early := b.watchAt(b.handler, watchPath)
+		commit := setField("", "v1", "1")
+		commit.Events = []string{"1"}
+		b.commit(b.begin("say"), commit)
+		early.wantPublished("1")
+		for range 3 { // the key leaves its worker, and its events expire
+			b.cluster.Advance(time.Hour)
+		}
+		b.cluster.Park(t)
+		time.Sleep(time.Minute)
+		early.wantPublished()
+		b.watchAt(b.handler, watchPath+"?after="+early.lastID).wantPublished()
+		late := b.watchAt(b.handler, watchPath)
+		late.wantPublished()
+		var state struct{ Cursor string }
+		if b.read(http.MethodGet, "/api/v1/state/chat/a", "", &state); state.Cursor != early.lastID || late.lastID != early.lastID {
+			t.Errorf("got the cursors %s and %s, want %s", state.Cursor, late.lastID, early.lastID)
+		}
+	})
 }

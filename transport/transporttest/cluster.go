@@ -373,3 +373,18 @@ func firstSuitableWorker(view state.View, workers []*state.Worker, run *state.Ru
 
 // LoseValues deletes the values of all stored keys, as a damaged disk could. The state keeps the keys.
 func (c *Cluster) LoseValues() { c.values.Clear() }
+
+// Park parks the resident keys with the given names, or all without names. It fails the test if a key is in use.
+func (c *Cluster) Park(tb testing.TB, names ...string) {
+	tb.Helper()
+	before, park := c.View(), &limpetv1.ParkKeys{}
+	for k := range before.ResidentKeys("", "") {
+		if len(names) == 0 || slices.Contains(names, k.ID.Name()) {
+			park.Ids = append(park.Ids, string(k.ID))
+		}
+	}
+	c.Propose(tb, &limpetv1.Command{Kind: &limpetv1.Command_ParkKeys{ParkKeys: park}})
+	if parked := c.View().StoredTotal().ParkedKeys - before.StoredTotal().ParkedKeys; parked == 0 || parked != len(park.GetIds()) {
+		tb.Fatalf("parked %d of the keys %q", parked, park.GetIds())
+	}
+}

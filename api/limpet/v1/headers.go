@@ -95,6 +95,7 @@ const ProblemPlainKeyLimit = "PLAIN_KEY_LIMIT"
 const (
 	ProblemTimerFails         = "TIMER_FAILS"
 	ProblemTimerWaits         = "TIMER_WAITS"
+	ProblemTimersLate         = "TIMERS_LATE"
 	ProblemClassWithoutWorker = "CLASS_WITHOUT_WORKER"
 	ProblemCallsTimeOut       = "CALLS_TIME_OUT"
 )

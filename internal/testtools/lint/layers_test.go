@@ -83,7 +83,7 @@ var layers = []layer{
 	// bench/ceiling compares it with a plain replicated log, and bench/gosdk measures with the Go SDK.
 	{dir: "bench", allowedDirs: []string{"api", "bench/ceiling", "bench/gosdk", "internal/chart", "internal/choice", "internal/textfile"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}},
 	{dir: "bench/gosdk", allowedDirs: []string{"bench", "client"}, deniedLibs: []string{raftLib, memberlistLib}},
-	{dir: "bench/measure", allowedDirs: []string{"bench", "client", "faults/lab", "internal/choice", "internal/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
+	{dir: "bench/measure", allowedDirs: []string{"api", "bench", "client", "faults/lab", "internal/choice", "internal/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "bench/ceiling", allowedDirs: []string{"api"}, deniedLibs: []string{memberlistLib}, testOnlyDirs: []string{"bench"}},
 	{dir: "cmd", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", "bench", "faults/lab", "cmd"}, deniedLibs: []string{raftLib, metricsLib}},
 	// The demo uses a development cluster like any program of a user.
