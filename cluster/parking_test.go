@@ -315,7 +315,7 @@ func TestOnlyLargeHeadsWaitForMemory(t *testing.T) {
 		large.Timers[0].Argument = strconv.Quote(clustertest.RandomText(1, 100<<10))
 		b.importKeys("chat", "large", 2, large)
 		b.importKeys("chat", "small", 1, stateKeptFor(0))
-		b.setMaxLiveBytes(100 << 10)
+		b.setMaxLiveBytes(150 << 10)
 		for _, key := range []string{"large0", "large1", "new", "small0"} {
 			b.call(key)
 			time.Sleep(moment)

@@ -22,7 +22,7 @@ import (
 //
 // In a class with parked keys, the state can't tell a parked key from a new one ([state.View.MayBeParked]). The runs of such a key
 // are deferred, and the key is awaited. The leader reads its disk, and proposes the head, or the key's absence. Then the runs become
-// ready in their order.
+// ready in their order, behind the timers that were due before them.
 //
 // # Invariants
 //
@@ -167,36 +167,59 @@ func (m *Machine) loadKeys(c *limpetv1.LoadKeys) (Result, *Refusal) {
 		k, id := h.Key, h.Key.ID
 		switch _, isLive := s.LiveTenant(id.Tenant()); {
 		case s.KeyHasRuns(id):
-			m.catchUpBefore(s.OldestKeyRun(id, state.KeyDeferred), k)
+			m.catchUpBeforeRuns(k)
 		case !isLive:
 			s.DeleteStoredKey(id)
-		case k.IsDueBy(s.View, s.Now()):
-			if m.wakeStoredKey(k); slices.Contains(c.GetCrowdedClasses(), string(id.Class())) {
-				m.releaseAfterRuns(id)
-			}
+		case k.IsDueAt(s.Stamp()):
+			m.wakeStoredKey(k)
 		}
 	}
 	m.admitRunsOfRead(read)
+	for _, h := range read.heads {
+		if slices.Contains(c.GetCrowdedClasses(), string(h.Key.ID.Class())) {
+			m.releaseAfterRuns(h.Key.ID)
+		}
+	}
 	return Result{Ignored: len(read.ids) == 0}, nil
 }
 
-// catchUpBefore does what would have happened to the key k before its first waiting run arrived, if k had been resident: it expires,
-// or its timers start. Their runs are newer, so they are admitted first, with a higher priority. The next entry fires later timers.
-func (m *Machine) catchUpBefore(first *state.Run, k *state.StoredKey) {
-	arrival := max(first.CreatedAt, m.st.MustTaskRun(first.Tasks[0]).QueuedAt) // a replay keeps CreatedAt
-	if len(k.Timers) == 0 && k.IsDueBy(m.st.View, arrival) {
+// positionOfRun returns the Seq of a new run, which orders all queues. If its key may have parked timers, it leaves a free position
+// before the run for each of them.
+func positionOfRun(v state.View, p *runPlan) state.Seq {
+	if p.position != 0 {
+		return p.position
+	}
+	if p.stickyKey != nil && v.MayBeParked(p.stickyKey.ID) {
+		if class, _ := v.ParkedClass(p.stickyKey.ID); class.Timers > 0 {
+			return v.NextRunSeq() + limpetv1.MaxKeyTimers
+		}
+	}
+	return v.NextRunSeq()
+}
+
+// catchUpBeforeRuns does what would have happened to the key k before its waiting runs arrived, if k had been resident: it expires,
+// or its timers start ahead of these runs. The next entry fires later timers.
+func (m *Machine) catchUpBeforeRuns(k *state.StoredKey) {
+	s := m.st
+	waiting := slices.Collect(s.KeyRuns(k.ID, state.KeyDeferred))
+	hasArrivedInTime := func(r *state.Run) bool {
+		if r.ReplayedWall != 0 {
+			return s.MustTaskRun(r.Tasks[0]).QueuedAt < k.ExpiresAt
+		}
+		return r.CreatedAt < k.ExpiresAt
+	}
+	if len(k.Timers) == 0 && k.ExpiresAt != 0 && !slices.ContainsFunc(waiting, hasArrivedInTime) {
 		m.replaceStoredKey(k.ID, nil)
 	}
 	for i, t := range k.Timers {
-		if !t.IsDueBy(m.st.View, arrival) {
-			continue
+		isLater := func(r *state.Run) bool { // a replayed run has no free positions
+			return r.ReplayedWall == 0 && t.IsDueAt(state.Stamp{Instant: r.CreatedAt, Wall: r.CreatedWall})
 		}
-		m.startTimer(k.ID, i, t, min(first.Priority+1, highestPriority))
-		if started, _ := m.st.StoredKey(k.ID); started.Timers[i].IsRunning {
-			m.admitRun(started.Timers[i].Run, nil)
-			for m.limits.StartNextRun() { //nolint:revive // otherwise, the run would ask for its turn only at the end of the command
-			}
+		if later := slices.IndexFunc(waiting, isLater); later >= 0 {
+			m.startTimer(k.ID, i, t, waiting[later].Seq-limpetv1.MaxKeyTimers+state.Seq(i))
 		}
+	}
+	for m.limits.StartNextRun() { // otherwise, the new runs would ask for their turn only at the end of the command
 	}
 }
 
@@ -208,4 +231,17 @@ func (m *Machine) releaseAfterRuns(id state.KeyID) {
 		last.Sticky.Release = true
 		m.st.SetRun(&last)
 	}
+}
+
+// RunWaitingForWorker returns the next run of a key if it only lacks a free worker, or nil. The call of a paused or removed method is
+// in nobody's way.
+func RunWaitingForWorker(v state.View, id state.KeyID) *state.Run {
+	r := v.OldestKeyRun(id, state.KeyReady)
+	if r == nil || v.OldestKeyRun(id, state.KeyStaying) != nil {
+		return nil
+	}
+	if t := v.MustTaskRun(r.Tasks[0]); !t.WantsWorker() || isMethodGone(v, t) {
+		return nil
+	}
+	return r
 }

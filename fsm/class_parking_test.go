@@ -168,8 +168,8 @@ func TestCallsOfParkedKeys(t *testing.T) {
 			import c/2 l=[] timer:t=a/@1m timer:u=a/2m timer:v=a/3m
 			sleep 2m
 			trigger r c.a sticky=c/2
-			trigger s c.a sticky=c/2
 			sleep 1m
+			trigger s c.a sticky=c/2
 			load c/2
 			sleep 0s
 			name-timer c/2 t first
@@ -178,9 +178,25 @@ func TestCallsOfParkedKeys(t *testing.T) {
 			commit first.a l+=[1]
 			commit second.a l+=[2]
 			commit r.a l+=[3]
-			commit s.a l+=[4]
-			commit last.a l+=[5]
+			commit last.a l+=[4]
+			commit s.a l+=[5]
 			? state c/2 => l=[1,2,3,4,5]`},
+		{"a date during an outage comes after an earlier call", `
+			import c/2 timer:t=a/@1m
+			trigger r c.a sticky=c/2
+			jump 5m
+			load c/2
+			sleep 0s
+			? r.a => ASSIGNED...`},
+		{"a late retry doesn't take the state from a call that came in time", `
+			import c/2 n=2 keep=1s
+			trigger r c.a sticky=c/2
+			cancel r
+			trigger s c.a sticky=c/2
+			sleep 1s
+			retry r continue
+			load c/2
+			? state c/2 => n=2`},
 		{"a retry after the expiry finds no state", `
 			import c/2 n=2 keep=1s
 			trigger r c.a sticky=c/2
@@ -312,10 +328,16 @@ func TestListsMergeParkedAndResidentKeys(t *testing.T) {
 		p.apply(parkKeys(slices.DeleteFunc(slices.Clone(names), func(name string) bool { return parked>>slices.Index(names, name)&1 == 0 })...))
 		for _, c := range [][4]string{{"", "", "[a ab b é]", "[ab é]"}, {"a", "", "[a ab]", "[ab]"}, {"", "ab\x00", "[b é]", "[é]"}, {"a", "b", "[]", "[]"}} {
 			var all, failing []string
-			for k := range p.keys().List(testKeyID("c/"+c[0]), testKeyID("c/"+c[1])) {
+			for k, err := range p.keys().List(testKeyID("c/"+c[0]), testKeyID("c/"+c[1])) {
+				if err != nil {
+					t.Fatal(err)
+				}
 				all = append(all, k.ID.Key())
 			}
-			for k := range p.keys().ListFailing(testKeyID("c/"+c[0]), testKeyID("c/"+c[1])) {
+			for k, err := range p.keys().ListFailing(testKeyID("c/"+c[0]), testKeyID("c/"+c[1])) {
+				if err != nil {
+					t.Fatal(err)
+				}
 				failing = append(failing, k.ID.Key())
 			}
 			if fmt.Sprint(all) != c[2] || fmt.Sprint(failing) != c[3] {

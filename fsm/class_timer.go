@@ -97,14 +97,15 @@ func findTimerOfRun(k *state.StoredKey, run state.RunID) int {
 // startDueTimers starts a run for each timer of a key that is due, or pauses the timer.
 func (m *Machine) startDueTimers(k *state.StoredKey) {
 	for i := range k.Timers {
-		if t := k.Timers[i]; t.IsDueBy(m.st.View, m.st.Now()) {
+		if t := k.Timers[i]; t.IsDueAt(m.st.Stamp()) {
 			m.startTimer(k.ID, i, t, 0)
 		}
 	}
 }
 
-// startTimer starts a run for t, which is the timer at position i of its key. The priority 0 means the method's own.
-func (m *Machine) startTimer(id state.KeyID, i int, t state.KeyTimer, priority int32) {
+// startTimer starts a run for t, which is the timer at position i of its key. The run gets the position seq, or the last one
+// if seq is 0.
+func (m *Machine) startTimer(id state.KeyID, i int, t state.KeyTimer, seq state.Seq) {
 	p, refusal := m.planTimerRun(id, &t)
 	if refusal != nil {
 		t.Problem = new(truncateReason(refusal.Why))
@@ -124,7 +125,7 @@ func (m *Machine) startTimer(id state.KeyID, i int, t state.KeyTimer, priority i
 	}
 	t.Run, t.IsRunning, t.Problem = state.RunID(p.spec.GetRunId()), true, nil
 	m.setKeyTimer(id, i, t) // first, because the run can end at once
-	p.spec.Priority = priority
+	p.position = seq
 	m.startRun(id.Tenant(), &p)
 	m.passStepsToTry(id, t.Run)
 }

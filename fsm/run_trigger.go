@@ -14,9 +14,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// highestPriority is the highest priority of a run. The lowest is 1.
-const highestPriority = 3
-
 // runPlan describes a run that a command is about to start. If the run already exists, the plan contains its ID. Then no
 // run starts, and the trigger returns the existing one.
 type runPlan struct {
@@ -34,6 +31,7 @@ type runPlan struct {
 	stickyKey       *state.RunKey // the sticky key, or nil
 	isCleanup       bool          // the run frees the state of its parent run
 	replayed        *state.Run    // the existing run for which a replay plans only the pin, or nil
+	position        state.Seq     // a free position before a waiting run, or 0 for the end; see positionOfRun
 }
 
 func (m *Machine) triggerRuns(c *limpetv1.TriggerRuns) (Result, *Refusal) {
@@ -133,7 +131,7 @@ func (m *Machine) planRun(tenant state.TenantID, spec *limpetv1.RunSpec) (runPla
 	if refusal := checkNotFreeWorkflow(s.View, w, "name", spec.GetVerdict().GetStickyKey() != nil); refusal != nil {
 		return p, refusal
 	}
-	if pr := spec.GetPriority(); pr < 0 || pr > highestPriority {
+	if pr := spec.GetPriority(); pr < 0 || pr > 3 {
 		return p, refuse(CodeInvalid, "priority", itoa(pr), cause.PriorityUnknown)
 	}
 	labels := sizeLimit{"desired_worker_labels.length", len(spec.GetLabels()), maxDesiredLabels}
@@ -234,7 +232,7 @@ func planDesiredWorker(s state.View, p *runPlan, w *state.Worker, field, value s
 func (m *Machine) startRun(tenant state.TenantID, p *runPlan) {
 	s, spec, v := m.st, p.spec, p.version
 	r := &state.Run{
-		ID: state.RunID(spec.GetRunId()), Tenant: tenant, Workflow: v.Workflow, Version: v.ID, Seq: s.NextRunSeq(),
+		ID: state.RunID(spec.GetRunId()), Tenant: tenant, Workflow: v.Workflow, Version: v.ID, Seq: positionOfRun(s.View, p),
 		Status: state.Queued, Priority: cmp.Or(spec.GetPriority(), v.DefaultPriority, 1),
 		Input: spec.GetInput(), Metadata: spec.GetMetadata(),
 		ParentRun: state.RunID(spec.GetParentRunId()), ParentTaskRun: state.TaskRunID(spec.GetParentTaskRunId()),

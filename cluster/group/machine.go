@@ -189,7 +189,7 @@ func (f *Machine) ApplyBatch(logs []*raft.Log) []any {
 		}
 		lastIndex = entry.Index
 		responses[i] = outcome.LastSeq()
-		f.logSize.addEntry(compress.EntrySize(entry.Data))
+		f.logSize.addEntry(compress.EntrySize(entry.Data) + extraReplayBytes(outcome.ValueWrites))
 		if f.cfg.Applied != nil {
 			f.reportApplied(entry)
 		}

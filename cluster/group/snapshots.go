@@ -14,6 +14,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/raftnet"
+	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 // logSize measures the log since the latest snapshot, and decides when the next snapshot is due.
@@ -34,6 +35,18 @@ type logSize struct {
 func (l *logSize) addEntry(bytes int) {
 	l.entries.Add(1)
 	l.bytes.Add(uint64(bytes))
+}
+
+// extraReplayBytes returns how much larger an entry counts because it parks or loads keys. An imported key can have only 60 bytes
+// in the log, so a start would otherwise replay over a million of them.
+func extraReplayBytes(writes []state.ValueWrite) (bytes int) {
+	const eachRow = 128
+	for i := range writes {
+		if writes[i].Row != "" {
+			bytes += eachRow
+		}
+	}
+	return bytes
 }
 
 func (l *logSize) reset() {

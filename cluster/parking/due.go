@@ -20,8 +20,6 @@ import (
 const (
 	// minWindow also limits the timers of a class in one command. With 256, entries became so long that other calls took seconds.
 	minWindow = 32
-	// runBytes is roughly the memory of a timer's run.
-	runBytes = 2 << 10
 	// duePause is the shortest time between two searches that find nothing to load. A busy leader applies far more entries.
 	duePause = 5 * time.Millisecond
 	// afterAllRanks is the rank of a queue's position if the queue is empty.
@@ -116,16 +114,7 @@ func (l *dueLoader) nextDue(v state.View) (next state.Instant) {
 
 // updateWindow forgets the keys that no longer wait for a worker.
 func (c *dueClass) updateWindow(v state.View) {
-	c.waiting = slices.DeleteFunc(c.waiting, func(id state.KeyID) bool { return waitingRun(v, id) == nil })
-}
-
-// waitingRun returns the next run of a key if it waits for a worker, or nil. The call of a paused method is in nobody's way.
-func waitingRun(v state.View, id state.KeyID) *state.Run {
-	r := v.OldestKeyRun(id, state.KeyReady)
-	if r == nil || v.OldestKeyRun(id, state.KeyStaying) != nil || v.PauseOf(v.MustTaskRun(r.Tasks[0])) != nil {
-		return nil
-	}
-	return r
+	c.waiting = slices.DeleteFunc(c.waiting, func(id state.KeyID) bool { return fsm.RunWaitingForWorker(v, id) == nil })
 }
 
 // isDue reports whether the keys with a rank must be loaded. Only the keys of deleted tenants are read from [state.BySize].
@@ -140,7 +129,7 @@ func (l *dueLoader) indexesToRead(v state.View, class state.KeyID) []state.KeyIn
 	c, indexes := l.class(class), []state.KeyIndex{state.ByExpiry} // an expired key needs no memory
 	if _, isLive := v.LiveTenant(class.Tenant()); !isLive {
 		indexes = []state.KeyIndex{state.BySize}
-	} else if len(c.waiting) <= l.window(class)-minWindow/2 && l.hasMemoryForTimers(v, class) {
+	} else if len(c.waiting) <= l.window(class)-minWindow/2 && hasMemoryForTimers(v, class, (*l.usage.Load())[class].timerBytes) {
 		indexes = append(indexes, state.ByDelay, state.ByDate)
 	}
 	return slices.DeleteFunc(indexes, func(index state.KeyIndex) bool { return !isDue(v, index, c.positions[index].Rank) })
@@ -166,7 +155,7 @@ func measureClasses(v state.View) map[state.KeyID]classUsage {
 			if !id.HasSpaceOf(p.ID) {
 				break
 			}
-			if r := waitingRun(v, id); r != nil && !r.IsTimerCall() {
+			if r := fsm.RunWaitingForWorker(v, id); r != nil && !r.IsTimerCall() {
 				u.waitingKeys++
 			}
 		}
@@ -177,30 +166,6 @@ func measureClasses(v state.View) map[state.KeyID]classUsage {
 
 func (l *dueLoader) window(class state.KeyID) int {
 	return minWindow + (*l.usage.Load())[class].waitingKeys
-}
-
-// hasMemoryForTimers reports whether more timers of a class may start. The unfinished timers of a class never use more memory than
-// remains free, so a broken class doesn't stop the others. One share always remains for other calls.
-func (l *dueLoader) hasMemoryForTimers(v state.View, class state.KeyID) bool {
-	return (*l.usage.Load())[class].timerBytes < fsm.FreeStoredMemory(v, class.Tenant())-memoryShare(v)
-}
-
-// isCrowded reports whether the keys of a class should leave their workers after their timers. Otherwise, timers would fill
-// the memory with keys that wait for the end of their idle time.
-func (l *dueLoader) isCrowded(v state.View, class state.KeyID) bool {
-	allowed := new(v.Settings()).StoredMemory() / 4
-	if l.class(class).isBehind {
-		allowed = memoryShare(v)
-	}
-	if v.StoredTotal().MemoryBytes < allowed {
-		return false
-	}
-	for w := range v.WorkersOfClass(class.Tenant(), class.Space()) {
-		if w.Class(class.Space()).NeverEvicts {
-			return false
-		}
-	}
-	return true
 }
 
 // load proposes one command with due keys of the classes. If that fails, the positions stay as they were.
@@ -216,7 +181,7 @@ func (l *dueLoader) load(ctx context.Context, classes []*state.ParkedClass) erro
 	for i := 0; i < len(classes) && err == nil && !b.isFull(); i++ {
 		id := classes[i].ID
 		earlier[l.class(id)] = maps.Clone(l.class(id).positions)
-		if err = l.addDueKeys(b, id); l.isCrowded(r.View(), id) {
+		if err = l.addDueKeys(b, id); isCrowdedForTimers(r.View(), id, l.class(id).isBehind) {
 			crowded = append(crowded, string(id))
 		}
 	}

@@ -48,9 +48,10 @@ func (b *batch) add(id state.KeyID) error {
 
 func (b *batch) isFull() bool { return len(b.ids) >= maxKeysPerCommand || b.bytes >= maxHeadBytes }
 
-func (b *batch) remove(ids map[state.KeyID]bool) {
-	b.ids = slices.DeleteFunc(b.ids, func(id string) bool { return ids[state.KeyID(id)] })
-	b.read.Heads = slices.DeleteFunc(b.read.GetHeads(), func(h *limpetv1.ParkedHead) bool { return ids[state.KeyID(h.GetId())] })
+// remove takes the keys that have a size in ids out of the batch.
+func (b *batch) remove(ids map[state.KeyID]int) {
+	b.ids = slices.DeleteFunc(b.ids, func(id string) bool { return ids[state.KeyID(id)] > 0 })
+	b.read.Heads = slices.DeleteFunc(b.read.GetHeads(), func(h *limpetv1.ParkedHead) bool { return ids[state.KeyID(h.GetId())] > 0 })
 }
 
 func (b *batch) loadCommand(crowdedClasses ...string) fsm.Command {

@@ -28,9 +28,6 @@ const (
 	maxResidentDueKeys = 256
 )
 
-// memoryShare returns how much memory keys may need before the duty saves some, in bytes.
-func memoryShare(v state.View) int { return min(new(v.Settings()).StoredMemory()/8, 32<<20) }
-
 func searchPause(v state.View, idleTime time.Duration) time.Duration {
 	total := v.StoredTotal()
 	return min(minSearchPause, idleTime) + time.Duration(total.Keys-total.ParkedKeys)*pausePerKey
@@ -55,7 +52,7 @@ func (d *Duty) parkIdleKeys(ctx context.Context) {
 
 // chooseKeys returns the keys to park now.
 func chooseKeys(v state.View, idleTime time.Duration) (chosen []*state.StoredKey) {
-	soon := v.Now().Add(min(minResidence, idleTime) + searchPause(v, idleTime))
+	soon := v.At(v.Now().Add(min(minResidence, idleTime) + searchPause(v, idleTime))).Stamp()
 	var unused []*state.StoredKey
 	unusedBytes, dueSoon := 0, map[state.KeyID][]*state.StoredKey{}
 	for k := range v.ResidentKeys("", "") {
@@ -67,14 +64,13 @@ func chooseKeys(v state.View, idleTime time.Duration) (chosen []*state.StoredKey
 			continue
 		}
 		unused, unusedBytes = append(unused, k), unusedBytes+k.Memory()
-		if k.IsDueBy(v, soon) {
+		if k.IsDueAt(soon) {
 			dueSoon[k.ID.Class()] = append(dueSoon[k.ID.Class()], k)
 		} else if idle >= idleTime {
 			chosen = append(chosen, k)
 		}
 	}
-	// With several tenants, one of them can use only half of the limit.
-	if unusedBytes >= memoryShare(v) || v.StoredTotal().MemoryBytes > new(v.Settings()).StoredMemory()/3 {
+	if unusedBytes >= memoryShare(v) || isMemoryBusy(v) {
 		return unused
 	}
 	for _, class := range slices.Sorted(maps.Keys(dueSoon)) {

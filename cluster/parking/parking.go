@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -28,8 +29,6 @@ const (
 	retryPause = 20 * time.Millisecond
 	// failuresPerWarning is the number of failures in a row after which the duty warns.
 	failuresPerWarning = 500
-	// smallHeadBytes is the size up to which a head needs no more memory than the call that waits for it.
-	smallHeadBytes = 2 << 10
 )
 
 // Node contains the methods of a cluster's node that this package uses.
@@ -112,14 +111,14 @@ func (d *Duty) repeat(ctx context.Context, wake <-chan struct{}, idlePause time.
 	}
 }
 
-// loadAwaitedKeys continues after the last key of its previous command, so that all keys get their turn. While the keys of a tenant
-// fill their memory, its large heads stay on the disk.
+// loadAwaitedKeys continues after the last key of its previous command, so that all keys get their turn. It postpones heads for which
+// there is no memory.
 func (d *Duty) loadAwaitedKeys(ctx context.Context) {
 	var next state.KeyID
-	postponed := map[state.KeyID]bool{}
+	postponed := map[state.KeyID]int{} // the sizes of their heads
 	d.repeat(ctx, d.wakeAwaited, 0, func() (bool, error) {
 		v := d.cfg.Node.View()
-		maps.DeleteFunc(postponed, func(id state.KeyID, _ bool) bool { return !v.IsAwaited(id) || hasMemoryToLoad(v, id) })
+		maps.DeleteFunc(postponed, func(id state.KeyID, bytes int) bool { return !v.IsAwaited(id) || hasMemoryForHead(v, id, bytes) })
 		ids := nextAwaitedKeys(v, next, postponed)
 		if len(ids) == 0 {
 			return false, nil
@@ -129,37 +128,34 @@ func (d *Duty) loadAwaitedKeys(ctx context.Context) {
 			return false, err
 		}
 		next = ids[len(b.ids)-1] + "\x00"
+		var crowded []string
 		for _, h := range b.read.GetHeads() {
-			if id := state.KeyID(h.GetId()); len(h.GetHead()) > smallHeadBytes && !hasMemoryToLoad(v, id) {
-				postponed[id] = true
+			if id := state.KeyID(h.GetId()); !hasMemoryForHead(v, id, len(h.GetHead())) {
+				postponed[id] = len(h.GetHead())
+			} else if !slices.Contains(crowded, string(id.Class())) && isCrowdedForCalls(v, id.Class()) {
+				crowded = append(crowded, string(id.Class()))
 			}
 		}
 		if b.remove(postponed); len(b.ids) == 0 {
 			return true, nil
 		}
-		return true, propose(ctx, d.cfg.Node, b.loadCommand())
+		return true, propose(ctx, d.cfg.Node, b.loadCommand(crowded...))
 	})
 }
 
 // nextAwaitedKeys returns the awaited keys for one command. It begins at from, and continues at the first key.
-func nextAwaitedKeys(v state.View, from state.KeyID, postponed map[state.KeyID]bool) (ids []state.KeyID) {
+func nextAwaitedKeys(v state.View, from state.KeyID, postponed map[state.KeyID]int) (ids []state.KeyID) {
 	for round, start := range [...]state.KeyID{from, ""} {
 		for id := range v.AwaitedKeys("", start) {
 			if isRepeated := round > 0 && id >= from; isRepeated || len(ids) == maxKeysPerCommand {
 				break
 			}
-			if !postponed[id] {
+			if postponed[id] == 0 {
 				ids = append(ids, id)
 			}
 		}
 	}
 	return ids
-}
-
-// hasMemoryToLoad reports whether the tenant of a key has room for large heads. That is still true when its commits begin to fail,
-// so that calls can read and shrink keys.
-func hasMemoryToLoad(v state.View, id state.KeyID) bool {
-	return fsm.FreeStoredMemory(v, id.Tenant()) >= -memoryShare(v)
 }
 
 // propose returns a refusal as the error.

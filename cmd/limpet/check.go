@@ -383,8 +383,8 @@ func describeWorkflowProblem(p *limpetv1.WorkflowProblem) string {
 		class := p.GetWorkflow()[:max(0, strings.LastIndexByte(p.GetWorkflow(), '.'))]
 		return "has timers that keep failing; see `" + commandWithValue("limpet key list --stored {} --failing", class) + "`"
 	case limpetv1.ProblemTimersLate:
-		return "has timers that are over a minute late, because they wait behind others; add workers, or look for a paused or failing method with `" +
-			commandWithValue("limpet class get {}", p.GetWorkflow()) + "`"
+		return "has timers that are over a minute late, because they wait behind others or for stored-memory-bytes; `" +
+			commandWithValue("limpet class get {}", p.GetWorkflow()) + "` shows whether a method is paused, or workers are lacking"
 	case limpetv1.ProblemTimerWaits:
 		return "has timers that are due, but no connected worker has this method; start one, or delete their keys if the class is gone"
 	case limpetv1.ProblemCallsTimeOut:

@@ -56,7 +56,7 @@ func timerRow(t *limpetv1.TimerInfo) []string {
 		note = "no further try"
 	}
 	if t.GetProblem() != "" {
-		note += "; " + t.GetProblem()
+		note = strings.TrimPrefix(note+"; "+t.GetProblem(), "-; ")
 	} else if t.GetRetryUnixMs() != 0 {
 		note += "; `limpet run get RUN` shows the error"
 	}

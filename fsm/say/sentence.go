@@ -46,7 +46,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 
 	cause.KeyClosing:      {text: "its key {1q} is leaving worker {2q} ({3}) for the reason {4q}, and can't start anywhere before that worker has freed it"},
 	cause.KeyWorkerAway:   {text: "its key {1q} stays with worker {2q} ({3}), whose program is restarting"},
-	cause.KeyOnDisk:       {text: "the leader has not read its key {1q} from the disk yet"},
+	cause.KeyOnDisk:       {text: "the leader has not loaded its key {1q} from the disk yet"},
 	cause.KeyLineFull:     {text: "{2} older runs of its key {1q} have not started"},
 	cause.WorkersAtMax:    {text: "{2 suitable worker has|suitable workers have} no room for another key of the space {1q}"},
 	cause.WorkersKeepKeys: {text: "{2 suitable worker has|suitable workers have} no room for another key of the class {1q}, which evicts no keys"},

@@ -103,8 +103,8 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 		"An agent with `--state disk` restarts the program that has the state of the key. If the worker doesn't return, `limpet key release` lets the key go to another worker.",
 	},
 	cause.KeyOnDisk: {
-		Wait, "the leader has not read its key {1q} from the disk yet",
-		"the leader has read it, which takes milliseconds unless the keys in use fill stored-memory-bytes", diagnosticCommand("limpet check"), "",
+		Wait, "the leader has not loaded its key {1q} from the disk yet",
+		"the leader has loaded it, which takes milliseconds unless the keys in use fill stored-memory-bytes", diagnosticCommand("limpet check"), "",
 	},
 	cause.KeyLineFull: {Wait, "{2} older runs of its key {1q} have not started", "one of them starts or ends", diagnosticCommand("limpet key get {1}"), ""},
 	cause.WorkersAtMax: {
@@ -231,7 +231,7 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 	},
 	cause.BehindInQueue: {
 		Wait, pinnedToText + ", and the task is next in the queue of that worker", "the leader assigns the next tasks", diagnosticCommand(getPinnedWorkerCommand),
-		"Other tasks that wait for the same workers come first: tasks with a higher priority, then tasks of older runs. `limpet explain` shows the position in the queue.",
+		"Other tasks that wait for the same workers come first: tasks with a higher priority, then tasks of older runs. `limpet explain` shows the position in the queue. A call can also wait for its key to be loaded from the disk.",
 	},
 	cause.NextInLine: {Wait, "{1 worker has|workers have} room, and the task is among the next to be assigned", "the leader assigns the next tasks", command{}, ""},
 

@@ -162,21 +162,21 @@ func (k *StoredKey) deadlines() (at, date Instant) {
 	return at, date
 }
 
-// IsDueBy reports whether a timer of the key or its expiry is due by a cluster time, if the wall clock doesn't jump.
-func (k *StoredKey) IsDueBy(v View, by Instant) bool {
+// IsDueAt reports whether a timer of the key or its expiry is due at a time.
+func (k *StoredKey) IsDueAt(now Stamp) bool {
 	at, date := k.deadlines()
-	return v.isDueBy(at, date, by)
+	return isDue(at, date, now)
 }
 
-// IsDueBy is like [StoredKey.IsDueBy], for one timer.
-func (t *KeyTimer) IsDueBy(v View, by Instant) bool {
+// IsDueAt reports whether the timer must have started a run at a time.
+func (t *KeyTimer) IsDueAt(now Stamp) bool {
 	at, date := t.deadlines()
-	return v.isDueBy(at, date, by)
+	return isDue(at, date, now)
 }
 
-func (v View) isDueBy(at, date, by Instant) bool {
-	isDelayOver := at != 0 && at <= by
-	isDateReached := date != 0 && int64(date) <= v.Wall()+int64(by.Sub(v.Now()))
+func isDue(at, date Instant, now Stamp) bool {
+	isDelayOver := at != 0 && at <= now.Instant
+	isDateReached := date != 0 && int64(date) <= now.Wall
 	return isDelayOver || isDateReached
 }
 

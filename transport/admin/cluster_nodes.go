@@ -66,8 +66,8 @@ func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterSt
 func (s *Service) addProblems(ctx context.Context, own state.TenantID, out *limpetv1.GetClusterStatusResponse) error {
 	keys, done, err := s.readKeys(ctx)
 	if err != nil { // operators need the health of the nodes most when a disk stalls
-		s.calls.Warn(ctx, "classes and workflows were not checked: "+err.Error())
-		return nil
+		s.calls.Warn(ctx, "the keys on the disk were not checked: "+err.Error())
+		keys, done = state.KeyReader{View: s.view(), Rows: noRows{}}, func() {}
 	}
 	defer done()
 	if out.Problems, out.MoreProblems, err = s.findWorkflowProblems(ctx, keys); err == nil {
@@ -75,6 +75,12 @@ func (s *Service) addProblems(ctx context.Context, own state.TenantID, out *limp
 	}
 	return err
 }
+
+// noRows hides all parked keys from a search for problems.
+type noRows struct{}
+
+// FirstRow implements state.RowReader.
+func (noRows) FirstRow(_, _ string) (string, []byte, error) { return "", nil, nil }
 
 // latestBackupMillis returns the time of the latest automatic or manual backup, or 0. operator is the tenant that operates the cluster.
 func latestBackupMillis(v state.View, operator state.TenantID, nodes []clusterapi.NodeStatus) (latest int64) {

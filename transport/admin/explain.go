@@ -183,7 +183,7 @@ func (s *Service) explainKey(ctx context.Context, v state.View, tenant state.Ten
 	return out, nil
 }
 
-// failingTimerFacts describes the first timers of a key that have failed, if the caller may read stored state.
+// failingTimerFacts describes the first timers of a key that have failed or are late, if the caller may read stored state.
 func failingTimerFacts(ctx context.Context, v state.View, id state.KeyID) (out []*limpetv1.ExplainedFact) {
 	const maxListedTimers = 5
 	k, ok := v.StoredKey(id)
@@ -191,11 +191,11 @@ func failingTimerFacts(ctx context.Context, v state.View, id state.KeyID) (out [
 		return nil
 	}
 	for _, t := range class.DescribeStoredKey(v, k, false).GetTimers() {
-		if t.GetFailures() == 0 {
+		if t.GetFailures() == 0 && t.GetProblem() == "" {
 			continue
 		}
 		if len(out) == maxListedTimers {
-			return append(out, &limpetv1.ExplainedFact{Topic: "timers", Text: "more timers have failed; `limpet key get` lists all"})
+			return append(out, &limpetv1.ExplainedFact{Topic: "timers", Text: "more timers have failed or are late; `limpet key get` lists all"})
 		}
 		next, details := "has no further try", "see `limpet explain "+t.GetRunId()+"`"
 		if t.GetIsRunning() {
@@ -204,6 +204,9 @@ func failingTimerFacts(ctx context.Context, v state.View, id state.KeyID) (out [
 			next = "tries again in " + max(0, time.UnixMilli(t.GetRetryUnixMs()).Sub(time.Unix(0, v.Wall()))).Round(time.Second).String()
 		}
 		text := fmt.Sprintf("%q (method `%s`) has failed %d time(s), and %s; %s", t.GetName(), t.GetMethod(), t.GetFailures(), next, cmp.Or(t.GetProblem(), details))
+		if t.GetFailures() == 0 {
+			text = fmt.Sprintf("%q (method `%s`): %s", t.GetName(), t.GetMethod(), t.GetProblem())
+		}
 		out = append(out, &limpetv1.ExplainedFact{Topic: "timers", Text: text})
 	}
 	return out

@@ -2,6 +2,7 @@ package admin_test
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -70,5 +71,8 @@ func TestBacklogOfParkedTimersIsAProblem(t *testing.T) {
 		wantMessages(t, "after 59 s", c.check().GetProblems())
 		c.cluster.Advance(2 * time.Second)
 		wantMessages(t, "after 61 s", c.check().GetProblems(), &limpetv1.WorkflowProblem{Tenant: "default", Workflow: "chat", Code: limpetv1.ProblemTimersLate})
+		if got, err := c.admin.Explain(c.ctx, &limpetv1.ExplainRequest{Id: "chat/ann"}); !strings.Contains(fmt.Sprint(got.GetFacts()), "it is late") {
+			t.Errorf("got %v, %v; want a late timer", got, err)
+		}
 	})
 }

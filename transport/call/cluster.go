@@ -175,7 +175,8 @@ func (d *Cluster) AddParkedKey(ctx context.Context, v state.View, id state.KeyID
 	if err != nil {
 		return v, err
 	}
-	if k, exists := current.StoredKey(id); exists && !current.KeyHasRuns(id) { // v may lack the runs of its timers
+	isRunning := func(t state.KeyTimer) bool { return t.IsRunning }
+	if k, exists := current.StoredKey(id); exists && !slices.ContainsFunc(k.Timers, isRunning) { // v may lack their runs
 		return v.WithStoredKey(k), nil
 	}
 	return v, nil

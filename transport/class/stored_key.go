@@ -25,6 +25,8 @@ const (
 	defaultStoredKeysPerPage = 100
 	// maxPageBytes ends a page early. With one more key, the page still fits into a gRPC message of 4 MiB.
 	maxPageBytes = 2 << 20
+	// minLateness is how long a timer must have been due without a run before it is described as late.
+	minLateness = 5 * time.Second
 )
 
 // CheckStoredKey returns an error if the name of a class or its key is invalid.
@@ -148,6 +150,8 @@ func DescribeStoredKey(view state.View, k *state.StoredKey, withValues bool) *li
 			info.RetryUnixMs = unixMillis(t.DueAt)
 		}
 		switch {
+		case t.IsDueAt(state.Stamp{Instant: view.Now().Add(-minLateness), Wall: view.Wall() - int64(minLateness)}):
+			info.Problem = "it is late, and waits behind other timers of its class; see `limpet check`"
 		case t.Problem == nil:
 		case t.Problem.Code == cause.MethodNotStored: // this sentence has no subject
 			info.Problem = "the method " + t.Method + " " + say.Reason(*t.Problem)

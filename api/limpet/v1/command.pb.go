@@ -10058,7 +10058,7 @@ type LoadKeys struct {
 	// As in ParkKeys. The list can contain keys that have no data.
 	Ids  []string   `protobuf:"bytes,1,rep,name=ids,proto3" json:"ids,omitempty"`
 	Read *HeadsRead `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
-	// Classes whose keys leave their worker after the timers that this command starts. Each is an ID with an empty key.
+	// Classes whose loaded keys leave their worker after their present calls. Each is an ID with an empty key.
 	CrowdedClasses []string `protobuf:"bytes,3,rep,name=crowded_classes,json=crowdedClasses,proto3" json:"crowded_classes,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache

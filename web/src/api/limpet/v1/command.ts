@@ -1714,7 +1714,7 @@ export interface LoadKeys {
   read?:
     | HeadsRead
     | undefined;
-  /** Classes whose keys leave their worker after the timers that this command starts. Each is an ID with an empty key. */
+  /** Classes whose loaded keys leave their worker after their present calls. Each is an ID with an empty key. */
   crowdedClasses: string[];
 }
 
