@@ -22,6 +22,8 @@ const (
 	minWindow = 32
 	// duePause is the shortest time between two searches that find nothing to load. A busy leader applies far more entries.
 	duePause = 5 * time.Millisecond
+	// maxBacklogPause limits the pause between two commands of a backlog, which is as long as the first one took.
+	maxBacklogPause = 250 * time.Millisecond
 	// afterAllRanks is the rank of a queue's position if the queue is empty.
 	afterAllRanks = math.MaxInt64
 )
@@ -63,8 +65,13 @@ func (d *Duty) loadDueKeys(ctx context.Context) {
 			return false, nil
 		}
 		l.turns++ // each class is the first in its turn, because one class can fill the command
-		first := l.turns % len(ready)
-		return true, l.load(ctx, slices.Concat(ready[first:], ready[:first]))
+		first, began := l.turns%len(ready), time.Now()
+		err := l.load(ctx, slices.Concat(ready[first:], ready[:first]))
+		if slices.ContainsFunc(ready, func(p *state.ParkedClass) bool { return l.class(p.ID).isBehind }) {
+			// Starting a call is cheaper than finishing it. Without this pause, a busy cluster would fill all slots of the workers.
+			sleep(ctx, min(time.Since(began), maxBacklogPause))
+		}
+		return true, err
 	})
 }
 
