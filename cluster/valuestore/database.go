@@ -115,8 +115,8 @@ func (d *database) newOptions() *pebble.Options {
 	o := &pebble.Options{
 		FS: watchedFS{d.store.fs, d}, Logger: pebbleLogger{d}, FormatMajorVersion: format, DisableWAL: true,
 		// Without cgo, the cache and the tables in memory are on Go's heap, so they count towards the node's memory limit.
-		// The operating system caches the files too.
-		CacheSize: 16 << 20, MemTableSize: 16 << 20, MemTableStopWritesThreshold: 3,
+		// pebble subtracts these tables from CacheSize, usually two. The operating system caches the files too.
+		CacheSize: 64 << 20, MemTableSize: 16 << 20, MemTableStopWritesThreshold: 3,
 		MaxOpenFiles: netlimit.DivideDescriptors().Peers,
 		// With the defaults of these three values, small commits need five times as much processor time.
 		L0CompactionThreshold: 16, LBaseMaxBytes: 16 << 20, FlushSplitBytes: 1 << 30,
