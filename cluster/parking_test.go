@@ -6,9 +6,11 @@ import (
 	"io"
 	"slices"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/google/uuid"
 	"google.golang.org/protobuf/proto"
 
@@ -28,11 +30,17 @@ type parkingCluster struct {
 	tenant string
 }
 
-func startParkingCluster(t *testing.T, parkAfter time.Duration) *parkingCluster {
+func startParkingCluster(t *testing.T, parkAfter time.Duration, tweaks ...func(*Config)) *parkingCluster {
 	t.Helper()
 	b := &parkingCluster{tenant: clustertest.Bootstrap().GetBootstrap().GetTenantId()}
-	b.testCluster = startTestCluster(t, 3, func(c *Config) { c.ParkAfter, c.CheckSpeculation, c.Lease.TTL = parkAfter, false, time.Hour })
+	b.testCluster = startTestCluster(t, 3, func(c *Config) {
+		c.ParkAfter, c.CheckSpeculation, c.Lease.TTL = parkAfter, false, time.Hour
+		for _, tweak := range tweaks {
+			tweak(c)
+		}
+	})
 	worker := clustertest.RegisterWorker(1)
+	worker.GetRegisterWorker().Labels = []*limpetv1.Label{{Key: limpetv1.StickyKeyPrefix + "chat", Text: "free=chat-free state=memory"}}
 	for _, name := range []string{"cart.a", "chat.a", "chat.b"} {
 		class, action := name[:4], name+":"+name[5:]+limpetv1.StoredActionSuffix
 		encoded, _ := proto.Marshal(&limpetv1.WorkflowDefinition{
@@ -45,7 +53,7 @@ func startParkingCluster(t *testing.T, parkAfter time.Duration) *parkingCluster 
 		b.apply(&limpetv1.Command{Kind: &limpetv1.Command_PutWorkflow{PutWorkflow: &limpetv1.PutWorkflow{
 			TenantId: b.tenant, WorkflowId: uuid.NewString(), VersionId: uuid.NewString(), Definition: encoded,
 		}}})
-		worker.GetRegisterWorker().Actions = append(worker.GetRegisterWorker().Actions, action)
+		worker.GetRegisterWorker().Actions = append(worker.GetRegisterWorker().Actions, name+":"+name[5:], action)
 	}
 	b.apply(worker)
 	at := b.follower()
@@ -315,7 +323,7 @@ func TestOnlyLargeHeadsWaitForMemory(t *testing.T) {
 		large.Timers[0].Argument = strconv.Quote(clustertest.RandomText(1, 100<<10))
 		b.importKeys("chat", "large", 2, large)
 		b.importKeys("chat", "small", 1, stateKeptFor(0))
-		b.setMaxLiveBytes(150 << 10)
+		b.setMaxLiveBytes(170 << 10)
 		for _, key := range []string{"large0", "large1", "new", "small0"} {
 			b.call(key)
 			time.Sleep(moment)
@@ -335,5 +343,24 @@ func TestTimersGetAsManyPlacesAsWaitingCalls(t *testing.T) {
 			b.call(strconv.Itoa(i))
 		}
 		b.wantAfter(2*time.Second, keyCounts{32 + 50, 118, 32 + 50 + 50})
+	})
+}
+
+func TestLeaderThatCantLoadKeysStepsDown(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		disks := &faultyDisks{}
+		b := startParkingCluster(t, 0, disks.configure)
+		stall := sync.OnceFunc(func() { time.Sleep(8 * time.Second) })
+		disks.set(b.leader().Name(), func(op errorfs.Op) error {
+			if op.Kind == errorfs.OpMkdirAll { // the writer creates the live database
+				stall()
+			}
+			return nil
+		})
+		b.importKeys("chat", "", 1, stateKeptFor(0))
+		b.call("0")
+		time.Sleep(3 * time.Second)
+		testkit.Takes(t, 0, func() { b.wantAfter(0, keyCounts{1, 0, 1}) })
+		time.Sleep(5 * time.Second)
 	})
 }

@@ -198,7 +198,7 @@ func positionOfRun(v state.View, p *runPlan) state.Seq {
 }
 
 // catchUpBeforeRuns does what would have happened to the key k before its waiting runs arrived, if k had been resident: it expires,
-// or its timers start ahead of these runs. The next entry fires later timers.
+// or its timers start in their places among these runs.
 func (m *Machine) catchUpBeforeRuns(k *state.StoredKey) {
 	s := m.st
 	waiting := slices.Collect(s.KeyRuns(k.ID, state.KeyDeferred))
@@ -217,6 +217,8 @@ func (m *Machine) catchUpBeforeRuns(k *state.StoredKey) {
 		}
 		if later := slices.IndexFunc(waiting, isLater); later >= 0 {
 			m.startTimer(k.ID, i, t, waiting[later].Seq-limpetv1.MaxKeyTimers+state.Seq(i))
+		} else if t.IsDueAt(s.Stamp()) {
+			m.startTimer(k.ID, i, t, 0)
 		}
 	}
 	for m.limits.StartNextRun() { // otherwise, the new runs would ask for their turn only at the end of the command

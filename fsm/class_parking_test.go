@@ -186,7 +186,7 @@ func TestCallsOfParkedKeys(t *testing.T) {
 			trigger r c.a sticky=c/2
 			jump 5m
 			load c/2
-			sleep 0s
+			? timers c/2 => t running
 			? r.a => ASSIGNED...`},
 		{"a late retry doesn't take the state from a call that came in time", `
 			import c/2 n=2 keep=1s

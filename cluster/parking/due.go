@@ -67,7 +67,7 @@ func (d *Duty) loadDueKeys(ctx context.Context) {
 		l.turns++ // each class is the first in its turn, because one class can fill the command
 		first, began := l.turns%len(ready), time.Now()
 		err := l.load(ctx, slices.Concat(ready[first:], ready[:first]))
-		if slices.ContainsFunc(ready, func(p *state.ParkedClass) bool { return l.class(p.ID).isBehind }) {
+		if err == nil && slices.ContainsFunc(ready, func(p *state.ParkedClass) bool { return l.class(p.ID).isBehind }) {
 			// Starting a call is cheaper than finishing it. Without this pause, a busy cluster would fill all slots of the workers.
 			sleep(ctx, min(time.Since(began), maxBacklogPause))
 		}

@@ -10,8 +10,8 @@ import (
 //
 //  1. Keys that are loaded for timers leave their workers after these calls. Their class is "crowded".
 //  2. So do keys that are loaded for other calls.
-//  3. Each class gets only about one window of unfinished timers.
-//  4. Above the limit, where commits can't grow keys any more, timers and large heads wait. At twice the limit, all heads wait.
+//  3. Timers wait, first in the classes with many unfinished ones.
+//  4. Above the limit, where commits can't grow keys any more, large heads wait, and at last all heads.
 
 const (
 	// runBytes is roughly the memory of a run.
@@ -39,22 +39,25 @@ func isCrowdedForCalls(v state.View, class state.KeyID) bool {
 	return fsm.FreeStoredMemory(v, class.Tenant()) < 2*memoryShare(v) && canEvict(v, class)
 }
 
-func canEvict(v state.View, class state.KeyID) bool {
+// canEvict is false for a class without workers, whose options are unknown.
+func canEvict(v state.View, class state.KeyID) (hasWorker bool) {
 	for w := range v.WorkersOfClass(class.Tenant(), class.Space()) {
 		if w.Class(class.Space()).NeverEvicts {
 			return false
 		}
+		hasWorker = true
 	}
-	return true
+	return hasWorker
 }
 
 // hasMemoryForTimers reports whether more timers of a class may start, whose unfinished timers need timerBytes. They never get more
 // memory than remains free for others, so a broken class doesn't stop the other classes.
 func hasMemoryForTimers(v state.View, class state.KeyID, timerBytes int) bool {
-	if timerBytes < fsm.FreeStoredMemory(v, class.Tenant())-memoryShare(v) {
+	free, share := fsm.FreeStoredMemory(v, class.Tenant()), memoryShare(v)
+	if timerBytes < free-share {
 		return true
 	}
-	return timerBytes < minWindow*runBytes && hasMemoryToLoad(v, class) && canEvict(v, class)
+	return timerBytes < minWindow*runBytes && free > share/2 && canEvict(v, class)
 }
 
 // hasMemoryToLoad reports whether the tenant of a key is below step 4. That is still true when its commits begin to fail, so that
@@ -65,6 +68,6 @@ func hasMemoryToLoad(v state.View, id state.KeyID) bool {
 
 // hasMemoryForHead reports whether a head of the given size may be loaded for a call.
 func hasMemoryForHead(v state.View, id state.KeyID, bytes int) bool {
-	isSmallAndFits := bytes <= runBytes && v.StoredTotal().MemoryBytes < 2*memoryLimit(v)
+	isSmallAndFits := bytes <= runBytes && fsm.FreeStoredMemory(v, id.Tenant()) >= -memoryLimit(v)/4
 	return isSmallAndFits || hasMemoryToLoad(v, id)
 }

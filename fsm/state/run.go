@@ -69,7 +69,7 @@ type Run struct {
 	Tenant   TenantID
 	Workflow WorkflowID
 	Version  VersionID
-	Seq      Seq // position in the list of runs, which is ordered by creation
+	Seq      Seq // position in the list of runs, which is ordered by creation, except for late timers of parked keys
 	Status   Status
 	// OnLost is the policy for a lost worker that the trigger contained. 0 means that the policy of the workflow
 	// applies.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
@@ -90,7 +91,7 @@ func (in *snapshotLoader) loadHeader(body []byte) error {
 	if later := in.after.Instant.Sub(h.Instant); later > 0 {
 		h.Instant, h.Wall = in.after.Instant, in.after.Wall
 		in.codec.Move(int64(later))
-		if h.ValueBytes > 0 { // otherwise, there are no rows, and the level may not have this field
+		if int(h.Level) >= feature.ParkedKeys.Level() {
 			h.MovedByRestores += int64(later)
 		}
 	}

@@ -808,7 +808,7 @@ type TimerInfo struct {
 	Failures int32 `protobuf:"varint,8,opt,name=failures,proto3" json:"failures,omitempty"`
 	// The time of the next try after a failure; otherwise 0.
 	RetryUnixMs int64 `protobuf:"varint,9,opt,name=retry_unix_ms,json=retryUnixMs,proto3" json:"retry_unix_ms,omitempty"`
-	// Why the latest try could not start a run; otherwise empty.
+	// Why the latest try could not start a run, or that the next one is late; otherwise empty.
 	Problem string `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"`
 	// A UUID that the method gets in all tries of the timer. It is empty before the first try.
 	CallId string `protobuf:"bytes,11,opt,name=call_id,json=callId,proto3" json:"call_id,omitempty"`

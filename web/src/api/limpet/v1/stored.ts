@@ -158,7 +158,7 @@ export interface TimerInfo {
   failures: number;
   /** The time of the next try after a failure; otherwise 0. */
   retryUnixMs: string;
-  /** Why the latest try could not start a run; otherwise empty. */
+  /** Why the latest try could not start a run, or that the next one is late; otherwise empty. */
   problem: string;
   /** A UUID that the method gets in all tries of the timer. It is empty before the first try. */
   callId: string;
