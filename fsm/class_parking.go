@@ -221,8 +221,7 @@ func (m *Machine) catchUpBeforeRuns(k *state.StoredKey) {
 			m.startTimer(k.ID, i, t, 0)
 		}
 	}
-	for m.limits.StartNextRun() { // otherwise, the new runs would ask for their turn only at the end of the command
-	}
+	m.queueNewRunsNow()
 }
 
 // releaseAfterRuns makes a key leave its worker after the last of its ready runs.

@@ -817,6 +817,13 @@ func (m *Machine) finishCommand() {
 	m.startCleanups()
 }
 
+// queueNewRunsNow queues the task runs of new runs with limits before the end of the command, so that these runs can be admitted
+// ahead of others. The command must not have freed a place.
+func (m *Machine) queueNewRunsNow() {
+	for m.limits.StartNextRun() {
+	}
+}
+
 // handlePendingChanges restores evicted task runs, applies the policies for lost workers, settles sticky keys, and admits
 // runs that wait at limits. Each of these can cause the others, so it repeats them until no work is left.
 func (m *Machine) handlePendingChanges() {
