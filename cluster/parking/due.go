@@ -18,13 +18,13 @@ import (
 // behind few of them. If other calls wait too, the window grows by their number, so that timers get half of the workers' time.
 
 const (
-	// minWindow also limits the timers of a class in one command. With 256, entries became so long that other calls took seconds.
+	// minWindow is the smallest window. It also limits the timers of a class in one command, because long entries delay other calls.
 	minWindow = 32
 	// duePause is the shortest time between two searches that find nothing to load. A busy leader applies far more entries.
 	duePause = 5 * time.Millisecond
-	// maxBacklogPause limits the pause between two commands of a backlog, which is as long as the first one took.
+	// maxBacklogPause limits the pause between two commands of a backlog. The pause is as long as the previous command took.
 	maxBacklogPause = 250 * time.Millisecond
-	// afterAllRanks is the rank of a queue's position if the queue is empty.
+	// afterAllRanks is the rank of the position in an empty index.
 	afterAllRanks = math.MaxInt64
 )
 

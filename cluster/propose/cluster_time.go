@@ -82,7 +82,7 @@ func (p *Proposer) isIdleEntryDue() bool {
 	return ok && next <= p.cfg.Clock.Now()
 }
 
-// SetParkedDue sets the next deadline of a parked key, which the state doesn't contain. 0 means that there is none.
+// SetParkedDue sets the next deadline of a parked key, which the state doesn't contain. 0 means no deadline.
 func (p *Proposer) SetParkedDue(at state.Instant) {
 	if p.parkedDue.Swap(int64(at)) != int64(at) {
 		signal(p.queue.wake)
