@@ -56,7 +56,7 @@ func freezeMajority(ctx context.Context, l *Lab) error {
 	if err != nil {
 		return err
 	}
-	w, _, err := l.awaitWorkerAt(ctx, acceptAnyNode)
+	w, _, err := l.awaitWorkerWithIdentity(ctx)
 	if err != nil {
 		return err
 	}

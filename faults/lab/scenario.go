@@ -150,18 +150,18 @@ func checkSingleWorker(worker string, out map[string]taskResult) error {
 	return nil
 }
 
-// awaitWorkerAt waits until there is a live worker that keeps its id after a restart and is connected to a suitable node.
-// The function accept reports whether a node is suitable. awaitWorkerAt returns the worker and its process.
-func (l *Lab) awaitWorkerAt(ctx context.Context, accept func(node string) bool) (found *limpetv1.WorkerInfo, process *workerProcess, err error) {
+// awaitWorkerWithIdentity waits until there is a live, connected worker that keeps its id after a restart. It returns the worker and
+// its process.
+func (l *Lab) awaitWorkerWithIdentity(ctx context.Context) (found *limpetv1.WorkerInfo, process *workerProcess, err error) {
 	const patience = 30 * time.Second
-	err = waitUntil(ctx, patience, "a live worker at such a node", func() bool {
+	err = waitUntil(ctx, patience, "a live worker with an identity", func() bool {
 		all, err := l.workers(ctx)
 		if err != nil {
 			return false
 		}
 		for _, w := range all {
 			for _, c := range l.workerProcesses {
-				if c.Name == processOf(w) && c.Identities && !c.agent && w.GetLease() == "live" && accept(w.GetNode()) {
+				if c.Name == processOf(w) && c.Identities && !c.agent && w.GetLease() == "live" && w.GetNode() != "" {
 					found, process = w, c
 					return true
 				}
@@ -172,7 +172,26 @@ func (l *Lab) awaitWorkerAt(ctx context.Context, accept func(node string) bool) 
 	return found, process, err
 }
 
-func acceptAnyNode(string) bool { return true }
+// awaitWorkerAtFollower returns a worker with an identity, and the leader, which is not the worker's node. Workers choose their nodes
+// at random, so it may have to transfer the leadership.
+func (l *Lab) awaitWorkerAtFollower(ctx context.Context) (*limpetv1.WorkerInfo, *node, error) {
+	w, _, err := l.awaitWorkerWithIdentity(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	leader, err := l.leader(ctx)
+	if err != nil || leader.name != w.GetNode() {
+		return w, leader, err
+	}
+	if _, err = leader.admin().TransferLeadership(l.asAdmin(ctx), &limpetv1.TransferLeadershipRequest{}); err != nil {
+		return nil, nil, fmt.Errorf("transfer the leadership: %w", err)
+	}
+	if err = l.awaitOtherLeader(ctx, leader); err != nil {
+		return nil, nil, err
+	}
+	leader, err = l.leader(ctx)
+	return w, leader, err
+}
 
 // awaitOtherLeader waits until a node other than old is the leader.
 func (l *Lab) awaitOtherLeader(ctx context.Context, old *node) error {

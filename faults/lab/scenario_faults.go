@@ -71,7 +71,7 @@ func killWorkerAndLeader(ctx context.Context, l *Lab) error {
 		if err != nil {
 			return err
 		}
-		w, process, err := l.awaitWorkerAt(ctx, acceptAnyNode)
+		w, process, err := l.awaitWorkerWithIdentity(ctx)
 		if err != nil {
 			return err
 		}
@@ -112,11 +112,7 @@ func cutOffPinnedWorker(ctx context.Context, l *Lab) error {
 	if err != nil {
 		return err
 	}
-	leader, err := l.leader(ctx)
-	if err != nil {
-		return err
-	}
-	w, _, err := l.awaitWorkerAt(ctx, func(node string) bool { return node != leader.name && node != "" })
+	w, leader, err := l.awaitWorkerAtFollower(ctx)
 	if err != nil {
 		return err
 	}
@@ -237,7 +233,7 @@ func freezeUntilTasksMove(ctx context.Context, l *Lab) error {
 	if err != nil {
 		return err
 	}
-	w, process, err := l.awaitWorkerAt(ctx, acceptAnyNode)
+	w, process, err := l.awaitWorkerWithIdentity(ctx)
 	if err != nil {
 		return err
 	}
@@ -285,10 +281,13 @@ func restartNodeWithoutLog(ctx context.Context, l *Lab) error {
 	if err != nil {
 		return err
 	}
-	away := l.followers(leader)[0]
-	w, _, err := l.awaitWorkerAt(ctx, func(node string) bool { return node != away.name })
+	w, _, err := l.awaitWorkerWithIdentity(ctx)
 	if err != nil {
 		return err
+	}
+	away := l.followers(leader)[0]
+	if away.name == w.GetNode() {
+		away = l.followers(leader)[1]
 	}
 	var ref *limpet.RunRef
 	err = l.withFault(ctx, nodeKill, away.name, func() (func(), error) {
@@ -335,11 +334,7 @@ func killLeaderDuringDrain(ctx context.Context, l *Lab) error {
 	if err != nil {
 		return err
 	}
-	leader, err := l.leader(ctx)
-	if err != nil {
-		return err
-	}
-	w, _, err := l.awaitWorkerAt(ctx, func(node string) bool { return node != leader.name })
+	w, leader, err := l.awaitWorkerAtFollower(ctx)
 	if err != nil {
 		return err
 	}
