@@ -107,8 +107,8 @@ func (c *sharedCallChecker) hasRun(key string, matches func(*keyRun) bool) bool 
 	return false
 }
 
-// checkGrace is called when a worker loses a call because its key must leave. If the worker's drain ends e.Limit later, the
-// call gets at most a quarter of the time until then.
+// checkGrace is called when a worker loses a call because its key must leave. If the grace began in a drain whose deadline
+// is e.Limit later, the call gets at most a quarter of the time until then.
 func (c *sharedCallChecker) checkGrace(r *keyRun, e history.Event) {
 	since, isClosing := c.closing[r.key]
 	grace := sharedGrace

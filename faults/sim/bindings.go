@@ -115,6 +115,9 @@ func (d *entryDiff) releasesKey(b *state.Binding) bool {
 
 // recordBindingChange records that a key begins or ceases to close, or that its worker has got a new fence.
 func (d *entryDiff) recordBindingChange(old, b *state.Binding) {
+	if old.SharedUntil == 0 && b.SharedUntil != 0 {
+		d.noteGraceStart(b)
+	}
 	e := history.Event{Kind: history.KeyClosing, Key: b.ID.Name(), Worker: string(b.Worker), Fence: b.Fence, Cause: b.End.String(), Since: d.at}
 	if b.End == 0 {
 		e.Kind = history.KeyOpened

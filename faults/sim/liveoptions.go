@@ -90,10 +90,21 @@ func hasKeyLeft(t *state.TaskRun, attempt int32) bool {
 	return slices.ContainsFunc(t.Events(), func(e taskevent.Event) bool { return e.Attempt == attempt && e.Cause == cause.KeyLeft })
 }
 
-// timeLeftInDrain returns the time until the deadline of a worker's drain. It returns 0 without a deadline.
-func (d *entryDiff) timeLeftInDrain(id state.WorkerID) time.Duration {
-	if w, ok := d.before.Worker(id); ok && w.DrainBy != 0 {
-		return max(1, w.DrainBy.Sub(d.view.Now()))
+// noteGraceStart remembers the deadline of the drain in which the shared calls of a key get their grace. A later resume doesn't
+// lengthen the grace.
+func (d *entryDiff) noteGraceStart(b *state.Binding) {
+	delete(d.observer.drainsAtGrace, b.ID)
+	for _, v := range []state.View{d.before, d.view} {
+		if w, ok := v.Worker(b.Worker); ok && w.DrainBy != 0 {
+			d.observer.drainsAtGrace[b.ID] = w.DrainBy
+		}
+	}
+}
+
+// timeLeftInDrain returns the time until the deadline that noteGraceStart has noted for the key of a run, or 0 without one.
+func (d *entryDiff) timeLeftInDrain(run state.RunID) time.Duration {
+	if deadline, ok := d.observer.drainsAtGrace[d.before.MustRun(run).Sticky.ID]; ok {
+		return max(1, deadline.Sub(d.view.Now()))
 	}
 	return 0
 }

@@ -54,6 +54,7 @@ type observer struct {
 	lastIndex      uint64
 	indexes        map[string]uint64 // node -> index of its newest entry
 	timesByInstant map[state.Instant]time.Duration
+	drainsAtGrace  map[state.KeyID]state.Instant // see noteGraceStart
 	lastSeen       lastSeen
 	newest         latestState
 	parkedRows     memvalues.Store // the rows of the parked keys in newest
@@ -76,6 +77,7 @@ func newObserver(rec *history.Recorder, lease cluster.LeaseConfig, fail func(for
 		rec: rec, clocks: map[string]clockError{}, wallReads: map[wallKey]time.Duration{}, proposers: map[[2]uint64]string{},
 		termStarts: map[uint64]time.Duration{}, indexes: map[string]uint64{}, leaseHistory: newLeaseHistory(), leaseChanges: map[string]time.Duration{}, timesByInstant: map[state.Instant]time.Duration{},
 		lossCauses: map[state.WorkerID]cause.Lease{}, lastSeen: newLastSeen(), commands: map[string]int{}, unchecked: map[string]bool{}, fail: fail, lease: lease,
+		drainsAtGrace: map[state.KeyID]state.Instant{},
 	}
 }
 
@@ -405,7 +407,7 @@ func (d *entryDiff) recordTask(old, t *state.TaskRun) {
 			e.Output, e.Attempt = string(t.Output), t.Attempt
 		}
 		if hasKeyLeft(t, old.Attempt) {
-			e.Cause, e.Limit = history.KeyLeft, d.timeLeftInDrain(old.Worker)
+			e.Cause, e.Limit = history.KeyLeft, d.timeLeftInDrain(t.Run)
 		}
 		d.ends = append(d.ends, e)
 	}
