@@ -40,6 +40,7 @@ func startParkingCluster(t *testing.T, parkAfter time.Duration, tweaks ...func(*
 		}
 	})
 	worker := clustertest.RegisterWorker(1)
+	worker.GetRegisterWorker().Identity = "one"
 	worker.GetRegisterWorker().Labels = []*limpetv1.Label{{Key: limpetv1.StickyKeyPrefix + "chat", Text: "free=chat-free state=memory"}}
 	for _, name := range []string{"cart.a", "chat.a", "chat.b"} {
 		class, action := name[:4], name+":"+name[5:]+limpetv1.StoredActionSuffix
@@ -221,34 +222,76 @@ func TestPausedMethodDoesntHoldBackOtherTimers(t *testing.T) {
 func TestUnusedKeysAreParked(t *testing.T) {
 	const idle = 20 * time.Second
 	for name, c := range map[string]struct {
-		keys      int
-		commit    *limpetv1.Commit
 		liveBytes int64
 		after     time.Duration
 	}{
-		"after their idle time":    {1, stateKeptFor(0), 0, idle},
-		"if they need much memory": {1, stateKeptFor(0), 4 << 10, 0},
-		"if many are due soon":     {300, timerAfter("a", 19*time.Second), 0, 7 * time.Second},
+		"after their idle time":    {0, idle},
+		"if they need much memory": {4 << 10, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testkit.Within(t, time.Minute, func(t *testing.T) {
 				b := startParkingCluster(t, idle)
 				b.setMaxLiveBytes(c.liveBytes)
-				for _, timer := range c.commit.GetTimers() { // all at the same date
-					timer.AtUnixMs = time.Now().UnixMilli() + timer.GetAfterMs()
-				}
-				for i := range c.keys {
-					b.call(strconv.Itoa(i))
-				}
-				if b.serve(c.keys, c.commit); c.after > 0 {
-					b.wantAfter(c.after-time.Second, keyCounts{c.keys, 0, 0})
-				}
-				b.wantAfter(4*time.Second, keyCounts{0, c.keys, 0})
 				b.call("0")
-				b.wantAfter(moment, keyCounts{1, c.keys - 1, 1})
+				if b.serve(1, stateKeptFor(0)); c.after > 0 {
+					b.wantAfter(c.after-time.Second, keyCounts{1, 0, 0})
+				}
+				b.wantAfter(4*time.Second, keyCounts{0, 1, 0})
+				b.call("0")
+				b.wantAfter(moment, keyCounts{1, 0, 1})
 			})
 		})
 	}
+}
+
+func TestResidentTimersStartAsFastAsWorkersTakeThem(t *testing.T) {
+	const keys, direct, window = 400, 256, 32
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		b := startParkingCluster(t, 0)
+		due := time.Now().Add(20 * time.Second)
+		timerAt := func(at time.Time) *limpetv1.Commit {
+			return &limpetv1.Commit{Timers: []*limpetv1.TimerSetting{{Name: "t", Method: "a", AtUnixMs: at.UnixMilli()}}}
+		}
+		b.importKeys("chat", "", keys, timerAfter("a", 0))
+		want := b.serve(keys, timerAt(due))
+		b.call("unbound")
+		b.importKeys("cart", "cart", 1, timerAfter("a", 0))
+		want = append(want, b.serve(2, timerAt(due.Add(time.Second)))...)
+		b.wantAfter(time.Until(due)-moment, keyCounts{keys + 2, 0, 0})
+		b.wantAfter(2*moment, keyCounts{keys + 2, 0, direct + window})
+		b.wantAfter(time.Second, keyCounts{keys + 2, 0, direct + window + 2}) // each of the two has its own backlog
+		b.kill(string(b.leader().Name()))
+		time.Sleep(3 * time.Second)
+		got := b.serve(2*keys, stateKeptFor(0))
+		if !slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(want))) {
+			t.Errorf("got %d calls, want %d: %v", len(got), len(want), got)
+		}
+	})
+}
+
+func TestFewKeysOfALargeBacklogStayOnTheirWorkers(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		b := startParkingCluster(t, 0)
+		b.apply(&limpetv1.Command{Kind: &limpetv1.Command_PauseWorkflow{PauseWorkflow: &limpetv1.PauseWorkflow{TenantId: b.tenant, Workflow: "chat.b", Paused: true}}})
+		countStaying := func() (n int) {
+			for r := range b.leader().View().Runs(false) {
+				if !r.Sticky.Release {
+					n++
+				}
+			}
+			return n
+		}
+		for _, prefix := range []string{"a", "b", "c"} {
+			b.importKeys("chat", prefix, 700, timerAfter("b", time.Second))
+		}
+		b.importKeys("chat", "later", 1, timerAfter("b", 5*time.Second))
+		b.wantAfter(4*time.Second, keyCounts{2100, 1, 2100})
+		ofBacklog := countStaying()
+		b.wantAfter(2*time.Second, keyCounts{2101, 0, 2101})
+		if all := countStaying(); ofBacklog < 2000-32 || ofBacklog > 2000+32 || all != ofBacklog+1 {
+			t.Errorf("%d keys stay, and then %d; want about 2000, and one more", ofBacklog, all)
+		}
+	})
 }
 
 func TestDeletionLoadsLargeHeadsInSeveralEntries(t *testing.T) {
@@ -362,5 +405,17 @@ func TestLeaderThatCantLoadKeysStepsDown(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		testkit.Takes(t, 0, func() { b.wantAfter(0, keyCounts{1, 0, 1}) })
 		time.Sleep(5 * time.Second)
+	})
+}
+
+func TestBacklogWaitsForARestartingWorker(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		b := startParkingCluster(t, 0)
+		b.importKeys("chat", "", 400, timerAfter("a", 0))
+		b.serve(400, &limpetv1.Commit{Timers: []*limpetv1.TimerSetting{{Name: "t", Method: "a", AtUnixMs: time.Now().Add(10 * time.Second).UnixMilli()}}})
+		b.apply(&limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
+			TenantId: b.tenant, WorkerId: string(clustertest.WorkerID(1)), Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING, Keys: limpetv1.DrainKeys_DRAIN_KEYS_KEEP,
+		}}})
+		b.wantAfter(11*time.Second, keyCounts{400, 0, 256 + 32})
 	})
 }

@@ -155,7 +155,7 @@ func (m *Machine) admitRunsOfRead(read verifiedRead) {
 	}
 }
 
-// loadKeys applies a read of the leader's disk. Timers and expiries that are due take effect at once.
+// loadKeys applies a read of the leader's disk. Timers and expiries that are due take effect at once, also for keys in a backlog.
 func (m *Machine) loadKeys(c *limpetv1.LoadKeys) (Result, *Refusal) {
 	s := m.st
 	read, refusal := verifyRead(s.View, distinctKeyIDs(c.GetIds()), c.GetRead())
@@ -180,7 +180,11 @@ func (m *Machine) loadKeys(c *limpetv1.LoadKeys) (Result, *Refusal) {
 			m.releaseAfterRuns(h.Key.ID)
 		}
 	}
-	return Result{Ignored: len(read.ids) == 0}, nil
+	hasEffect := len(read.ids) > 0
+	for _, id := range c.GetIds() {
+		hasEffect = m.leaveBacklog(state.KeyID(id)) || hasEffect
+	}
+	return Result{Ignored: !hasEffect}, nil
 }
 
 // positionOfRun returns the Seq of a new run, which orders all queues. If its key may have parked timers, it leaves a free position
@@ -234,8 +238,8 @@ func (m *Machine) releaseAfterRuns(id state.KeyID) {
 	}
 }
 
-// RunWaitingForWorker returns the next run of a key if it only lacks a free worker, or nil. The call of a paused or removed method is
-// in nobody's way.
+// RunWaitingForWorker returns the next run of a key if it only lacks a free worker, or nil. It ignores calls of paused or removed
+// methods.
 func RunWaitingForWorker(v state.View, id state.KeyID) *state.Run {
 	r := v.OldestKeyRun(id, state.KeyReady)
 	if r == nil || v.OldestKeyRun(id, state.KeyStaying) != nil {

@@ -76,10 +76,12 @@ func (b *testCluster) loadKeys(names ...string) fsm.Command {
 // describePlace answers the query "? place SPACE/KEY".
 func (b *testCluster) describePlace(id state.KeyID) string {
 	head, _ := b.keys().EncodedHead(id)
-	_, isResident := b.m.Peek().StoredKey(id)
+	k, isResident := b.m.Peek().StoredKey(id)
 	switch {
 	case b.m.Peek().IsAwaited(id):
 		return "awaited"
+	case isResident && k.Backlog != nil:
+		return "backlog"
 	case isResident:
 		return "resident"
 	case head != nil:

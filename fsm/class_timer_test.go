@@ -330,8 +330,12 @@ func TestManyKeyTimersFireOnceAndLetOthersFire(t *testing.T) {
 	}
 	entries := len(p.entries)
 	p.advance(0)
-	if got, runs := len(p.entries)-entries, p.m.Peek().Counts().LiveRuns; got != 4 || runs != many+2 {
-		t.Errorf("%d more entries have led to %d runs, want 4 and %d", got, runs, many+2)
+	if got, runs := len(p.entries)-entries, p.m.Peek().Counts().LiveRuns; got != 4 || runs != directTimers {
+		t.Errorf("%d more entries have led to %d runs, want 4 and %d", got, runs, directTimers)
+	}
+	p.applyAll(p.loadKeys(append(generate(many, func(i int) string { return fmt.Sprint("c/first", i) }), "c/last")...))
+	if runs := p.m.Peek().Counts().LiveRuns; runs != many+2 {
+		t.Errorf("the backlog has led to %d runs, want %d", runs, many+2)
 	}
 	if bad := p.m.Peek().Check(); len(bad) > 0 {
 		t.Error(bad)

@@ -277,6 +277,7 @@ func damages() []damage {
 			fsm.TableOf[table.Map[state.WorkerID, int]](v, "keyBorrowerCounts").Set("zz", 1)
 		}},
 		{"a key's timer at another time", `is not in "timers"`, damageStoredKey(func(k *state.StoredKey) { k.Timers[1].DueAt++ })},
+		{"backlogs: a missing key", `"backlogs" has`, damageStoredKey(func(k *state.StoredKey) { k.Backlog = &state.BacklogPlace{SinceWall: 1} })},
 		{"a key's timer that has forgotten its run", "is wrong about the end of its run", damageStoredKey(func(k *state.StoredKey) { k.Timers[0].IsRunning = false })},
 		{"a run without its timer", `although its timer "due" is gone`, damageStoredKey(func(k *state.StoredKey) { k.Timers = k.Timers[1:] })},
 		{"a stored key of another size", "sizes: stored keys", damageStoredKey(func(k *state.StoredKey) { k.Values = nil })},

@@ -225,7 +225,7 @@ func (m *Machine) openOrClose(b *state.Binding, options definition.KeyOptions, h
 		b.End, b.FreeRun = 0, ""
 	}
 	isTooOld := options.Age > 0 && s.Now() >= b.Since.Add(options.Age)
-	isPastIdleTime := b.Phase == state.BindingIdle && s.Now() >= b.IdleSince.Add(b.IdleTime(options))
+	isPastIdleTime := b.IsPastIdleTime(options, s.Now())
 	switch {
 	case b.End != 0:
 	case host.isLost: // the worker may return, and can then run the free run

@@ -218,12 +218,15 @@ func (m *Machine) fireTimer(t state.Timer) bool {
 		}
 	case state.BindingTimer:
 		if _, ok := m.st.Binding(state.KeyID(t.ID)); ok {
+			if m.st.CountBacklogKeys() > 0 && m.needsRunToStay(state.KeyID(t.ID)) {
+				m.leaveBacklog(state.KeyID(t.ID))
+			}
 			m.noteKey(state.KeyID(t.ID))
 			return true
 		}
 	case state.StoredKeyTimer, state.KeyDateTimer:
 		if k, ok := m.st.StoredKey(state.KeyID(t.ID)); ok {
-			m.wakeStoredKey(k)
+			m.handleKeyDeadline(k)
 			return true
 		}
 	case state.WorkflowTimer:

@@ -231,6 +231,9 @@ func planDesiredWorker(s state.View, p *runPlan, w *state.Worker, field, value s
 // startRun creates a run and its task runs, and queues the task runs that can start.
 func (m *Machine) startRun(tenant state.TenantID, p *runPlan) {
 	s, spec, v := m.st, p.spec, p.version
+	if key := p.stickyKey; key != nil && key.Stage != state.KeyFreeing {
+		m.leaveBacklog(key.ID)
+	}
 	r := &state.Run{
 		ID: state.RunID(spec.GetRunId()), Tenant: tenant, Workflow: v.Workflow, Version: v.ID, Seq: positionOfRun(s.View, p),
 		Status: state.Queued, Priority: cmp.Or(spec.GetPriority(), v.DefaultPriority, 1),

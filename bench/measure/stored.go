@@ -55,6 +55,7 @@ func measureStored(ctx context.Context, args []string) error {
 	flags.IntVar(&t.keys, "keys", 200_000, "number of keys: of 20 kB in the part size, and small ones in the parts idle and burst")
 	flags.StringVar(&t.memoryLimit, "memory-limit", "", "memory of each node (default 1GiB in the part size, and 2GiB in idle and burst)")
 	flags.IntVar(&counters.importRate, "import-rate", 15_000, "expected keys per second of the import, which sets the timers' date in the part burst")
+	flags.BoolVar(&counters.isWarm, "warm", false, "create the keys of the part burst with calls, so that they are on the worker")
 	flags.UintVar(&counters.maxKeys, "max-keys", 0, "option MaxKeys of the worker in the parts idle and burst (default: as in the library)")
 	flags.DurationVar(&counters.rest, "rest", 30*time.Second, "pause between the import and the figures at rest in the part idle")
 	flags.StringVar(&t.release, "release", "0.2.0", "release or commit to compare with in the part release")

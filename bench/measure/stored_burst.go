@@ -10,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/bench/measure/testbed"
 )
@@ -20,7 +22,7 @@ import (
 func (t *counterTrial) fireBurst(ctx context.Context) error {
 	const calmTime, margin = 10 * time.Second, 5 * time.Second
 	due := time.Now().Add(time.Duration(t.keys)*time.Second/time.Duration(t.importRate) + margin + calmTime)
-	if err := t.importCounters(ctx, 0, t.keys, due); err != nil {
+	if err := t.createBurstKeys(ctx, due); err != nil {
 		return err
 	}
 	if time.Until(due) < margin {
@@ -70,6 +72,21 @@ func (t *counterTrial) fireBurst(ctx context.Context) error {
 	return errors.Join(err, t.reportNodes(ctx))
 }
 
+func (t *counterTrial) createBurstKeys(ctx context.Context, due time.Time) error {
+	if !t.isWarm {
+		return t.importCounters(ctx, 0, t.keys, due)
+	}
+	calls, callCtx := errgroup.WithContext(ctx)
+	calls.SetLimit(64)
+	for number := range t.keys {
+		calls.Go(func() error {
+			_, err := t.setTimer.Call(callCtx, importedKey(number), due.UnixMilli())
+			return err
+		})
+	}
+	return calls.Wait()
+}
+
 // timersLeft returns the highest number of timers at any node, or NaN if a node doesn't answer.
 func (t *counterTrial) timersLeft(ctx context.Context) float64 {
 	return slices.Max(t.metrics(ctx, "limpet_stored_timers"))
@@ -112,7 +129,7 @@ func (t *counterTrial) startOtherCalls(ctx context.Context, phase string) *other
 	c := &otherCalls{kinds: []*callSeries{
 		{title: phase + ": warm key", call: t.callWarmKey},
 		{title: phase + ": new keys", call: t.callNewKey},
-		{title: phase + ": other class", call: func(ctx context.Context) error { return callCounter(ctx, t.addOther, warmKey) }},
+		{title: phase + ": other class", call: func(ctx context.Context) error { return callCounter(ctx, t.other.add, warmKey) }},
 	}}
 	var starting context.Context
 	starting, c.stop = context.WithCancel(ctx)

@@ -55,9 +55,19 @@ func (c *counter) add(limpet.Context, struct{}) (int, error) {
 
 type addMethod = limpet.Method[struct{}, int]
 
-func declareCounter(client *limpet.Client, name string, maxKeys int) (*limpet.Class[*counter], *addMethod) {
+// counterMethods are the methods of a class of counters. setTimer creates a key like those of newCounters.
+type counterMethods struct {
+	add      *addMethod
+	setTimer *limpet.Method[int64, struct{}]
+}
+
+func declareCounter(client *limpet.Client, name string, maxKeys int) (*limpet.Class[*counter], counterMethods) {
 	class := limpet.NewClass(client, name, func() *counter { return &counter{} }, limpet.ClassOptions{MaxKeys: maxKeys})
-	return class, limpet.NewMethod(class, "add", (*counter).add)
+	add := limpet.NewMethod(class, "add", (*counter).add)
+	setTimer := func(_ *counter, ctx limpet.Context, unixMs int64) (struct{}, error) {
+		return struct{}{}, add.SetTimerAt(ctx, "add", time.UnixMilli(unixMs), struct{}{})
+	}
+	return class, counterMethods{add, limpet.NewMethod(class, "set_timer", setTimer)}
 }
 
 // runCounterWorker serves both classes. It has its own process, so that its garbage collector doesn't delay the callers.
@@ -83,12 +93,16 @@ func runCounterWorker(ctx context.Context, maxKeys string) error {
 // counterTrial measures many small keys, with a worker and callers in Go.
 type counterTrial struct {
 	*storedTrial
+	counterMethods
 
 	importRate int // keys per second
 	maxKeys    uint
 	rest       time.Duration
 
-	add, addOther *addMethod
+	// isWarm is true if calls create the keys of the part burst, which are then on the worker.
+	isWarm bool
+
+	other counterMethods
 }
 
 // start starts the worker, and loads the warm key of each class.
@@ -105,10 +119,10 @@ func (t *counterTrial) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, t.add = declareCounter(client, counterClass, 0)
-	_, t.addOther = declareCounter(client, otherClass, 0)
+	_, t.counterMethods = declareCounter(client, counterClass, 0)
+	_, t.other = declareCounter(client, otherClass, 0)
 	t.countElections(ctx)
-	if err = callCounter(ctx, t.addOther, warmKey); err != nil {
+	if err = callCounter(ctx, t.other.add, warmKey); err != nil {
 		return err
 	}
 	return t.callWarmKey(ctx)

@@ -7,37 +7,27 @@ import (
 	"slices"
 	"time"
 
-	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 // This file loads the parked keys whose timers or expiries are due, and the keys of deleted tenants. The command that loads a key
 // also starts its timers or deletes it, so no key is loaded ahead of its time.
-//
-// A backlog of timers stays on the disk. For each class, only a window of keys waits for a worker, so that other calls wait
-// behind few of them. If other calls wait too, the window grows by their number, so that timers get half of the workers' time.
+// Timers that find no room in the window of their class stay on the disk.
 
-const (
-	// minWindow is the smallest window. It also limits the timers of a class in one command, because long entries delay other calls.
-	minWindow = 32
-	// duePause is the shortest time between two searches that find nothing to load. A busy leader applies far more entries.
-	duePause = 5 * time.Millisecond
-	// maxBacklogPause limits the pause between two commands of a backlog. The pause is as long as the previous command took.
-	maxBacklogPause = 250 * time.Millisecond
-	// afterAllRanks is the rank of the position in an empty index.
-	afterAllRanks = math.MaxInt64
-)
+// afterAllRanks is the rank of the position in an empty index.
+const afterAllRanks = math.MaxInt64
 
 // dueClass is the progress in one class with parked keys.
 type dueClass struct {
 	// positions has a place in each index before which the index is empty. Loaded rows stay in pebble's files for a while, so a
 	// search from the beginning would become slower and slower.
 	positions map[state.KeyIndex]state.IndexEntry
-	// waiting contains the keys whose timers were started and may have no worker yet.
-	waiting []state.KeyID
+	waiting   window
 	// isBehind is true if the latest command has left due timers on the disk.
 	isBehind bool
-	turns    int
+	// lateLoads counts the keys that were loaded for timers since the class has fallen behind.
+	lateLoads int
+	turns     int
 }
 
 // dueLoader contains the state of loadDueKeys.
@@ -58,18 +48,18 @@ func (d *Duty) loadDueKeys(ctx context.Context) {
 		l.followRowChanges(v)
 		d.cfg.SetNextDue(l.nextDue(v))
 		ready := slices.DeleteFunc(v.ParkedClasses(), func(p *state.ParkedClass) bool {
-			l.class(p.ID).updateWindow(v)
+			c := l.class(p.ID)
+			c.waiting = c.waiting.stillWaiting(v)
 			return len(l.indexesToRead(v, p.ID)) == 0
 		})
 		if len(ready) == 0 {
 			return false, nil
 		}
-		l.turns++ // each class is the first in its turn, because one class can fill the command
-		first, began := l.turns%len(ready), time.Now()
-		err := l.load(ctx, slices.Concat(ready[first:], ready[:first]))
+		l.turns++
+		began := time.Now()
+		err := l.load(ctx, inTurn(ready, l.turns))
 		if err == nil && slices.ContainsFunc(ready, func(p *state.ParkedClass) bool { return l.class(p.ID).isBehind }) {
-			// Starting a call is cheaper than finishing it. Without this pause, a busy cluster would fill all slots of the workers.
-			sleep(ctx, min(time.Since(began), maxBacklogPause))
+			pauseAfterCommand(ctx, began)
 		}
 		return true, err
 	})
@@ -119,11 +109,6 @@ func (l *dueLoader) nextDue(v state.View) (next state.Instant) {
 	return next
 }
 
-// updateWindow forgets the keys that no longer wait for a worker.
-func (c *dueClass) updateWindow(v state.View) {
-	c.waiting = slices.DeleteFunc(c.waiting, func(id state.KeyID) bool { return fsm.RunWaitingForWorker(v, id) == nil })
-}
-
 // isDue reports whether the keys with a rank must be loaded. Only the keys of deleted tenants are read from [state.BySize].
 func isDue(v state.View, index state.KeyIndex, rank int64) bool {
 	return rank != afterAllRanks && (index == state.BySize || v.DueTimeOfRank(index, rank) <= v.Now())
@@ -136,43 +121,10 @@ func (l *dueLoader) indexesToRead(v state.View, class state.KeyID) []state.KeyIn
 	c, indexes := l.class(class), []state.KeyIndex{state.ByExpiry} // an expired key needs no memory
 	if _, isLive := v.LiveTenant(class.Tenant()); !isLive {
 		indexes = []state.KeyIndex{state.BySize}
-	} else if len(c.waiting) <= l.window(class)-minWindow/2 && hasMemoryForTimers(v, class, (*l.usage.Load())[class].timerBytes) {
+	} else if u := l.usageOf(class); c.waiting.room(u.waitingKeys) > 0 && hasMemoryForTimers(v, class, u.timerBytes) {
 		indexes = append(indexes, state.ByDelay, state.ByDate)
 	}
 	return slices.DeleteFunc(indexes, func(index state.KeyIndex) bool { return !isDue(v, index, c.positions[index].Rank) })
-}
-
-// classUsage describes the keys of a class that are in memory.
-type classUsage struct {
-	timerBytes  int // memory of the keys whose timers run or fail
-	waitingKeys int // keys whose next call waits for a worker, and doesn't come from a timer
-}
-
-// measureClasses reads all keys in memory of the classes that have parked timers.
-func measureClasses(v state.View) map[state.KeyID]classUsage {
-	all := map[state.KeyID]classUsage{}
-	for _, p := range slices.DeleteFunc(v.ParkedClasses(), func(p *state.ParkedClass) bool { return p.Timers == 0 }) {
-		var u classUsage
-		for k := range v.ResidentKeys(p.ID, "") {
-			if slices.ContainsFunc(k.Timers, func(t state.KeyTimer) bool { return t.IsRunning || t.Failures > 0 }) {
-				u.timerBytes += k.Memory() + runBytes
-			}
-		}
-		for id := range v.KeysWithRuns(p.ID.Tenant(), p.ID.Name()) {
-			if !id.HasSpaceOf(p.ID) {
-				break
-			}
-			if r := fsm.RunWaitingForWorker(v, id); r != nil && !r.IsTimerCall() {
-				u.waitingKeys++
-			}
-		}
-		all[p.ID] = u
-	}
-	return all
-}
-
-func (l *dueLoader) window(class state.KeyID) int {
-	return minWindow + (*l.usage.Load())[class].waitingKeys
 }
 
 // load proposes one command with due keys of the classes. If that fails, the positions stay as they were.
@@ -181,14 +133,14 @@ func (l *dueLoader) load(ctx context.Context, classes []*state.ParkedClass) erro
 	if err != nil {
 		return err
 	}
-	b := newBatch(r)
+	b := newBatch(state.KeyReader{View: r.View(), Rows: r})
 	l.followRowChanges(r.View())
 	var crowded []string
 	earlier := map[*dueClass]map[state.KeyIndex]state.IndexEntry{}
 	for i := 0; i < len(classes) && err == nil && !b.isFull(); i++ {
 		id := classes[i].ID
 		earlier[l.class(id)] = maps.Clone(l.class(id).positions)
-		if err = l.addDueKeys(b, id); isCrowdedForTimers(r.View(), id, l.class(id).isBehind) {
+		if err = l.addDueKeys(b, id); isCrowdedForTimers(r.View(), id, l.class(id).lateLoads) {
 			crowded = append(crowded, string(id))
 		}
 	}
@@ -206,10 +158,9 @@ func (l *dueLoader) load(ctx context.Context, classes []*state.ParkedClass) erro
 // addDueKeys adds due keys of a class to b, and moves the positions past them.
 func (l *dueLoader) addDueKeys(b *batch, class state.KeyID) error {
 	v, c := b.keys.View, l.class(class)
-	indexes, window := l.indexesToRead(v, class), min(l.window(class), len(c.waiting)+minWindow)
+	indexes, room := l.indexesToRead(v, class), c.waiting.room(l.usageOf(class).waitingKeys)
 	c.turns, c.isBehind = c.turns+1, false
-	for i := range indexes {
-		index := indexes[(c.turns+i)%len(indexes)] // one index can fill the window
+	for _, index := range inTurn(indexes, c.turns) {
 		for from := c.positions[index]; ; from.Key += "\x00" {
 			first, exists, err := b.keys.FirstInIndex(index, class, from)
 			if err != nil {
@@ -225,7 +176,7 @@ func (l *dueLoader) addDueKeys(b *batch, class state.KeyID) error {
 			if slices.Contains(b.ids, string(id)) { // a timer with a delay is in two indexes
 				continue
 			}
-			if isWindowFull := hasTimers(index) && len(c.waiting) >= window; isWindowFull || b.isFull() {
+			if isWindowFull := hasTimers(index) && room == 0; isWindowFull || b.isFull() {
 				c.isBehind = c.isBehind || hasTimers(index)
 				break
 			}
@@ -233,9 +184,12 @@ func (l *dueLoader) addDueKeys(b *batch, class state.KeyID) error {
 				return err
 			}
 			if hasTimers(index) {
-				c.waiting = append(c.waiting, id)
+				c.waiting, c.lateLoads, room = append(c.waiting, id), c.lateLoads+1, room-1
 			}
 		}
+	}
+	if !c.isBehind && slices.ContainsFunc(indexes, hasTimers) {
+		c.lateLoads = 0
 	}
 	return nil
 }

@@ -28,9 +28,8 @@ type batch struct {
 	bytes int // size of the heads
 }
 
-func newBatch(r clusterapi.ValueReader) *batch {
-	v := r.View()
-	return &batch{keys: state.KeyReader{View: v, Rows: r}, read: &limpetv1.HeadsRead{Era: v.Era(), Seq: uint64(v.Seq())}}
+func newBatch(keys state.KeyReader) *batch {
+	return &batch{keys: keys, read: &limpetv1.HeadsRead{Era: keys.View.Era(), Seq: uint64(keys.View.Seq())}}
 }
 
 // add reads one more key. The batch's reader must still be open.
@@ -68,7 +67,7 @@ func readHeads(ctx context.Context, n Node, ids []state.KeyID) (*batch, error) {
 		return nil, err
 	}
 	defer r.Close()
-	b := newBatch(r)
+	b := newBatch(state.KeyReader{View: r.View(), Rows: r})
 	for i := 0; i < len(ids) && b.bytes < maxHeadBytes; i++ {
 		if err := b.add(ids[i]); err != nil {
 			return nil, err

@@ -18,6 +18,9 @@ const (
 	runBytes = 2 << 10
 	// maxShare limits the result of memoryShare.
 	maxShare = 32 << 20
+	// maxLateLoads is the number of keys that stay on their workers if many timers are due together. Their idle times end together
+	// too, and their free runs then delay other calls.
+	maxLateLoads = 2000
 )
 
 func memoryLimit(v state.View) int { return new(v.Settings()).StoredMemory() }
@@ -28,10 +31,10 @@ func memoryShare(v state.View) int { return min(memoryLimit(v)/8, maxShare) }
 // isMemoryBusy is true early, because one of several tenants can use only half of the limit.
 func isMemoryBusy(v state.View) bool { return v.StoredTotal().MemoryBytes >= memoryLimit(v)/4 }
 
-// isCrowdedForTimers decides about step 1. isBehind means that the class has a backlog of timers.
-func isCrowdedForTimers(v state.View, class state.KeyID, isBehind bool) bool {
-	hasLargeBacklog := isBehind && v.StoredTotal().MemoryBytes >= memoryShare(v)
-	return (hasLargeBacklog || isMemoryBusy(v)) && canEvict(v, class)
+// isCrowdedForTimers decides about step 1.
+func isCrowdedForTimers(v state.View, class state.KeyID, lateLoads int) bool {
+	hasLoadedMany := lateLoads > maxLateLoads || (lateLoads > 0 && v.StoredTotal().MemoryBytes >= memoryShare(v))
+	return (hasLoadedMany || isMemoryBusy(v)) && canEvict(v, class)
 }
 
 // isCrowdedForCalls decides about step 2.

@@ -2,8 +2,6 @@ package parking
 
 import (
 	"context"
-	"maps"
-	"slices"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -12,11 +10,10 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// This file chooses the keys to park. A key without a worker and without runs is parked in three cases:
+// This file chooses the keys to park. A key without a worker and without runs is parked in two cases:
 //
 //   - It has been idle for Config.IdleTime, and isn't due soon.
 //   - Such keys need more than their share of the memory.
-//   - Many keys of its class are due soon. Resident timers would all start at once, and other calls would wait behind them.
 
 const (
 	// The pause between two searches is minSearchPause, plus pausePerKey for each resident key.
@@ -24,8 +21,6 @@ const (
 	pausePerKey    = 20 * time.Microsecond
 	// minResidence is how long a loaded key stays, so that an import or a deletion can load its keys in several commands.
 	minResidence = 10 * time.Second
-	// maxResidentDueKeys is the number of a class's unused keys that can stay resident although they are due soon.
-	maxResidentDueKeys = 256
 )
 
 func searchPause(v state.View, idleTime time.Duration) time.Duration {
@@ -44,6 +39,7 @@ func (d *Duty) parkIdleKeys(ctx context.Context) {
 		hadKeys = hasKeys
 		d.usage.Store(new(measureClasses(v)))
 		signal(d.wakeDue)
+		signal(d.wakeBacklogs)
 		if err := d.park(ctx, chooseKeys(v.AtWall(n.Wall()), d.cfg.IdleTime)); err != nil {
 			d.cfg.Log.Debug("failed to park keys", "error", err)
 		}
@@ -54,7 +50,7 @@ func (d *Duty) parkIdleKeys(ctx context.Context) {
 func chooseKeys(v state.View, idleTime time.Duration) (chosen []*state.StoredKey) {
 	soon := v.At(v.Now().Add(min(minResidence, idleTime) + searchPause(v, idleTime))).Stamp()
 	var unused []*state.StoredKey
-	unusedBytes, dueSoon := 0, map[state.KeyID][]*state.StoredKey{}
+	unusedBytes := 0
 	for k := range v.ResidentKeys("", "") {
 		idle := time.Duration(v.Wall() - k.UpdatedWall).Abs() // the clock may have been set back
 		if k.LoadedAt != 0 {
@@ -64,19 +60,12 @@ func chooseKeys(v state.View, idleTime time.Duration) (chosen []*state.StoredKey
 			continue
 		}
 		unused, unusedBytes = append(unused, k), unusedBytes+k.Memory()
-		if k.IsDueAt(soon) {
-			dueSoon[k.ID.Class()] = append(dueSoon[k.ID.Class()], k)
-		} else if idle >= idleTime {
+		if idle >= idleTime && !k.IsDueAt(soon) {
 			chosen = append(chosen, k)
 		}
 	}
 	if unusedBytes >= memoryShare(v) || isMemoryBusy(v) {
 		return unused
-	}
-	for _, class := range slices.Sorted(maps.Keys(dueSoon)) {
-		if keys := dueSoon[class]; len(keys) > maxResidentDueKeys {
-			chosen = append(keys, chosen...)
-		}
 	}
 	return chosen
 }

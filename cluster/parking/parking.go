@@ -49,24 +49,25 @@ type Config struct {
 	Log      hclog.Logger
 }
 
-// Duty parks and loads keys during one leadership. It has three goroutines, so that a call never waits behind a backlog:
+// Duty parks and loads keys during one leadership. It has four goroutines, so that a call never waits behind timers:
 //
-//	loadAwaitedKeys   loads the keys that calls wait for
-//	loadDueKeys       loads the keys whose timers or expiries are due, as fast as workers take them (due.go)
-//	parkIdleKeys      examines the resident keys about once a second (park.go)
+//	loadAwaitedKeys      loads the keys that calls wait for
+//	loadDueKeys          loads the keys whose timers or expiries are due, as fast as workers take them (due.go)
+//	startBacklogTimers   starts the timers of resident keys at the same pace (backlog.go)
+//	parkIdleKeys         examines the resident keys about once a second (park.go)
 //
 // Each has at most one command on its way. They keep nothing that the next leader couldn't read from the state and its disk.
 type Duty struct {
-	cfg                  Config
-	wakeAwaited, wakeDue chan struct{} // capacity 1
-	// usage describes each class that has parked timers. parkIdleKeys replaces it.
+	cfg                                Config
+	wakeAwaited, wakeDue, wakeBacklogs chan struct{} // capacity 1
+	// usage describes each class that has parked timers or a backlog. parkIdleKeys replaces it.
 	usage atomic.Pointer[map[state.KeyID]classUsage]
 }
 
 // NewDuty returns a duty that does nothing before Run is called.
 func NewDuty(cfg Config) *Duty {
 	cfg.IdleTime = cmp.Or(cfg.IdleTime, defaultIdleTime)
-	d := &Duty{cfg: cfg, wakeAwaited: make(chan struct{}, 1), wakeDue: make(chan struct{}, 1)}
+	d := &Duty{cfg: cfg, wakeAwaited: make(chan struct{}, 1), wakeDue: make(chan struct{}, 1), wakeBacklogs: make(chan struct{}, 1)}
 	d.usage.Store(new(map[state.KeyID]classUsage))
 	return d
 }
@@ -77,6 +78,7 @@ func (d *Duty) Run(ctx context.Context) error {
 	defer loaders.Wait()
 	loaders.Go(func() { d.loadAwaitedKeys(ctx) })
 	loaders.Go(func() { d.loadDueKeys(ctx) })
+	loaders.Go(func() { d.startBacklogTimers(ctx) })
 	d.parkIdleKeys(ctx)
 	return context.Cause(ctx)
 }
@@ -90,6 +92,9 @@ func (d *Duty) NoticeEntry() {
 	if v.StoredTotal().ParkedKeys > 0 {
 		signal(d.wakeDue)
 	}
+	if v.CountBacklogKeys() > 0 {
+		signal(d.wakeBacklogs)
+	}
 }
 
 // repeat calls step until ctx ends. If step has found no work, repeat waits for idlePause, and then for a signal.
@@ -98,7 +103,7 @@ func (d *Duty) repeat(ctx context.Context, wake <-chan struct{}, idlePause time.
 		hasWorked, err := step()
 		if err != nil {
 			if failures++; failures%failuresPerWarning == 0 {
-				d.cfg.Log.Warn("calls or timers wait, because their keys can't be loaded from the disk; try `limpet cluster transfer-leader`", "error", err)
+				d.cfg.Log.Warn("calls or timers wait, because the leader fails to load their keys; try `limpet cluster transfer-leader`", "error", err)
 			}
 			sleep(ctx, retryPause)
 		} else if failures = 0; !hasWorked {

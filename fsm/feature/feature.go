@@ -278,6 +278,8 @@ var (
 	ValuesOnDisk = Feature{9, "stored state on disk"}
 	// ParkedKeys lets stored keys that nobody uses leave the nodes' memory.
 	ParkedKeys = Feature{9, "idle keys that need no memory"}
+	// TimerBacklogs makes the timers of resident keys wait for their turn while many others are running.
+	TimerBacklogs = Feature{9, "backlogs of timers"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -96,7 +96,7 @@ type Head struct {
 // encodeHead returns the head for a resident key.
 func (v View) encodeHead(k *StoredKey) Head {
 	onDisk := *k
-	onDisk.ID, onDisk.LoadedAt = "", 0
+	onDisk.ID, onDisk.LoadedAt, onDisk.Backlog = "", 0, nil
 	encoded := codec.Encode(nil, &onDisk)
 	if moved := tablesOf(v).movedByRestores; moved != 0 {
 		onDisk, _ = decodeStoredKey(encoded, -moved) // it was encoded just now

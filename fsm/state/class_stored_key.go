@@ -26,6 +26,8 @@ type StoredKey struct {
 	LastEvent EventPosition
 	// LoadedAt is when the key came back from the disk, or 0 if a commit or an import was later. No rule reads it.
 	LoadedAt Instant
+	// Backlog is nil unless the key's due timers wait for their turn.
+	Backlog *BacklogPlace
 }
 
 // Fields implements codec.Object.
@@ -40,6 +42,7 @@ func (k *StoredKey) Fields(c *codec.Codec) {
 	codec.Str(c, 8, &k.LastEvent.Stream)
 	codec.Num(c, 9, &k.LastEvent.Index)
 	codec.Num(c, 10, &k.LoadedAt)
+	codec.Opt(c, 11, &k.Backlog)
 }
 
 // StoredField is a top-level field of a state.
@@ -152,6 +155,9 @@ func (t *KeyTimer) deadlines() (at, date Instant) {
 
 // deadlines returns the times of the key's StoredKeyTimer and KeyDateTimer. Each is 0 if the key needs no such timer.
 func (k *StoredKey) deadlines() (at, date Instant) {
+	if k.Backlog != nil {
+		return 0, 0
+	}
 	if len(k.Timers) == 0 && !k.IsOverdue {
 		return k.ExpiresAt, 0
 	}
@@ -165,7 +171,7 @@ func (k *StoredKey) deadlines() (at, date Instant) {
 // IsDueAt reports whether a timer of the key or its expiry is due at a time.
 func (k *StoredKey) IsDueAt(now Stamp) bool {
 	at, date := k.deadlines()
-	return isDue(at, date, now)
+	return k.Backlog != nil || isDue(at, date, now)
 }
 
 // IsDueAt reports whether the timer must have started a run at a time.
@@ -226,7 +232,7 @@ func (k *StoredKey) Memory() int { return k.Cost() - k.ValueBytes() }
 // StoredTotal describes the stored keys of all tenants.
 type StoredTotal struct {
 	// Bytes is the sum of [StoredKey.Cost]. FailingTimers counts the timers with at least one failure.
-	Keys, Bytes, Timers, FailingTimers int
+	Keys, Bytes, Timers, FailingTimers, RunningTimers int
 	// DiskBytes is the size of the values and the parked heads on the disk. MemoryBytes is the part of Bytes that is in memory.
 	DiskBytes, MemoryBytes int
 	// ParkedKeys is the part of Keys that is only on the disk.
@@ -250,6 +256,9 @@ func (t *StoredTotal) add(k *StoredKey, sign int) Usage {
 	for i := range k.Timers {
 		if k.Timers[i].Failures > 0 {
 			t.FailingTimers += sign
+		}
+		if k.Timers[i].IsRunning {
+			t.RunningTimers += sign
 		}
 	}
 	return more
@@ -340,6 +349,7 @@ func (s *State) reindexStoredKey(id KeyID, old, next *StoredKey) {
 	if usage != (Usage{}) {
 		s.addUsage(id.Tenant(), usage)
 	}
+	s.reindexBacklog(old, next)
 	if at != oldAt {
 		s.stopTimer(StoredKeyTimer, oldAt, string(id))
 		s.setTimer(StoredKeyTimer, at, string(id))
@@ -387,6 +397,7 @@ func (c *checker) checkStoredKeys(used map[TenantID]Usage) {
 		}
 		return true
 	})
+	c.checkBacklogs()
 	c.checkParkedKeys(&total, used)
 	if total != s.storedTotal {
 		c.addProblem("sizes: stored keys %+v/%+v (true/counted)", total, s.storedTotal)

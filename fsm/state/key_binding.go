@@ -73,6 +73,11 @@ func (b *Binding) IdleTime(o definition.KeyOptions) time.Duration {
 	return cmp.Or(o.Idle, b.TTL, definition.DefaultKeyIdle)
 }
 
+// IsPastIdleTime reports whether the key has had no run for its idle time.
+func (b *Binding) IsPastIdleTime(o definition.KeyOptions, now Instant) bool {
+	return b.Phase == BindingIdle && now >= b.IdleSince.Add(b.IdleTime(o))
+}
+
 // IsWarm reports whether the next task of a key is told that its worker has the state. After the restore of a backup, the
 // key may have been on another worker meanwhile.
 func (v View) IsWarm(b *Binding) bool { return b.Warm && b.Era == v.Era() }

@@ -74,6 +74,7 @@ type tables struct {
 
 	storedKeys   table.Trie[KeyID, *StoredKey]
 	storedTotal  StoredTotal
+	backlogs     table.Index[BacklogEntry]
 	valueChanges uint64 // see [ValuesID.Changes]
 
 	parkedClasses   table.Map[KeyID, *ParkedClass]

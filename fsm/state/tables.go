@@ -92,6 +92,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	setTableInfo(func(t *tables) *table.Index[expiryKey] { return &t.tokensOfTenants }, lessExpiry),
 	setTableInfo(func(t *tables) *table.Index[expiryKey] { return &t.revocationsOfTenants }, lessExpiry),
 	setTableInfo(func(t *tables) *table.Index[Timer] { return &t.timers }, lessTimer),
+	setTableInfo(func(t *tables) *table.Index[BacklogEntry] { return &t.backlogs }, lessInBacklog),
 	setTableInfo(func(t *tables) *table.Index[timedObjectKey] { return &t.idleVersions }, lessTimedObject),
 	setTableInfo(func(t *tables) *table.Index[heldTaskKey] { return &t.heldTasks }, lessHeldTask),
 	setTableInfo(func(t *tables) *table.Index[pinKey] { return &t.pinnedRuns }, lessPin),

@@ -76,3 +76,20 @@ func TestBacklogOfParkedTimersIsAProblem(t *testing.T) {
 		}
 	})
 }
+
+func TestBacklogOfResidentTimersIsAProblem(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := newServedClass(t)
+		c.client.Listen(t, c.registerStoringWorker())
+		for i := range 17 { // the last key finds 256 running timers
+			c.store(c.ctx, fmt.Sprint("chat/", i), limpetv1.MaxKeyTimers)
+		}
+		c.cluster.Advance(time.Hour)
+		for _, want := range []bool{false, true} {
+			c.cluster.Advance(31 * time.Second)
+			if got := c.check().GetProblems(); strings.Contains(fmt.Sprint(got), limpetv1.ProblemTimersLate) != want {
+				t.Errorf("got %v; want late timers: %t", got, want)
+			}
+		}
+	})
+}

@@ -104,13 +104,18 @@ func findTimerProblems(keys state.KeyReader, unserved map[state.KeyID]bool) (out
 	return out, nil
 }
 
-// findTimerBacklogs returns a problem for each class with a parked timer that has been due for minTimerWait. A class without a
+// findTimerBacklogs returns a problem for each class with a timer that has waited minTimerWait for its turn. A class without a
 // worker has a problem of its own.
 func findTimerBacklogs(keys state.KeyReader) (out []*limpetv1.WorkflowProblem, _ error) {
 	v := keys.View
+	var late []state.KeyID
+	for _, oldest := range v.Backlogs() {
+		if v.Wall()-oldest.SinceWall > int64(minTimerWait) {
+			late = append(late, oldest.Backlog.Class)
+		}
+	}
 	for _, class := range v.ParkedClasses() {
-		t, isLive := v.LiveTenant(class.ID.Tenant())
-		if !isLive || class.Timers == 0 || !hasStoringWorker(v, t.ID, class.ID.Space()) {
+		if class.Timers == 0 {
 			continue
 		}
 		for _, index := range []state.KeyIndex{state.ByDate, state.ByDelay} {
@@ -119,9 +124,14 @@ func findTimerBacklogs(keys state.KeyReader) (out []*limpetv1.WorkflowProblem, _
 				return nil, err
 			}
 			if exists && v.DueTimeOfRank(index, first.Rank) < v.Now().Add(-minTimerWait) {
-				out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: class.ID.Space(), Code: limpetv1.ProblemTimersLate})
-				break
+				late = append(late, class.ID)
 			}
+		}
+	}
+	slices.Sort(late)
+	for _, class := range slices.Compact(late) {
+		if t, isLive := v.LiveTenant(class.Tenant()); isLive && hasStoringWorker(v, t.ID, class.Space()) {
+			out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: class.Space(), Code: limpetv1.ProblemTimersLate})
 		}
 	}
 	return out, nil

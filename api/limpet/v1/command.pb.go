@@ -10055,7 +10055,7 @@ func (x *ParkKeys) GetIds() []string {
 // LoadKeys brings parked keys back into memory, and admits the runs that wait for them. Since level 9.
 type LoadKeys struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As in ParkKeys. The list can contain keys that have no data.
+	// As in ParkKeys. The list can contain keys that have no data, and keys in memory whose timers wait in a backlog.
 	Ids  []string   `protobuf:"bytes,1,rep,name=ids,proto3" json:"ids,omitempty"`
 	Read *HeadsRead `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
 	// Classes whose loaded keys leave their worker after their present calls. Each is an ID with an empty key.

@@ -102,7 +102,7 @@ export interface WorkflowProblem {
    * PLAIN_KEY_LIMIT if a node of an older release has stored the workflow's sticky key as a plain concurrency limit.
    * TIMER_FAILS if a timer that calls this method has failed three times or more.
    * TIMER_WAITS if such a timer has been due for a minute, and no connected worker has the method.
-   * TIMERS_LATE if a timer of this class has been due for a minute, and waits on the disk behind others.
+   * TIMERS_LATE if a timer of this class has been due for a minute, and waits behind others.
    * CLASS_WITHOUT_WORKER if a class has stored keys, but no worker has it as a stored class. workflow is then the class.
    * CALLS_TIME_OUT if a call has timed out after an interrupted call of its key, and none has returned since.
    * It ends when the key has had no call for a minute. workflow is the class.

@@ -1709,7 +1709,7 @@ export interface ParkKeys {
 
 /** LoadKeys brings parked keys back into memory, and admits the runs that wait for them. Since level 9. */
 export interface LoadKeys {
-  /** As in ParkKeys. The list can contain keys that have no data. */
+  /** As in ParkKeys. The list can contain keys that have no data, and keys in memory whose timers wait in a backlog. */
   ids: string[];
   read?:
     | HeadsRead

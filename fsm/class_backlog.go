@@ -1,0 +1,66 @@
+package fsm
+
+import (
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// If thousands of timers started their runs at once, all later calls would wait behind them. So while many timers are running,
+// a resident key that becomes due joins a backlog. There is one for each class and worker, so
+// that a slow worker delays no other. The leader takes keys out with LoadKeys as fast as workers take their calls, just as it loads
+// parked keys that are due; see package cluster/parking.
+//
+// A key's timers start without the leader in two cases:
+//
+//   - A new call arrives, which must run after them. It has passed the quotas already, and starts even if the timers fill them.
+//   - The key's idle time ends. The timers' calls keep it on its worker.
+//
+// A commit, an import and parking also take a key out of its backlog. Timers that remain are then due as before.
+
+// Keys join backlogs while at least maxDirectTimers timers are running, in all tenants together. It is part of the log's meaning.
+const maxDirectTimers = 256
+
+// handleKeyDeadline is called when a timer or the expiry of a resident key is due.
+func (m *Machine) handleKeyDeadline(k *state.StoredKey) {
+	s := m.st
+	areManyRunning := s.Has(feature.TimerBacklogs) && s.StoredTotal().RunningTimers >= maxDirectTimers
+	if !areManyRunning || len(k.Timers) == 0 || s.KeyHasRuns(k.ID) || m.needsRunToStay(k.ID) {
+		m.wakeStoredKey(k)
+		return
+	}
+	next := *k
+	next.Backlog = &state.BacklogPlace{SinceWall: max(1, s.Wall())}
+	if b, isBound := s.Binding(k.ID); isBound {
+		next.Backlog.Worker = b.Worker
+	}
+	s.SetStoredKey(&next)
+}
+
+// needsRunToStay reports whether a key is about to leave its worker for a reason that a run undoes.
+func (m *Machine) needsRunToStay(id state.KeyID) bool {
+	b, isBound := m.st.Binding(id)
+	if !isBound {
+		return false
+	}
+	w, _ := m.st.Worker(b.Worker)
+	if host := keyHostFor(w, id.Space()); host.isLost || !reopensForRuns(b, host) {
+		return false
+	}
+	return b.End != 0 || b.IsPastIdleTime(m.keyOptions.Of(w, id.Space()), m.st.Now())
+}
+
+// leaveBacklog starts the due timers of a key if it is in a backlog, and reports whether it was.
+func (m *Machine) leaveBacklog(id state.KeyID) bool {
+	if m.st.CountBacklogKeys() == 0 {
+		return false
+	}
+	k, ok := m.st.StoredKey(id)
+	if !ok || k.Backlog == nil {
+		return false
+	}
+	next := *k
+	next.Backlog = nil
+	m.st.SetStoredKey(&next)
+	m.startDueTimers(&next)
+	return true
+}
