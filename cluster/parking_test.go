@@ -24,7 +24,8 @@ import (
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
-// parkingCluster has the stored methods chat.a, chat.b and cart.a. Its worker gets calls only in the method serve.
+// parkingCluster has the stored methods chat.a, chat.b, chat.g and cart.a. Its worker has no slots for chat.g, and gets calls only
+// in the method serve.
 type parkingCluster struct {
 	*testCluster
 	tenant string
@@ -42,10 +43,11 @@ func startParkingCluster(t *testing.T, parkAfter time.Duration, tweaks ...func(*
 	worker := clustertest.RegisterWorker(1)
 	worker.GetRegisterWorker().Identity = "one"
 	worker.GetRegisterWorker().Labels = []*limpetv1.Label{{Key: limpetv1.StickyKeyPrefix + "chat", Text: "free=chat-free state=memory"}}
-	for _, name := range []string{"cart.a", "chat.a", "chat.b"} {
+	for _, name := range []string{"cart.a", "chat.a", "chat.b", "chat.g"} {
+		slots := map[bool]string{false: "default", true: "gpu"}[name == "chat.g"]
 		class, action := name[:4], name+":"+name[5:]+limpetv1.StoredActionSuffix
 		encoded, _ := proto.Marshal(&limpetv1.WorkflowDefinition{
-			Name: name, Tasks: []*limpetv1.TaskDefinition{{Name: name[5:], Action: action, Slots: []*limpetv1.SlotRequest{{Type: "default", Units: 1}}}},
+			Name: name, Tasks: []*limpetv1.TaskDefinition{{Name: name[5:], Action: action, Slots: []*limpetv1.SlotRequest{{Type: slots, Units: 1}}}},
 			StickyKey: &limpetv1.StickyKeyDeclaration{Space: class, Expression: state.MethodKeyExpression}, ClassOptions: &limpetv1.ClassOptions{Stored: true},
 			Concurrency: []*limpetv1.Concurrency{{
 				Name: limpetv1.StickyKeyPrefix + class, TenantScoped: true, Expression: "string(input.key)", MaxRuns: 1, Strategy: int32(definition.GroupRoundRobin),
@@ -216,6 +218,29 @@ func TestPausedMethodDoesntHoldBackOtherTimers(t *testing.T) {
 		b.importKeys("chat", "paused", 100, timerAfter("b", 0))
 		b.importKeys("chat", "active", 1, timerAfter("a", time.Second))
 		b.wantAfter(time.Second+moment, keyCounts{101, 0, 101})
+	})
+}
+
+func TestMethodThatFitsNoWorkerDoesntHoldBackOtherTimers(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		b := startParkingCluster(t, 0)
+		b.importKeys("chat", "unfit", 100, timerAfter("g", 0))
+		b.importKeys("chat", "fit", 1, timerAfter("a", time.Second))
+		b.wantAfter(time.Second+moment, keyCounts{101, 0, 101})
+	})
+}
+
+func TestTimersGetPlacesForWaitingCallsOfOtherClasses(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		b := startParkingCluster(t, 0)
+		calls := &limpetv1.TriggerRuns{TenantId: b.tenant}
+		for i := range 51 {
+			calls.Runs = append(calls.Runs, &limpetv1.RunSpec{RunId: uuid.NewString(), Workflow: "cart.a", Input: []byte(`{"key":"` + strconv.Itoa(i) + `"}`)})
+		}
+		b.apply(&limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: calls}})
+		b.serve(1, &limpetv1.Commit{})
+		b.importKeys("chat", "timer", 200, timerAfter("a", 0))
+		b.wantAfter(2*time.Second, keyCounts{32 + 50, 118, 32 + 50 + 50})
 	})
 }
 
@@ -408,11 +433,33 @@ func TestLeaderThatCantLoadKeysStepsDown(t *testing.T) {
 	})
 }
 
+// startWithBoundTimers leaves 400 keys on the worker, whose timers are due in ten seconds. It returns the keys in the order of their timers.
+func startWithBoundTimers(t *testing.T) (*parkingCluster, []string) {
+	t.Helper()
+	b := startParkingCluster(t, 0)
+	keys := b.importKeys("chat", "", 400, timerAfter("a", 0))
+	b.serve(400, &limpetv1.Commit{Timers: []*limpetv1.TimerSetting{{Name: "t", Method: "a", AtUnixMs: time.Now().Add(10 * time.Second).UnixMilli()}}})
+	slices.Sort(keys)
+	return b, keys
+}
+
+func TestReleasedKeysDontHoldBackTheirFormerWorker(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		b, keys := startWithBoundTimers(t)
+		b.wantAfter(11*time.Second, keyCounts{400, 0, 256 + 32})
+		for _, key := range slices.Backward(keys[256:390]) {
+			b.apply(&limpetv1.Command{Kind: &limpetv1.Command_ReleaseStickyKey{ReleaseStickyKey: &limpetv1.ReleaseStickyKey{TenantId: b.tenant, Space: "chat", Key: key}}})
+		}
+		time.Sleep(moment)
+		if left := b.leader().View().Backlogs(); len(left) != 1 || left[0].Backlog.Worker != "" {
+			t.Errorf("got %+v, want only the backlog of keys without a worker", left)
+		}
+	})
+}
+
 func TestBacklogWaitsForARestartingWorker(t *testing.T) {
 	testkit.Within(t, time.Minute, func(t *testing.T) {
-		b := startParkingCluster(t, 0)
-		b.importKeys("chat", "", 400, timerAfter("a", 0))
-		b.serve(400, &limpetv1.Commit{Timers: []*limpetv1.TimerSetting{{Name: "t", Method: "a", AtUnixMs: time.Now().Add(10 * time.Second).UnixMilli()}}})
+		b, _ := startWithBoundTimers(t)
 		b.apply(&limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
 			TenantId: b.tenant, WorkerId: string(clustertest.WorkerID(1)), Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING, Keys: limpetv1.DrainKeys_DRAIN_KEYS_KEEP,
 		}}})

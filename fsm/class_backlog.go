@@ -15,7 +15,8 @@ import (
 //   - A new call arrives, which must run after them. It has passed the quotas already, and starts even if the timers fill them.
 //   - The key's idle time ends. The timers' calls keep it on its worker.
 //
-// A commit, an import and parking also take a key out of its backlog. Timers that remain are then due as before.
+// A commit, an import and parking also take a key out of its backlog. Timers that remain are then due as before. A key in a
+// backlog has no run, so it can be evicted.
 
 // Keys join backlogs while at least maxDirectTimers timers are running, in all tenants together. It is part of the log's meaning.
 const maxDirectTimers = 256
@@ -49,6 +50,15 @@ func (m *Machine) needsRunToStay(id state.KeyID) bool {
 	return b.End != 0 || b.IsPastIdleTime(m.keyOptions.Of(w, id.Space()), m.st.Now())
 }
 
+// moveToUnboundBacklog is called when a key has left its worker. It may have to wait for room now, and must not delay the keys that stay.
+func (m *Machine) moveToUnboundBacklog(id state.KeyID) {
+	if k, ok := m.st.StoredKey(id); ok && k.Backlog != nil {
+		next := *k
+		next.Backlog = &state.BacklogPlace{SinceWall: k.Backlog.SinceWall}
+		m.st.SetStoredKey(&next)
+	}
+}
+
 // leaveBacklog starts the due timers of a key if it is in a backlog, and reports whether it was.
 func (m *Machine) leaveBacklog(id state.KeyID) bool {
 	if m.st.CountBacklogKeys() == 0 {
@@ -63,4 +73,30 @@ func (m *Machine) leaveBacklog(id state.KeyID) bool {
 	m.st.SetStoredKey(&next)
 	m.startDueTimers(&next)
 	return true
+}
+
+// RunWaitingForWorker returns the next run of a key if it only lacks a free worker, or nil. It ignores calls of paused methods, and
+// calls that the workers of their class can't run. No rule uses it.
+func RunWaitingForWorker(v state.View, id state.KeyID) *state.Run {
+	r := v.OldestKeyRun(id, state.KeyReady)
+	if r == nil || v.OldestKeyRun(id, state.KeyStaying) != nil {
+		return nil
+	}
+	if t := v.MustTaskRun(r.Tasks[0]); !t.WantsWorker() || fitsNoWorker(v, id, t) {
+		return nil
+	}
+	return r
+}
+
+// fitsNoWorker reports whether workers serve the class of a key, but none that has or can get the key could run its call t.
+func fitsNoWorker(v state.View, id state.KeyID, t *state.TaskRun) (isServed bool) {
+	b, isBound := v.Binding(id)
+	for w := range v.WorkersOfClass(t.Tenant, id.Space()) {
+		takesKeys := w.Lease.State != state.LeaseLost && w.Mode == state.ModeActive && !v.IsOutdated(w, id.Space())
+		if hasKey := isBound && b.Worker == w.ID; (hasKey || takesKeys) && CanRun(v, w, t) {
+			return false
+		}
+		isServed = isServed || takesKeys
+	}
+	return isServed
 }

@@ -237,16 +237,3 @@ func (m *Machine) releaseAfterRuns(id state.KeyID) {
 		m.st.SetRun(&last)
 	}
 }
-
-// RunWaitingForWorker returns the next run of a key if it only lacks a free worker, or nil. It ignores calls of paused or removed
-// methods.
-func RunWaitingForWorker(v state.View, id state.KeyID) *state.Run {
-	r := v.OldestKeyRun(id, state.KeyReady)
-	if r == nil || v.OldestKeyRun(id, state.KeyStaying) != nil {
-		return nil
-	}
-	if t := v.MustTaskRun(r.Tasks[0]); !t.WantsWorker() || isMethodGone(v, t) {
-		return nil
-	}
-	return r
-}

@@ -373,6 +373,7 @@ func (m *Machine) leaveKey(r *state.Run) {
 // deleteBinding deletes the binding of a key that has no Ready or Staying runs. Its deferred runs then start like first runs.
 func (m *Machine) deleteBinding(b *state.Binding, hasFreeFailed bool) {
 	m.st.DeleteBinding(b.ID)
+	m.moveToUnboundBacklog(b.ID)
 	if w, ok := m.st.Worker(b.Worker); ok && hasFreeFailed && w.Mode == state.ModeDraining {
 		counted := *w
 		counted.UnsavedKeys++

@@ -3,6 +3,7 @@ package parking
 import (
 	"context"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -16,7 +17,7 @@ func (d *Duty) startBacklogTimers(ctx context.Context) {
 	d.repeat(ctx, d.wakeBacklogs, duePause, func() (bool, error) {
 		v := d.cfg.Node.View()
 		for id, w := range windows {
-			windows[id] = w.stillWaiting(v)
+			windows[id] = slices.DeleteFunc(w.stillWaiting(v), func(key state.KeyID) bool { return hasLeftActiveWorker(v, key, id.Worker) })
 		}
 		maps.DeleteFunc(windows, func(_ state.BacklogID, w window) bool { return len(w) == 0 })
 		b := d.chooseFromBacklogs(v, windows, turns)
@@ -31,6 +32,15 @@ func (d *Duty) startBacklogTimers(ctx context.Context) {
 		}
 		return true, err
 	})
+}
+
+// hasLeftActiveWorker reports whether a key no longer competes with the other keys of a worker. In a drain, they all follow it.
+func hasLeftActiveWorker(v state.View, key state.KeyID, worker state.WorkerID) bool {
+	if w, ok := v.Worker(worker); !ok || w.Mode == state.ModeDraining || w.Lease.State == state.LeaseLost {
+		return false
+	}
+	b, isBound := v.Binding(key)
+	return !isBound || b.Worker != worker
 }
 
 // chooseFromBacklogs returns the keys for one command, and adds them to the windows. They are resident, so the batch has no heads.

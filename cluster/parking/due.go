@@ -136,11 +136,12 @@ func (l *dueLoader) load(ctx context.Context, classes []*state.ParkedClass) erro
 	b := newBatch(state.KeyReader{View: r.View(), Rows: r})
 	l.followRowChanges(r.View())
 	var crowded []string
-	earlier := map[*dueClass]map[state.KeyIndex]state.IndexEntry{}
+	earlier := map[*dueClass]dueClass{}
 	for i := 0; i < len(classes) && err == nil && !b.isFull(); i++ {
 		id := classes[i].ID
-		earlier[l.class(id)] = maps.Clone(l.class(id).positions)
-		if err = l.addDueKeys(b, id); isCrowdedForTimers(r.View(), id, l.class(id).lateLoads) {
+		c := l.class(id)
+		earlier[c] = dueClass{positions: maps.Clone(c.positions), lateLoads: c.lateLoads}
+		if err = l.addDueKeys(b, id); isCrowdedForTimers(r.View(), id, c.lateLoads) {
 			crowded = append(crowded, string(id))
 		}
 	}
@@ -148,8 +149,8 @@ func (l *dueLoader) load(ctx context.Context, classes []*state.ParkedClass) erro
 		err = propose(ctx, l.cfg.Node, b.loadCommand(crowded...))
 	}
 	if err != nil {
-		for c, positions := range earlier {
-			c.positions = positions
+		for c, old := range earlier {
+			c.positions, c.lateLoads = old.positions, old.lateLoads
 		}
 	}
 	return err

@@ -56,7 +56,7 @@ func inTurn[T any](all []T, turn int) []T {
 // classUsage describes the keys of a class that are in memory.
 type classUsage struct {
 	timerBytes  int // memory of the keys whose timers run or fail
-	waitingKeys int // keys whose next call waits for a worker, and doesn't come from a timer
+	waitingKeys int // sum of countWaitingKeys for all classes that share a worker with this one
 }
 
 // measureClasses reads all keys in memory of the classes that have parked timers or a backlog.
@@ -70,23 +70,47 @@ func measureClasses(v state.View) map[state.KeyID]classUsage {
 	for _, e := range v.Backlogs() {
 		all[e.Backlog.Class] = classUsage{}
 	}
+	waiting := map[state.KeyID]int{}
 	for class, u := range all {
 		for k := range v.ResidentKeys(class, "") {
 			if slices.ContainsFunc(k.Timers, func(t state.KeyTimer) bool { return t.IsRunning || t.Failures > 0 }) {
 				u.timerBytes += k.Memory() + runBytes
 			}
 		}
-		for id := range v.KeysWithRuns(class.Tenant(), class.Name()) {
-			if !id.HasSpaceOf(class) {
-				break
+		for _, other := range classesOnSameWorkers(v, class) {
+			if _, isCounted := waiting[other]; !isCounted {
+				waiting[other] = countWaitingKeys(v, other)
 			}
-			if r := fsm.RunWaitingForWorker(v, id); r != nil && !r.IsTimerCall() {
-				u.waitingKeys++
-			}
+			u.waitingKeys += waiting[other]
 		}
 		all[class] = u
 	}
 	return all
+}
+
+// classesOnSameWorkers returns a class, and the other classes and spaces of sticky keys that use the slots of its workers.
+func classesOnSameWorkers(v state.View, class state.KeyID) []state.KeyID {
+	all := []state.KeyID{class}
+	for w := range v.WorkersOfClass(class.Tenant(), class.Space()) {
+		for _, on := range v.SpacesOn(w.ID) {
+			all = append(all, state.NewKeyID(class.Tenant(), on.Space, ""))
+		}
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+// countWaitingKeys counts the keys of a class whose next call waits for a worker, and doesn't come from a timer.
+func countWaitingKeys(v state.View, class state.KeyID) (n int) {
+	for id := range v.KeysWithRuns(class.Tenant(), class.Name()) {
+		if !id.HasSpaceOf(class) {
+			break
+		}
+		if r := fsm.RunWaitingForWorker(v, id); r != nil && !r.IsTimerCall() {
+			n++
+		}
+	}
+	return n
 }
 
 func (d *Duty) usageOf(class state.KeyID) classUsage { return (*d.usage.Load())[class] }

@@ -9,7 +9,7 @@ import (
 
 // This file indexes the resident keys whose due timers wait for their turn. fsm/class_backlog.go explains the rules.
 
-// BacklogPlace records when a key joined a backlog, and its worker at that time. Worker is empty if it had none.
+// BacklogPlace records when a key joined a backlog, and its worker. Worker is empty if it has none.
 type BacklogPlace struct {
 	Worker    WorkerID
 	SinceWall int64
