@@ -126,7 +126,7 @@ func (in *workerProcess) receiveAssignments() (opened bool, err error) {
 	if opened {
 		in.world.recorder.Add(history.Event{Kind: history.WorkerDetach, Worker: in.workerID(), Incarnation: in.name, Node: node})
 	}
-	if !in.isLeaving() {
+	if wasKilled := err == nil; !wasKilled && !in.isLeaving() {
 		in.sdk.recordStreamEnd(ctx, over, history.OpListen, node, err)
 	}
 	return opened, err
