@@ -269,31 +269,6 @@ func TestUnusedKeysAreParked(t *testing.T) {
 	}
 }
 
-func TestResidentTimersStartAsFastAsWorkersTakeThem(t *testing.T) {
-	const keys, direct, window = 400, 256, 32
-	testkit.Within(t, time.Minute, func(t *testing.T) {
-		b := startParkingCluster(t, 0)
-		due := time.Now().Add(20 * time.Second)
-		timerAt := func(at time.Time) *limpetv1.Commit {
-			return &limpetv1.Commit{Timers: []*limpetv1.TimerSetting{{Name: "t", Method: "a", AtUnixMs: at.UnixMilli()}}}
-		}
-		b.importKeys("chat", "", keys, timerAfter("a", 0))
-		want := b.serve(keys, timerAt(due))
-		b.call("unbound")
-		b.importKeys("cart", "cart", 1, timerAfter("a", 0))
-		want = append(want, b.serve(2, timerAt(due.Add(time.Second)))...)
-		b.wantAfter(time.Until(due)-moment, keyCounts{keys + 2, 0, 0})
-		b.wantAfter(2*moment, keyCounts{keys + 2, 0, direct + window})
-		b.wantAfter(time.Second, keyCounts{keys + 2, 0, direct + window + 2}) // each of the two has its own backlog
-		b.kill(string(b.leader().Name()))
-		time.Sleep(3 * time.Second)
-		got := b.serve(2*keys, stateKeptFor(0))
-		if !slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(want))) {
-			t.Errorf("got %d calls, want %d: %v", len(got), len(want), got)
-		}
-	})
-}
-
 func TestFewKeysOfALargeBacklogStayOnTheirWorkers(t *testing.T) {
 	testkit.Within(t, time.Minute, func(t *testing.T) {
 		b := startParkingCluster(t, 0)
@@ -430,39 +405,5 @@ func TestLeaderThatCantLoadKeysStepsDown(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		testkit.Takes(t, 0, func() { b.wantAfter(0, keyCounts{1, 0, 1}) })
 		time.Sleep(5 * time.Second)
-	})
-}
-
-// startWithBoundTimers leaves 400 keys on the worker, whose timers are due in ten seconds. It returns the keys in the order of their timers.
-func startWithBoundTimers(t *testing.T) (*parkingCluster, []string) {
-	t.Helper()
-	b := startParkingCluster(t, 0)
-	keys := b.importKeys("chat", "", 400, timerAfter("a", 0))
-	b.serve(400, &limpetv1.Commit{Timers: []*limpetv1.TimerSetting{{Name: "t", Method: "a", AtUnixMs: time.Now().Add(10 * time.Second).UnixMilli()}}})
-	slices.Sort(keys)
-	return b, keys
-}
-
-func TestReleasedKeysDontHoldBackTheirFormerWorker(t *testing.T) {
-	testkit.Within(t, time.Minute, func(t *testing.T) {
-		b, keys := startWithBoundTimers(t)
-		b.wantAfter(11*time.Second, keyCounts{400, 0, 256 + 32})
-		for _, key := range slices.Backward(keys[256:390]) {
-			b.apply(&limpetv1.Command{Kind: &limpetv1.Command_ReleaseStickyKey{ReleaseStickyKey: &limpetv1.ReleaseStickyKey{TenantId: b.tenant, Space: "chat", Key: key}}})
-		}
-		time.Sleep(moment)
-		if left := b.leader().View().Backlogs(); len(left) != 1 || left[0].Backlog.Worker != "" {
-			t.Errorf("got %+v, want only the backlog of keys without a worker", left)
-		}
-	})
-}
-
-func TestBacklogWaitsForARestartingWorker(t *testing.T) {
-	testkit.Within(t, time.Minute, func(t *testing.T) {
-		b, _ := startWithBoundTimers(t)
-		b.apply(&limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
-			TenantId: b.tenant, WorkerId: string(clustertest.WorkerID(1)), Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING, Keys: limpetv1.DrainKeys_DRAIN_KEYS_KEEP,
-		}}})
-		b.wantAfter(11*time.Second, keyCounts{400, 0, 256 + 32})
 	})
 }

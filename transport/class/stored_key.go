@@ -151,7 +151,7 @@ func DescribeStoredKey(view state.View, k *state.StoredKey, withValues bool) *li
 		}
 		switch {
 		case t.IsDueAt(state.Stamp{Instant: view.Now().Add(-minLateness), Wall: view.Wall() - int64(minLateness)}):
-			info.Problem = "it is late, and waits behind other timers of its class; see `limpet check`"
+			info.Problem = "it is late, and waits behind other timers or calls"
 		case t.Problem == nil:
 		case t.Problem.Code == cause.MethodNotStored: // this sentence has no subject
 			info.Problem = "the method " + t.Method + " " + say.Reason(*t.Problem)
