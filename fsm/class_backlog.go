@@ -76,7 +76,7 @@ func (m *Machine) leaveBacklog(id state.KeyID) bool {
 }
 
 // RunWaitingForWorker returns the next run of a key if it only lacks a free worker, or nil. It ignores calls of paused methods, and
-// calls that the workers of their class can't run. No rule uses it.
+// calls that the workers of their class can't run. It isn't part of the log's meaning.
 func RunWaitingForWorker(v state.View, id state.KeyID) *state.Run {
 	r := v.OldestKeyRun(id, state.KeyReady)
 	if r == nil || v.OldestKeyRun(id, state.KeyStaying) != nil {
@@ -90,10 +90,14 @@ func RunWaitingForWorker(v state.View, id state.KeyID) *state.Run {
 
 // fitsNoWorker reports whether workers serve the class of a key, but none that has or can get the key could run its call t.
 func fitsNoWorker(v state.View, id state.KeyID, t *state.TaskRun) (isServed bool) {
-	b, isBound := v.Binding(id)
+	if b, isBound := v.Binding(id); isBound {
+		if w, isKnown := v.Worker(b.Worker); isKnown && CanRun(v, w, t) {
+			return false
+		}
+	}
 	for w := range v.WorkersOfClass(t.Tenant, id.Space()) {
 		takesKeys := w.Lease.State != state.LeaseLost && w.Mode == state.ModeActive && !v.IsOutdated(w, id.Space())
-		if hasKey := isBound && b.Worker == w.ID; (hasKey || takesKeys) && CanRun(v, w, t) {
+		if takesKeys && CanRun(v, w, t) {
 			return false
 		}
 		isServed = isServed || takesKeys

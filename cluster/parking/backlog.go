@@ -9,6 +9,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -16,12 +17,13 @@ import (
 // the parked keys of a class in due.go.
 //
 // The scheduler gives a free slot to the worker's own keys first. So if a worker's windows were always filled, new keys, parked keys
-// and workflows would never get it. While such tasks wait, the windows run empty, and stay empty for at most as long as that took.
+// and workflows would never get a slot. While such tasks wait, the windows aren't refilled. They then stay empty for at most the
+// time that they took to empty.
 
 // maxExaminedQueues limits the search for tasks that wait for any worker.
 const maxExaminedQueues = 64
 
-// workerRound describes the latest timers that were started for a worker. emptiedAt is 0 while some of them wait for it.
+// workerRound describes the latest timers that were started for a worker. emptiedAt is 0 while any of them waits for a slot.
 type workerRound struct{ filledAt, emptiedAt state.Instant }
 
 // backlogStarter contains the state of startBacklogTimers.
@@ -73,7 +75,8 @@ func (s *backlogStarter) updateWindows(v state.View) {
 	})
 }
 
-// hasLeftActiveWorker reports whether a key no longer competes with the other keys of a worker. In a drain, they all follow it.
+// hasLeftActiveWorker reports whether a key no longer competes with the other keys of a worker. Keys of a lost or draining
+// worker still compete, because they all move.
 func hasLeftActiveWorker(v state.View, key state.KeyID, worker state.WorkerID) bool {
 	if w, ok := v.Worker(worker); !ok || w.IsLostOrDraining() {
 		return false
@@ -89,11 +92,13 @@ func (s *backlogStarter) chooseKeys(v state.View) *batch {
 	for _, e := range all {
 		backlogsOfClass[e.Backlog.Class]++
 	}
-	all = slices.DeleteFunc(all, func(e state.BacklogEntry) bool { return s.mustLeaveSlots(v, e.Backlog.Worker) })
+	room := func(id state.BacklogID) int {
+		return s.windows[id].room(s.usageOf(id.Class).waitingKeys / backlogsOfClass[id.Class])
+	}
+	all = slices.DeleteFunc(all, func(e state.BacklogEntry) bool { return room(e.Backlog) == 0 || s.mustLeaveSlots(v, e.Backlog.Worker) })
 	for _, e := range inTurn(all, s.turns) {
 		id := e.Backlog
-		room := s.windows[id].room(s.usageOf(id.Class).waitingKeys / backlogsOfClass[id.Class])
-		for _, key := range v.OldestInBacklog(id, min(room, maxKeysPerCommand-len(b.ids))) {
+		for _, key := range v.OldestInBacklog(id, min(room(id), maxKeysPerCommand-len(b.ids))) {
 			b.ids, s.windows[id] = append(b.ids, string(key)), append(s.windows[id], key)
 			s.rounds[id.Worker] = workerRound{filledAt: v.Now()}
 		}
@@ -101,11 +106,12 @@ func (s *backlogStarter) chooseKeys(v state.View) *batch {
 	return b
 }
 
-// mustLeaveSlots reports whether a worker's next free slots are for a task without a pin, which has waited during its latest round.
+// mustLeaveSlots reports whether a worker's next free slots are for a task without a pin, which has waited during the worker's
+// latest round. While a default slot is free, that task needs other slots than most timers do.
 func (s *backlogStarter) mustLeaveSlots(v state.View, id state.WorkerID) bool {
 	round, hasRound := s.rounds[id]
 	w, isKnown := v.Worker(id)
-	if !hasRound || !isKnown {
+	if !hasRound || !isKnown || w.Fits([]definition.Slots{{Type: definition.DefaultSlotType, Units: 1}}) {
 		return false
 	}
 	head, ok := v.NextServedCohort(state.QueueHead{})

@@ -10,7 +10,7 @@ import (
 )
 
 // This file sets the pace of timers that are due together. Only a window of their keys waits for a worker, so that other calls wait
-// behind few of them. If other calls wait too, the window grows by their number, so that timers get half of the workers' time.
+// behind few of them. If other calls wait too, the window grows by their number, so that timers get up to half of the workers' time.
 
 const (
 	// minWindow is the smallest window. It also limits the keys of a window in one command, because long entries delay other calls.
@@ -24,7 +24,7 @@ const (
 // window contains the keys whose timers were started and may have no worker yet.
 type window []state.KeyID
 
-// stillWaiting returns the keys that still wait for a worker, also for one that restarts or hands them over. It reuses w's memory.
+// stillWaiting returns the keys that still wait for a slot, a restart or a hand-over. It reuses w's memory.
 func (w window) stillWaiting(v state.View) window {
 	return slices.DeleteFunc(w, func(id state.KeyID) bool {
 		deferred := v.OldestKeyRun(id, state.KeyDeferred)
