@@ -67,10 +67,14 @@ def all_steps() -> list[Step]:
         *(
             Step(
                 f"contract/{language}{suffix}",
-                partial(commands.pytest, ["tests/contract", "--worker", language, "-m", marks]),
+                partial(commands.pytest, ["tests/contract", "--worker", language, *selection]),
             )
             for language in ("python", "typescript", "go")
-            for suffix, marks in [("", "not slow and not slow_link and not last_release"), ("-slow", "slow")]
+            for suffix, selection in [
+                ("", ["-m", "not slow and not slow_link and not last_release"]),
+                ("-slow", ["-m", "slow", "-k", "not test_live.py"]),
+                ("-slow-live", ["-m", "slow", "-k", "test_live.py"]),
+            ]
         ),
         *(
             Step(f"contract/fakes{suffix}", partial(commands.pytest, ["tests/contract", "--fakes", "-m", marks]))
