@@ -80,6 +80,9 @@ func attemptFlags(bug string) (out [][]string) {
 	if bug == "commit-with-two-of-five" {
 		nodes = "5"
 	}
+	if bug == "stale-load-accepted" || bug == "parked-key-taken-for-absent" {
+		out = append(out, []string{"--scenario", "classes", "--class", "stored", "--duration", runDuration.String()})
+	}
 	for _, name := range scenariosByBug[bug] {
 		out = append(out, []string{"--scenario", name})
 	}
