@@ -12,7 +12,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
-	"github.com/limpet-dev/limpet/scheduler"
 )
 
 func TestResidentTimersStartAsFastAsWorkersTakeThem(t *testing.T) {
@@ -74,15 +73,25 @@ func TestBacklogWaitsForARestartingWorker(t *testing.T) {
 	})
 }
 
+// assignPinnedFirst assigns one task run in the order of the scheduler, which this package may not import.
+func assignPinnedFirst(draft *fsm.Draft) bool {
+	v := draft.View()
+	waiting := slices.Collect(v.Parked(clustertest.WorkerID(1), true))
+	if head, ok := v.NextServedCohort(state.QueueHead{}); ok {
+		waiting = append(waiting, v.MustTaskRun(head.Task))
+	}
+	return len(waiting) > 0 && draft.Try(fsm.NewAssign(waiting[0], v.MustWorker(clustertest.WorkerID(1)), "", false)) == nil
+}
+
 func TestBacklogAndNewKeysShareAWorker(t *testing.T) {
 	testkit.Within(t, time.Minute, func(t *testing.T) {
 		var schedules atomic.Bool
 		b, _ := startWithBoundTimers(t, func(c *Config) {
-			c.Decide = func(draft *fsm.Draft, from state.Cursor) state.Cursor {
-				if !schedules.Load() {
-					return state.Cursor{}
+			c.Decide = func(draft *fsm.Draft, _ state.Cursor) state.Cursor {
+				for more := schedules.Load(); more; {
+					more = assignPinnedFirst(draft)
 				}
-				return scheduler.Decide(draft, from)
+				return state.Cursor{}
 			}
 		})
 		for b.leader().View().CountBacklogKeys() == 0 {
