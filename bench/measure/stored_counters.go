@@ -55,7 +55,7 @@ func (c *counter) add(limpet.Context, struct{}) (int, error) {
 
 type addMethod = limpet.Method[struct{}, int]
 
-// counterMethods are the methods of a class of counters. setTimer creates a key like those of newCounters.
+// counterMethods contains the methods of a counter class. setTimer schedules add for a date in Unix milliseconds.
 type counterMethods struct {
 	add      *addMethod
 	setTimer *limpet.Method[int64, struct{}]
