@@ -7448,6 +7448,96 @@ func (*ImportStoredKeysResponse) Descriptor() ([]byte, []int) {
 	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
+type UploadListPartRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Its items have up to 1 MiB together.
+	Part *ListPart `protobuf:"bytes,1,opt,name=part,proto3" json:"part,omitempty"`
+	// If false, the first part is refused if the key has stored data.
+	Replace       bool `protobuf:"varint,2,opt,name=replace,proto3" json:"replace,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UploadListPartRequest) Reset() {
+	*x = UploadListPartRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UploadListPartRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UploadListPartRequest) ProtoMessage() {}
+
+func (x *UploadListPartRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UploadListPartRequest.ProtoReflect.Descriptor instead.
+func (*UploadListPartRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
+}
+
+func (x *UploadListPartRequest) GetPart() *ListPart {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
+func (x *UploadListPartRequest) GetReplace() bool {
+	if x != nil {
+		return x.Replace
+	}
+	return false
+}
+
+type UploadListPartResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UploadListPartResponse) Reset() {
+	*x = UploadListPartResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UploadListPartResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UploadListPartResponse) ProtoMessage() {}
+
+func (x *UploadListPartResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UploadListPartResponse.ProtoReflect.Descriptor instead.
+func (*UploadListPartResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
+}
+
 type DeleteStoredKeysRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the class, with its namespace.
@@ -7462,7 +7552,7 @@ type DeleteStoredKeysRequest struct {
 
 func (x *DeleteStoredKeysRequest) Reset() {
 	*x = DeleteStoredKeysRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7474,7 +7564,7 @@ func (x *DeleteStoredKeysRequest) String() string {
 func (*DeleteStoredKeysRequest) ProtoMessage() {}
 
 func (x *DeleteStoredKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7487,7 +7577,7 @@ func (x *DeleteStoredKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeysRequest.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *DeleteStoredKeysRequest) GetSpace() string {
@@ -7521,7 +7611,7 @@ type DeleteStoredKeysResponse struct {
 
 func (x *DeleteStoredKeysResponse) Reset() {
 	*x = DeleteStoredKeysResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7533,7 +7623,7 @@ func (x *DeleteStoredKeysResponse) String() string {
 func (*DeleteStoredKeysResponse) ProtoMessage() {}
 
 func (x *DeleteStoredKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7546,7 +7636,7 @@ func (x *DeleteStoredKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeysResponse.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *DeleteStoredKeysResponse) GetDeleted() []string {
@@ -7570,7 +7660,7 @@ type ListFiltersRequest struct {
 
 func (x *ListFiltersRequest) Reset() {
 	*x = ListFiltersRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7582,7 +7672,7 @@ func (x *ListFiltersRequest) String() string {
 func (*ListFiltersRequest) ProtoMessage() {}
 
 func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7595,7 +7685,7 @@ func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersRequest.ProtoReflect.Descriptor instead.
 func (*ListFiltersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ListFiltersRequest) GetWorkflow() string {
@@ -7630,7 +7720,7 @@ type ListFiltersResponse struct {
 
 func (x *ListFiltersResponse) Reset() {
 	*x = ListFiltersResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7642,7 +7732,7 @@ func (x *ListFiltersResponse) String() string {
 func (*ListFiltersResponse) ProtoMessage() {}
 
 func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7655,7 +7745,7 @@ func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersResponse.ProtoReflect.Descriptor instead.
 func (*ListFiltersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ListFiltersResponse) GetFilters() []*FilterInfo {
@@ -7691,7 +7781,7 @@ type FilterInfo struct {
 
 func (x *FilterInfo) Reset() {
 	*x = FilterInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7703,7 +7793,7 @@ func (x *FilterInfo) String() string {
 func (*FilterInfo) ProtoMessage() {}
 
 func (x *FilterInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7716,7 +7806,7 @@ func (x *FilterInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilterInfo.ProtoReflect.Descriptor instead.
 func (*FilterInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *FilterInfo) GetId() string {
@@ -7774,7 +7864,7 @@ type CreateFilterRequest struct {
 
 func (x *CreateFilterRequest) Reset() {
 	*x = CreateFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7786,7 +7876,7 @@ func (x *CreateFilterRequest) String() string {
 func (*CreateFilterRequest) ProtoMessage() {}
 
 func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7799,7 +7889,7 @@ func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterRequest.ProtoReflect.Descriptor instead.
 func (*CreateFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *CreateFilterRequest) GetWorkflow() string {
@@ -7839,7 +7929,7 @@ type CreateFilterResponse struct {
 
 func (x *CreateFilterResponse) Reset() {
 	*x = CreateFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7851,7 +7941,7 @@ func (x *CreateFilterResponse) String() string {
 func (*CreateFilterResponse) ProtoMessage() {}
 
 func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7864,7 +7954,7 @@ func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterResponse.ProtoReflect.Descriptor instead.
 func (*CreateFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *CreateFilterResponse) GetFilter() *FilterInfo {
@@ -7884,7 +7974,7 @@ type DeleteFilterRequest struct {
 
 func (x *DeleteFilterRequest) Reset() {
 	*x = DeleteFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7896,7 +7986,7 @@ func (x *DeleteFilterRequest) String() string {
 func (*DeleteFilterRequest) ProtoMessage() {}
 
 func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7909,7 +7999,7 @@ func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterRequest.ProtoReflect.Descriptor instead.
 func (*DeleteFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *DeleteFilterRequest) GetFilter() string {
@@ -7929,7 +8019,7 @@ type DeleteFilterResponse struct {
 
 func (x *DeleteFilterResponse) Reset() {
 	*x = DeleteFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7941,7 +8031,7 @@ func (x *DeleteFilterResponse) String() string {
 func (*DeleteFilterResponse) ProtoMessage() {}
 
 func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7954,7 +8044,7 @@ func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterResponse.ProtoReflect.Descriptor instead.
 func (*DeleteFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *DeleteFilterResponse) GetFilter() *FilterInfo {
@@ -7974,7 +8064,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7986,7 +8076,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7999,7 +8089,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ListWebhooksRequest) GetLimit() int32 {
@@ -8020,7 +8110,7 @@ type ListWebhooksResponse struct {
 
 func (x *ListWebhooksResponse) Reset() {
 	*x = ListWebhooksResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8032,7 +8122,7 @@ func (x *ListWebhooksResponse) String() string {
 func (*ListWebhooksResponse) ProtoMessage() {}
 
 func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8045,7 +8135,7 @@ func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksResponse.ProtoReflect.Descriptor instead.
 func (*ListWebhooksResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ListWebhooksResponse) GetWebhooks() []*WebhookInfo {
@@ -8085,7 +8175,7 @@ type WebhookInfo struct {
 
 func (x *WebhookInfo) Reset() {
 	*x = WebhookInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8097,7 +8187,7 @@ func (x *WebhookInfo) String() string {
 func (*WebhookInfo) ProtoMessage() {}
 
 func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8110,7 +8200,7 @@ func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookInfo.ProtoReflect.Descriptor instead.
 func (*WebhookInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *WebhookInfo) GetName() string {
@@ -8193,7 +8283,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8205,7 +8295,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8218,7 +8308,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -8314,7 +8404,7 @@ type CreateWebhookResponse struct {
 
 func (x *CreateWebhookResponse) Reset() {
 	*x = CreateWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8326,7 +8416,7 @@ func (x *CreateWebhookResponse) String() string {
 func (*CreateWebhookResponse) ProtoMessage() {}
 
 func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8339,7 +8429,7 @@ func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookResponse.ProtoReflect.Descriptor instead.
 func (*CreateWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *CreateWebhookResponse) GetWebhook() *WebhookInfo {
@@ -8358,7 +8448,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8370,7 +8460,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8383,7 +8473,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -8403,7 +8493,7 @@ type DeleteWebhookResponse struct {
 
 func (x *DeleteWebhookResponse) Reset() {
 	*x = DeleteWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8415,7 +8505,7 @@ func (x *DeleteWebhookResponse) String() string {
 func (*DeleteWebhookResponse) ProtoMessage() {}
 
 func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8428,7 +8518,7 @@ func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookResponse.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *DeleteWebhookResponse) GetWebhook() *WebhookInfo {
@@ -8452,7 +8542,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8464,7 +8554,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8477,7 +8567,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ListSchedulesRequest) GetKind() string {
@@ -8512,7 +8602,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8524,7 +8614,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8537,7 +8627,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*ScheduleInfo {
@@ -8585,7 +8675,7 @@ type ScheduleInfo struct {
 
 func (x *ScheduleInfo) Reset() {
 	*x = ScheduleInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8597,7 +8687,7 @@ func (x *ScheduleInfo) String() string {
 func (*ScheduleInfo) ProtoMessage() {}
 
 func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8610,7 +8700,7 @@ func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleInfo.ProtoReflect.Descriptor instead.
 func (*ScheduleInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ScheduleInfo) GetId() string {
@@ -8715,7 +8805,7 @@ type CreateScheduleRequest struct {
 
 func (x *CreateScheduleRequest) Reset() {
 	*x = CreateScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8727,7 +8817,7 @@ func (x *CreateScheduleRequest) String() string {
 func (*CreateScheduleRequest) ProtoMessage() {}
 
 func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8740,7 +8830,7 @@ func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleRequest.ProtoReflect.Descriptor instead.
 func (*CreateScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *CreateScheduleRequest) GetWorkflow() string {
@@ -8801,7 +8891,7 @@ type CreateScheduleResponse struct {
 
 func (x *CreateScheduleResponse) Reset() {
 	*x = CreateScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8813,7 +8903,7 @@ func (x *CreateScheduleResponse) String() string {
 func (*CreateScheduleResponse) ProtoMessage() {}
 
 func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8826,7 +8916,7 @@ func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleResponse.ProtoReflect.Descriptor instead.
 func (*CreateScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *CreateScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -8848,7 +8938,7 @@ type SetScheduleRequest struct {
 
 func (x *SetScheduleRequest) Reset() {
 	*x = SetScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8860,7 +8950,7 @@ func (x *SetScheduleRequest) String() string {
 func (*SetScheduleRequest) ProtoMessage() {}
 
 func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8873,7 +8963,7 @@ func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleRequest.ProtoReflect.Descriptor instead.
 func (*SetScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *SetScheduleRequest) GetSchedule() string {
@@ -8906,7 +8996,7 @@ type SetScheduleResponse struct {
 
 func (x *SetScheduleResponse) Reset() {
 	*x = SetScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8918,7 +9008,7 @@ func (x *SetScheduleResponse) String() string {
 func (*SetScheduleResponse) ProtoMessage() {}
 
 func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8931,7 +9021,7 @@ func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleResponse.ProtoReflect.Descriptor instead.
 func (*SetScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *SetScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -8951,7 +9041,7 @@ type DeleteScheduleRequest struct {
 
 func (x *DeleteScheduleRequest) Reset() {
 	*x = DeleteScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8963,7 +9053,7 @@ func (x *DeleteScheduleRequest) String() string {
 func (*DeleteScheduleRequest) ProtoMessage() {}
 
 func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8976,7 +9066,7 @@ func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *DeleteScheduleRequest) GetSchedule() string {
@@ -8996,7 +9086,7 @@ type DeleteScheduleResponse struct {
 
 func (x *DeleteScheduleResponse) Reset() {
 	*x = DeleteScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9008,7 +9098,7 @@ func (x *DeleteScheduleResponse) String() string {
 func (*DeleteScheduleResponse) ProtoMessage() {}
 
 func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9021,7 +9111,7 @@ func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *DeleteScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -9043,7 +9133,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9055,7 +9145,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9068,7 +9158,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ListTopicsRequest) GetSearch() string {
@@ -9096,7 +9186,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9108,7 +9198,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9121,7 +9211,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*TopicInfo {
@@ -9156,7 +9246,7 @@ type TopicInfo struct {
 
 func (x *TopicInfo) Reset() {
 	*x = TopicInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9168,7 +9258,7 @@ func (x *TopicInfo) String() string {
 func (*TopicInfo) ProtoMessage() {}
 
 func (x *TopicInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9181,7 +9271,7 @@ func (x *TopicInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicInfo.ProtoReflect.Descriptor instead.
 func (*TopicInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *TopicInfo) GetNamespace() string {
@@ -9236,7 +9326,7 @@ type DeleteTopicRequest struct {
 
 func (x *DeleteTopicRequest) Reset() {
 	*x = DeleteTopicRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9248,7 +9338,7 @@ func (x *DeleteTopicRequest) String() string {
 func (*DeleteTopicRequest) ProtoMessage() {}
 
 func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9261,7 +9351,7 @@ func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTopicRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *DeleteTopicRequest) GetNamespace() string {
@@ -9288,7 +9378,7 @@ type DeleteTopicResponse struct {
 
 func (x *DeleteTopicResponse) Reset() {
 	*x = DeleteTopicResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9300,7 +9390,7 @@ func (x *DeleteTopicResponse) String() string {
 func (*DeleteTopicResponse) ProtoMessage() {}
 
 func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9313,7 +9403,7 @@ func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTopicResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *DeleteTopicResponse) GetTopic() *TopicInfo {
@@ -9335,7 +9425,7 @@ type ListRateLimitsRequest struct {
 
 func (x *ListRateLimitsRequest) Reset() {
 	*x = ListRateLimitsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9347,7 +9437,7 @@ func (x *ListRateLimitsRequest) String() string {
 func (*ListRateLimitsRequest) ProtoMessage() {}
 
 func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9360,7 +9450,7 @@ func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsRequest.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *ListRateLimitsRequest) GetSearch() string {
@@ -9388,7 +9478,7 @@ type ListRateLimitsResponse struct {
 
 func (x *ListRateLimitsResponse) Reset() {
 	*x = ListRateLimitsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9400,7 +9490,7 @@ func (x *ListRateLimitsResponse) String() string {
 func (*ListRateLimitsResponse) ProtoMessage() {}
 
 func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9413,7 +9503,7 @@ func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsResponse.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *ListRateLimitsResponse) GetRateLimits() []*RateLimitInfo {
@@ -9452,7 +9542,7 @@ type RateLimitInfo struct {
 
 func (x *RateLimitInfo) Reset() {
 	*x = RateLimitInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9464,7 +9554,7 @@ func (x *RateLimitInfo) String() string {
 func (*RateLimitInfo) ProtoMessage() {}
 
 func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9477,7 +9567,7 @@ func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimitInfo.ProtoReflect.Descriptor instead.
 func (*RateLimitInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *RateLimitInfo) GetKey() string {
@@ -9548,7 +9638,7 @@ type PutRateLimitRequest struct {
 
 func (x *PutRateLimitRequest) Reset() {
 	*x = PutRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9560,7 +9650,7 @@ func (x *PutRateLimitRequest) String() string {
 func (*PutRateLimitRequest) ProtoMessage() {}
 
 func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9573,7 +9663,7 @@ func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PutRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *PutRateLimitRequest) GetKey() string {
@@ -9606,7 +9696,7 @@ type PutRateLimitResponse struct {
 
 func (x *PutRateLimitResponse) Reset() {
 	*x = PutRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9618,7 +9708,7 @@ func (x *PutRateLimitResponse) String() string {
 func (*PutRateLimitResponse) ProtoMessage() {}
 
 func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9631,7 +9721,7 @@ func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PutRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *PutRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -9650,7 +9740,7 @@ type DeleteRateLimitRequest struct {
 
 func (x *DeleteRateLimitRequest) Reset() {
 	*x = DeleteRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9662,7 +9752,7 @@ func (x *DeleteRateLimitRequest) String() string {
 func (*DeleteRateLimitRequest) ProtoMessage() {}
 
 func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9675,7 +9765,7 @@ func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *DeleteRateLimitRequest) GetKey() string {
@@ -9695,7 +9785,7 @@ type DeleteRateLimitResponse struct {
 
 func (x *DeleteRateLimitResponse) Reset() {
 	*x = DeleteRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9707,7 +9797,7 @@ func (x *DeleteRateLimitResponse) String() string {
 func (*DeleteRateLimitResponse) ProtoMessage() {}
 
 func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9720,7 +9810,7 @@ func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *DeleteRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -9741,7 +9831,7 @@ type PauseRateLimitRequest struct {
 
 func (x *PauseRateLimitRequest) Reset() {
 	*x = PauseRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9753,7 +9843,7 @@ func (x *PauseRateLimitRequest) String() string {
 func (*PauseRateLimitRequest) ProtoMessage() {}
 
 func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9766,7 +9856,7 @@ func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *PauseRateLimitRequest) GetKey() string {
@@ -9792,7 +9882,7 @@ type PauseRateLimitResponse struct {
 
 func (x *PauseRateLimitResponse) Reset() {
 	*x = PauseRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9804,7 +9894,7 @@ func (x *PauseRateLimitResponse) String() string {
 func (*PauseRateLimitResponse) ProtoMessage() {}
 
 func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9817,7 +9907,7 @@ func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *PauseRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -9837,7 +9927,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9849,7 +9939,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9862,7 +9952,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *ListAuditRequest) GetLimit() int32 {
@@ -9881,7 +9971,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9893,7 +9983,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9906,7 +9996,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *ListAuditResponse) GetActs() []*AuditInfo {
@@ -9937,7 +10027,7 @@ type AuditInfo struct {
 
 func (x *AuditInfo) Reset() {
 	*x = AuditInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9949,7 +10039,7 @@ func (x *AuditInfo) String() string {
 func (*AuditInfo) ProtoMessage() {}
 
 func (x *AuditInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9962,7 +10052,7 @@ func (x *AuditInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditInfo.ProtoReflect.Descriptor instead.
 func (*AuditInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *AuditInfo) GetSeq() uint64 {
@@ -10038,7 +10128,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[130]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10050,7 +10140,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[130]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10063,7 +10153,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -10112,7 +10202,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[131]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10124,7 +10214,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[131]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10137,7 +10227,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -10171,7 +10261,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[132]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10183,7 +10273,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[132]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10196,7 +10286,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *RevokeTokenRequest) GetToken() string {
@@ -10248,7 +10338,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[133]
+	mi := &file_limpet_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10260,7 +10350,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[133]
+	mi := &file_limpet_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10273,7 +10363,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *RevokeTokenResponse) GetId() string {
@@ -10307,7 +10397,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[134]
+	mi := &file_limpet_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10319,7 +10409,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[134]
+	mi := &file_limpet_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10332,7 +10422,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *ListTokensRequest) GetTenant() string {
@@ -10351,7 +10441,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[135]
+	mi := &file_limpet_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10363,7 +10453,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[135]
+	mi := &file_limpet_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10376,7 +10466,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenInfo {
@@ -10408,7 +10498,7 @@ type TokenInfo struct {
 
 func (x *TokenInfo) Reset() {
 	*x = TokenInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[136]
+	mi := &file_limpet_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10420,7 +10510,7 @@ func (x *TokenInfo) String() string {
 func (*TokenInfo) ProtoMessage() {}
 
 func (x *TokenInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[136]
+	mi := &file_limpet_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10433,7 +10523,7 @@ func (x *TokenInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenInfo.ProtoReflect.Descriptor instead.
 func (*TokenInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *TokenInfo) GetId() string {
@@ -10514,7 +10604,7 @@ type GetCallerRequest struct {
 
 func (x *GetCallerRequest) Reset() {
 	*x = GetCallerRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[137]
+	mi := &file_limpet_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10526,7 +10616,7 @@ func (x *GetCallerRequest) String() string {
 func (*GetCallerRequest) ProtoMessage() {}
 
 func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[137]
+	mi := &file_limpet_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10539,7 +10629,7 @@ func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerRequest.ProtoReflect.Descriptor instead.
 func (*GetCallerRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 type GetCallerResponse struct {
@@ -10554,7 +10644,7 @@ type GetCallerResponse struct {
 
 func (x *GetCallerResponse) Reset() {
 	*x = GetCallerResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[138]
+	mi := &file_limpet_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10566,7 +10656,7 @@ func (x *GetCallerResponse) String() string {
 func (*GetCallerResponse) ProtoMessage() {}
 
 func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[138]
+	mi := &file_limpet_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10579,7 +10669,7 @@ func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerResponse.ProtoReflect.Descriptor instead.
 func (*GetCallerResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *GetCallerResponse) GetToken() *TokenInfo {
@@ -10611,7 +10701,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[139]
+	mi := &file_limpet_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10623,7 +10713,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[139]
+	mi := &file_limpet_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10636,7 +10726,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 type ListTenantsResponse struct {
@@ -10649,7 +10739,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[140]
+	mi := &file_limpet_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10661,7 +10751,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[140]
+	mi := &file_limpet_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10674,7 +10764,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *ListTenantsResponse) GetTenants() []*TenantInfo {
@@ -10715,7 +10805,7 @@ type TenantInfo struct {
 
 func (x *TenantInfo) Reset() {
 	*x = TenantInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[141]
+	mi := &file_limpet_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10727,7 +10817,7 @@ func (x *TenantInfo) String() string {
 func (*TenantInfo) ProtoMessage() {}
 
 func (x *TenantInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[141]
+	mi := &file_limpet_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10740,7 +10830,7 @@ func (x *TenantInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantInfo.ProtoReflect.Descriptor instead.
 func (*TenantInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *TenantInfo) GetId() string {
@@ -10851,7 +10941,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[142]
+	mi := &file_limpet_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10863,7 +10953,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[142]
+	mi := &file_limpet_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10876,7 +10966,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -10902,7 +10992,7 @@ type CreateTenantResponse struct {
 
 func (x *CreateTenantResponse) Reset() {
 	*x = CreateTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[143]
+	mi := &file_limpet_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10914,7 +11004,7 @@ func (x *CreateTenantResponse) String() string {
 func (*CreateTenantResponse) ProtoMessage() {}
 
 func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[143]
+	mi := &file_limpet_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10927,7 +11017,7 @@ func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantResponse.ProtoReflect.Descriptor instead.
 func (*CreateTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *CreateTenantResponse) GetTenant() *TenantInfo {
@@ -10951,7 +11041,7 @@ type SetTenantRequest struct {
 
 func (x *SetTenantRequest) Reset() {
 	*x = SetTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[144]
+	mi := &file_limpet_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10963,7 +11053,7 @@ func (x *SetTenantRequest) String() string {
 func (*SetTenantRequest) ProtoMessage() {}
 
 func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[144]
+	mi := &file_limpet_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10976,7 +11066,7 @@ func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantRequest.ProtoReflect.Descriptor instead.
 func (*SetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *SetTenantRequest) GetTenant() string {
@@ -11009,7 +11099,7 @@ type SetTenantResponse struct {
 
 func (x *SetTenantResponse) Reset() {
 	*x = SetTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[145]
+	mi := &file_limpet_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11021,7 +11111,7 @@ func (x *SetTenantResponse) String() string {
 func (*SetTenantResponse) ProtoMessage() {}
 
 func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[145]
+	mi := &file_limpet_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11034,7 +11124,7 @@ func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantResponse.ProtoReflect.Descriptor instead.
 func (*SetTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *SetTenantResponse) GetTenant() *TenantInfo {
@@ -11056,7 +11146,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[146]
+	mi := &file_limpet_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11068,7 +11158,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[146]
+	mi := &file_limpet_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11081,7 +11171,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *DeleteTenantRequest) GetTenant() string {
@@ -11108,7 +11198,7 @@ type DeleteTenantResponse struct {
 
 func (x *DeleteTenantResponse) Reset() {
 	*x = DeleteTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[147]
+	mi := &file_limpet_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11120,7 +11210,7 @@ func (x *DeleteTenantResponse) String() string {
 func (*DeleteTenantResponse) ProtoMessage() {}
 
 func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[147]
+	mi := &file_limpet_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11133,7 +11223,7 @@ func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *DeleteTenantResponse) GetTenant() *TenantInfo {
@@ -11151,7 +11241,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[148]
+	mi := &file_limpet_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11163,7 +11253,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[148]
+	mi := &file_limpet_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11176,7 +11266,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 type SaveSnapshotResponse struct {
@@ -11190,7 +11280,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[149]
+	mi := &file_limpet_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11202,7 +11292,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[149]
+	mi := &file_limpet_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11215,7 +11305,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *SaveSnapshotResponse) GetPiece() []byte {
@@ -11247,7 +11337,7 @@ type SnapshotInfo struct {
 
 func (x *SnapshotInfo) Reset() {
 	*x = SnapshotInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[150]
+	mi := &file_limpet_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11259,7 +11349,7 @@ func (x *SnapshotInfo) String() string {
 func (*SnapshotInfo) ProtoMessage() {}
 
 func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[150]
+	mi := &file_limpet_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11272,7 +11362,7 @@ func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotInfo.ProtoReflect.Descriptor instead.
 func (*SnapshotInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *SnapshotInfo) GetLevel() int32 {
@@ -11326,7 +11416,7 @@ type UploadSnapshotRequest struct {
 
 func (x *UploadSnapshotRequest) Reset() {
 	*x = UploadSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[151]
+	mi := &file_limpet_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11338,7 +11428,7 @@ func (x *UploadSnapshotRequest) String() string {
 func (*UploadSnapshotRequest) ProtoMessage() {}
 
 func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[151]
+	mi := &file_limpet_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11351,7 +11441,7 @@ func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *UploadSnapshotRequest) GetPiece() []byte {
@@ -11370,7 +11460,7 @@ type UploadSnapshotResponse struct {
 
 func (x *UploadSnapshotResponse) Reset() {
 	*x = UploadSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[152]
+	mi := &file_limpet_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11382,7 +11472,7 @@ func (x *UploadSnapshotResponse) String() string {
 func (*UploadSnapshotResponse) ProtoMessage() {}
 
 func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[152]
+	mi := &file_limpet_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11395,7 +11485,7 @@ func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *UploadSnapshotResponse) GetInfo() *SnapshotInfo {
@@ -11419,7 +11509,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[153]
+	mi := &file_limpet_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11431,7 +11521,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[153]
+	mi := &file_limpet_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11444,7 +11534,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *RestoreSnapshotRequest) GetSha256() []byte {
@@ -11483,7 +11573,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[154]
+	mi := &file_limpet_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11495,7 +11585,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[154]
+	mi := &file_limpet_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11508,7 +11598,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *RestoreSnapshotResponse) GetLiveRuns() int64 {
@@ -12193,7 +12283,11 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x04keys\x18\x01 \x03(\v2\x16.limpet.v1.ImportedKeyR\x04keys\x12\x18\n" +
 	"\areplace\x18\x02 \x01(\bR\areplace\x12\x1c\n" +
 	"\toperation\x18\x03 \x01(\tR\toperation\"\x1a\n" +
-	"\x18ImportStoredKeysResponse\"a\n" +
+	"\x18ImportStoredKeysResponse\"Z\n" +
+	"\x15UploadListPartRequest\x12'\n" +
+	"\x04part\x18\x01 \x01(\v2\x13.limpet.v1.ListPartR\x04part\x12\x18\n" +
+	"\areplace\x18\x02 \x01(\bR\areplace\"\x18\n" +
+	"\x16UploadListPartResponse\"a\n" +
 	"\x17DeleteStoredKeysRequest\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\tR\x04keys\x12\x1c\n" +
@@ -12489,7 +12583,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\aworkers\x18\x03 \x01(\x03R\aworkers\x12\x10\n" +
 	"\x03seq\x18\x04 \x01(\x04R\x03seq\x12\x1f\n" +
 	"\vstored_keys\x18\x05 \x01(\x03R\n" +
-	"storedKeys2\xe6-\n" +
+	"storedKeys2\x82/\n" +
 	"\x05Admin\x12[\n" +
 	"\x10GetClusterStatus\x12\".limpet.v1.GetClusterStatusRequest\x1a#.limpet.v1.GetClusterStatusResponse\x12I\n" +
 	"\n" +
@@ -12538,7 +12632,9 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"CallMethod\x12\x1c.limpet.v1.CallMethodRequest\x1a\x1d.limpet.v1.CallMethodResponse\x12L\n" +
 	"\vListClasses\x12\x1d.limpet.v1.ListClassesRequest\x1a\x1e.limpet.v1.ListClassesResponse\x12C\n" +
 	"\bGetClass\x12\x1a.limpet.v1.GetClassRequest\x1a\x1b.limpet.v1.GetClassResponse\x12[\n" +
-	"\x10ImportStoredKeys\x12\".limpet.v1.ImportStoredKeysRequest\x1a#.limpet.v1.ImportStoredKeysResponse\x12[\n" +
+	"\x10ImportStoredKeys\x12\".limpet.v1.ImportStoredKeysRequest\x1a#.limpet.v1.ImportStoredKeysResponse\x12C\n" +
+	"\bReadList\x12\x1a.limpet.v1.ReadListRequest\x1a\x1b.limpet.v1.ReadListResponse\x12U\n" +
+	"\x0eUploadListPart\x12 .limpet.v1.UploadListPartRequest\x1a!.limpet.v1.UploadListPartResponse\x12[\n" +
 	"\x10DeleteStoredKeys\x12\".limpet.v1.DeleteStoredKeysRequest\x1a#.limpet.v1.DeleteStoredKeysResponse\x12<\n" +
 	"\aExplain\x12\x19.limpet.v1.ExplainRequest\x1a\x16.limpet.v1.Explanation\x12L\n" +
 	"\vListWaiting\x12\x1d.limpet.v1.ListWaitingRequest\x1a\x1e.limpet.v1.ListWaitingResponse\x12F\n" +
@@ -12587,7 +12683,7 @@ func file_limpet_v1_admin_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_admin_proto_rawDescData
 }
 
-var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 155)
+var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 157)
 var file_limpet_v1_admin_proto_goTypes = []any{
 	(*GetClusterStatusRequest)(nil),    // 0: limpet.v1.GetClusterStatusRequest
 	(*GetClusterStatusResponse)(nil),   // 1: limpet.v1.GetClusterStatusResponse
@@ -12677,122 +12773,127 @@ var file_limpet_v1_admin_proto_goTypes = []any{
 	(*ReleaseStickyKeyResponse)(nil),   // 85: limpet.v1.ReleaseStickyKeyResponse
 	(*ImportStoredKeysRequest)(nil),    // 86: limpet.v1.ImportStoredKeysRequest
 	(*ImportStoredKeysResponse)(nil),   // 87: limpet.v1.ImportStoredKeysResponse
-	(*DeleteStoredKeysRequest)(nil),    // 88: limpet.v1.DeleteStoredKeysRequest
-	(*DeleteStoredKeysResponse)(nil),   // 89: limpet.v1.DeleteStoredKeysResponse
-	(*ListFiltersRequest)(nil),         // 90: limpet.v1.ListFiltersRequest
-	(*ListFiltersResponse)(nil),        // 91: limpet.v1.ListFiltersResponse
-	(*FilterInfo)(nil),                 // 92: limpet.v1.FilterInfo
-	(*CreateFilterRequest)(nil),        // 93: limpet.v1.CreateFilterRequest
-	(*CreateFilterResponse)(nil),       // 94: limpet.v1.CreateFilterResponse
-	(*DeleteFilterRequest)(nil),        // 95: limpet.v1.DeleteFilterRequest
-	(*DeleteFilterResponse)(nil),       // 96: limpet.v1.DeleteFilterResponse
-	(*ListWebhooksRequest)(nil),        // 97: limpet.v1.ListWebhooksRequest
-	(*ListWebhooksResponse)(nil),       // 98: limpet.v1.ListWebhooksResponse
-	(*WebhookInfo)(nil),                // 99: limpet.v1.WebhookInfo
-	(*CreateWebhookRequest)(nil),       // 100: limpet.v1.CreateWebhookRequest
-	(*CreateWebhookResponse)(nil),      // 101: limpet.v1.CreateWebhookResponse
-	(*DeleteWebhookRequest)(nil),       // 102: limpet.v1.DeleteWebhookRequest
-	(*DeleteWebhookResponse)(nil),      // 103: limpet.v1.DeleteWebhookResponse
-	(*ListSchedulesRequest)(nil),       // 104: limpet.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 105: limpet.v1.ListSchedulesResponse
-	(*ScheduleInfo)(nil),               // 106: limpet.v1.ScheduleInfo
-	(*CreateScheduleRequest)(nil),      // 107: limpet.v1.CreateScheduleRequest
-	(*CreateScheduleResponse)(nil),     // 108: limpet.v1.CreateScheduleResponse
-	(*SetScheduleRequest)(nil),         // 109: limpet.v1.SetScheduleRequest
-	(*SetScheduleResponse)(nil),        // 110: limpet.v1.SetScheduleResponse
-	(*DeleteScheduleRequest)(nil),      // 111: limpet.v1.DeleteScheduleRequest
-	(*DeleteScheduleResponse)(nil),     // 112: limpet.v1.DeleteScheduleResponse
-	(*ListTopicsRequest)(nil),          // 113: limpet.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),         // 114: limpet.v1.ListTopicsResponse
-	(*TopicInfo)(nil),                  // 115: limpet.v1.TopicInfo
-	(*DeleteTopicRequest)(nil),         // 116: limpet.v1.DeleteTopicRequest
-	(*DeleteTopicResponse)(nil),        // 117: limpet.v1.DeleteTopicResponse
-	(*ListRateLimitsRequest)(nil),      // 118: limpet.v1.ListRateLimitsRequest
-	(*ListRateLimitsResponse)(nil),     // 119: limpet.v1.ListRateLimitsResponse
-	(*RateLimitInfo)(nil),              // 120: limpet.v1.RateLimitInfo
-	(*PutRateLimitRequest)(nil),        // 121: limpet.v1.PutRateLimitRequest
-	(*PutRateLimitResponse)(nil),       // 122: limpet.v1.PutRateLimitResponse
-	(*DeleteRateLimitRequest)(nil),     // 123: limpet.v1.DeleteRateLimitRequest
-	(*DeleteRateLimitResponse)(nil),    // 124: limpet.v1.DeleteRateLimitResponse
-	(*PauseRateLimitRequest)(nil),      // 125: limpet.v1.PauseRateLimitRequest
-	(*PauseRateLimitResponse)(nil),     // 126: limpet.v1.PauseRateLimitResponse
-	(*ListAuditRequest)(nil),           // 127: limpet.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 128: limpet.v1.ListAuditResponse
-	(*AuditInfo)(nil),                  // 129: limpet.v1.AuditInfo
-	(*CreateTokenRequest)(nil),         // 130: limpet.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),        // 131: limpet.v1.CreateTokenResponse
-	(*RevokeTokenRequest)(nil),         // 132: limpet.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),        // 133: limpet.v1.RevokeTokenResponse
-	(*ListTokensRequest)(nil),          // 134: limpet.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),         // 135: limpet.v1.ListTokensResponse
-	(*TokenInfo)(nil),                  // 136: limpet.v1.TokenInfo
-	(*GetCallerRequest)(nil),           // 137: limpet.v1.GetCallerRequest
-	(*GetCallerResponse)(nil),          // 138: limpet.v1.GetCallerResponse
-	(*ListTenantsRequest)(nil),         // 139: limpet.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),        // 140: limpet.v1.ListTenantsResponse
-	(*TenantInfo)(nil),                 // 141: limpet.v1.TenantInfo
-	(*CreateTenantRequest)(nil),        // 142: limpet.v1.CreateTenantRequest
-	(*CreateTenantResponse)(nil),       // 143: limpet.v1.CreateTenantResponse
-	(*SetTenantRequest)(nil),           // 144: limpet.v1.SetTenantRequest
-	(*SetTenantResponse)(nil),          // 145: limpet.v1.SetTenantResponse
-	(*DeleteTenantRequest)(nil),        // 146: limpet.v1.DeleteTenantRequest
-	(*DeleteTenantResponse)(nil),       // 147: limpet.v1.DeleteTenantResponse
-	(*SaveSnapshotRequest)(nil),        // 148: limpet.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 149: limpet.v1.SaveSnapshotResponse
-	(*SnapshotInfo)(nil),               // 150: limpet.v1.SnapshotInfo
-	(*UploadSnapshotRequest)(nil),      // 151: limpet.v1.UploadSnapshotRequest
-	(*UploadSnapshotResponse)(nil),     // 152: limpet.v1.UploadSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 153: limpet.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 154: limpet.v1.RestoreSnapshotResponse
-	(*KeyLimitUse)(nil),                // 155: limpet.v1.KeyLimitUse
-	(*DrainInfo)(nil),                  // 156: limpet.v1.DrainInfo
-	(WorkerMode)(0),                    // 157: limpet.v1.WorkerMode
-	(DrainKeys)(0),                     // 158: limpet.v1.DrainKeys
-	(*RefusalCount)(nil),               // 159: limpet.v1.RefusalCount
-	(*RunPoint)(nil),                   // 160: limpet.v1.RunPoint
-	(*CallTimes)(nil),                  // 161: limpet.v1.CallTimes
-	(*StoredKeyInfo)(nil),              // 162: limpet.v1.StoredKeyInfo
-	(*KeyEventInfo)(nil),               // 163: limpet.v1.KeyEventInfo
-	(*ImportedKey)(nil),                // 164: limpet.v1.ImportedKey
-	(*TenantLimits)(nil),               // 165: limpet.v1.TenantLimits
-	(*ListSettingsRequest)(nil),        // 166: limpet.v1.ListSettingsRequest
-	(*ChangeSettingsRequest)(nil),      // 167: limpet.v1.ChangeSettingsRequest
-	(*GetOverviewRequest)(nil),         // 168: limpet.v1.GetOverviewRequest
-	(*ListEventsRequest)(nil),          // 169: limpet.v1.ListEventsRequest
-	(*ListLogsRequest)(nil),            // 170: limpet.v1.ListLogsRequest
-	(*ListClassesRequest)(nil),         // 171: limpet.v1.ListClassesRequest
-	(*GetClassRequest)(nil),            // 172: limpet.v1.GetClassRequest
-	(*ExplainRequest)(nil),             // 173: limpet.v1.ExplainRequest
-	(*ListWaitingRequest)(nil),         // 174: limpet.v1.ListWaitingRequest
-	(*PlanDrainRequest)(nil),           // 175: limpet.v1.PlanDrainRequest
-	(*PlanRunRequest)(nil),             // 176: limpet.v1.PlanRunRequest
-	(*ListSettingsResponse)(nil),       // 177: limpet.v1.ListSettingsResponse
-	(*ChangeSettingsResponse)(nil),     // 178: limpet.v1.ChangeSettingsResponse
-	(*GetOverviewResponse)(nil),        // 179: limpet.v1.GetOverviewResponse
-	(*ListEventsResponse)(nil),         // 180: limpet.v1.ListEventsResponse
-	(*ListLogsResponse)(nil),           // 181: limpet.v1.ListLogsResponse
-	(*ListClassesResponse)(nil),        // 182: limpet.v1.ListClassesResponse
-	(*GetClassResponse)(nil),           // 183: limpet.v1.GetClassResponse
-	(*Explanation)(nil),                // 184: limpet.v1.Explanation
-	(*ListWaitingResponse)(nil),        // 185: limpet.v1.ListWaitingResponse
-	(*PlanDrainResponse)(nil),          // 186: limpet.v1.PlanDrainResponse
-	(*PlanRunResponse)(nil),            // 187: limpet.v1.PlanRunResponse
+	(*UploadListPartRequest)(nil),      // 88: limpet.v1.UploadListPartRequest
+	(*UploadListPartResponse)(nil),     // 89: limpet.v1.UploadListPartResponse
+	(*DeleteStoredKeysRequest)(nil),    // 90: limpet.v1.DeleteStoredKeysRequest
+	(*DeleteStoredKeysResponse)(nil),   // 91: limpet.v1.DeleteStoredKeysResponse
+	(*ListFiltersRequest)(nil),         // 92: limpet.v1.ListFiltersRequest
+	(*ListFiltersResponse)(nil),        // 93: limpet.v1.ListFiltersResponse
+	(*FilterInfo)(nil),                 // 94: limpet.v1.FilterInfo
+	(*CreateFilterRequest)(nil),        // 95: limpet.v1.CreateFilterRequest
+	(*CreateFilterResponse)(nil),       // 96: limpet.v1.CreateFilterResponse
+	(*DeleteFilterRequest)(nil),        // 97: limpet.v1.DeleteFilterRequest
+	(*DeleteFilterResponse)(nil),       // 98: limpet.v1.DeleteFilterResponse
+	(*ListWebhooksRequest)(nil),        // 99: limpet.v1.ListWebhooksRequest
+	(*ListWebhooksResponse)(nil),       // 100: limpet.v1.ListWebhooksResponse
+	(*WebhookInfo)(nil),                // 101: limpet.v1.WebhookInfo
+	(*CreateWebhookRequest)(nil),       // 102: limpet.v1.CreateWebhookRequest
+	(*CreateWebhookResponse)(nil),      // 103: limpet.v1.CreateWebhookResponse
+	(*DeleteWebhookRequest)(nil),       // 104: limpet.v1.DeleteWebhookRequest
+	(*DeleteWebhookResponse)(nil),      // 105: limpet.v1.DeleteWebhookResponse
+	(*ListSchedulesRequest)(nil),       // 106: limpet.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 107: limpet.v1.ListSchedulesResponse
+	(*ScheduleInfo)(nil),               // 108: limpet.v1.ScheduleInfo
+	(*CreateScheduleRequest)(nil),      // 109: limpet.v1.CreateScheduleRequest
+	(*CreateScheduleResponse)(nil),     // 110: limpet.v1.CreateScheduleResponse
+	(*SetScheduleRequest)(nil),         // 111: limpet.v1.SetScheduleRequest
+	(*SetScheduleResponse)(nil),        // 112: limpet.v1.SetScheduleResponse
+	(*DeleteScheduleRequest)(nil),      // 113: limpet.v1.DeleteScheduleRequest
+	(*DeleteScheduleResponse)(nil),     // 114: limpet.v1.DeleteScheduleResponse
+	(*ListTopicsRequest)(nil),          // 115: limpet.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),         // 116: limpet.v1.ListTopicsResponse
+	(*TopicInfo)(nil),                  // 117: limpet.v1.TopicInfo
+	(*DeleteTopicRequest)(nil),         // 118: limpet.v1.DeleteTopicRequest
+	(*DeleteTopicResponse)(nil),        // 119: limpet.v1.DeleteTopicResponse
+	(*ListRateLimitsRequest)(nil),      // 120: limpet.v1.ListRateLimitsRequest
+	(*ListRateLimitsResponse)(nil),     // 121: limpet.v1.ListRateLimitsResponse
+	(*RateLimitInfo)(nil),              // 122: limpet.v1.RateLimitInfo
+	(*PutRateLimitRequest)(nil),        // 123: limpet.v1.PutRateLimitRequest
+	(*PutRateLimitResponse)(nil),       // 124: limpet.v1.PutRateLimitResponse
+	(*DeleteRateLimitRequest)(nil),     // 125: limpet.v1.DeleteRateLimitRequest
+	(*DeleteRateLimitResponse)(nil),    // 126: limpet.v1.DeleteRateLimitResponse
+	(*PauseRateLimitRequest)(nil),      // 127: limpet.v1.PauseRateLimitRequest
+	(*PauseRateLimitResponse)(nil),     // 128: limpet.v1.PauseRateLimitResponse
+	(*ListAuditRequest)(nil),           // 129: limpet.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 130: limpet.v1.ListAuditResponse
+	(*AuditInfo)(nil),                  // 131: limpet.v1.AuditInfo
+	(*CreateTokenRequest)(nil),         // 132: limpet.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),        // 133: limpet.v1.CreateTokenResponse
+	(*RevokeTokenRequest)(nil),         // 134: limpet.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),        // 135: limpet.v1.RevokeTokenResponse
+	(*ListTokensRequest)(nil),          // 136: limpet.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),         // 137: limpet.v1.ListTokensResponse
+	(*TokenInfo)(nil),                  // 138: limpet.v1.TokenInfo
+	(*GetCallerRequest)(nil),           // 139: limpet.v1.GetCallerRequest
+	(*GetCallerResponse)(nil),          // 140: limpet.v1.GetCallerResponse
+	(*ListTenantsRequest)(nil),         // 141: limpet.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),        // 142: limpet.v1.ListTenantsResponse
+	(*TenantInfo)(nil),                 // 143: limpet.v1.TenantInfo
+	(*CreateTenantRequest)(nil),        // 144: limpet.v1.CreateTenantRequest
+	(*CreateTenantResponse)(nil),       // 145: limpet.v1.CreateTenantResponse
+	(*SetTenantRequest)(nil),           // 146: limpet.v1.SetTenantRequest
+	(*SetTenantResponse)(nil),          // 147: limpet.v1.SetTenantResponse
+	(*DeleteTenantRequest)(nil),        // 148: limpet.v1.DeleteTenantRequest
+	(*DeleteTenantResponse)(nil),       // 149: limpet.v1.DeleteTenantResponse
+	(*SaveSnapshotRequest)(nil),        // 150: limpet.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 151: limpet.v1.SaveSnapshotResponse
+	(*SnapshotInfo)(nil),               // 152: limpet.v1.SnapshotInfo
+	(*UploadSnapshotRequest)(nil),      // 153: limpet.v1.UploadSnapshotRequest
+	(*UploadSnapshotResponse)(nil),     // 154: limpet.v1.UploadSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 155: limpet.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 156: limpet.v1.RestoreSnapshotResponse
+	(*KeyLimitUse)(nil),                // 157: limpet.v1.KeyLimitUse
+	(*DrainInfo)(nil),                  // 158: limpet.v1.DrainInfo
+	(WorkerMode)(0),                    // 159: limpet.v1.WorkerMode
+	(DrainKeys)(0),                     // 160: limpet.v1.DrainKeys
+	(*RefusalCount)(nil),               // 161: limpet.v1.RefusalCount
+	(*RunPoint)(nil),                   // 162: limpet.v1.RunPoint
+	(*CallTimes)(nil),                  // 163: limpet.v1.CallTimes
+	(*StoredKeyInfo)(nil),              // 164: limpet.v1.StoredKeyInfo
+	(*KeyEventInfo)(nil),               // 165: limpet.v1.KeyEventInfo
+	(*ImportedKey)(nil),                // 166: limpet.v1.ImportedKey
+	(*ListPart)(nil),                   // 167: limpet.v1.ListPart
+	(*TenantLimits)(nil),               // 168: limpet.v1.TenantLimits
+	(*ListSettingsRequest)(nil),        // 169: limpet.v1.ListSettingsRequest
+	(*ChangeSettingsRequest)(nil),      // 170: limpet.v1.ChangeSettingsRequest
+	(*GetOverviewRequest)(nil),         // 171: limpet.v1.GetOverviewRequest
+	(*ListEventsRequest)(nil),          // 172: limpet.v1.ListEventsRequest
+	(*ListLogsRequest)(nil),            // 173: limpet.v1.ListLogsRequest
+	(*ListClassesRequest)(nil),         // 174: limpet.v1.ListClassesRequest
+	(*GetClassRequest)(nil),            // 175: limpet.v1.GetClassRequest
+	(*ReadListRequest)(nil),            // 176: limpet.v1.ReadListRequest
+	(*ExplainRequest)(nil),             // 177: limpet.v1.ExplainRequest
+	(*ListWaitingRequest)(nil),         // 178: limpet.v1.ListWaitingRequest
+	(*PlanDrainRequest)(nil),           // 179: limpet.v1.PlanDrainRequest
+	(*PlanRunRequest)(nil),             // 180: limpet.v1.PlanRunRequest
+	(*ListSettingsResponse)(nil),       // 181: limpet.v1.ListSettingsResponse
+	(*ChangeSettingsResponse)(nil),     // 182: limpet.v1.ChangeSettingsResponse
+	(*GetOverviewResponse)(nil),        // 183: limpet.v1.GetOverviewResponse
+	(*ListEventsResponse)(nil),         // 184: limpet.v1.ListEventsResponse
+	(*ListLogsResponse)(nil),           // 185: limpet.v1.ListLogsResponse
+	(*ListClassesResponse)(nil),        // 186: limpet.v1.ListClassesResponse
+	(*GetClassResponse)(nil),           // 187: limpet.v1.GetClassResponse
+	(*ReadListResponse)(nil),           // 188: limpet.v1.ReadListResponse
+	(*Explanation)(nil),                // 189: limpet.v1.Explanation
+	(*ListWaitingResponse)(nil),        // 190: limpet.v1.ListWaitingResponse
+	(*PlanDrainResponse)(nil),          // 191: limpet.v1.PlanDrainResponse
+	(*PlanRunResponse)(nil),            // 192: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
 	3,   // 1: limpet.v1.GetClusterStatusResponse.limits:type_name -> limpet.v1.LimitUse
 	2,   // 2: limpet.v1.GetClusterStatusResponse.problems:type_name -> limpet.v1.WorkflowProblem
-	155, // 3: limpet.v1.GetClusterStatusResponse.fullest_keys:type_name -> limpet.v1.KeyLimitUse
+	157, // 3: limpet.v1.GetClusterStatusResponse.fullest_keys:type_name -> limpet.v1.KeyLimitUse
 	5,   // 4: limpet.v1.NodeInfo.storage:type_name -> limpet.v1.NodeStorage
 	14,  // 5: limpet.v1.ListWorkersResponse.workers:type_name -> limpet.v1.WorkerInfo
 	17,  // 6: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
 	76,  // 7: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
 	14,  // 8: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
-	156, // 9: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
+	158, // 9: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	67,  // 10: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
-	157, // 11: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
-	158, // 12: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
-	156, // 13: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
+	159, // 11: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
+	160, // 12: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
+	158, // 13: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
 	22,  // 14: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
 	26,  // 15: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
 	24,  // 16: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
@@ -12803,16 +12904,16 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	22,  // 21: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
 	22,  // 22: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
 	37,  // 23: limpet.v1.ListFailuresResponse.groups:type_name -> limpet.v1.FailureGroup
-	159, // 24: limpet.v1.ListFailuresResponse.refusals:type_name -> limpet.v1.RefusalCount
-	160, // 25: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
-	160, // 26: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
+	161, // 24: limpet.v1.ListFailuresResponse.refusals:type_name -> limpet.v1.RefusalCount
+	162, // 25: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
+	162, // 26: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
 	35,  // 27: limpet.v1.RetryRunsRequest.filter:type_name -> limpet.v1.ListRunsRequest
 	43,  // 28: limpet.v1.RetryRunsResponse.workflows:type_name -> limpet.v1.WorkflowRuns
 	44,  // 29: limpet.v1.RetryRunsResponse.skipped:type_name -> limpet.v1.RetryNote
 	44,  // 30: limpet.v1.RetryRunsResponse.notes:type_name -> limpet.v1.RetryNote
 	46,  // 31: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
 	47,  // 32: limpet.v1.RunInfo.call:type_name -> limpet.v1.CallInfo
-	161, // 33: limpet.v1.CallInfo.times:type_name -> limpet.v1.CallTimes
+	163, // 33: limpet.v1.CallInfo.times:type_name -> limpet.v1.CallTimes
 	46,  // 34: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
 	67,  // 35: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
 	50,  // 36: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
@@ -12828,192 +12929,197 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	46,  // 46: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
 	78,  // 47: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
 	81,  // 48: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
-	162, // 49: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	155, // 50: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
-	163, // 51: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
+	164, // 49: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	157, // 50: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
+	165, // 51: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
 	74,  // 52: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	164, // 53: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
-	92,  // 54: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
-	92,  // 55: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	92,  // 56: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	99,  // 57: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
-	99,  // 58: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	99,  // 59: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	106, // 60: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
-	106, // 61: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	106, // 62: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	106, // 63: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	115, // 64: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
-	115, // 65: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
-	120, // 66: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
-	120, // 67: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	120, // 68: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	120, // 69: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	129, // 70: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
-	136, // 71: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
-	136, // 72: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
-	141, // 73: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
-	165, // 74: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
-	165, // 75: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	141, // 76: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	165, // 77: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	141, // 78: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	141, // 79: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	150, // 80: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	150, // 81: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	0,   // 82: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
-	6,   // 83: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
-	8,   // 84: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
-	10,  // 85: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
-	166, // 86: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
-	167, // 87: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
-	168, // 88: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
-	169, // 89: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
-	12,  // 90: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
-	15,  // 91: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
-	18,  // 92: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
-	20,  // 93: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
-	31,  // 94: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
-	33,  // 95: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
-	27,  // 96: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
-	29,  // 97: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
-	35,  // 98: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
-	35,  // 99: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
-	35,  // 100: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
-	39,  // 101: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
-	48,  // 102: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
-	48,  // 103: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
-	170, // 104: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
-	52,  // 105: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
-	54,  // 106: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
-	56,  // 107: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
-	41,  // 108: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
-	58,  // 109: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
-	61,  // 110: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
-	63,  // 111: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
-	65,  // 112: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
-	68,  // 113: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
-	70,  // 114: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
-	72,  // 115: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
-	77,  // 116: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
-	84,  // 117: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
-	79,  // 118: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
-	82,  // 119: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
-	171, // 120: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
-	172, // 121: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
-	86,  // 122: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
-	88,  // 123: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
-	173, // 124: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
-	174, // 125: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
-	175, // 126: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
-	176, // 127: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
-	104, // 128: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
-	107, // 129: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
-	109, // 130: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
-	111, // 131: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
-	90,  // 132: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
-	93,  // 133: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
-	95,  // 134: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
-	97,  // 135: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
-	100, // 136: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
-	102, // 137: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
-	118, // 138: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
-	121, // 139: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
-	123, // 140: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
-	125, // 141: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
-	113, // 142: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
-	116, // 143: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
-	127, // 144: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
-	130, // 145: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
-	132, // 146: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
-	139, // 147: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
-	142, // 148: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
-	144, // 149: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
-	146, // 150: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
-	134, // 151: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
-	137, // 152: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
-	148, // 153: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
-	151, // 154: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
-	153, // 155: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
-	1,   // 156: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
-	7,   // 157: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
-	9,   // 158: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
-	11,  // 159: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
-	177, // 160: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
-	178, // 161: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
-	179, // 162: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
-	180, // 163: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
-	13,  // 164: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
-	16,  // 165: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
-	19,  // 166: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
-	21,  // 167: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
-	32,  // 168: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
-	34,  // 169: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
-	28,  // 170: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
-	30,  // 171: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
-	45,  // 172: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
-	36,  // 173: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
-	38,  // 174: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
-	40,  // 175: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
-	49,  // 176: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
-	49,  // 177: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
-	181, // 178: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
-	53,  // 179: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
-	55,  // 180: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
-	57,  // 181: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
-	42,  // 182: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
-	59,  // 183: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
-	62,  // 184: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
-	64,  // 185: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
-	66,  // 186: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
-	69,  // 187: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
-	71,  // 188: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
-	73,  // 189: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
-	78,  // 190: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
-	85,  // 191: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
-	80,  // 192: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
-	83,  // 193: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
-	182, // 194: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
-	183, // 195: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
-	87,  // 196: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
-	89,  // 197: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
-	184, // 198: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
-	185, // 199: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
-	186, // 200: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
-	187, // 201: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
-	105, // 202: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
-	108, // 203: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
-	110, // 204: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
-	112, // 205: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
-	91,  // 206: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
-	94,  // 207: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
-	96,  // 208: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
-	98,  // 209: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
-	101, // 210: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
-	103, // 211: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
-	119, // 212: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
-	122, // 213: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
-	124, // 214: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
-	126, // 215: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
-	114, // 216: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
-	117, // 217: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
-	128, // 218: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
-	131, // 219: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
-	133, // 220: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
-	140, // 221: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
-	143, // 222: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
-	145, // 223: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
-	147, // 224: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
-	135, // 225: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
-	138, // 226: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
-	149, // 227: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
-	152, // 228: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
-	154, // 229: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
-	156, // [156:230] is the sub-list for method output_type
-	82,  // [82:156] is the sub-list for method input_type
-	82,  // [82:82] is the sub-list for extension type_name
-	82,  // [82:82] is the sub-list for extension extendee
-	0,   // [0:82] is the sub-list for field type_name
+	166, // 53: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
+	167, // 54: limpet.v1.UploadListPartRequest.part:type_name -> limpet.v1.ListPart
+	94,  // 55: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
+	94,  // 56: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	94,  // 57: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	101, // 58: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
+	101, // 59: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	101, // 60: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	108, // 61: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
+	108, // 62: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	108, // 63: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	108, // 64: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	117, // 65: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
+	117, // 66: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
+	122, // 67: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
+	122, // 68: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	122, // 69: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	122, // 70: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	131, // 71: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
+	138, // 72: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
+	138, // 73: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
+	143, // 74: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
+	168, // 75: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
+	168, // 76: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	143, // 77: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	168, // 78: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	143, // 79: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	143, // 80: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	152, // 81: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	152, // 82: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	0,   // 83: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
+	6,   // 84: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
+	8,   // 85: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
+	10,  // 86: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
+	169, // 87: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
+	170, // 88: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
+	171, // 89: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
+	172, // 90: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
+	12,  // 91: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
+	15,  // 92: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
+	18,  // 93: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
+	20,  // 94: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
+	31,  // 95: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
+	33,  // 96: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
+	27,  // 97: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
+	29,  // 98: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
+	35,  // 99: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
+	35,  // 100: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
+	35,  // 101: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
+	39,  // 102: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
+	48,  // 103: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
+	48,  // 104: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
+	173, // 105: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
+	52,  // 106: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
+	54,  // 107: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
+	56,  // 108: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
+	41,  // 109: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
+	58,  // 110: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
+	61,  // 111: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
+	63,  // 112: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
+	65,  // 113: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
+	68,  // 114: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
+	70,  // 115: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
+	72,  // 116: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
+	77,  // 117: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
+	84,  // 118: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
+	79,  // 119: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
+	82,  // 120: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
+	174, // 121: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
+	175, // 122: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
+	86,  // 123: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
+	176, // 124: limpet.v1.Admin.ReadList:input_type -> limpet.v1.ReadListRequest
+	88,  // 125: limpet.v1.Admin.UploadListPart:input_type -> limpet.v1.UploadListPartRequest
+	90,  // 126: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
+	177, // 127: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
+	178, // 128: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
+	179, // 129: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
+	180, // 130: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
+	106, // 131: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
+	109, // 132: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
+	111, // 133: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
+	113, // 134: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
+	92,  // 135: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
+	95,  // 136: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
+	97,  // 137: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
+	99,  // 138: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
+	102, // 139: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
+	104, // 140: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
+	120, // 141: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
+	123, // 142: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
+	125, // 143: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
+	127, // 144: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
+	115, // 145: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
+	118, // 146: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
+	129, // 147: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
+	132, // 148: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
+	134, // 149: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
+	141, // 150: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
+	144, // 151: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
+	146, // 152: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
+	148, // 153: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
+	136, // 154: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
+	139, // 155: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
+	150, // 156: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
+	153, // 157: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
+	155, // 158: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
+	1,   // 159: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
+	7,   // 160: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
+	9,   // 161: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
+	11,  // 162: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
+	181, // 163: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
+	182, // 164: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
+	183, // 165: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
+	184, // 166: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
+	13,  // 167: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
+	16,  // 168: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
+	19,  // 169: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
+	21,  // 170: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
+	32,  // 171: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
+	34,  // 172: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
+	28,  // 173: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
+	30,  // 174: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
+	45,  // 175: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
+	36,  // 176: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
+	38,  // 177: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
+	40,  // 178: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
+	49,  // 179: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
+	49,  // 180: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
+	185, // 181: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
+	53,  // 182: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
+	55,  // 183: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
+	57,  // 184: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
+	42,  // 185: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
+	59,  // 186: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
+	62,  // 187: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
+	64,  // 188: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
+	66,  // 189: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
+	69,  // 190: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
+	71,  // 191: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
+	73,  // 192: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
+	78,  // 193: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
+	85,  // 194: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
+	80,  // 195: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
+	83,  // 196: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
+	186, // 197: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
+	187, // 198: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
+	87,  // 199: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
+	188, // 200: limpet.v1.Admin.ReadList:output_type -> limpet.v1.ReadListResponse
+	89,  // 201: limpet.v1.Admin.UploadListPart:output_type -> limpet.v1.UploadListPartResponse
+	91,  // 202: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
+	189, // 203: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
+	190, // 204: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
+	191, // 205: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
+	192, // 206: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
+	107, // 207: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
+	110, // 208: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
+	112, // 209: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
+	114, // 210: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
+	93,  // 211: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
+	96,  // 212: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
+	98,  // 213: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
+	100, // 214: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
+	103, // 215: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
+	105, // 216: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
+	121, // 217: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
+	124, // 218: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
+	126, // 219: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
+	128, // 220: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
+	116, // 221: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
+	119, // 222: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
+	130, // 223: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
+	133, // 224: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
+	135, // 225: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
+	142, // 226: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
+	145, // 227: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
+	147, // 228: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
+	149, // 229: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
+	137, // 230: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
+	140, // 231: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
+	151, // 232: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
+	154, // 233: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
+	156, // 234: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
+	159, // [159:235] is the sub-list for method output_type
+	83,  // [83:159] is the sub-list for method input_type
+	83,  // [83:83] is the sub-list for extension type_name
+	83,  // [83:83] is the sub-list for extension extendee
+	0,   // [0:83] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_admin_proto_init() }
@@ -13029,14 +13135,14 @@ func file_limpet_v1_admin_proto_init() {
 	file_limpet_v1_settings_proto_init()
 	file_limpet_v1_stored_proto_init()
 	file_limpet_v1_admin_proto_msgTypes[31].OneofWrappers = []any{}
-	file_limpet_v1_admin_proto_msgTypes[109].OneofWrappers = []any{}
+	file_limpet_v1_admin_proto_msgTypes[111].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_admin_proto_rawDesc), len(file_limpet_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   155,
+			NumMessages:   157,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

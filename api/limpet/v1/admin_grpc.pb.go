@@ -63,6 +63,8 @@ const (
 	Admin_ListClasses_FullMethodName        = "/limpet.v1.Admin/ListClasses"
 	Admin_GetClass_FullMethodName           = "/limpet.v1.Admin/GetClass"
 	Admin_ImportStoredKeys_FullMethodName   = "/limpet.v1.Admin/ImportStoredKeys"
+	Admin_ReadList_FullMethodName           = "/limpet.v1.Admin/ReadList"
+	Admin_UploadListPart_FullMethodName     = "/limpet.v1.Admin/UploadListPart"
 	Admin_DeleteStoredKeys_FullMethodName   = "/limpet.v1.Admin/DeleteStoredKeys"
 	Admin_Explain_FullMethodName            = "/limpet.v1.Admin/Explain"
 	Admin_ListWaiting_FullMethodName        = "/limpet.v1.Admin/ListWaiting"
@@ -174,7 +176,12 @@ type AdminClient interface {
 	GetClass(ctx context.Context, in *GetClassRequest, opts ...grpc.CallOption) (*GetClassResponse, error)
 	// Stores the state and the timers of keys of stored classes: all of them, or none. Member.ListStates reads them.
 	ImportStoredKeys(ctx context.Context, in *ImportStoredKeysRequest, opts ...grpc.CallOption) (*ImportStoredKeysResponse, error)
-	// Deletes the state and the timers of keys of a stored class.
+	// Like Member.ReadList, for the dashboard.
+	ReadList(ctx context.Context, in *ReadListRequest, opts ...grpc.CallOption) (*ReadListResponse, error)
+	// Stores a part of the long lists of a key, for a later call of ImportStoredKeys. Until then, no reader sees the items. An
+	// upload is deleted ten minutes after its latest part. A repeated call is safe.
+	UploadListPart(ctx context.Context, in *UploadListPartRequest, opts ...grpc.CallOption) (*UploadListPartResponse, error)
+	// Deletes the state, the lists and the timers of keys of a stored class.
 	DeleteStoredKeys(ctx context.Context, in *DeleteStoredKeysRequest, opts ...grpc.CallOption) (*DeleteStoredKeysResponse, error)
 	// Explains the state of a task run, run, pin, worker, node or sticky key, and suggests what to do about it.
 	Explain(ctx context.Context, in *ExplainRequest, opts ...grpc.CallOption) (*Explanation, error)
@@ -649,6 +656,26 @@ func (c *adminClient) ImportStoredKeys(ctx context.Context, in *ImportStoredKeys
 	return out, nil
 }
 
+func (c *adminClient) ReadList(ctx context.Context, in *ReadListRequest, opts ...grpc.CallOption) (*ReadListResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReadListResponse)
+	err := c.cc.Invoke(ctx, Admin_ReadList_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) UploadListPart(ctx context.Context, in *UploadListPartRequest, opts ...grpc.CallOption) (*UploadListPartResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UploadListPartResponse)
+	err := c.cc.Invoke(ctx, Admin_UploadListPart_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) DeleteStoredKeys(ctx context.Context, in *DeleteStoredKeysRequest, opts ...grpc.CallOption) (*DeleteStoredKeysResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteStoredKeysResponse)
@@ -1067,7 +1094,12 @@ type AdminServer interface {
 	GetClass(context.Context, *GetClassRequest) (*GetClassResponse, error)
 	// Stores the state and the timers of keys of stored classes: all of them, or none. Member.ListStates reads them.
 	ImportStoredKeys(context.Context, *ImportStoredKeysRequest) (*ImportStoredKeysResponse, error)
-	// Deletes the state and the timers of keys of a stored class.
+	// Like Member.ReadList, for the dashboard.
+	ReadList(context.Context, *ReadListRequest) (*ReadListResponse, error)
+	// Stores a part of the long lists of a key, for a later call of ImportStoredKeys. Until then, no reader sees the items. An
+	// upload is deleted ten minutes after its latest part. A repeated call is safe.
+	UploadListPart(context.Context, *UploadListPartRequest) (*UploadListPartResponse, error)
+	// Deletes the state, the lists and the timers of keys of a stored class.
 	DeleteStoredKeys(context.Context, *DeleteStoredKeysRequest) (*DeleteStoredKeysResponse, error)
 	// Explains the state of a task run, run, pin, worker, node or sticky key, and suggests what to do about it.
 	Explain(context.Context, *ExplainRequest) (*Explanation, error)
@@ -1254,6 +1286,12 @@ func (UnimplementedAdminServer) GetClass(context.Context, *GetClassRequest) (*Ge
 }
 func (UnimplementedAdminServer) ImportStoredKeys(context.Context, *ImportStoredKeysRequest) (*ImportStoredKeysResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ImportStoredKeys not implemented")
+}
+func (UnimplementedAdminServer) ReadList(context.Context, *ReadListRequest) (*ReadListResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReadList not implemented")
+}
+func (UnimplementedAdminServer) UploadListPart(context.Context, *UploadListPartRequest) (*UploadListPartResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method UploadListPart not implemented")
 }
 func (UnimplementedAdminServer) DeleteStoredKeys(context.Context, *DeleteStoredKeysRequest) (*DeleteStoredKeysResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteStoredKeys not implemented")
@@ -2113,6 +2151,42 @@ func _Admin_ImportStoredKeys_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_ReadList_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReadListRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ReadList(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ReadList_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ReadList(ctx, req.(*ReadListRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_UploadListPart_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UploadListPartRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).UploadListPart(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_UploadListPart_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).UploadListPart(ctx, req.(*UploadListPartRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_DeleteStoredKeys_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DeleteStoredKeysRequest)
 	if err := dec(in); err != nil {
@@ -2859,6 +2933,14 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ImportStoredKeys",
 			Handler:    _Admin_ImportStoredKeys_Handler,
+		},
+		{
+			MethodName: "ReadList",
+			Handler:    _Admin_ReadList_Handler,
+		},
+		{
+			MethodName: "UploadListPart",
+			Handler:    _Admin_UploadListPart_Handler,
 		},
 		{
 			MethodName: "DeleteStoredKeys",

@@ -985,6 +985,7 @@ type Command struct {
 	//	*Command_DeleteStoredKeys
 	//	*Command_ParkKeys
 	//	*Command_LoadKeys
+	//	*Command_UploadListPart
 	//	*Command_PublishMessages
 	//	*Command_UploadPayload
 	//	*Command_ResetTopic
@@ -1639,6 +1640,15 @@ func (x *Command) GetLoadKeys() *LoadKeys {
 	return nil
 }
 
+func (x *Command) GetUploadListPart() *UploadListPart {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_UploadListPart); ok {
+			return x.UploadListPart
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetPublishMessages() *PublishMessages {
 	if x != nil {
 		if x, ok := x.Kind.(*Command_PublishMessages); ok {
@@ -1943,6 +1953,10 @@ type Command_LoadKeys struct {
 	LoadKeys *LoadKeys `protobuf:"bytes,623,opt,name=load_keys,json=loadKeys,proto3,oneof"`
 }
 
+type Command_UploadListPart struct {
+	UploadListPart *UploadListPart `protobuf:"bytes,624,opt,name=upload_list_part,json=uploadListPart,proto3,oneof"`
+}
+
 type Command_PublishMessages struct {
 	PublishMessages *PublishMessages `protobuf:"bytes,700,opt,name=publish_messages,json=publishMessages,proto3,oneof"`
 }
@@ -2090,6 +2104,8 @@ func (*Command_DeleteStoredKeys) isCommand_Kind() {}
 func (*Command_ParkKeys) isCommand_Kind() {}
 
 func (*Command_LoadKeys) isCommand_Kind() {}
+
+func (*Command_UploadListPart) isCommand_Kind() {}
 
 func (*Command_PublishMessages) isCommand_Kind() {}
 
@@ -9919,7 +9935,60 @@ func (x *ImportStoredKeys) GetRead() *HeadsRead {
 	return nil
 }
 
-// DeleteStoredKeys deletes the state and the timers of keys. It skips keys without stored data.
+// UploadListPart stores items for a later import of their key. Since level 9.
+type UploadListPart struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TenantId      string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	Part          *ListPart              `protobuf:"bytes,2,opt,name=part,proto3" json:"part,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UploadListPart) Reset() {
+	*x = UploadListPart{}
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UploadListPart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UploadListPart) ProtoMessage() {}
+
+func (x *UploadListPart) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UploadListPart.ProtoReflect.Descriptor instead.
+func (*UploadListPart) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
+}
+
+func (x *UploadListPart) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *UploadListPart) GetPart() *ListPart {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
+// DeleteStoredKeys deletes the state, the lists and the timers of keys. It skips keys without stored data.
 type DeleteStoredKeys struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	TenantId string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
@@ -9936,7 +10005,7 @@ type DeleteStoredKeys struct {
 
 func (x *DeleteStoredKeys) Reset() {
 	*x = DeleteStoredKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9948,7 +10017,7 @@ func (x *DeleteStoredKeys) String() string {
 func (*DeleteStoredKeys) ProtoMessage() {}
 
 func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9961,7 +10030,7 @@ func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeys.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *DeleteStoredKeys) GetTenantId() string {
@@ -10017,7 +10086,7 @@ type ParkKeys struct {
 
 func (x *ParkKeys) Reset() {
 	*x = ParkKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10029,7 +10098,7 @@ func (x *ParkKeys) String() string {
 func (*ParkKeys) ProtoMessage() {}
 
 func (x *ParkKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10042,7 +10111,7 @@ func (x *ParkKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParkKeys.ProtoReflect.Descriptor instead.
 func (*ParkKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ParkKeys) GetIds() []string {
@@ -10066,7 +10135,7 @@ type LoadKeys struct {
 
 func (x *LoadKeys) Reset() {
 	*x = LoadKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10078,7 +10147,7 @@ func (x *LoadKeys) String() string {
 func (*LoadKeys) ProtoMessage() {}
 
 func (x *LoadKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10091,7 +10160,7 @@ func (x *LoadKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadKeys.ProtoReflect.Descriptor instead.
 func (*LoadKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *LoadKeys) GetIds() []string {
@@ -10129,7 +10198,7 @@ type HeadsRead struct {
 
 func (x *HeadsRead) Reset() {
 	*x = HeadsRead{}
-	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10141,7 +10210,7 @@ func (x *HeadsRead) String() string {
 func (*HeadsRead) ProtoMessage() {}
 
 func (x *HeadsRead) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10154,7 +10223,7 @@ func (x *HeadsRead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeadsRead.ProtoReflect.Descriptor instead.
 func (*HeadsRead) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *HeadsRead) GetEra() int64 {
@@ -10189,7 +10258,7 @@ type ParkedHead struct {
 
 func (x *ParkedHead) Reset() {
 	*x = ParkedHead{}
-	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	mi := &file_limpet_v1_command_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10201,7 +10270,7 @@ func (x *ParkedHead) String() string {
 func (*ParkedHead) ProtoMessage() {}
 
 func (x *ParkedHead) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	mi := &file_limpet_v1_command_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10214,7 +10283,7 @@ func (x *ParkedHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParkedHead.ProtoReflect.Descriptor instead.
 func (*ParkedHead) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ParkedHead) GetId() string {
@@ -10248,7 +10317,7 @@ type PublishMessages struct {
 
 func (x *PublishMessages) Reset() {
 	*x = PublishMessages{}
-	mi := &file_limpet_v1_command_proto_msgTypes[97]
+	mi := &file_limpet_v1_command_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10260,7 +10329,7 @@ func (x *PublishMessages) String() string {
 func (*PublishMessages) ProtoMessage() {}
 
 func (x *PublishMessages) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[97]
+	mi := &file_limpet_v1_command_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10273,7 +10342,7 @@ func (x *PublishMessages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishMessages.ProtoReflect.Descriptor instead.
 func (*PublishMessages) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *PublishMessages) GetTenantId() string {
@@ -10329,7 +10398,7 @@ type TopicMessage struct {
 
 func (x *TopicMessage) Reset() {
 	*x = TopicMessage{}
-	mi := &file_limpet_v1_command_proto_msgTypes[98]
+	mi := &file_limpet_v1_command_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10341,7 +10410,7 @@ func (x *TopicMessage) String() string {
 func (*TopicMessage) ProtoMessage() {}
 
 func (x *TopicMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[98]
+	mi := &file_limpet_v1_command_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10354,7 +10423,7 @@ func (x *TopicMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMessage.ProtoReflect.Descriptor instead.
 func (*TopicMessage) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *TopicMessage) GetPayload() []byte {
@@ -10388,7 +10457,7 @@ type UploadPayload struct {
 
 func (x *UploadPayload) Reset() {
 	*x = UploadPayload{}
-	mi := &file_limpet_v1_command_proto_msgTypes[99]
+	mi := &file_limpet_v1_command_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10400,7 +10469,7 @@ func (x *UploadPayload) String() string {
 func (*UploadPayload) ProtoMessage() {}
 
 func (x *UploadPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[99]
+	mi := &file_limpet_v1_command_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10413,7 +10482,7 @@ func (x *UploadPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPayload.ProtoReflect.Descriptor instead.
 func (*UploadPayload) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *UploadPayload) GetTenantId() string {
@@ -10467,7 +10536,7 @@ type ResetTopic struct {
 
 func (x *ResetTopic) Reset() {
 	*x = ResetTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[100]
+	mi := &file_limpet_v1_command_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10479,7 +10548,7 @@ func (x *ResetTopic) String() string {
 func (*ResetTopic) ProtoMessage() {}
 
 func (x *ResetTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[100]
+	mi := &file_limpet_v1_command_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10492,7 +10561,7 @@ func (x *ResetTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetTopic.ProtoReflect.Descriptor instead.
 func (*ResetTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ResetTopic) GetTenantId() string {
@@ -10543,7 +10612,7 @@ type DeleteTopic struct {
 
 func (x *DeleteTopic) Reset() {
 	*x = DeleteTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[101]
+	mi := &file_limpet_v1_command_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10555,7 +10624,7 @@ func (x *DeleteTopic) String() string {
 func (*DeleteTopic) ProtoMessage() {}
 
 func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[101]
+	mi := &file_limpet_v1_command_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10568,7 +10637,7 @@ func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopic.ProtoReflect.Descriptor instead.
 func (*DeleteTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *DeleteTopic) GetTenantId() string {
@@ -10608,7 +10677,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x18\n" +
 	"\ainstant\x18\x02 \x01(\x03R\ainstant\x12\x12\n" +
 	"\x04wall\x18\x03 \x01(\x03R\x04wall\x12.\n" +
-	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\x81#\n" +
+	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\xc9#\n" +
 	"\aCommand\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -10693,7 +10762,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x12import_stored_keys\x18\xec\x04 \x01(\v2\x1b.limpet.v1.ImportStoredKeysH\x00R\x10importStoredKeys\x12L\n" +
 	"\x12delete_stored_keys\x18\xed\x04 \x01(\v2\x1b.limpet.v1.DeleteStoredKeysH\x00R\x10deleteStoredKeys\x123\n" +
 	"\tpark_keys\x18\xee\x04 \x01(\v2\x13.limpet.v1.ParkKeysH\x00R\bparkKeys\x123\n" +
-	"\tload_keys\x18\xef\x04 \x01(\v2\x13.limpet.v1.LoadKeysH\x00R\bloadKeys\x12H\n" +
+	"\tload_keys\x18\xef\x04 \x01(\v2\x13.limpet.v1.LoadKeysH\x00R\bloadKeys\x12F\n" +
+	"\x10upload_list_part\x18\xf0\x04 \x01(\v2\x19.limpet.v1.UploadListPartH\x00R\x0euploadListPart\x12H\n" +
 	"\x10publish_messages\x18\xbc\x05 \x01(\v2\x1a.limpet.v1.PublishMessagesH\x00R\x0fpublishMessages\x12B\n" +
 	"\x0eupload_payload\x18\xbd\x05 \x01(\v2\x18.limpet.v1.UploadPayloadH\x00R\ruploadPayload\x129\n" +
 	"\vreset_topic\x18\xbe\x05 \x01(\v2\x15.limpet.v1.ResetTopicH\x00R\n" +
@@ -11425,7 +11495,10 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\areplace\x18\x03 \x01(\bR\areplace\x12\x14\n" +
 	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x1c\n" +
 	"\toperation\x18\x05 \x01(\tR\toperation\x12(\n" +
-	"\x04read\x18\x06 \x01(\v2\x14.limpet.v1.HeadsReadR\x04read\"\xb7\x01\n" +
+	"\x04read\x18\x06 \x01(\v2\x14.limpet.v1.HeadsReadR\x04read\"V\n" +
+	"\x0eUploadListPart\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12'\n" +
+	"\x04part\x18\x02 \x01(\v2\x13.limpet.v1.ListPartR\x04part\"\xb7\x01\n" +
 	"\x10DeleteStoredKeys\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x14\n" +
 	"\x05space\x18\x02 \x01(\tR\x05space\x12\x12\n" +
@@ -11567,7 +11640,7 @@ func file_limpet_v1_command_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 15)
-var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 102)
+var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 103)
 var file_limpet_v1_command_proto_goTypes = []any{
 	(Strategy)(0),                // 0: limpet.v1.Strategy
 	(ConditionKind)(0),           // 1: limpet.v1.ConditionKind
@@ -11676,22 +11749,24 @@ var file_limpet_v1_command_proto_goTypes = []any{
 	(*PutStep)(nil),              // 104: limpet.v1.PutStep
 	(*RenewFence)(nil),           // 105: limpet.v1.RenewFence
 	(*ImportStoredKeys)(nil),     // 106: limpet.v1.ImportStoredKeys
-	(*DeleteStoredKeys)(nil),     // 107: limpet.v1.DeleteStoredKeys
-	(*ParkKeys)(nil),             // 108: limpet.v1.ParkKeys
-	(*LoadKeys)(nil),             // 109: limpet.v1.LoadKeys
-	(*HeadsRead)(nil),            // 110: limpet.v1.HeadsRead
-	(*ParkedHead)(nil),           // 111: limpet.v1.ParkedHead
-	(*PublishMessages)(nil),      // 112: limpet.v1.PublishMessages
-	(*TopicMessage)(nil),         // 113: limpet.v1.TopicMessage
-	(*UploadPayload)(nil),        // 114: limpet.v1.UploadPayload
-	(*ResetTopic)(nil),           // 115: limpet.v1.ResetTopic
-	(*DeleteTopic)(nil),          // 116: limpet.v1.DeleteTopic
-	(*ClassOptions)(nil),         // 117: limpet.v1.ClassOptions
-	(*WorkerClass)(nil),          // 118: limpet.v1.WorkerClass
-	(*Commit)(nil),               // 119: limpet.v1.Commit
-	(*CallTimes)(nil),            // 120: limpet.v1.CallTimes
-	(*MethodStep)(nil),           // 121: limpet.v1.MethodStep
-	(*ImportedKey)(nil),          // 122: limpet.v1.ImportedKey
+	(*UploadListPart)(nil),       // 107: limpet.v1.UploadListPart
+	(*DeleteStoredKeys)(nil),     // 108: limpet.v1.DeleteStoredKeys
+	(*ParkKeys)(nil),             // 109: limpet.v1.ParkKeys
+	(*LoadKeys)(nil),             // 110: limpet.v1.LoadKeys
+	(*HeadsRead)(nil),            // 111: limpet.v1.HeadsRead
+	(*ParkedHead)(nil),           // 112: limpet.v1.ParkedHead
+	(*PublishMessages)(nil),      // 113: limpet.v1.PublishMessages
+	(*TopicMessage)(nil),         // 114: limpet.v1.TopicMessage
+	(*UploadPayload)(nil),        // 115: limpet.v1.UploadPayload
+	(*ResetTopic)(nil),           // 116: limpet.v1.ResetTopic
+	(*DeleteTopic)(nil),          // 117: limpet.v1.DeleteTopic
+	(*ClassOptions)(nil),         // 118: limpet.v1.ClassOptions
+	(*WorkerClass)(nil),          // 119: limpet.v1.WorkerClass
+	(*Commit)(nil),               // 120: limpet.v1.Commit
+	(*CallTimes)(nil),            // 121: limpet.v1.CallTimes
+	(*MethodStep)(nil),           // 122: limpet.v1.MethodStep
+	(*ImportedKey)(nil),          // 123: limpet.v1.ImportedKey
+	(*ListPart)(nil),             // 124: limpet.v1.ListPart
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
 	16,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
@@ -11758,90 +11833,92 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	103, // 61: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
 	105, // 62: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
 	106, // 63: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
-	107, // 64: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
-	108, // 65: limpet.v1.Command.park_keys:type_name -> limpet.v1.ParkKeys
-	109, // 66: limpet.v1.Command.load_keys:type_name -> limpet.v1.LoadKeys
-	112, // 67: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
-	114, // 68: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
-	115, // 69: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
-	116, // 70: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
-	27,  // 71: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
-	21,  // 72: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
-	27,  // 73: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
-	31,  // 74: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
-	31,  // 75: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
-	0,   // 76: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
-	45,  // 77: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	48,  // 78: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
-	49,  // 79: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
-	30,  // 80: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
-	117, // 81: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
-	42,  // 82: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
-	44,  // 83: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
-	46,  // 84: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
-	45,  // 85: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	47,  // 86: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
-	32,  // 87: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
-	1,   // 88: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
-	2,   // 89: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
-	3,   // 90: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
-	4,   // 91: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
-	34,  // 92: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
-	0,   // 93: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
-	5,   // 94: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
-	41,  // 95: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
-	6,   // 96: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
-	7,   // 97: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
-	8,   // 98: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
-	43,  // 99: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
-	9,   // 100: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
-	42,  // 101: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
-	43,  // 102: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
-	118, // 103: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
-	53,  // 104: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
-	53,  // 105: limpet.v1.Why.of:type_name -> limpet.v1.Why
-	53,  // 106: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
-	10,  // 107: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
-	53,  // 108: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
-	43,  // 109: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
-	11,  // 110: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
-	12,  // 111: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
-	61,  // 112: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
-	44,  // 113: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
-	3,   // 114: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 115: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
-	63,  // 116: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
-	66,  // 117: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
-	13,  // 118: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
-	3,   // 119: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 120: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	67,  // 121: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	14,  // 122: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	71,  // 123: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	73,  // 124: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 125: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 126: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	119, // 127: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
-	120, // 128: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
-	120, // 129: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
-	88,  // 130: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	90,  // 131: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	93,  // 132: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	61,  // 133: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	53,  // 134: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	66,  // 135: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
-	121, // 136: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
-	122, // 137: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
-	110, // 138: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	110, // 139: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	110, // 140: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
-	111, // 141: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
-	113, // 142: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	143, // [143:143] is the sub-list for method output_type
-	143, // [143:143] is the sub-list for method input_type
-	143, // [143:143] is the sub-list for extension type_name
-	143, // [143:143] is the sub-list for extension extendee
-	0,   // [0:143] is the sub-list for field type_name
+	108, // 64: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
+	109, // 65: limpet.v1.Command.park_keys:type_name -> limpet.v1.ParkKeys
+	110, // 66: limpet.v1.Command.load_keys:type_name -> limpet.v1.LoadKeys
+	107, // 67: limpet.v1.Command.upload_list_part:type_name -> limpet.v1.UploadListPart
+	113, // 68: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
+	115, // 69: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
+	116, // 70: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
+	117, // 71: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
+	27,  // 72: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
+	21,  // 73: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
+	27,  // 74: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
+	31,  // 75: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
+	31,  // 76: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
+	0,   // 77: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
+	45,  // 78: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	48,  // 79: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
+	49,  // 80: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
+	30,  // 81: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
+	118, // 82: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
+	42,  // 83: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
+	44,  // 84: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
+	46,  // 85: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
+	45,  // 86: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	47,  // 87: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
+	32,  // 88: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
+	1,   // 89: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
+	2,   // 90: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
+	3,   // 91: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
+	4,   // 92: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
+	34,  // 93: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
+	0,   // 94: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
+	5,   // 95: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
+	41,  // 96: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
+	6,   // 97: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
+	7,   // 98: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
+	8,   // 99: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
+	43,  // 100: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
+	9,   // 101: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
+	42,  // 102: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
+	43,  // 103: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
+	119, // 104: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
+	53,  // 105: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
+	53,  // 106: limpet.v1.Why.of:type_name -> limpet.v1.Why
+	53,  // 107: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
+	10,  // 108: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
+	53,  // 109: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
+	43,  // 110: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
+	11,  // 111: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
+	12,  // 112: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
+	61,  // 113: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
+	44,  // 114: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
+	3,   // 115: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 116: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
+	63,  // 117: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
+	66,  // 118: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
+	13,  // 119: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
+	3,   // 120: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 121: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	67,  // 122: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	14,  // 123: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	71,  // 124: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	73,  // 125: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 126: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 127: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	120, // 128: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
+	121, // 129: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
+	121, // 130: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
+	88,  // 131: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	90,  // 132: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	93,  // 133: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	61,  // 134: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	53,  // 135: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	66,  // 136: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
+	122, // 137: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
+	123, // 138: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
+	111, // 139: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	124, // 140: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
+	111, // 141: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	111, // 142: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
+	112, // 143: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
+	114, // 144: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	145, // [145:145] is the sub-list for method output_type
+	145, // [145:145] is the sub-list for method input_type
+	145, // [145:145] is the sub-list for extension type_name
+	145, // [145:145] is the sub-list for extension extendee
+	0,   // [0:145] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
@@ -11917,6 +11994,7 @@ func file_limpet_v1_command_proto_init() {
 		(*Command_DeleteStoredKeys)(nil),
 		(*Command_ParkKeys)(nil),
 		(*Command_LoadKeys)(nil),
+		(*Command_UploadListPart)(nil),
 		(*Command_PublishMessages)(nil),
 		(*Command_UploadPayload)(nil),
 		(*Command_ResetTopic)(nil),
@@ -11938,7 +12016,7 @@ func file_limpet_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_command_proto_rawDesc), len(file_limpet_v1_command_proto_rawDesc)),
 			NumEnums:      15,
-			NumMessages:   102,
+			NumMessages:   103,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

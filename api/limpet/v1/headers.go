@@ -150,7 +150,10 @@ const (
 	MaxStoredKeyBytes = 1 << 20
 	MaxStoredFields   = 1000
 	MaxKeyTimers      = 16
-	// MaxStoredNameBytes limits the name of a field or a timer.
+	MaxKeyLists       = 16
+	// MaxCallItemBytes limits the JSON of all items that one call adds to stored lists.
+	MaxCallItemBytes = 1 << 20
+	// MaxStoredNameBytes limits the name of a field, a list or a timer.
 	MaxStoredNameBytes = 256
 	// MaxStoredDays limits the delay of a timer, and the time for which a key is kept.
 	MaxStoredDays = 3650
@@ -158,6 +161,14 @@ const (
 	MaxCallEvents     = 250
 	MaxCallEventBytes = 256 << 10
 )
+
+// DefaultPageItems and MaxPageItems apply to one read of a stored list.
+const DefaultPageItems, MaxPageItems = 100, 1000
+
+// IsOfList reports whether the change is about a stored list, and not about a field of the state.
+func (x *FieldChange) IsOfList() bool {
+	return x.GetOperation() == FieldChange_APPEND_ITEMS || x.GetOperation() == FieldChange_REPLACE_ITEMS
+}
 
 // Limits of the steps of one call. They are part of the log's meaning.
 const (

@@ -2789,7 +2789,9 @@ type LoadStateResponse struct {
 	Version string        `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
 	Fields  []*StateField `protobuf:"bytes,2,rep,name=fields,proto3" json:"fields,omitempty"`
 	// The cursor of this state, like the entry limpet.pin.cursor of an assignment.
-	Cursor        string `protobuf:"bytes,3,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	Cursor string `protobuf:"bytes,3,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	// The lists that belong to this version. Their generations are only for LoadItems.
+	Lists         []*ListInfo `protobuf:"bytes,4,rep,name=lists,proto3" json:"lists,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2845,6 +2847,322 @@ func (x *LoadStateResponse) GetCursor() string {
 	return ""
 }
 
+func (x *LoadStateResponse) GetLists() []*ListInfo {
+	if x != nil {
+		return x.Lists
+	}
+	return nil
+}
+
+type LoadItemsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// These fields are as in CommitCallRequest.
+	TaskRunId string `protobuf:"bytes,1,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	Attempt   int32  `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Proof     string `protobuf:"bytes,3,opt,name=proof,proto3" json:"proof,omitempty"`
+	List      string `protobuf:"bytes,4,opt,name=list,proto3" json:"list,omitempty"`
+	// From LoadStateResponse. If a later commit has cleared the list or has stored its first item, it is the version of that commit.
+	Generation string `protobuf:"bytes,5,opt,name=generation,proto3" json:"generation,omitempty"`
+	// The position of the first item, from 0.
+	Start int64 `protobuf:"varint,6,opt,name=start,proto3" json:"start,omitempty"`
+	// 1 to 1,000. start + limit must not exceed the length that the list has in the method's version of the state.
+	Limit         int32 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadItemsRequest) Reset() {
+	*x = LoadItemsRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadItemsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadItemsRequest) ProtoMessage() {}
+
+func (x *LoadItemsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadItemsRequest.ProtoReflect.Descriptor instead.
+func (*LoadItemsRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *LoadItemsRequest) GetTaskRunId() string {
+	if x != nil {
+		return x.TaskRunId
+	}
+	return ""
+}
+
+func (x *LoadItemsRequest) GetAttempt() int32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *LoadItemsRequest) GetProof() string {
+	if x != nil {
+		return x.Proof
+	}
+	return ""
+}
+
+func (x *LoadItemsRequest) GetList() string {
+	if x != nil {
+		return x.List
+	}
+	return ""
+}
+
+func (x *LoadItemsRequest) GetGeneration() string {
+	if x != nil {
+		return x.Generation
+	}
+	return ""
+}
+
+func (x *LoadItemsRequest) GetStart() int64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+func (x *LoadItemsRequest) GetLimit() int32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+type LoadItemsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if the attempt is over. The worker must stop it, and report nothing.
+	IsStale bool `protobuf:"varint,1,opt,name=is_stale,json=isStale,proto3" json:"is_stale,omitempty"`
+	// JSON. A page ends after about 1 MiB, but has at least one item.
+	Items         []string `protobuf:"bytes,2,rep,name=items,proto3" json:"items,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadItemsResponse) Reset() {
+	*x = LoadItemsResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadItemsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadItemsResponse) ProtoMessage() {}
+
+func (x *LoadItemsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadItemsResponse.ProtoReflect.Descriptor instead.
+func (*LoadItemsResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *LoadItemsResponse) GetIsStale() bool {
+	if x != nil {
+		return x.IsStale
+	}
+	return false
+}
+
+func (x *LoadItemsResponse) GetItems() []string {
+	if x != nil {
+		return x.Items
+	}
+	return nil
+}
+
+type ReadListRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the class, with its namespace.
+	Space string `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
+	Key   string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	List  string `protobuf:"bytes,3,opt,name=list,proto3" json:"list,omitempty"`
+	// The position of the first item, from 0.
+	Start int64 `protobuf:"varint,4,opt,name=start,proto3" json:"start,omitempty"`
+	// Up to 1,000; 0 means 100.
+	Limit int32 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
+	// True to begin limit items before the end. start must be 0 then.
+	Last          bool `protobuf:"varint,6,opt,name=last,proto3" json:"last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadListRequest) Reset() {
+	*x = ReadListRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadListRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadListRequest) ProtoMessage() {}
+
+func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadListRequest.ProtoReflect.Descriptor instead.
+func (*ReadListRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *ReadListRequest) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *ReadListRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *ReadListRequest) GetList() string {
+	if x != nil {
+		return x.List
+	}
+	return ""
+}
+
+func (x *ReadListRequest) GetStart() int64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+func (x *ReadListRequest) GetLimit() int32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *ReadListRequest) GetLast() bool {
+	if x != nil {
+		return x.Last
+	}
+	return false
+}
+
+type ReadListResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in LoadItemsResponse. It is empty if start isn't less than length.
+	Items []string `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
+	Start int64    `protobuf:"varint,2,opt,name=start,proto3" json:"start,omitempty"`
+	// These two fields are as in ListInfo. They are 0 and empty if the list or its key isn't stored. Pages belong together only
+	// if they have the same generation.
+	Length        int64  `protobuf:"varint,3,opt,name=length,proto3" json:"length,omitempty"`
+	Generation    string `protobuf:"bytes,4,opt,name=generation,proto3" json:"generation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadListResponse) Reset() {
+	*x = ReadListResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadListResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadListResponse) ProtoMessage() {}
+
+func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadListResponse.ProtoReflect.Descriptor instead.
+func (*ReadListResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *ReadListResponse) GetItems() []string {
+	if x != nil {
+		return x.Items
+	}
+	return nil
+}
+
+func (x *ReadListResponse) GetStart() int64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+func (x *ReadListResponse) GetLength() int64 {
+	if x != nil {
+		return x.Length
+	}
+	return 0
+}
+
+func (x *ReadListResponse) GetGeneration() string {
+	if x != nil {
+		return x.Generation
+	}
+	return ""
+}
+
 type GetStateRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the class, with its namespace.
@@ -2856,7 +3174,7 @@ type GetStateRequest struct {
 
 func (x *GetStateRequest) Reset() {
 	*x = GetStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[45]
+	mi := &file_limpet_v1_member_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2868,7 +3186,7 @@ func (x *GetStateRequest) String() string {
 func (*GetStateRequest) ProtoMessage() {}
 
 func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[45]
+	mi := &file_limpet_v1_member_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2881,7 +3199,7 @@ func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateRequest.ProtoReflect.Descriptor instead.
 func (*GetStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{45}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *GetStateRequest) GetSpace() string {
@@ -2908,7 +3226,7 @@ type GetStateResponse struct {
 
 func (x *GetStateResponse) Reset() {
 	*x = GetStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[46]
+	mi := &file_limpet_v1_member_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2920,7 +3238,7 @@ func (x *GetStateResponse) String() string {
 func (*GetStateResponse) ProtoMessage() {}
 
 func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[46]
+	mi := &file_limpet_v1_member_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2933,7 +3251,7 @@ func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateResponse.ProtoReflect.Descriptor instead.
 func (*GetStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{46}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *GetStateResponse) GetStored() *StoredKeyInfo {
@@ -2955,14 +3273,16 @@ type ListStatesRequest struct {
 	// True to include the fields, and the arguments of timers.
 	WithValues bool `protobuf:"varint,5,opt,name=with_values,json=withValues,proto3" json:"with_values,omitempty"`
 	// Only keys with a timer that has failed. Nodes before 0.3.0 ignore it.
-	OnlyFailing   bool `protobuf:"varint,6,opt,name=only_failing,json=onlyFailing,proto3" json:"only_failing,omitempty"`
+	OnlyFailing bool `protobuf:"varint,6,opt,name=only_failing,json=onlyFailing,proto3" json:"only_failing,omitempty"`
+	// True to include the first items of the stored lists, up to 256 KiB for each key.
+	WithItems     bool `protobuf:"varint,7,opt,name=with_items,json=withItems,proto3" json:"with_items,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListStatesRequest) Reset() {
 	*x = ListStatesRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[47]
+	mi := &file_limpet_v1_member_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2974,7 +3294,7 @@ func (x *ListStatesRequest) String() string {
 func (*ListStatesRequest) ProtoMessage() {}
 
 func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[47]
+	mi := &file_limpet_v1_member_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2987,7 +3307,7 @@ func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesRequest.ProtoReflect.Descriptor instead.
 func (*ListStatesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{47}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListStatesRequest) GetSpace() string {
@@ -3032,6 +3352,13 @@ func (x *ListStatesRequest) GetOnlyFailing() bool {
 	return false
 }
 
+func (x *ListStatesRequest) GetWithItems() bool {
+	if x != nil {
+		return x.WithItems
+	}
+	return false
+}
+
 type ListStatesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Keys  []*StoredKeyInfo       `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
@@ -3043,7 +3370,7 @@ type ListStatesResponse struct {
 
 func (x *ListStatesResponse) Reset() {
 	*x = ListStatesResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[48]
+	mi := &file_limpet_v1_member_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3055,7 +3382,7 @@ func (x *ListStatesResponse) String() string {
 func (*ListStatesResponse) ProtoMessage() {}
 
 func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[48]
+	mi := &file_limpet_v1_member_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3068,7 +3395,7 @@ func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesResponse.ProtoReflect.Descriptor instead.
 func (*ListStatesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{48}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListStatesResponse) GetKeys() []*StoredKeyInfo {
@@ -3285,16 +3612,44 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\aearlier\x18\x02 \x01(\v2\x15.limpet.v1.MethodStepR\aearlier\"O\n" +
 	"\x10LoadStateRequest\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x1e\n" +
-	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\"t\n" +
+	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\"\x9f\x01\n" +
 	"\x11LoadStateResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12-\n" +
 	"\x06fields\x18\x02 \x03(\v2\x15.limpet.v1.StateFieldR\x06fields\x12\x16\n" +
-	"\x06cursor\x18\x03 \x01(\tR\x06cursor\"9\n" +
+	"\x06cursor\x18\x03 \x01(\tR\x06cursor\x12)\n" +
+	"\x05lists\x18\x04 \x03(\v2\x13.limpet.v1.ListInfoR\x05lists\"\xc2\x01\n" +
+	"\x10LoadItemsRequest\x12\x1e\n" +
+	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x18\n" +
+	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x14\n" +
+	"\x05proof\x18\x03 \x01(\tR\x05proof\x12\x12\n" +
+	"\x04list\x18\x04 \x01(\tR\x04list\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x05 \x01(\tR\n" +
+	"generation\x12\x14\n" +
+	"\x05start\x18\x06 \x01(\x03R\x05start\x12\x14\n" +
+	"\x05limit\x18\a \x01(\x05R\x05limit\"D\n" +
+	"\x11LoadItemsResponse\x12\x19\n" +
+	"\bis_stale\x18\x01 \x01(\bR\aisStale\x12\x14\n" +
+	"\x05items\x18\x02 \x03(\tR\x05items\"\x8d\x01\n" +
+	"\x0fReadListRequest\x12\x14\n" +
+	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
+	"\x04list\x18\x03 \x01(\tR\x04list\x12\x14\n" +
+	"\x05start\x18\x04 \x01(\x03R\x05start\x12\x14\n" +
+	"\x05limit\x18\x05 \x01(\x05R\x05limit\x12\x12\n" +
+	"\x04last\x18\x06 \x01(\bR\x04last\"v\n" +
+	"\x10ReadListResponse\x12\x14\n" +
+	"\x05items\x18\x01 \x03(\tR\x05items\x12\x14\n" +
+	"\x05start\x18\x02 \x01(\x03R\x05start\x12\x16\n" +
+	"\x06length\x18\x03 \x01(\x03R\x06length\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x04 \x01(\tR\n" +
+	"generation\"9\n" +
 	"\x0fGetStateRequest\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\"D\n" +
 	"\x10GetStateResponse\x120\n" +
-	"\x06stored\x18\x01 \x01(\v2\x18.limpet.v1.StoredKeyInfoR\x06stored\"\xb1\x01\n" +
+	"\x06stored\x18\x01 \x01(\v2\x18.limpet.v1.StoredKeyInfoR\x06stored\"\xd0\x01\n" +
 	"\x11ListStatesRequest\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x14\n" +
@@ -3302,10 +3657,12 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x05limit\x18\x04 \x01(\x05R\x05limit\x12\x1f\n" +
 	"\vwith_values\x18\x05 \x01(\bR\n" +
 	"withValues\x12!\n" +
-	"\fonly_failing\x18\x06 \x01(\bR\vonlyFailing\"V\n" +
+	"\fonly_failing\x18\x06 \x01(\bR\vonlyFailing\x12\x1d\n" +
+	"\n" +
+	"with_items\x18\a \x01(\bR\twithItems\"V\n" +
 	"\x12ListStatesResponse\x12,\n" +
 	"\x04keys\x18\x01 \x03(\v2\x18.limpet.v1.StoredKeyInfoR\x04keys\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next2\x84\r\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next2\x91\x0e\n" +
 	"\x06Member\x12C\n" +
 	"\bGetNodes\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12I\n" +
 	"\n" +
@@ -3327,7 +3684,9 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"CommitCall\x12\x1c.limpet.v1.CommitCallRequest\x1a\x1d.limpet.v1.CommitCallResponse\x12F\n" +
 	"\tLoadSteps\x12\x1b.limpet.v1.LoadStepsRequest\x1a\x1c.limpet.v1.LoadStepsResponse\x12@\n" +
 	"\aPutStep\x12\x19.limpet.v1.PutStepRequest\x1a\x1a.limpet.v1.PutStepResponse\x12F\n" +
-	"\tLoadState\x12\x1b.limpet.v1.LoadStateRequest\x1a\x1c.limpet.v1.LoadStateResponse\x12C\n" +
+	"\tLoadState\x12\x1b.limpet.v1.LoadStateRequest\x1a\x1c.limpet.v1.LoadStateResponse\x12F\n" +
+	"\tLoadItems\x12\x1b.limpet.v1.LoadItemsRequest\x1a\x1c.limpet.v1.LoadItemsResponse\x12C\n" +
+	"\bReadList\x12\x1a.limpet.v1.ReadListRequest\x1a\x1b.limpet.v1.ReadListResponse\x12C\n" +
 	"\bGetState\x12\x1a.limpet.v1.GetStateRequest\x1a\x1b.limpet.v1.GetStateResponse\x12I\n" +
 	"\n" +
 	"ListStates\x12\x1c.limpet.v1.ListStatesRequest\x1a\x1d.limpet.v1.ListStatesResponse\x12E\n" +
@@ -3347,7 +3706,7 @@ func file_limpet_v1_member_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_member_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
+var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
 var file_limpet_v1_member_proto_goTypes = []any{
 	(StreamedCall_Kind)(0),            // 0: limpet.v1.StreamedCall.Kind
 	(*GetNodesRequest)(nil),           // 1: limpet.v1.GetNodesRequest
@@ -3395,28 +3754,33 @@ var file_limpet_v1_member_proto_goTypes = []any{
 	(*PutStepResponse)(nil),           // 43: limpet.v1.PutStepResponse
 	(*LoadStateRequest)(nil),          // 44: limpet.v1.LoadStateRequest
 	(*LoadStateResponse)(nil),         // 45: limpet.v1.LoadStateResponse
-	(*GetStateRequest)(nil),           // 46: limpet.v1.GetStateRequest
-	(*GetStateResponse)(nil),          // 47: limpet.v1.GetStateResponse
-	(*ListStatesRequest)(nil),         // 48: limpet.v1.ListStatesRequest
-	(*ListStatesResponse)(nil),        // 49: limpet.v1.ListStatesResponse
-	(DrainKeys)(0),                    // 50: limpet.v1.DrainKeys
-	(*ClassOptions)(nil),              // 51: limpet.v1.ClassOptions
-	(*Commit)(nil),                    // 52: limpet.v1.Commit
-	(*MethodStep)(nil),                // 53: limpet.v1.MethodStep
-	(*StateField)(nil),                // 54: limpet.v1.StateField
-	(*StoredKeyInfo)(nil),             // 55: limpet.v1.StoredKeyInfo
-	(*WatchKeyRequest)(nil),           // 56: limpet.v1.WatchKeyRequest
-	(*CreateTicketRequest)(nil),       // 57: limpet.v1.CreateTicketRequest
-	(*WatchKeyResponse)(nil),          // 58: limpet.v1.WatchKeyResponse
-	(*CreateTicketResponse)(nil),      // 59: limpet.v1.CreateTicketResponse
+	(*LoadItemsRequest)(nil),          // 46: limpet.v1.LoadItemsRequest
+	(*LoadItemsResponse)(nil),         // 47: limpet.v1.LoadItemsResponse
+	(*ReadListRequest)(nil),           // 48: limpet.v1.ReadListRequest
+	(*ReadListResponse)(nil),          // 49: limpet.v1.ReadListResponse
+	(*GetStateRequest)(nil),           // 50: limpet.v1.GetStateRequest
+	(*GetStateResponse)(nil),          // 51: limpet.v1.GetStateResponse
+	(*ListStatesRequest)(nil),         // 52: limpet.v1.ListStatesRequest
+	(*ListStatesResponse)(nil),        // 53: limpet.v1.ListStatesResponse
+	(DrainKeys)(0),                    // 54: limpet.v1.DrainKeys
+	(*ClassOptions)(nil),              // 55: limpet.v1.ClassOptions
+	(*Commit)(nil),                    // 56: limpet.v1.Commit
+	(*MethodStep)(nil),                // 57: limpet.v1.MethodStep
+	(*StateField)(nil),                // 58: limpet.v1.StateField
+	(*ListInfo)(nil),                  // 59: limpet.v1.ListInfo
+	(*StoredKeyInfo)(nil),             // 60: limpet.v1.StoredKeyInfo
+	(*WatchKeyRequest)(nil),           // 61: limpet.v1.WatchKeyRequest
+	(*CreateTicketRequest)(nil),       // 62: limpet.v1.CreateTicketRequest
+	(*WatchKeyResponse)(nil),          // 63: limpet.v1.WatchKeyResponse
+	(*CreateTicketResponse)(nil),      // 64: limpet.v1.CreateTicketResponse
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
-	50, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
+	54, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
 	8,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	10, // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
 	9,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
-	50, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
+	54, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
 	11, // 6: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
 	11, // 7: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
 	15, // 8: limpet.v1.FindStaleAttemptsRequest.attempts:type_name -> limpet.v1.RunningAttempt
@@ -3428,63 +3792,68 @@ var file_limpet_v1_member_proto_depIdxs = []int32{
 	33, // 14: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
 	35, // 15: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
 	33, // 16: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
-	51, // 17: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
-	52, // 18: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
-	53, // 19: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
-	53, // 20: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
-	53, // 21: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
-	54, // 22: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
-	55, // 23: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	55, // 24: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
-	1,  // 25: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
-	4,  // 26: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
-	6,  // 27: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
-	12, // 28: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
-	14, // 29: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
-	17, // 30: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
-	19, // 31: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
-	21, // 32: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
-	1,  // 33: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
-	25, // 34: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
-	27, // 35: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
-	29, // 36: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
-	32, // 37: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
-	36, // 38: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
-	38, // 39: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
-	40, // 40: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
-	42, // 41: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
-	44, // 42: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
-	46, // 43: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
-	48, // 44: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
-	56, // 45: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
-	57, // 46: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
-	2,  // 47: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	5,  // 48: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	7,  // 49: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	13, // 50: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	16, // 51: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
-	18, // 52: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
-	20, // 53: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	23, // 54: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
-	2,  // 55: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
-	26, // 56: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
-	28, // 57: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
-	31, // 58: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
-	34, // 59: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
-	37, // 60: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
-	39, // 61: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
-	41, // 62: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
-	43, // 63: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
-	45, // 64: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
-	47, // 65: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
-	49, // 66: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
-	58, // 67: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
-	59, // 68: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
-	47, // [47:69] is the sub-list for method output_type
-	25, // [25:47] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	55, // 17: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
+	56, // 18: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
+	57, // 19: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
+	57, // 20: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
+	57, // 21: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
+	58, // 22: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
+	59, // 23: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
+	60, // 24: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	60, // 25: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
+	1,  // 26: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
+	4,  // 27: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
+	6,  // 28: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
+	12, // 29: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
+	14, // 30: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
+	17, // 31: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
+	19, // 32: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
+	21, // 33: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
+	1,  // 34: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
+	25, // 35: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
+	27, // 36: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
+	29, // 37: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
+	32, // 38: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
+	36, // 39: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
+	38, // 40: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
+	40, // 41: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
+	42, // 42: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
+	44, // 43: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
+	46, // 44: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
+	48, // 45: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
+	50, // 46: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
+	52, // 47: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
+	61, // 48: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
+	62, // 49: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
+	2,  // 50: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 51: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 52: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	13, // 53: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	16, // 54: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
+	18, // 55: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
+	20, // 56: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	23, // 57: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	2,  // 58: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
+	26, // 59: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
+	28, // 60: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
+	31, // 61: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
+	34, // 62: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
+	37, // 63: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
+	39, // 64: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
+	41, // 65: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
+	43, // 66: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
+	45, // 67: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
+	47, // 68: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
+	49, // 69: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
+	51, // 70: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
+	53, // 71: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
+	63, // 72: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
+	64, // 73: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
+	50, // [50:74] is the sub-list for method output_type
+	26, // [26:50] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_member_proto_init() }
@@ -3501,7 +3870,7 @@ func file_limpet_v1_member_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_member_proto_rawDesc), len(file_limpet_v1_member_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   49,
+			NumMessages:   53,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -40,6 +40,8 @@ const (
 	Member_LoadSteps_FullMethodName         = "/limpet.v1.Member/LoadSteps"
 	Member_PutStep_FullMethodName           = "/limpet.v1.Member/PutStep"
 	Member_LoadState_FullMethodName         = "/limpet.v1.Member/LoadState"
+	Member_LoadItems_FullMethodName         = "/limpet.v1.Member/LoadItems"
+	Member_ReadList_FullMethodName          = "/limpet.v1.Member/ReadList"
 	Member_GetState_FullMethodName          = "/limpet.v1.Member/GetState"
 	Member_ListStates_FullMethodName        = "/limpet.v1.Member/ListStates"
 	Member_WatchKey_FullMethodName          = "/limpet.v1.Member/WatchKey"
@@ -96,6 +98,11 @@ type MemberClient interface {
 	PutStep(ctx context.Context, in *PutStepRequest, opts ...grpc.CallOption) (*PutStepResponse, error)
 	// Returns the state of the key of a task run that the calling worker holds. It includes all earlier commits.
 	LoadState(ctx context.Context, in *LoadStateRequest, opts ...grpc.CallOption) (*LoadStateResponse, error)
+	// Returns items of a stored list for an attempt that has the list's key. If the list has another generation by now, the call
+	// starts again without using a retry.
+	LoadItems(ctx context.Context, in *LoadItemsRequest, opts ...grpc.CallOption) (*LoadItemsResponse, error)
+	// Returns a page of a stored list. It includes all earlier commits, and needs no worker.
+	ReadList(ctx context.Context, in *ReadListRequest, opts ...grpc.CallOption) (*ReadListResponse, error)
 	// Returns the stored data of a key. It includes all earlier commits, and needs no worker.
 	GetState(ctx context.Context, in *GetStateRequest, opts ...grpc.CallOption) (*GetStateResponse, error)
 	// Returns one page of the stored keys of a class, ordered by the bytes of their keys.
@@ -297,6 +304,26 @@ func (c *memberClient) LoadState(ctx context.Context, in *LoadStateRequest, opts
 	return out, nil
 }
 
+func (c *memberClient) LoadItems(ctx context.Context, in *LoadItemsRequest, opts ...grpc.CallOption) (*LoadItemsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LoadItemsResponse)
+	err := c.cc.Invoke(ctx, Member_LoadItems_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *memberClient) ReadList(ctx context.Context, in *ReadListRequest, opts ...grpc.CallOption) (*ReadListResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReadListResponse)
+	err := c.cc.Invoke(ctx, Member_ReadList_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *memberClient) GetState(ctx context.Context, in *GetStateRequest, opts ...grpc.CallOption) (*GetStateResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetStateResponse)
@@ -396,6 +423,11 @@ type MemberServer interface {
 	PutStep(context.Context, *PutStepRequest) (*PutStepResponse, error)
 	// Returns the state of the key of a task run that the calling worker holds. It includes all earlier commits.
 	LoadState(context.Context, *LoadStateRequest) (*LoadStateResponse, error)
+	// Returns items of a stored list for an attempt that has the list's key. If the list has another generation by now, the call
+	// starts again without using a retry.
+	LoadItems(context.Context, *LoadItemsRequest) (*LoadItemsResponse, error)
+	// Returns a page of a stored list. It includes all earlier commits, and needs no worker.
+	ReadList(context.Context, *ReadListRequest) (*ReadListResponse, error)
 	// Returns the stored data of a key. It includes all earlier commits, and needs no worker.
 	GetState(context.Context, *GetStateRequest) (*GetStateResponse, error)
 	// Returns one page of the stored keys of a class, ordered by the bytes of their keys.
@@ -467,6 +499,12 @@ func (UnimplementedMemberServer) PutStep(context.Context, *PutStepRequest) (*Put
 }
 func (UnimplementedMemberServer) LoadState(context.Context, *LoadStateRequest) (*LoadStateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method LoadState not implemented")
+}
+func (UnimplementedMemberServer) LoadItems(context.Context, *LoadItemsRequest) (*LoadItemsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method LoadItems not implemented")
+}
+func (UnimplementedMemberServer) ReadList(context.Context, *ReadListRequest) (*ReadListResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReadList not implemented")
 }
 func (UnimplementedMemberServer) GetState(context.Context, *GetStateRequest) (*GetStateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetState not implemented")
@@ -814,6 +852,42 @@ func _Member_LoadState_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Member_LoadItems_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LoadItemsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).LoadItems(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_LoadItems_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).LoadItems(ctx, req.(*LoadItemsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Member_ReadList_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReadListRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).ReadList(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_ReadList_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).ReadList(ctx, req.(*ReadListRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Member_GetState_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetStateRequest)
 	if err := dec(in); err != nil {
@@ -953,6 +1027,14 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "LoadState",
 			Handler:    _Member_LoadState_Handler,
+		},
+		{
+			MethodName: "LoadItems",
+			Handler:    _Member_LoadItems_Handler,
+		},
+		{
+			MethodName: "ReadList",
+			Handler:    _Member_ReadList_Handler,
 		},
 		{
 			MethodName: "GetState",

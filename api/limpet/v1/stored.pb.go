@@ -28,9 +28,13 @@ type FieldChange_Operation int32
 const (
 	FieldChange_OPERATION_UNSPECIFIED FieldChange_Operation = 0
 	FieldChange_SET                   FieldChange_Operation = 1
-	// Adds the items of the list in value to the end of a stored list.
+	// Adds the items of the list in value to the end of the list in the field.
 	FieldChange_APPEND FieldChange_Operation = 2
 	FieldChange_REMOVE FieldChange_Operation = 3
+	// Adds items to the end of a stored list. Nodes before 0.3.0 refuse the operations for stored lists, so no item is lost.
+	FieldChange_APPEND_ITEMS FieldChange_Operation = 4
+	// Like APPEND_ITEMS, but clears the list first.
+	FieldChange_REPLACE_ITEMS FieldChange_Operation = 5
 )
 
 // Enum value maps for FieldChange_Operation.
@@ -40,12 +44,16 @@ var (
 		1: "SET",
 		2: "APPEND",
 		3: "REMOVE",
+		4: "APPEND_ITEMS",
+		5: "REPLACE_ITEMS",
 	}
 	FieldChange_Operation_value = map[string]int32{
 		"OPERATION_UNSPECIFIED": 0,
 		"SET":                   1,
 		"APPEND":                2,
 		"REMOVE":                3,
+		"APPEND_ITEMS":          4,
+		"REPLACE_ITEMS":         5,
 	}
 )
 
@@ -127,7 +135,7 @@ func (x MethodStep_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MethodStep_Status.Descriptor instead.
 func (MethodStep_Status) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10, 0}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{13, 0}
 }
 
 // ClassOptions contains the options of a class that the cluster acts on.
@@ -356,11 +364,11 @@ type Commit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The version of the state that the method has read. It is empty if the key had no state.
 	BaseVersion string `protobuf:"bytes,1,opt,name=base_version,json=baseVersion,proto3" json:"base_version,omitempty"`
-	// A random text of up to 64 letters and digits that names the new state. It is empty if there are no changes of fields.
+	// A random text of up to 64 letters and digits that names the new state. It is empty if changes is empty.
 	Version string `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
-	// True if all fields, timers and earlier events are removed first. The key then leaves its worker.
+	// True if all fields, lists, timers and earlier events are removed first. The key then leaves its worker.
 	Destroy bool `protobuf:"varint,3,opt,name=destroy,proto3" json:"destroy,omitempty"`
-	// Each field can occur once.
+	// Each field and each stored list can occur once. A field and a list can have the same name.
 	Changes []*FieldChange `protobuf:"bytes,4,rep,name=changes,proto3" json:"changes,omitempty"`
 	// Each name can occur once in these two lists. A timer replaces the timer with the same name.
 	Timers          []*TimerSetting `protobuf:"bytes,5,rep,name=timers,proto3" json:"timers,omitempty"`
@@ -469,13 +477,15 @@ func (x *Commit) GetEvents() []string {
 	return nil
 }
 
-// FieldChange changes one top-level field of a state.
+// FieldChange changes one top-level field of a state, or one stored list.
 type FieldChange struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Operation FieldChange_Operation  `protobuf:"varint,2,opt,name=operation,proto3,enum=limpet.v1.FieldChange_Operation" json:"operation,omitempty"`
-	// JSON; empty for REMOVE. In the log, it has no white space between its tokens.
-	Value         string `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	// JSON for SET and APPEND. In the log, it has no white space between its tokens.
+	Value string `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	// The items for a stored list, each like value.
+	Items         []string `protobuf:"bytes,4,rep,name=items,proto3" json:"items,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -529,6 +539,13 @@ func (x *FieldChange) GetValue() string {
 		return x.Value
 	}
 	return ""
+}
+
+func (x *FieldChange) GetItems() []string {
+	if x != nil {
+		return x.Items
+	}
+	return nil
 }
 
 // TimerSetting asks for a later call of a method of the same key.
@@ -646,6 +663,8 @@ type StoredKeyInfo struct {
 	UpdatedUnixMs int64 `protobuf:"varint,7,opt,name=updated_unix_ms,json=updatedUnixMs,proto3" json:"updated_unix_ms,omitempty"`
 	// 0 if the key is kept for ever.
 	ExpiresUnixMs int64 `protobuf:"varint,8,opt,name=expires_unix_ms,json=expiresUnixMs,proto3" json:"expires_unix_ms,omitempty"`
+	// Ordered by name.
+	Lists         []*ListInfo `protobuf:"bytes,9,rep,name=lists,proto3" json:"lists,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -736,6 +755,227 @@ func (x *StoredKeyInfo) GetExpiresUnixMs() int64 {
 	return 0
 }
 
+func (x *StoredKeyInfo) GetLists() []*ListInfo {
+	if x != nil {
+		return x.Lists
+	}
+	return nil
+}
+
+// ListInfo describes a stored list. A list without items isn't stored.
+type ListInfo struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// While the generation stays the same, the list only grows. Clearing, deleting, importing and restoring change it.
+	Generation string `protobuf:"bytes,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	Length     int64  `protobuf:"varint,3,opt,name=length,proto3" json:"length,omitempty"`
+	// The size that counts towards the quota.
+	Bytes int64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// The first items as JSON, for ListStatesRequest.with_items.
+	Items         []string `protobuf:"bytes,5,rep,name=items,proto3" json:"items,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListInfo) Reset() {
+	*x = ListInfo{}
+	mi := &file_limpet_v1_stored_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListInfo) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListInfo) ProtoMessage() {}
+
+func (x *ListInfo) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_stored_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListInfo.ProtoReflect.Descriptor instead.
+func (*ListInfo) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ListInfo) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ListInfo) GetGeneration() string {
+	if x != nil {
+		return x.Generation
+	}
+	return ""
+}
+
+func (x *ListInfo) GetLength() int64 {
+	if x != nil {
+		return x.Length
+	}
+	return 0
+}
+
+func (x *ListInfo) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *ListInfo) GetItems() []string {
+	if x != nil {
+		return x.Items
+	}
+	return nil
+}
+
+// UploadPart names one of the parts in which an import sends the long lists of a key.
+type UploadPart struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A UUID that the client chooses for the upload.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// From 1.
+	Number        int64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UploadPart) Reset() {
+	*x = UploadPart{}
+	mi := &file_limpet_v1_stored_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UploadPart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UploadPart) ProtoMessage() {}
+
+func (x *UploadPart) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_stored_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UploadPart.ProtoReflect.Descriptor instead.
+func (*UploadPart) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *UploadPart) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *UploadPart) GetNumber() int64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+// ListPart contains some items of an upload. A key can have one upload, so a first part ends any other one.
+type ListPart struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Space string                 `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
+	Key   string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Part  *UploadPart            `protobuf:"bytes,3,opt,name=part,proto3" json:"part,omitempty"`
+	// Each has the operation APPEND_ITEMS. A part without changes deletes the upload.
+	Changes []*FieldChange `protobuf:"bytes,4,rep,name=changes,proto3" json:"changes,omitempty"`
+	// The size of the items in all later parts; 0 if it is unknown. An upload that can't fit is refused early.
+	RemainingBytes int64 `protobuf:"varint,5,opt,name=remaining_bytes,json=remainingBytes,proto3" json:"remaining_bytes,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *ListPart) Reset() {
+	*x = ListPart{}
+	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListPart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListPart) ProtoMessage() {}
+
+func (x *ListPart) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListPart.ProtoReflect.Descriptor instead.
+func (*ListPart) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ListPart) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *ListPart) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *ListPart) GetPart() *UploadPart {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
+func (x *ListPart) GetChanges() []*FieldChange {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *ListPart) GetRemainingBytes() int64 {
+	if x != nil {
+		return x.RemainingBytes
+	}
+	return 0
+}
+
 // StateField is a top-level field of a state.
 type StateField struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -748,7 +988,7 @@ type StateField struct {
 
 func (x *StateField) Reset() {
 	*x = StateField{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[7]
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -760,7 +1000,7 @@ func (x *StateField) String() string {
 func (*StateField) ProtoMessage() {}
 
 func (x *StateField) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[7]
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -773,7 +1013,7 @@ func (x *StateField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateField.ProtoReflect.Descriptor instead.
 func (*StateField) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{7}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *StateField) GetName() string {
@@ -820,7 +1060,7 @@ type TimerInfo struct {
 
 func (x *TimerInfo) Reset() {
 	*x = TimerInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[8]
+	mi := &file_limpet_v1_stored_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -832,7 +1072,7 @@ func (x *TimerInfo) String() string {
 func (*TimerInfo) ProtoMessage() {}
 
 func (x *TimerInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[8]
+	mi := &file_limpet_v1_stored_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -845,7 +1085,7 @@ func (x *TimerInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimerInfo.ProtoReflect.Descriptor instead.
 func (*TimerInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{8}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TimerInfo) GetName() string {
@@ -932,7 +1172,7 @@ func (x *TimerInfo) GetSteps() int32 {
 	return 0
 }
 
-// ImportedKey contains the whole data of a key. The commit has no base version, and only sets fields and timers. For a
+// ImportedKey contains the whole data of a key. The commit has no base version, and only sets fields, lists and timers. For a
 // state without fields, it removes any field.
 type ImportedKey struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -941,13 +1181,15 @@ type ImportedKey struct {
 	Commit *Commit                `protobuf:"bytes,3,opt,name=commit,proto3" json:"commit,omitempty"`
 	// If it isn't 0, it replaces the commit's keep_ms. It can be in the past.
 	ExpiresUnixMs int64 `protobuf:"varint,4,opt,name=expires_unix_ms,json=expiresUnixMs,proto3" json:"expires_unix_ms,omitempty"`
+	// The last part of the key's upload, if it has one. The items in the commit follow the uploaded items.
+	Upload        *UploadPart `protobuf:"bytes,5,opt,name=upload,proto3" json:"upload,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ImportedKey) Reset() {
 	*x = ImportedKey{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	mi := &file_limpet_v1_stored_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -959,7 +1201,7 @@ func (x *ImportedKey) String() string {
 func (*ImportedKey) ProtoMessage() {}
 
 func (x *ImportedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	mi := &file_limpet_v1_stored_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -972,7 +1214,7 @@ func (x *ImportedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportedKey.ProtoReflect.Descriptor instead.
 func (*ImportedKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{9}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ImportedKey) GetSpace() string {
@@ -1003,6 +1245,13 @@ func (x *ImportedKey) GetExpiresUnixMs() int64 {
 	return 0
 }
 
+func (x *ImportedKey) GetUpload() *UploadPart {
+	if x != nil {
+		return x.Upload
+	}
+	return nil
+}
+
 // MethodStep is a function that a method has run with limpet.step. Its name and its count identify it within the call.
 type MethodStep struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1026,7 +1275,7 @@ type MethodStep struct {
 
 func (x *MethodStep) Reset() {
 	*x = MethodStep{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	mi := &file_limpet_v1_stored_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1038,7 +1287,7 @@ func (x *MethodStep) String() string {
 func (*MethodStep) ProtoMessage() {}
 
 func (x *MethodStep) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	mi := &file_limpet_v1_stored_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1051,7 +1300,7 @@ func (x *MethodStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MethodStep.ProtoReflect.Descriptor instead.
 func (*MethodStep) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MethodStep) GetName() string {
@@ -1117,7 +1366,7 @@ type CallTimes struct {
 
 func (x *CallTimes) Reset() {
 	*x = CallTimes{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[11]
+	mi := &file_limpet_v1_stored_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1129,7 +1378,7 @@ func (x *CallTimes) String() string {
 func (*CallTimes) ProtoMessage() {}
 
 func (x *CallTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[11]
+	mi := &file_limpet_v1_stored_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1142,7 +1391,7 @@ func (x *CallTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallTimes.ProtoReflect.Descriptor instead.
 func (*CallTimes) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{11}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CallTimes) GetLoadUs() int64 {
@@ -1201,18 +1450,21 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\x10cancelled_timers\x18\x06 \x03(\tR\x0fcancelledTimers\x12\x17\n" +
 	"\akeep_ms\x18\a \x01(\x03R\x06keepMs\x12\x1b\n" +
 	"\tis_shared\x18\b \x01(\bR\bisShared\x12\x16\n" +
-	"\x06events\x18\t \x03(\tR\x06events\"\xc0\x01\n" +
+	"\x06events\x18\t \x03(\tR\x06events\"\xfb\x01\n" +
 	"\vFieldChange\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
 	"\toperation\x18\x02 \x01(\x0e2 .limpet.v1.FieldChange.OperationR\toperation\x12\x14\n" +
-	"\x05value\x18\x03 \x01(\tR\x05value\"G\n" +
+	"\x05value\x18\x03 \x01(\tR\x05value\x12\x14\n" +
+	"\x05items\x18\x04 \x03(\tR\x05items\"l\n" +
 	"\tOperation\x12\x19\n" +
 	"\x15OPERATION_UNSPECIFIED\x10\x00\x12\a\n" +
 	"\x03SET\x10\x01\x12\n" +
 	"\n" +
 	"\x06APPEND\x10\x02\x12\n" +
 	"\n" +
-	"\x06REMOVE\x10\x03\"\xbe\x01\n" +
+	"\x06REMOVE\x10\x03\x12\x10\n" +
+	"\fAPPEND_ITEMS\x10\x04\x12\x11\n" +
+	"\rREPLACE_ITEMS\x10\x05\"\xbe\x01\n" +
 	"\fTimerSetting\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\tR\x06method\x12\x1a\n" +
@@ -1221,7 +1473,7 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\bafter_ms\x18\x05 \x01(\x03R\aafterMs\x12\x1c\n" +
 	"\n" +
 	"at_unix_ms\x18\x06 \x01(\x03R\batUnixMs\x12\x17\n" +
-	"\acall_id\x18\a \x01(\tR\x06callId\"\x94\x02\n" +
+	"\acall_id\x18\a \x01(\tR\x06callId\"\xbf\x02\n" +
 	"\rStoredKeyInfo\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
@@ -1230,7 +1482,26 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\x06timers\x18\x05 \x03(\v2\x14.limpet.v1.TimerInfoR\x06timers\x12\x14\n" +
 	"\x05bytes\x18\x06 \x01(\x03R\x05bytes\x12&\n" +
 	"\x0fupdated_unix_ms\x18\a \x01(\x03R\rupdatedUnixMs\x12&\n" +
-	"\x0fexpires_unix_ms\x18\b \x01(\x03R\rexpiresUnixMs\"6\n" +
+	"\x0fexpires_unix_ms\x18\b \x01(\x03R\rexpiresUnixMs\x12)\n" +
+	"\x05lists\x18\t \x03(\v2\x13.limpet.v1.ListInfoR\x05lists\"\x82\x01\n" +
+	"\bListInfo\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x02 \x01(\tR\n" +
+	"generation\x12\x16\n" +
+	"\x06length\x18\x03 \x01(\x03R\x06length\x12\x14\n" +
+	"\x05bytes\x18\x04 \x01(\x03R\x05bytes\x12\x14\n" +
+	"\x05items\x18\x05 \x03(\tR\x05items\"4\n" +
+	"\n" +
+	"UploadPart\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\x03R\x06number\"\xb8\x01\n" +
+	"\bListPart\x12\x14\n" +
+	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12)\n" +
+	"\x04part\x18\x03 \x01(\v2\x15.limpet.v1.UploadPartR\x04part\x120\n" +
+	"\achanges\x18\x04 \x03(\v2\x16.limpet.v1.FieldChangeR\achanges\x12'\n" +
+	"\x0fremaining_bytes\x18\x05 \x01(\x03R\x0eremainingBytes\"6\n" +
 	"\n" +
 	"StateField\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
@@ -1249,12 +1520,13 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\aproblem\x18\n" +
 	" \x01(\tR\aproblem\x12\x17\n" +
 	"\acall_id\x18\v \x01(\tR\x06callId\x12\x14\n" +
-	"\x05steps\x18\f \x01(\x05R\x05steps\"\x88\x01\n" +
+	"\x05steps\x18\f \x01(\x05R\x05steps\"\xb7\x01\n" +
 	"\vImportedKey\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12)\n" +
 	"\x06commit\x18\x03 \x01(\v2\x11.limpet.v1.CommitR\x06commit\x12&\n" +
-	"\x0fexpires_unix_ms\x18\x04 \x01(\x03R\rexpiresUnixMs\"\x9a\x02\n" +
+	"\x0fexpires_unix_ms\x18\x04 \x01(\x03R\rexpiresUnixMs\x12-\n" +
+	"\x06upload\x18\x05 \x01(\v2\x15.limpet.v1.UploadPartR\x06upload\"\x9a\x02\n" +
 	"\n" +
 	"MethodStep\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
@@ -1289,7 +1561,7 @@ func file_limpet_v1_stored_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_stored_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_limpet_v1_stored_proto_goTypes = []any{
 	(FieldChange_Operation)(0), // 0: limpet.v1.FieldChange.Operation
 	(MethodStep_Status)(0),     // 1: limpet.v1.MethodStep.Status
@@ -1300,26 +1572,33 @@ var file_limpet_v1_stored_proto_goTypes = []any{
 	(*FieldChange)(nil),        // 6: limpet.v1.FieldChange
 	(*TimerSetting)(nil),       // 7: limpet.v1.TimerSetting
 	(*StoredKeyInfo)(nil),      // 8: limpet.v1.StoredKeyInfo
-	(*StateField)(nil),         // 9: limpet.v1.StateField
-	(*TimerInfo)(nil),          // 10: limpet.v1.TimerInfo
-	(*ImportedKey)(nil),        // 11: limpet.v1.ImportedKey
-	(*MethodStep)(nil),         // 12: limpet.v1.MethodStep
-	(*CallTimes)(nil),          // 13: limpet.v1.CallTimes
+	(*ListInfo)(nil),           // 9: limpet.v1.ListInfo
+	(*UploadPart)(nil),         // 10: limpet.v1.UploadPart
+	(*ListPart)(nil),           // 11: limpet.v1.ListPart
+	(*StateField)(nil),         // 12: limpet.v1.StateField
+	(*TimerInfo)(nil),          // 13: limpet.v1.TimerInfo
+	(*ImportedKey)(nil),        // 14: limpet.v1.ImportedKey
+	(*MethodStep)(nil),         // 15: limpet.v1.MethodStep
+	(*CallTimes)(nil),          // 16: limpet.v1.CallTimes
 }
 var file_limpet_v1_stored_proto_depIdxs = []int32{
 	4,  // 0: limpet.v1.WorkerClasses.classes:type_name -> limpet.v1.WorkerClass
 	6,  // 1: limpet.v1.Commit.changes:type_name -> limpet.v1.FieldChange
 	7,  // 2: limpet.v1.Commit.timers:type_name -> limpet.v1.TimerSetting
 	0,  // 3: limpet.v1.FieldChange.operation:type_name -> limpet.v1.FieldChange.Operation
-	9,  // 4: limpet.v1.StoredKeyInfo.fields:type_name -> limpet.v1.StateField
-	10, // 5: limpet.v1.StoredKeyInfo.timers:type_name -> limpet.v1.TimerInfo
-	5,  // 6: limpet.v1.ImportedKey.commit:type_name -> limpet.v1.Commit
-	1,  // 7: limpet.v1.MethodStep.status:type_name -> limpet.v1.MethodStep.Status
-	8,  // [8:8] is the sub-list for method output_type
-	8,  // [8:8] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	12, // 4: limpet.v1.StoredKeyInfo.fields:type_name -> limpet.v1.StateField
+	13, // 5: limpet.v1.StoredKeyInfo.timers:type_name -> limpet.v1.TimerInfo
+	9,  // 6: limpet.v1.StoredKeyInfo.lists:type_name -> limpet.v1.ListInfo
+	10, // 7: limpet.v1.ListPart.part:type_name -> limpet.v1.UploadPart
+	6,  // 8: limpet.v1.ListPart.changes:type_name -> limpet.v1.FieldChange
+	5,  // 9: limpet.v1.ImportedKey.commit:type_name -> limpet.v1.Commit
+	10, // 10: limpet.v1.ImportedKey.upload:type_name -> limpet.v1.UploadPart
+	1,  // 11: limpet.v1.MethodStep.status:type_name -> limpet.v1.MethodStep.Status
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_stored_proto_init() }
@@ -1333,7 +1612,7 @@ func file_limpet_v1_stored_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_stored_proto_rawDesc), len(file_limpet_v1_stored_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   12,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

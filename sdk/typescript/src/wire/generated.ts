@@ -588,6 +588,7 @@ export interface FieldChange {
   name: string;
   operation: number;
   value: string;
+  items: string[];
 }
 
 export interface TimerSetting {
@@ -612,11 +613,20 @@ export interface LoadStateResponse {
   version: string;
   fields: StateField[];
   cursor: string;
+  lists: ListInfo[];
 }
 
 export interface StateField {
   name: string;
   value: string;
+}
+
+export interface ListInfo {
+  name: string;
+  generation: string;
+  length: number;
+  bytes: number;
+  items: string[];
 }
 
 export interface GetStateRequest {
@@ -637,6 +647,7 @@ export interface StoredKeyInfo {
   bytes: number;
   updatedUnixMs: number;
   expiresUnixMs: number;
+  lists: ListInfo[];
 }
 
 export interface TimerInfo {
@@ -661,6 +672,7 @@ export interface ListStatesRequest {
   limit: number;
   withValues: boolean;
   onlyFailing: boolean;
+  withItems: boolean;
 }
 
 export interface ListStatesResponse {
@@ -767,6 +779,37 @@ export interface PutStepResponse {
   earlier?: MethodStep;
 }
 
+export interface LoadItemsRequest {
+  taskRunId: string;
+  attempt: number;
+  proof: string;
+  list: string;
+  generation: string;
+  start: number;
+  limit: number;
+}
+
+export interface LoadItemsResponse {
+  isStale: boolean;
+  items: string[];
+}
+
+export interface ReadListRequest {
+  space: string;
+  key: string;
+  list: string;
+  start: number;
+  limit: number;
+  last: boolean;
+}
+
+export interface ReadListResponse {
+  items: string[];
+  start: number;
+  length: number;
+  generation: string;
+}
+
 export interface Methods {
   Heartbeat: [HeartbeatRequest, HeartbeatResponse];
   Listen: [WorkerListenRequest, AssignedAction];
@@ -804,6 +847,8 @@ export interface Methods {
   CreateTicket: [CreateTicketRequest, CreateTicketResponse];
   LoadSteps: [LoadStepsRequest, LoadStepsResponse];
   PutStep: [PutStepRequest, PutStepResponse];
+  LoadItems: [LoadItemsRequest, LoadItemsResponse];
+  ReadList: [ReadListRequest, ReadListResponse];
 }
 
 export const methods = {
@@ -843,6 +888,8 @@ export const methods = {
   CreateTicket: ['/limpet.v1.Member/CreateTicket', 'CreateTicketRequest', 'CreateTicketResponse'],
   LoadSteps: ['/limpet.v1.Member/LoadSteps', 'LoadStepsRequest', 'LoadStepsResponse'],
   PutStep: ['/limpet.v1.Member/PutStep', 'PutStepRequest', 'PutStepResponse'],
+  LoadItems: ['/limpet.v1.Member/LoadItems', 'LoadItemsRequest', 'LoadItemsResponse'],
+  ReadList: ['/limpet.v1.Member/ReadList', 'ReadListRequest', 'ReadListResponse'],
 } as const;
 
 export const fields: Record<string, [number: number, name: string, kind: string, label: string][]> = {
@@ -1371,6 +1418,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [1, 'name', 'string', 'single'],
     [2, 'operation', 'int', 'single'],
     [3, 'value', 'string', 'single'],
+    [4, 'items', 'string', 'repeated'],
   ],
   TimerSetting: [
     [1, 'name', 'string', 'single'],
@@ -1391,10 +1439,18 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [1, 'version', 'string', 'single'],
     [2, 'fields', 'StateField', 'repeated'],
     [3, 'cursor', 'string', 'single'],
+    [4, 'lists', 'ListInfo', 'repeated'],
   ],
   StateField: [
     [1, 'name', 'string', 'single'],
     [2, 'value', 'string', 'single'],
+  ],
+  ListInfo: [
+    [1, 'name', 'string', 'single'],
+    [2, 'generation', 'string', 'single'],
+    [3, 'length', 'int', 'single'],
+    [4, 'bytes', 'int', 'single'],
+    [5, 'items', 'string', 'repeated'],
   ],
   GetStateRequest: [
     [1, 'space', 'string', 'single'],
@@ -1412,6 +1468,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [6, 'bytes', 'int', 'single'],
     [7, 'updatedUnixMs', 'int', 'single'],
     [8, 'expiresUnixMs', 'int', 'single'],
+    [9, 'lists', 'ListInfo', 'repeated'],
   ],
   TimerInfo: [
     [1, 'name', 'string', 'single'],
@@ -1434,6 +1491,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [4, 'limit', 'int', 'single'],
     [5, 'withValues', 'bool', 'single'],
     [6, 'onlyFailing', 'bool', 'single'],
+    [7, 'withItems', 'bool', 'single'],
   ],
   ListStatesResponse: [
     [1, 'keys', 'StoredKeyInfo', 'repeated'],
@@ -1522,5 +1580,32 @@ export const fields: Record<string, [number: number, name: string, kind: string,
   PutStepResponse: [
     [1, 'isStale', 'bool', 'single'],
     [2, 'earlier', 'MethodStep', 'optional'],
+  ],
+  LoadItemsRequest: [
+    [1, 'taskRunId', 'string', 'single'],
+    [2, 'attempt', 'int', 'single'],
+    [3, 'proof', 'string', 'single'],
+    [4, 'list', 'string', 'single'],
+    [5, 'generation', 'string', 'single'],
+    [6, 'start', 'int', 'single'],
+    [7, 'limit', 'int', 'single'],
+  ],
+  LoadItemsResponse: [
+    [1, 'isStale', 'bool', 'single'],
+    [2, 'items', 'string', 'repeated'],
+  ],
+  ReadListRequest: [
+    [1, 'space', 'string', 'single'],
+    [2, 'key', 'string', 'single'],
+    [3, 'list', 'string', 'single'],
+    [4, 'start', 'int', 'single'],
+    [5, 'limit', 'int', 'single'],
+    [6, 'last', 'bool', 'single'],
+  ],
+  ReadListResponse: [
+    [1, 'items', 'string', 'repeated'],
+    [2, 'start', 'int', 'single'],
+    [3, 'length', 'int', 'single'],
+    [4, 'generation', 'string', 'single'],
   ],
 };

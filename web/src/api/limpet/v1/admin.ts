@@ -22,7 +22,7 @@ import type {
   PlanRunRequest,
   PlanRunResponse,
 } from "./explain";
-import type { DrainInfo } from "./member";
+import type { DrainInfo, ReadListRequest, ReadListResponse } from "./member";
 import type {
   GetOverviewRequest,
   GetOverviewResponse,
@@ -38,7 +38,7 @@ import type {
   ListSettingsRequest,
   ListSettingsResponse,
 } from "./settings";
-import type { CallTimes, ImportedKey, StoredKeyInfo } from "./stored";
+import type { CallTimes, ImportedKey, ListPart, StoredKeyInfo } from "./stored";
 
 /**
  * The operators' API, which the command line and the dashboard use. Every node serves it on its gRPC port.
@@ -1301,6 +1301,18 @@ export interface ImportStoredKeysRequest {
 export interface ImportStoredKeysResponse {
 }
 
+export interface UploadListPartRequest {
+  /** Its items have up to 1 MiB together. */
+  part?:
+    | ListPart
+    | undefined;
+  /** If false, the first part is refused if the key has stored data. */
+  replace: boolean;
+}
+
+export interface UploadListPartResponse {
+}
+
 export interface DeleteStoredKeysRequest {
   /** The name of the class, with its namespace. */
   space: string;
@@ -1904,7 +1916,14 @@ export interface Admin {
   GetClass(request: GetClassRequest): Promise<GetClassResponse>;
   /** Stores the state and the timers of keys of stored classes: all of them, or none. Member.ListStates reads them. */
   ImportStoredKeys(request: ImportStoredKeysRequest): Promise<ImportStoredKeysResponse>;
-  /** Deletes the state and the timers of keys of a stored class. */
+  /** Like Member.ReadList, for the dashboard. */
+  ReadList(request: ReadListRequest): Promise<ReadListResponse>;
+  /**
+   * Stores a part of the long lists of a key, for a later call of ImportStoredKeys. Until then, no reader sees the items. An
+   * upload is deleted ten minutes after its latest part. A repeated call is safe.
+   */
+  UploadListPart(request: UploadListPartRequest): Promise<UploadListPartResponse>;
+  /** Deletes the state, the lists and the timers of keys of a stored class. */
   DeleteStoredKeys(request: DeleteStoredKeysRequest): Promise<DeleteStoredKeysResponse>;
   /** Explains the state of a task run, run, pin, worker, node or sticky key, and suggests what to do about it. */
   Explain(request: ExplainRequest): Promise<Explanation>;

@@ -2,7 +2,7 @@
 // source: limpet/v1/command.proto
 
 /* eslint-disable */
-import type { CallTimes, ClassOptions, Commit, ImportedKey, MethodStep, WorkerClass } from "./stored";
+import type { CallTimes, ClassOptions, Commit, ImportedKey, ListPart, MethodStep, WorkerClass } from "./stored";
 
 /**
  * The commands in Limpet's replicated log.
@@ -372,6 +372,7 @@ export interface Command {
   deleteStoredKeys?: DeleteStoredKeys | undefined;
   parkKeys?: ParkKeys | undefined;
   loadKeys?: LoadKeys | undefined;
+  uploadListPart?: UploadListPart | undefined;
   publishMessages?: PublishMessages | undefined;
   uploadPayload?: UploadPayload | undefined;
   resetTopic?: ResetTopic | undefined;
@@ -1689,7 +1690,13 @@ export interface ImportStoredKeys {
   read?: HeadsRead | undefined;
 }
 
-/** DeleteStoredKeys deletes the state and the timers of keys. It skips keys without stored data. */
+/** UploadListPart stores items for a later import of their key. Since level 9. */
+export interface UploadListPart {
+  tenantId: string;
+  part?: ListPart | undefined;
+}
+
+/** DeleteStoredKeys deletes the state, the lists and the timers of keys. It skips keys without stored data. */
 export interface DeleteStoredKeys {
   tenantId: string;
   space: string;

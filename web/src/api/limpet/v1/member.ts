@@ -3,7 +3,7 @@
 
 /* eslint-disable */
 import type { DrainKeys } from "./command";
-import type { ClassOptions, Commit, MethodStep, StateField, StoredKeyInfo } from "./stored";
+import type { ClassOptions, Commit, ListInfo, MethodStep, StateField, StoredKeyInfo } from "./stored";
 import type { CreateTicketRequest, CreateTicketResponse, WatchKeyRequest, WatchKeyResponse } from "./watch";
 
 /**
@@ -411,6 +411,54 @@ export interface LoadStateResponse {
   fields: StateField[];
   /** The cursor of this state, like the entry limpet.pin.cursor of an assignment. */
   cursor: string;
+  /** The lists that belong to this version. Their generations are only for LoadItems. */
+  lists: ListInfo[];
+}
+
+export interface LoadItemsRequest {
+  /** These fields are as in CommitCallRequest. */
+  taskRunId: string;
+  attempt: number;
+  proof: string;
+  list: string;
+  /** From LoadStateResponse. If a later commit has cleared the list or has stored its first item, it is the version of that commit. */
+  generation: string;
+  /** The position of the first item, from 0. */
+  start: string;
+  /** 1 to 1,000. start + limit must not exceed the length that the list has in the method's version of the state. */
+  limit: number;
+}
+
+export interface LoadItemsResponse {
+  /** True if the attempt is over. The worker must stop it, and report nothing. */
+  isStale: boolean;
+  /** JSON. A page ends after about 1 MiB, but has at least one item. */
+  items: string[];
+}
+
+export interface ReadListRequest {
+  /** The name of the class, with its namespace. */
+  space: string;
+  key: string;
+  list: string;
+  /** The position of the first item, from 0. */
+  start: string;
+  /** Up to 1,000; 0 means 100. */
+  limit: number;
+  /** True to begin limit items before the end. start must be 0 then. */
+  last: boolean;
+}
+
+export interface ReadListResponse {
+  /** As in LoadItemsResponse. It is empty if start isn't less than length. */
+  items: string[];
+  start: string;
+  /**
+   * These two fields are as in ListInfo. They are 0 and empty if the list or its key isn't stored. Pages belong together only
+   * if they have the same generation.
+   */
+  length: string;
+  generation: string;
 }
 
 export interface GetStateRequest {
@@ -436,6 +484,8 @@ export interface ListStatesRequest {
   withValues: boolean;
   /** Only keys with a timer that has failed. Nodes before 0.3.0 ignore it. */
   onlyFailing: boolean;
+  /** True to include the first items of the stored lists, up to 256 KiB for each key. */
+  withItems: boolean;
 }
 
 export interface ListStatesResponse {
@@ -511,6 +561,13 @@ export interface Member {
   PutStep(request: PutStepRequest): Promise<PutStepResponse>;
   /** Returns the state of the key of a task run that the calling worker holds. It includes all earlier commits. */
   LoadState(request: LoadStateRequest): Promise<LoadStateResponse>;
+  /**
+   * Returns items of a stored list for an attempt that has the list's key. If the list has another generation by now, the call
+   * starts again without using a retry.
+   */
+  LoadItems(request: LoadItemsRequest): Promise<LoadItemsResponse>;
+  /** Returns a page of a stored list. It includes all earlier commits, and needs no worker. */
+  ReadList(request: ReadListRequest): Promise<ReadListResponse>;
   /** Returns the stored data of a key. It includes all earlier commits, and needs no worker. */
   GetState(request: GetStateRequest): Promise<GetStateResponse>;
   /** Returns one page of the stored keys of a class, ordered by the bytes of their keys. */

@@ -55,11 +55,11 @@ export interface WorkerClass {
 export interface Commit {
   /** The version of the state that the method has read. It is empty if the key had no state. */
   baseVersion: string;
-  /** A random text of up to 64 letters and digits that names the new state. It is empty if there are no changes of fields. */
+  /** A random text of up to 64 letters and digits that names the new state. It is empty if changes is empty. */
   version: string;
-  /** True if all fields, timers and earlier events are removed first. The key then leaves its worker. */
+  /** True if all fields, lists, timers and earlier events are removed first. The key then leaves its worker. */
   destroy: boolean;
-  /** Each field can occur once. */
+  /** Each field and each stored list can occur once. A field and a list can have the same name. */
   changes: FieldChange[];
   /** Each name can occur once in these two lists. A timer replaces the timer with the same name. */
   timers: TimerSetting[];
@@ -75,20 +75,26 @@ export interface Commit {
   events: string[];
 }
 
-/** FieldChange changes one top-level field of a state. */
+/** FieldChange changes one top-level field of a state, or one stored list. */
 export interface FieldChange {
   name: string;
   operation: FieldChange_Operation;
-  /** JSON; empty for REMOVE. In the log, it has no white space between its tokens. */
+  /** JSON for SET and APPEND. In the log, it has no white space between its tokens. */
   value: string;
+  /** The items for a stored list, each like value. */
+  items: string[];
 }
 
 export const FieldChange_Operation = {
   OPERATION_UNSPECIFIED: "OPERATION_UNSPECIFIED",
   SET: "SET",
-  /** APPEND - Adds the items of the list in value to the end of a stored list. */
+  /** APPEND - Adds the items of the list in value to the end of the list in the field. */
   APPEND: "APPEND",
   REMOVE: "REMOVE",
+  /** APPEND_ITEMS - Adds items to the end of a stored list. Nodes before 0.3.0 refuse the operations for stored lists, so no item is lost. */
+  APPEND_ITEMS: "APPEND_ITEMS",
+  /** REPLACE_ITEMS - Like APPEND_ITEMS, but clears the list first. */
+  REPLACE_ITEMS: "REPLACE_ITEMS",
 } as const;
 
 export type FieldChange_Operation = typeof FieldChange_Operation[keyof typeof FieldChange_Operation];
@@ -98,6 +104,8 @@ export namespace FieldChange_Operation {
   export type SET = typeof FieldChange_Operation.SET;
   export type APPEND = typeof FieldChange_Operation.APPEND;
   export type REMOVE = typeof FieldChange_Operation.REMOVE;
+  export type APPEND_ITEMS = typeof FieldChange_Operation.APPEND_ITEMS;
+  export type REPLACE_ITEMS = typeof FieldChange_Operation.REPLACE_ITEMS;
 }
 
 /** TimerSetting asks for a later call of a method of the same key. */
@@ -132,6 +140,41 @@ export interface StoredKeyInfo {
   updatedUnixMs: string;
   /** 0 if the key is kept for ever. */
   expiresUnixMs: string;
+  /** Ordered by name. */
+  lists: ListInfo[];
+}
+
+/** ListInfo describes a stored list. A list without items isn't stored. */
+export interface ListInfo {
+  name: string;
+  /** While the generation stays the same, the list only grows. Clearing, deleting, importing and restoring change it. */
+  generation: string;
+  length: string;
+  /** The size that counts towards the quota. */
+  bytes: string;
+  /** The first items as JSON, for ListStatesRequest.with_items. */
+  items: string[];
+}
+
+/** UploadPart names one of the parts in which an import sends the long lists of a key. */
+export interface UploadPart {
+  /** A UUID that the client chooses for the upload. */
+  id: string;
+  /** From 1. */
+  number: string;
+}
+
+/** ListPart contains some items of an upload. A key can have one upload, so a first part ends any other one. */
+export interface ListPart {
+  space: string;
+  key: string;
+  part?:
+    | UploadPart
+    | undefined;
+  /** Each has the operation APPEND_ITEMS. A part without changes deletes the upload. */
+  changes: FieldChange[];
+  /** The size of the items in all later parts; 0 if it is unknown. An upload that can't fit is refused early. */
+  remainingBytes: string;
 }
 
 /** StateField is a top-level field of a state. */
@@ -167,7 +210,7 @@ export interface TimerInfo {
 }
 
 /**
- * ImportedKey contains the whole data of a key. The commit has no base version, and only sets fields and timers. For a
+ * ImportedKey contains the whole data of a key. The commit has no base version, and only sets fields, lists and timers. For a
  * state without fields, it removes any field.
  */
 export interface ImportedKey {
@@ -178,6 +221,8 @@ export interface ImportedKey {
     | undefined;
   /** If it isn't 0, it replaces the commit's keep_ms. It can be in the past. */
   expiresUnixMs: string;
+  /** The last part of the key's upload, if it has one. The items in the commit follow the uploaded items. */
+  upload?: UploadPart | undefined;
 }
 
 /** MethodStep is a function that a method has run with limpet.step. Its name and its count identify it within the call. */
