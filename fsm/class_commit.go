@@ -6,6 +6,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -15,7 +16,7 @@ import (
 // This file applies these commits. class_timer.go starts the calls of timers, class_event.go stores the events for watchers,
 // class_stored_key.go imports, deletes and expires keys, and class_options.go decides which calls must commit.
 // class_room.go has the limits for all keys together, and state/class_values.go the way of the values to the disk.
-// class_parking.go lets unused keys leave the memory.
+// class_parking.go lets unused keys leave the memory, and class_list.go has the stored lists.
 //
 // # A commit
 //
@@ -105,7 +106,7 @@ func GrowsStoredState(v state.View, report *limpetv1.ReportCompleted) bool {
 func planCommit(s state.View, id state.KeyID, old *state.StoredKey, c *limpetv1.Commit, run state.RunID) (*state.StoredKey, *cause.Reason) {
 	next := &state.StoredKey{ID: id, UpdatedWall: s.Wall()}
 	if old != nil && !c.GetDestroy() {
-		next.ID, next.Version, next.Values, next.Timers = old.ID, old.Version, old.Values, old.Timers
+		next.ID, next.Version, next.Values, next.Lists, next.Timers = old.ID, old.Version, old.Values, old.Lists, old.Timers
 	}
 	if c.GetKeepMs() > 0 {
 		next.ExpiresAt = s.Now().Add(time.Duration(c.GetKeepMs()) * time.Millisecond)
@@ -114,7 +115,9 @@ func planCommit(s state.View, id state.KeyID, old *state.StoredKey, c *limpetv1.
 		next.Version, next.Values = c.GetVersion(), slices.Clone(next.Values)
 	}
 	for _, change := range c.GetChanges() {
-		if !changeField(next, change) {
+		if change.IsOfList() && s.Has(feature.StoredLists) {
+			changeList(next, change, next.Version)
+		} else if !changeField(next, change) {
 			return nil, new(cause.Because(cause.AppendWithoutList, change.GetName()))
 		}
 	}
@@ -127,6 +130,8 @@ func planCommit(s state.View, id state.KeyID, old *state.StoredKey, c *limpetv1.
 		return tooMuch(cause.StoredKeyTooLarge, size, limpetv1.MaxStoredKeyBytes)
 	case len(next.Values) > limpetv1.MaxStoredFields:
 		return tooMuch(cause.StoredFieldsTooMany, len(next.Values), limpetv1.MaxStoredFields)
+	case len(next.Lists) > limpetv1.MaxKeyLists:
+		return tooMuch(cause.KeyListsTooMany, len(next.Lists), limpetv1.MaxKeyLists)
 	case len(next.Timers) > limpetv1.MaxKeyTimers:
 		return tooMuch(cause.KeyTimersTooMany, len(next.Timers), limpetv1.MaxKeyTimers)
 	case next.Version == "" && len(next.Timers) == 0:

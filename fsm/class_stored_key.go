@@ -106,12 +106,15 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 			return Result{}, refuseWithReason(CodeInvalid, "key", id.Name(), *why)
 		}
 		old := read.storedKey(s.View, id)
-		next, why := planCommit(s.View, id, nil, x.GetCommit(), "")
+		uploaded, refusal := findUploadedLists(s.View, id, x.GetUpload())
+		next, why := planCommit(s.View, id, uploaded, x.GetCommit(), "")
 		switch {
 		case seen[id]:
 			return Result{}, refuse(CodeInvalid, "key", id.Name(), cause.StoredKeyTwice)
 		case old != nil && !c.GetReplace():
 			return Result{}, refuse(CodeConflict, "key", id.Name(), cause.StoredKeyExists)
+		case refusal != nil:
+			return Result{}, refusal
 		case why != nil:
 			return Result{}, refuseWithReason(CodeInvalid, "key", id.Name(), *why)
 		}
@@ -121,7 +124,7 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 		if next != nil {
 			next.LastEvent = state.PositionAfterImport(s.Seq(), i)
 		}
-		grown := more.add(s.View, old, next)
+		grown := more.add(s.View, old, next).add(s.View, uploaded, nil)
 		if parks && CanPark(s.View, id) {
 			grown.memory = more.memory
 		}
@@ -136,6 +139,7 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 	}
 	m.applyRead(read)
 	for i, id := range keys {
+		s.EndListUpload(id, planned[i])
 		m.replaceStoredKey(id, planned[i])
 	}
 	m.addToOperation(&state.Audit{Tenant: tenant, Actor: c.GetActor(), Action: "key import", Operation: c.GetOperation()}, keys[0].Name(), len(keys))

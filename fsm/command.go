@@ -179,6 +179,7 @@ var commandTable = []commandInfo{ //nolint:gochecknoglobals // a table that is n
 	newCommandInfo[*limpetv1.Command_DeleteStoredKeys](Traits{Needs: feature.StoredClasses, Remembered: true}, Command.GetDeleteStoredKeys, (*Machine).deleteStoredKeys),
 	newCommandInfo[*limpetv1.Command_ParkKeys](Traits{Needs: feature.ParkedKeys}, Command.GetParkKeys, (*Machine).parkKeys),
 	newCommandInfo[*limpetv1.Command_LoadKeys](Traits{Needs: feature.ParkedKeys}, Command.GetLoadKeys, (*Machine).loadKeys),
+	newCommandInfo[*limpetv1.Command_UploadListPart](Traits{Needs: feature.StoredLists}, Command.GetUploadListPart, (*Machine).uploadListPart),
 	newCommandInfo[*limpetv1.Command_UploadPayload](Traits{Needs: feature.Topics, Output: true}, Command.GetUploadPayload, (*Machine).uploadPayload),
 	newCommandInfo[*limpetv1.Command_ResetTopic](Traits{Needs: feature.Topics, Remembered: true}, Command.GetResetTopic, (*Machine).resetTopic),
 	newCommandInfo[*limpetv1.Command_DeleteTopic](Traits{Needs: feature.Topics, Remembered: true}, Command.GetDeleteTopic, (*Machine).deleteTopic),
@@ -232,6 +233,9 @@ func RunSpecsOf(c Command) (state.TenantID, []*limpetv1.RunSpec) {
 // FeatureOf returns the feature that a command and the values of its fields need, or the zero Feature if all builds
 // support them. While the cluster lacks the feature, a node must not propose the command.
 func FeatureOf(c Command) feature.Feature {
+	if usesStoredLists(c) {
+		return feature.StoredLists
+	}
 	limits := c.GetPutTenant().GetLimits()
 	setsStoredQuota := limits != nil && limits.StoredBytes != nil
 	if setsStoredQuota || c.GetReportCompleted().GetCommit() != nil {

@@ -229,6 +229,11 @@ func (m *Machine) fireTimer(t state.Timer) bool {
 			m.handleKeyDeadline(k)
 			return true
 		}
+	case state.ListUploadTimer:
+		if u, ok := m.st.ListUpload(state.KeyID(t.ID)); ok {
+			m.st.EndListUpload(u.Key, nil)
+			return true
+		}
 	case state.WorkflowTimer:
 		if w, ok := m.st.WorkflowEvenIfDeleted(state.WorkflowID(t.ID)); ok {
 			m.continueWorkflowPause(w)

@@ -173,6 +173,7 @@ func (m *Machine) continueTenantDeletion(t *state.Tenant) {
 	n.SweepAt = max(s.Now(), 1)
 	switch {
 	case m.cancelNextRuns(&n), m.endNextLeases(&n), m.deleteNextTopics(t.ID), s.DeleteStoredKeysOf(t.ID, maxObjectsPerDeletionStep):
+	case s.DeleteListUploadsOf(t.ID, maxObjectsPerDeletionStep):
 	case s.UsageOf(t.ID).Runs > 0, s.UsageOf(t.ID).StoredKeys > 0: // the leader loads parked keys, which deletes them
 		n.SweepAt, n.SweptWorker = s.Now().Add(tenantDeletionInterval), ""
 	case !m.deleteNextObjects(t.ID):

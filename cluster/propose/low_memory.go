@@ -64,7 +64,7 @@ func reserveFor(cmd fsm.Command, size int, view func() state.View) memoryReserve
 			return reserveSmall
 		}
 		return reserveNone // the command sets the next time of a schedule, and starts no run
-	case cmd.GetImportStoredKeys() != nil:
+	case cmd.GetImportStoredKeys() != nil, len(cmd.GetUploadListPart().GetPart().GetChanges()) > 0:
 		return reserveLarge
 	case cmd.GetReportCompleted().GetCommit() != nil && fsm.GrowsStoredState(view(), cmd.GetReportCompleted()):
 		return reserveSmall // the node then reports a failure instead

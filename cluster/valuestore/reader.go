@@ -20,8 +20,8 @@ type Reader struct {
 	view  state.View
 	db    *database // nil if the state has no values on the disk
 	rows  *pebble.Iterator
-	// parked is a copy of rows for FirstRow, which changes its bounds. It is nil until the first call.
-	parked *pebble.Iterator
+	// bounded is a copy of rows for FirstRow, which changes its bounds. It is nil until the first call.
+	bounded *pebble.Iterator
 }
 
 // Read returns the newest state with its values. The caller must close the reader, because it keeps deleted files on the disk.
@@ -106,23 +106,29 @@ func (r *Reader) Load(k *state.StoredKey) (*state.StoredKey, error) {
 // FirstRow implements [state.RowReader].
 func (r *Reader) FirstRow(from, to string) (row string, value []byte, err error) {
 	if r.rows == nil {
-		return "", nil, r.store.noteWrongValues(state.ErrWrongValues) // callers ask only if the state has parked keys
+		return "", nil, r.store.noteWrongValues(state.ErrWrongValues) // callers ask only if the state has parked keys or lists
 	}
-	if r.parked == nil {
-		if r.parked, err = r.rows.Clone(pebble.CloneOptions{}); err != nil {
+	if r.bounded == nil {
+		if r.bounded, err = r.rows.Clone(pebble.CloneOptions{}); err != nil {
 			return "", nil, err
 		}
 	}
 	// Without the upper bound, a seek would pass over all deleted rows that follow the range.
-	r.parked.SetBounds([]byte(state.FirstParkedRow), []byte(to))
-	if r.parked.SeekGE([]byte(from)) {
-		row, value = string(r.parked.Key()), bytes.Clone(r.parked.Value())
+	r.bounded.SetBounds([]byte(state.FirstParkedRow), []byte(to))
+	if r.bounded.SeekGE([]byte(from)) {
+		row, value = string(r.bounded.Key()), bytes.Clone(r.bounded.Value())
 	}
-	if err := r.parked.Error(); err != nil {
+	if err := r.bounded.Error(); err != nil {
 		r.db.fail(err)
-		return "", nil, fmt.Errorf("read the parked keys: %w", cmp.Or(r.store.Err(), err))
+		return "", nil, fmt.Errorf("read a parked key or a list: %w", cmp.Or(r.store.Err(), err))
 	}
 	return row, value, nil
+}
+
+// ReadItems is like [state.StoredList.ReadItems].
+func (r *Reader) ReadItems(id state.KeyID, l *state.StoredList, page state.ItemRange) ([]string, error) {
+	items, err := l.ReadItems(r, id, page)
+	return items, r.store.noteWrongValues(err)
 }
 
 // WriteValues writes all values of [Reader.View] as a stream for [Store.Receive]. Without values, it writes nothing.
@@ -143,16 +149,16 @@ func (r *Reader) WriteValues(w io.Writer) error {
 
 // Close ends the use of the reader. Further calls do nothing.
 func (r *Reader) Close() {
-	db, rows, parked := r.db, r.rows, r.parked
-	if r.db, r.rows, r.parked = nil, nil, nil; db == nil {
+	db, rows, bounded := r.db, r.rows, r.bounded
+	if r.db, r.rows, r.bounded = nil, nil, nil; db == nil {
 		return
 	}
 	if err := rows.Error(); err != nil {
 		db.fail(err)
 	}
 	db.cleanUp(func() {
-		if parked != nil {
-			_ = parked.Close() // FirstRow has reported its errors
+		if bounded != nil {
+			_ = bounded.Close() // FirstRow has reported its errors
 		}
 		_ = rows.Close() // returns the error above
 		db.release()

@@ -20,6 +20,7 @@ import (
 //
 //	"i"                     the values that the database had when it was sealed; see appendID
 //	"k" to "r"              the head of a parked key, or an entry of an index; see fsm/state/class_parked_rows.go
+//	"u"                     some items of a stored list; see fsm/state/class_list.go
 //	"v" KEY FIELD INDEX     one part of a field
 //
 // KEY and FIELD begin with their length as a varint, so no key's rows are among the rows of another. INDEX has four bytes,
@@ -36,7 +37,7 @@ const (
 
 	// maxRowBytes limits a key or a value in a stream, so that a damaged length causes no large allocation.
 	maxRowBytes = 16 << 20
-	// maxSingleDeletions is the number of parts up to which each is deleted by itself. Deleted ranges slow down all reads until
+	// maxSingleDeletions is the number of parts or items up to which each is deleted by itself. Deleted ranges slow down all reads until
 	// they are compacted.
 	maxSingleDeletions = 64
 )
@@ -92,6 +93,12 @@ func addToBatch(batch *pebble.Batch, w *state.ValueWrite, buffer []byte) (_ []by
 		return buffer
 	}
 	switch {
+	case w.DeletedItems > maxSingleDeletions:
+		err = batch.DeleteRange([]byte(w.Row), []byte(state.ListRow(w.Row, w.DeletedItems+1)), nil)
+	case w.DeletedItems > 0:
+		for i := range w.DeletedItems { // a row can end after each item
+			err = errors.Join(err, batch.Delete([]byte(state.ListRow(w.Row, i+1)), nil))
+		}
 	case w.Deleted == 0:
 		row := batch.SetDeferred(len(rowKey(w.Index)), len(w.Part))
 		copy(row.Key, buffer)
@@ -128,10 +135,11 @@ type tally struct {
 func (t *tally) add(key, value []byte) error {
 	id, field, index := parseRowKey(key)
 	isOfParkedKey := string(key) >= state.FirstParkedRow && string(key) < state.AfterParkedRows
-	if isValid := index >= 0 || isOfParkedKey; !isValid || bytes.Compare(key, t.lastKey) <= 0 {
+	hasOwnSum := isOfParkedKey || bytes.HasPrefix(key, []byte(state.ListRows))
+	if isValid := index >= 0 || hasOwnSum; !isValid || bytes.Compare(key, t.lastKey) <= 0 {
 		return fmt.Errorf("%w: a row is invalid or out of order", state.ErrWrongValues)
 	}
-	if isOfParkedKey {
+	if hasOwnSum {
 		t.lastKey, t.sum, t.bytes = append(t.lastKey[:0], key...), t.sum+state.RowSum(string(key), value), t.bytes+int64(len(value))
 		return nil
 	}

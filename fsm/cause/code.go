@@ -426,6 +426,8 @@ const (
 	StoredKeyTooLarge   Code = "TOO_LARGE/STORED_KEY"
 	StoredFieldsTooMany Code = "TOO_LARGE/STORED_FIELDS"
 	KeyTimersTooMany    Code = "TOO_LARGE/KEY_TIMERS"
+	KeyListsTooMany     Code = "TOO_LARGE/KEY_LISTS"
+	ListUploadGone      Code = "COMMIT_UNFIT/UPLOAD"
 	NoRoomForState      Code = "NO_ROOM/STORED_STATE"
 	NoDiskForState      Code = "NO_ROOM/DISK"
 	NoMemoryForState    Code = "NO_ROOM/STORED_MEMORY"

@@ -85,6 +85,8 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.StoredKeyTooLarge:   {text: "the key {1q} would have {2} bytes of state and timers, but the limit is {3}; keep larger data in a store of your own"},
 	cause.StoredFieldsTooMany: {text: "the state of the key {1q} would have {2} top-level fields, but the limit is {3}; put the entries into one field"},
 	cause.KeyTimersTooMany:    {text: "the key {1q} would have {2} timers, but the limit is {3}; keep a list in the state, and set one timer for its first entry"},
+	cause.KeyListsTooMany:     {text: "the key {1q} would have {2} stored lists, but the limit is {3}; lists that its class no longer declares count until they are cleared"},
+	cause.ListUploadGone:      {"the earlier parts of its lists are gone, because of another import of this key, a restore, or a pause of ten minutes", "import the key again"},
 	cause.NoRoomForState:      {text: "the key {1q} can't grow by {2} bytes, because the cluster has no more room for the tenant's stored state; delete keys, or raise max-stored-bytes"},
 	cause.NoDiskForState:      {text: "the key {1q} can't grow by {2} bytes, because the disk of a node is nearly full; delete keys, or free space on the disk that `limpet check` names"},
 	cause.NoMemoryForState:    {text: "the key {1q} needs {2} more bytes of memory, but the cluster has no more memory for the names and timers of the tenant's keys in use; give classes a shorter idle time or a lower max_keys, or raise max-live-bytes"},

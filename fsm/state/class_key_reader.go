@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// RowReader reads the rows of the parked keys of one state.
+// RowReader reads the rows of the parked keys and the lists of one state.
 type RowReader interface {
 	// FirstRow returns the first row in the range from from to before to. row is empty if the range has none. The caller owns value.
 	FirstRow(from, to string) (row string, value []byte, err error)

@@ -18,7 +18,7 @@ import (
 type ParkedClass struct {
 	// ID is the result of [KeyID.Class].
 	ID KeyID
-	// Cost and Size are the sums of [StoredKey.Cost] and [StoredKey.Size].
+	// Cost and Size are the sums of [StoredKey.Cost] and [StoredKey.SizeWithLists].
 	Keys, Cost, Size, Timers, FailingTimers int
 	// DiskBytes and DiskSum are the part of the [ValuesID] that comes from the values and the rows of these keys.
 	DiskBytes int
@@ -152,7 +152,7 @@ func (s *State) changeRows(heads []Head, sign int) {
 				s.valueWrites = append(s.valueWrites, ValueWrite{Row: row, Deleted: 1})
 			}
 		}
-		s.addToParkedClass(&ParkedClass{h.Key.ID.Class(), own.Keys, own.Bytes, sign * h.Key.Size(), own.Timers, own.FailingTimers, own.DiskBytes, own.diskSum})
+		s.addToParkedClass(&ParkedClass{h.Key.ID.Class(), own.Keys, own.Bytes, sign * h.Key.SizeWithLists(), own.Timers, own.FailingTimers, own.DiskBytes, own.diskSum})
 	}
 	t.valueChanges += uint64(len(s.valueWrites) - before)
 	s.recordRowChange(heads, sign > 0)

@@ -53,6 +53,7 @@ const (
 	failingByName KeyIndex = "r"
 
 	minIndexedPercent = 10
+	aboveAllSizes     = 1 << 62
 )
 
 // DueIndexes returns the indexes whose ranks are times; see [View.DueTimeOfRank].
@@ -80,7 +81,7 @@ func indexRow(index KeyIndex, class KeyID, e IndexEntry) string {
 	return string(index) + string(class) + string(rank[:]) + e.Key
 }
 
-// RowSum returns the checksum that a row of a parked key adds to [ValuesID.Sum].
+// RowSum returns the checksum that a row of a parked key or a list adds to [ValuesID.Sum].
 func RowSum[T string | []byte](row string, value T) uint64 {
 	return NextValueSum(xxhash.Sum64String(row), value)
 }
@@ -156,7 +157,7 @@ func (h Head) rows() iter.Seq2[string, string] {
 			add(index, h.dueRanks[i])
 		}
 	}
-	add(BySize, math.MaxInt32-int64(k.Size()))
+	add(BySize, aboveAllSizes-int64(k.SizeWithLists()))
 	percent := max(100*k.Size()/limpetv1.MaxStoredKeyBytes, 100*len(k.Values)/limpetv1.MaxStoredFields, 100*len(k.Timers)/limpetv1.MaxKeyTimers)
 	if percent >= minIndexedPercent {
 		add(ByFullness, math.MaxInt32-int64(percent))

@@ -10,13 +10,14 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 )
 
-// StoredKey contains the state and the timers of one key of a stored class. It exists independently of the key's binding.
+// StoredKey contains the state, the lists and the timers of one key of a stored class. It exists independently of the key's binding.
 // fsm/class_commit.go explains the rules.
 type StoredKey struct {
 	ID KeyID
-	// Version is the random name that the latest change of Values has given them. It is empty if there are only timers.
+	// Version is the random name that the latest change of Values or Lists has given them. It is empty if there are only timers.
 	Version     string
 	Values      []StoredField // sorted by name
+	Lists       []StoredList  // sorted by name
 	Timers      []KeyTimer    // sorted by DueWall, and then by the order in which they were set
 	UpdatedWall int64
 	// ExpiresAt is 0 if the key is kept for ever. IsOverdue is true if that time has come while the key had unfinished runs.
@@ -43,6 +44,7 @@ func (k *StoredKey) Fields(c *codec.Codec) {
 	codec.Num(c, 9, &k.LastEvent.Index)
 	codec.Num(c, 10, &k.LoadedAt)
 	codec.Opt(c, 11, &k.Backlog)
+	codec.Subs(c, 12, &k.Lists)
 }
 
 // StoredField is a top-level field of a state.
@@ -202,22 +204,28 @@ func (k *StoredKey) Size() (n int) {
 	return n
 }
 
-// ValueBytes returns the length of all values, without the brackets around lists. It is 0 for nil.
+// SizeWithLists returns the size that users see.
+func (k *StoredKey) SizeWithLists() int { return k.Size() + k.ListBytes() }
+
+// ValueBytes returns the length of all values and stored lists, without the brackets around lists. It is 0 for nil.
 func (k *StoredKey) ValueBytes() (n int) {
 	for i := 0; k != nil && i < len(k.Values); i++ {
 		f := &k.Values[i]
 		n += f.partBytes() + max(int(f.Disk.Count)+len(f.Parts)-1, 0)
 	}
-	return n
+	return n + k.ListBytes()
 }
 
 // Cost returns the approximate size of the key with its values, in bytes. It is 0 for nil.
 func (k *StoredKey) Cost() int {
-	const eachKey, eachField, eachTimer = 320, 80, 256
+	const eachKey, eachField, eachList, eachTimer = 320, 80, 96, 256
 	if k == nil {
 		return 0
 	}
-	n := eachKey + len(k.ID) + eachField*len(k.Values) + eachTimer*len(k.Timers) + k.Size()
+	n := eachKey + len(k.ID) + eachField*len(k.Values) + eachTimer*len(k.Timers) + k.SizeWithLists()
+	for i := range k.Lists {
+		n += eachList + len(k.Lists[i].Name)
+	}
 	for i := range k.Timers {
 		for j := range k.Timers[i].Steps {
 			n += k.Timers[i].Steps[j].Size()
@@ -231,7 +239,7 @@ func (k *StoredKey) Memory() int { return k.Cost() - k.ValueBytes() }
 
 // StoredTotal describes the stored keys of all tenants.
 type StoredTotal struct {
-	// Bytes is the sum of [StoredKey.Cost]. FailingTimers counts the timers with at least one failure.
+	// Bytes is the sum of [StoredKey.Cost], with the uploads. FailingTimers counts the timers with at least one failure.
 	Keys, Bytes, Timers, FailingTimers, RunningTimers int
 	// DiskBytes is the size of the values and the parked heads on the disk. MemoryBytes is the part of Bytes that is in memory.
 	DiskBytes, MemoryBytes int
@@ -245,7 +253,10 @@ type StoredTotal struct {
 func (t *StoredTotal) add(k *StoredKey, sign int) Usage {
 	more := Usage{StoredKeys: sign, StoredBytes: sign * k.Cost()}
 	t.Keys, t.Bytes, t.Timers = t.Keys+sign, t.Bytes+more.StoredBytes, t.Timers+sign*len(k.Timers)
-	onDisk, commas := 0, 0
+	onDisk, commas := sign*k.ListBytes(), 0
+	for i := range k.Lists {
+		t.diskSum += uint64(sign) * k.Lists[i].Sum
+	}
 	for i := range k.Values {
 		onDisk += sign * int(k.Values[i].Disk.Bytes)
 		commas += sign * max(int(k.Values[i].Disk.Count)-1, 0) // between the parts of a list; they are stored nowhere
@@ -312,6 +323,8 @@ func (v View) HasStoredKeys(t TenantID, space string) (has bool) {
 func (s *State) SetStoredKey(k *StoredKey) {
 	old, _ := tablesOf(s.View).storedKeys.Set(k.ID, k)
 	s.moveValuesToDisk(old, k)
+	s.deleteEndedLists(old, k)
+	s.writeNewItems(k.Lists)
 	s.reindexStoredKey(k.ID, old, k)
 }
 
@@ -321,6 +334,7 @@ func (s *State) SetStoredKey(k *StoredKey) {
 func (s *State) DeleteStoredKey(id KeyID) {
 	old, _ := tablesOf(s.View).storedKeys.Delete(id)
 	s.moveValuesToDisk(old, nil)
+	s.deleteEndedLists(old, nil)
 	s.reindexStoredKey(id, old, nil)
 }
 
@@ -365,6 +379,9 @@ func (s *State) rebuildStoredKeys() {
 		s.reindexStoredKey(id, nil, k)
 		return true
 	})
+	for _, u := range s.ListUploads() {
+		s.indexListUpload(u)
+	}
 }
 
 // checkStoredKeys checks the stored keys, their timers and the runs of these timers, and adds the keys to the usage of tenants.
@@ -398,6 +415,7 @@ func (c *checker) checkStoredKeys(used map[TenantID]Usage) {
 		return true
 	})
 	c.checkBacklogs()
+	c.checkListUploads(&total, used)
 	c.checkParkedKeys(&total, used)
 	if total != s.storedTotal {
 		c.addProblem("sizes: stored keys %+v/%+v (true/counted)", total, s.storedTotal)

@@ -59,8 +59,12 @@ func NextValueSum[T string | []byte](sum uint64, part T) uint64 {
 
 // ValueWrite stores one part of a field on the disk, or deletes some parts.
 type ValueWrite struct {
-	// Row is set instead of Key, Field and Index if the write stores or deletes a row of a parked key; see class_parked_rows.go.
-	Row   string
+	// Row is set instead of Key, Field and Index if the write stores or deletes a row of a parked key or of a stored list; see
+	// class_parked_rows.go and class_list.go.
+	Row string
+	// DeletedItems is the length of a list if the write deletes all its rows. Row is then the prefix for [ListRow].
+	DeletedItems int64
+
 	Key   KeyID
 	Field string
 	// Index is the number of the part, from 0.
@@ -77,7 +81,7 @@ type ValueWrite struct {
 type ValuesID struct {
 	// Changes counts the writes since the cluster was formed. So equal checksums alone never make two IDs equal.
 	Changes uint64
-	// Bytes and Sum add up these numbers of all [DiskParts], and of the rows of parked keys.
+	// Bytes and Sum add up these numbers of all [DiskParts], and of the rows of parked keys and lists.
 	Bytes int64
 	Sum   uint64
 }

@@ -61,6 +61,7 @@ const (
 	kindStoredKey
 	kindParkedClass
 	kindRowChange
+	kindListUpload
 )
 
 type snapshotHeader struct {

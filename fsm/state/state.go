@@ -73,6 +73,7 @@ type tables struct {
 	stickyKeys        int                              // number of keys that are bound or have unfinished runs
 
 	storedKeys   table.Trie[KeyID, *StoredKey]
+	listUploads  table.Map[KeyID, *ListUpload]
 	storedTotal  StoredTotal
 	backlogs     table.Index[BacklogEntry]
 	valueChanges uint64 // see [ValuesID.Changes]

@@ -69,6 +69,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	trieTableInfo(kindStoredKey, func(t *tables) *table.Trie[KeyID, *StoredKey] { return &t.storedKeys }, func(k *StoredKey) KeyID { return k.ID }),
 	objectTableInfo(kindParkedClass, func(t *tables) *table.Map[KeyID, *ParkedClass] { return &t.parkedClasses }, func(p *ParkedClass) KeyID { return p.ID }),
 	objectTableInfo(kindRowChange, func(t *tables) *table.Map[Seq, *RowChange] { return &t.rowChanges }, func(r *RowChange) Seq { return r.Seq }),
+	objectTableInfo(kindListUpload, func(t *tables) *table.Map[KeyID, *ListUpload] { return &t.listUploads }, func(u *ListUpload) KeyID { return u.Key }),
 
 	mapTableInfo(func(t *tables) *table.Map[KeyID, struct{}] { return &t.awaitedKeys }),
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsByName }),

@@ -24,6 +24,8 @@ const (
 	BindingTimer
 	// ProducerTimer is the time at which the record of an idle producer of a topic is deleted.
 	ProducerTimer
+	// ListUploadTimer is the time at which the lists of an unfinished import are deleted.
+	ListUploadTimer
 	// StoredKeyTimer is the time at which a stored key expires, or at which the delay or the pause of one of its timers ends.
 	StoredKeyTimer
 	// KeyDateTimer is the date for which a timer of a stored key was set. Only this kind follows the leader's wall clock.

@@ -148,7 +148,7 @@ func StoredSizes(ctx context.Context, keys state.KeyReader, tenant state.TenantI
 				return nil, err
 			}
 		}
-		class, bytes := k.ID.Space(), k.Size()
+		class, bytes := k.ID.Space(), k.SizeWithLists()
 		size := sizes[class]
 		if size == nil {
 			size = &StoredSize{}

@@ -84,6 +84,8 @@ type ValueReader interface {
 	View() state.View
 	// Load returns a copy of a key of View that contains its values. An error never means that the key has none.
 	Load(k *state.StoredKey) (*state.StoredKey, error)
+	// ReadItems returns items of a list of a key of View.
+	ReadItems(id state.KeyID, l *state.StoredList, page state.ItemRange) ([]string, error)
 	Close()
 }
 

@@ -16,10 +16,36 @@ type Key struct {
 	Class   string          `json:"class"`
 	Key     string          `json:"key"`
 	State   json.RawMessage `json:"state,omitempty"`
+	Lists   map[string]List `json:"lists,omitempty"`
 	Timers  []Timer         `json:"timers"`
 	Bytes   int64           `json:"bytes"`
 	Updated string          `json:"updated"`
 	Expires string          `json:"expires,omitempty"`
+}
+
+// List describes a stored list without its items.
+type List struct {
+	Length     int64  `json:"length"`
+	Bytes      int64  `json:"bytes"`
+	Generation string `json:"generation"`
+}
+
+// Page contains some items of a stored list. Next is the start of the following page, or 0 on the last page.
+type Page struct {
+	Items      []json.RawMessage `json:"items"`
+	Start      int64             `json:"start"`
+	Next       int64             `json:"next,omitempty"`
+	Length     int64             `json:"length"`
+	Generation string            `json:"generation"`
+}
+
+// DescribePage converts a page of a list.
+func DescribePage(p *limpetv1.ReadListResponse) Page {
+	out := Page{Items: valuesOf(p.GetItems()), Start: p.GetStart(), Length: p.GetLength(), Generation: p.GetGeneration()}
+	if end := out.Start + int64(len(out.Items)); end < out.Length {
+		out.Next = end
+	}
+	return out
 }
 
 // Timer describes a timer and its tries.
@@ -46,11 +72,14 @@ type timerSetting struct {
 // Describe converts a key. withValues must be true if k was read with its values.
 func Describe(k *limpetv1.StoredKeyInfo, withValues bool) Key {
 	out := Key{
-		Class: k.GetSpace(), Key: k.GetKey(), Timers: []Timer{}, Bytes: k.GetBytes(),
+		Class: k.GetSpace(), Key: k.GetKey(), Lists: map[string]List{}, Timers: []Timer{}, Bytes: k.GetBytes(),
 		Updated: formatTime(k.GetUpdatedUnixMs()), Expires: formatTime(k.GetExpiresUnixMs()),
 	}
 	if withValues {
 		out.State = stateOf(k)
+	}
+	for _, l := range k.GetLists() {
+		out.Lists[l.GetName()] = List{l.GetLength(), l.GetBytes(), l.GetGeneration()}
 	}
 	for _, t := range k.GetTimers() {
 		out.Timers = append(out.Timers, Timer{settingOf(t), t.GetRunId(), t.GetIsRunning(), t.GetFailures(), formatTime(t.GetRetryUnixMs()), t.GetProblem()})
@@ -83,6 +112,14 @@ func valueOf(text string) json.RawMessage {
 	}
 	quoted, _ := encode(text) // every string can be encoded
 	return quoted
+}
+
+func valuesOf(items []string) []json.RawMessage {
+	out := make([]json.RawMessage, len(items))
+	for i, item := range items {
+		out[i] = valueOf(item)
+	}
+	return out
 }
 
 func optionalValue(text string) json.RawMessage {

@@ -13,6 +13,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -64,6 +65,44 @@ func (s *Service) ImportStoredKeys(ctx context.Context, r *limpetv1.ImportStored
 	return &limpetv1.ImportStoredKeysResponse{}, nil
 }
 
+// UploadListPart stores items for a later import of their key.
+func (s *Service) UploadListPart(ctx context.Context, r *limpetv1.UploadListPartRequest) (*limpetv1.UploadListPartResponse, error) {
+	tenant, err := call.Tenant(ctx)
+	if err := cmp.Or(err, class.CheckListPart(r.GetPart())); err != nil {
+		return nil, err
+	}
+	if p := r.GetPart(); p.GetPart().GetNumber() == 1 && len(p.GetChanges()) > 0 {
+		if err := s.checkBeforeUpload(ctx, state.NewKeyID(tenant, p.GetSpace(), p.GetKey()), r.GetReplace()); err != nil {
+			return nil, err
+		}
+	}
+	_, err = s.calls.Propose(ctx, "import the lists", &limpetv1.Command{Kind: &limpetv1.Command_UploadListPart{
+		UploadListPart: &limpetv1.UploadListPart{TenantId: string(tenant), Part: r.GetPart()},
+	}})
+	return &limpetv1.UploadListPartResponse{}, err
+}
+
+// checkBeforeUpload returns the refusals that the import of a key would get only after its whole upload.
+func (s *Service) checkBeforeUpload(ctx context.Context, id state.KeyID, replace bool) error {
+	if err := s.calls.WaitUpToDate(ctx); err != nil {
+		return err
+	}
+	view, err := s.calls.ReadViewWith(ctx, id)
+	if err != nil {
+		return err
+	}
+	if _, exists := view.StoredKey(id); exists && !replace {
+		return refusal.New(fsm.CodeConflict, "key", id.Name(), cause.Because(cause.StoredKeyExists))
+	}
+	_, err = checkImportedClasses(view, id.Tenant(), []*limpetv1.ImportedKey{{Space: id.Space()}})
+	return err
+}
+
+// ReadList returns a page of a stored list.
+func (s *Service) ReadList(ctx context.Context, r *limpetv1.ReadListRequest) (*limpetv1.ReadListResponse, error) {
+	return class.ReadList(ctx, s.calls, r)
+}
+
 // checkImportedClasses warns about classes that aren't stored classes yet: their workers may start later. It returns an error
 // for a class in the wrong case, whose keys no worker would ever read.
 func checkImportedClasses(v state.View, tenant state.TenantID, keys []*limpetv1.ImportedKey) (warnings []string, _ error) {
@@ -83,7 +122,7 @@ func checkImportedClasses(v state.View, tenant state.TenantID, keys []*limpetv1.
 	return warnings, nil
 }
 
-// DeleteStoredKeys deletes the state and the timers of keys.
+// DeleteStoredKeys deletes the state, the lists and the timers of keys.
 func (s *Service) DeleteStoredKeys(ctx context.Context, r *limpetv1.DeleteStoredKeysRequest) (*limpetv1.DeleteStoredKeysResponse, error) {
 	tenant, err := call.Tenant(ctx)
 	if err != nil {

@@ -165,6 +165,8 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Member/PutClassWorkflow": {work, Expensive},
 	"/limpet.v1.Member/CommitCall":       {work, Sized},
 	"/limpet.v1.Member/LoadState":        {work, Sized},
+	"/limpet.v1.Member/LoadItems":        {work, Sized},
+	"/limpet.v1.Member/ReadList":         {run, Sized},
 	"/limpet.v1.Member/GetState":         {run, Sized},
 	"/limpet.v1.Member/ListStates":       {run, Expensive},
 	"/limpet.v1.Member/WatchKey":         {run, Sized},
@@ -231,6 +233,8 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Admin/ReleaseRunPin":      {operate, Expensive},
 	"/limpet.v1.Admin/MoveRunPin":         {operate, Expensive},
 	"/limpet.v1.Admin/ReleaseStickyKey":   {operate, Cheap},
+	"/limpet.v1.Admin/ReadList":           {run, Sized},
+	"/limpet.v1.Admin/UploadListPart":     {operate, Sized},
 	"/limpet.v1.Admin/ImportStoredKeys":   {operate, Sized},
 	"/limpet.v1.Admin/DeleteStoredKeys":   {operate, Sized},
 	"/limpet.v1.Admin/CallMethod":         {operate, Expensive}, // a program's calls would displace the whole audit log

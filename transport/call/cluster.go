@@ -143,6 +143,15 @@ func (v Values) Load(k *state.StoredKey) (*state.StoredKey, error) {
 	return loaded, nil
 }
 
+// ReadItems returns up to limit items of a list of the key id, with up to maxBytes together.
+func (v Values) ReadItems(id state.KeyID, l *state.StoredList, start int64, limit, maxBytes int) ([]string, error) {
+	items, err := v.reader.ReadItems(id, l, state.ItemRange{Start: start, Limit: limit, MaxBytes: maxBytes})
+	if err != nil {
+		return nil, unreadableValues(err)
+	}
+	return items, nil
+}
+
 // FirstRow implements [state.RowReader].
 func (v Values) FirstRow(from, to string) (row string, value []byte, err error) {
 	if row, value, err = v.reader.FirstRow(from, to); err != nil {

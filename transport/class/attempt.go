@@ -54,6 +54,7 @@ func (s *Service) LoadState(ctx context.Context, r *limpetv1.LoadStateRequest) (
 			return nil, err
 		}
 		out.Version, out.Fields = k.Version, StateFields(k)
+		out.Lists = describeLists(k, func(l *state.StoredList) string { return l.Generation })
 	}
 	return out, nil
 }
@@ -158,4 +159,10 @@ func parseAttempt(ctx context.Context, r attemptRequest) (state.TenantID, call.R
 	id, err := input.ID("task_run_id", r.GetTaskRunId())
 	attempt := call.Report{TaskRun: state.TaskRunID(id), Attempt: r.GetAttempt(), Proof: r.GetProof()}
 	return tenant, attempt, cmp.Or(err, input.NotNegative("attempt", r.GetAttempt()))
+}
+
+// findCurrentAttempt returns the task run of an attempt from an era. isCurrent is false if that attempt is over.
+func findCurrentAttempt(v state.View, tenant state.TenantID, attempt call.Report, era int64) (_ *state.TaskRun, isCurrent bool) {
+	t, exists := v.TaskRun(attempt.TaskRun)
+	return t, exists && t.Tenant == tenant && t.Status.Held() && t.Attempt == attempt.Attempt && era == v.Era()
 }

@@ -11,9 +11,10 @@
 //	commit.go      the worker ends the call with its result and its changes
 //	wait.go        [Waiter] waits for the end of the run
 //
-// Three files serve other requests:
+// Four files serve other requests:
 //
 //	stored_key.go  readers get the stored data of keys, without a worker
+//	stored_list.go workers and readers get the items of lists
 //	watch.go       watchers get the events and the running calls of a key
 //	ticket.go      a ticket lets a browser call and watch one key
 //

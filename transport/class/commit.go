@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/taskerror"
 	"github.com/limpet-dev/limpet/transport/apierror"
@@ -45,7 +47,7 @@ func (s *Service) CommitCall(ctx context.Context, r *limpetv1.CommitCallRequest)
 		attempt.Payload, attempt.NoRetry = taskerror.Mark(code, input.Clean("nothing was stored: "+why), ""), isFinal
 		return &limpetv1.CommitCallResponse{}, s.Reporter.Propose(ctx, t, attempt)
 	}
-	if err := checkEventLimits(r.GetCommit().GetEvents()); err != nil {
+	if err := cmp.Or(checkEventLimits(r.GetCommit().GetEvents()), checkItemBytes(r.GetCommit().GetChanges())); err != nil {
 		return fail(taskerror.StateLimit, err.Error(), true)
 	}
 	if err := checkCommit(r.GetCommit()); err != nil {
@@ -53,6 +55,11 @@ func (s *Service) CommitCall(ctx context.Context, r *limpetv1.CommitCallRequest)
 	}
 	if size := addedBytes(r.GetCommit()); size > limpetv1.MaxStoredKeyBytes {
 		return fail(taskerror.StateLimit, fmt.Sprintf("the changes have %d bytes, but the limit for a key is %d", size, limpetv1.MaxStoredKeyBytes), true)
+	}
+	if slices.ContainsFunc(r.GetCommit().GetChanges(), (*limpetv1.FieldChange).IsOfList) {
+		if err := s.Cluster.Require(feature.StoredLists); err != nil {
+			return fail(taskerror.BadState, err.Error(), false)
+		}
 	}
 	completion := attempt
 	completion.Kind, completion.Payload, completion.Commit = compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED, r.GetOutput(), r.GetCommit()
@@ -103,7 +110,7 @@ func checkEventLimits(events []string) error {
 
 func checkContents(c *limpetv1.Commit) error {
 	err := cmp.Or(
-		input.Range("commit.changes", len(c.GetChanges()), 0, maxListLength),
+		input.Range("commit.changes", len(c.GetChanges()), 0, maxListLength+limpetv1.MaxKeyLists),
 		input.Range("commit.timers", len(c.GetTimers()), 0, maxListLength),
 		input.Range("commit.cancelled_timers", len(c.GetCancelledTimers()), 0, maxListLength),
 		input.Range("commit.keep_ms", c.GetKeepMs(), 0, maxStoredMillis),
@@ -111,9 +118,14 @@ func checkContents(c *limpetv1.Commit) error {
 	if err != nil {
 		return err
 	}
-	fields, timers := nameSet{}, nameSet{}
+	fields, lists, timers := nameSet{}, nameSet{}, nameSet{}
 	for _, change := range c.GetChanges() {
-		if err := cmp.Or(fields.add("state", change.GetName()), checkFieldChange(change)); err != nil {
+		if change.IsOfList() {
+			err = cmp.Or(lists.add("lists", change.GetName()), checkListChange(change))
+		} else {
+			err = cmp.Or(fields.add("state", change.GetName()), checkFieldChange(change))
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -138,9 +150,17 @@ func CheckImportedKey(x *limpetv1.ImportedKey) error {
 		len(c.GetChanges())+len(c.GetTimers()) == 0 {
 		return input.Invalid("commit", x.GetKey(), "must set fields or timers, and have no versions, destroy, cancelled_timers or events", "")
 	}
+	if x.GetUpload() != nil {
+		if err := cmp.Or(checkUploadPart("upload.", x.GetUpload()), input.Range("commit.changes", len(c.GetChanges()), 1, maxListLength)); err != nil {
+			return err
+		}
+	}
+	fields := slices.DeleteFunc(slices.Clone(c.GetChanges()), (*limpetv1.FieldChange).IsOfList)
 	err := cmp.Or(
 		CheckStoredKey(x.GetSpace(), x.GetKey()),
-		checkCount("state", len(c.GetChanges()), "fields", limpetv1.MaxStoredFields),
+		checkCount("state", len(fields), "fields", limpetv1.MaxStoredFields),
+		checkCount("lists", len(c.GetChanges())-len(fields), "lists", limpetv1.MaxKeyLists),
+		checkItemBytes(c.GetChanges()),
 		checkCount("timers", len(c.GetTimers()), "timers", limpetv1.MaxKeyTimers),
 		checkDate("expires", x.GetExpiresUnixMs()),
 	)
@@ -148,7 +168,7 @@ func CheckImportedKey(x *limpetv1.ImportedKey) error {
 		return err
 	}
 	size := addedBytes(c)
-	for _, change := range c.GetChanges() {
+	for _, change := range fields {
 		size += len(change.GetName())
 	}
 	for _, t := range c.GetTimers() {
@@ -196,7 +216,7 @@ func checkVersions(c *limpetv1.Commit) error {
 	return nil
 }
 
-// nameSet contains the names of the fields or of the timers in a commit.
+// nameSet contains the names of the fields, the lists or the timers in a commit.
 type nameSet map[string]bool
 
 func (s nameSet) add(field, name string) error {
@@ -212,6 +232,9 @@ func (s nameSet) add(field, name string) error {
 
 func checkFieldChange(c *limpetv1.FieldChange) (err error) {
 	field := "state." + c.GetName()
+	if len(c.GetItems()) > 0 {
+		return input.Invalid(field+".operation", c.GetOperation().String(), "must be APPEND_ITEMS or REPLACE_ITEMS, because the change has items", "")
+	}
 	switch c.GetOperation() {
 	case limpetv1.FieldChange_REMOVE:
 		if c.GetValue() != "" {
@@ -229,9 +252,9 @@ func checkFieldChange(c *limpetv1.FieldChange) (err error) {
 			return input.Invalid(field, c.GetValue(), "must be a list of the items to append", "")
 		}
 		return nil
-	case limpetv1.FieldChange_OPERATION_UNSPECIFIED:
+	case limpetv1.FieldChange_OPERATION_UNSPECIFIED, limpetv1.FieldChange_APPEND_ITEMS, limpetv1.FieldChange_REPLACE_ITEMS:
 	}
-	return input.Invalid(field+".operation", c.GetOperation().String(), "must be SET, APPEND or REMOVE", "")
+	return input.Invalid(field+".operation", c.GetOperation().String(), "must be SET, APPEND, REMOVE, APPEND_ITEMS or REPLACE_ITEMS", "")
 }
 
 func checkTimer(t *limpetv1.TimerSetting) error {

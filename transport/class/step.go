@@ -41,8 +41,7 @@ func (s *Service) LoadSteps(ctx context.Context, r *limpetv1.LoadStepsRequest) (
 		return nil, err
 	}
 	view, out := s.Cluster.Backend.View(), &limpetv1.LoadStepsResponse{}
-	t, exists := view.TaskRun(attempt.TaskRun)
-	isCurrent := exists && t.Tenant == tenant && t.Status.Held() && t.Attempt == attempt.Attempt && era == view.Era()
+	t, isCurrent := findCurrentAttempt(view, tenant, attempt, era)
 	if out.IsStale = !isCurrent; out.GetIsStale() || r.GetOnlyCheck() {
 		return out, nil
 	}

@@ -3,6 +3,7 @@ package class
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 	"time"
 
@@ -53,15 +54,20 @@ func StoredClassName(view state.View, t state.TenantID, name string) string {
 	return name
 }
 
+// readCurrentValues returns a state that includes all commits from before the call. The caller must close it.
+func readCurrentValues(ctx context.Context, d *call.Cluster) (call.Values, error) {
+	if err := d.WaitUpToDate(ctx); err != nil {
+		return call.Values{}, err
+	}
+	return d.ReadValues(ctx)
+}
+
 // StoredKey returns the stored data of a key with its cursor, or nil if it has none. It includes all commits from before the call.
 func StoredKey(ctx context.Context, d *call.Cluster, t state.TenantID, space, key string) (out *limpetv1.StoredKeyInfo, cursor state.KeyCursor, err error) {
-	if err = CheckStoredKey(space, key); err == nil {
-		err = d.WaitUpToDate(ctx)
-	}
-	if err != nil {
+	if err := CheckStoredKey(space, key); err != nil {
 		return nil, cursor, err
 	}
-	values, err := d.ReadValues(ctx)
+	values, err := readCurrentValues(ctx, d)
 	if err != nil {
 		return nil, cursor, err
 	}
@@ -83,10 +89,7 @@ func ListStoredKeys(ctx context.Context, d *call.Cluster, t state.TenantID, r *l
 	if err := cmp.Or(prefixErr, afterErr, input.Range("limit", r.GetLimit(), 0, MaxStoredKeysPerCall)); err != nil {
 		return nil, err
 	}
-	if err := d.WaitUpToDate(ctx); err != nil {
-		return nil, err
-	}
-	values, err := d.ReadValues(ctx)
+	values, err := readCurrentValues(ctx, d)
 	if err != nil {
 		return nil, err
 	}
@@ -112,6 +115,11 @@ func ListStoredKeys(ctx context.Context, d *call.Cluster, t state.TenantID, r *l
 			}
 		}
 		info := DescribeStoredKey(view, k, r.GetWithValues())
+		if r.GetWithItems() {
+			if err := addFirstItems(values, k, info); err != nil {
+				return nil, err
+			}
+		}
 		out.Keys, bytes = append(out.Keys, info), bytes+proto.Size(info)
 	}
 	return out, nil
@@ -125,6 +133,7 @@ func DescribeStoredKey(view state.View, k *state.StoredKey, withValues bool) *li
 	}
 	out := &limpetv1.StoredKeyInfo{
 		Space: k.ID.Space(), Key: k.ID.Key(), Version: k.Version, Bytes: int64(k.Size()), UpdatedUnixMs: time.Unix(0, k.UpdatedWall).UnixMilli(),
+		Lists: describeLists(k, view.GenerationForReaders),
 	}
 	if k.ExpiresAt != 0 {
 		out.ExpiresUnixMs = unixMillis(k.ExpiresAt)
@@ -188,5 +197,10 @@ func (s *Service) ListStates(ctx context.Context, r *limpetv1.ListStatesRequest)
 	if err != nil {
 		return nil, err
 	}
-	return ListStoredKeys(ctx, s.Cluster, t, r)
+	page, err := ListStoredKeys(ctx, s.Cluster, t, r)
+	hasLists := func(k *limpetv1.StoredKeyInfo) bool { return len(k.GetLists()) > 0 }
+	if r.GetWithValues() && !r.GetWithItems() && slices.ContainsFunc(page.GetKeys(), hasLists) {
+		s.Cluster.Warn(ctx, "the items of stored lists are missing; to export them, use limpet 0.3.0 or later, or set with_items")
+	}
+	return page, err
 }

@@ -2,9 +2,12 @@ package rest
 
 import (
 	"encoding/json"
+	"math"
 	"net/http"
 	"strings"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -39,6 +42,9 @@ func (s *server) getState(r *http.Request, tenant state.TenantID) (any, error) {
 
 func (s *server) describeStoredKey(r *http.Request, tenant state.TenantID, key string) (any, error) {
 	className := r.PathValue("class")
+	if r.URL.Query().Has("list") {
+		return s.readList(r, className, key)
+	}
 	k, cursor, err := class.StoredKey(r.Context(), s.calls, tenant, className, key)
 	if err != nil {
 		return nil, err
@@ -51,6 +57,29 @@ func (s *server) describeStoredKey(r *http.Request, tenant state.TenantID, key s
 		hint = "the class has no stored keys at all; check its name and its namespace, and that it is a stored class"
 	}
 	return nil, apierror.NotFound("key", className+"/"+key, "nothing is stored for this key", hint)
+}
+
+// readList returns a page of a stored list.
+func (s *server) readList(r *http.Request, className, key string) (any, error) {
+	q := newQuery(r)
+	req := &limpetv1.ReadListRequest{
+		Space: className, Key: key, List: q.text("list"), Start: int64(q.number("start", 0, 0, math.MaxInt)),
+		Limit: int32(q.number("limit", 0, 1, limpetv1.MaxPageItems)),
+	}
+	if req.Last = q.values.Has("last"); req.GetLast() {
+		if q.values.Has("start") || q.values.Has("limit") {
+			return nil, input.Invalid("last", q.text("last"), "can't be combined with start or limit", "")
+		}
+		req.Limit = int32(q.number("last", 0, 1, limpetv1.MaxPageItems))
+	}
+	if q.err != nil {
+		return nil, q.err
+	}
+	page, err := class.ReadList(r.Context(), s.calls, req)
+	if err != nil {
+		return nil, err
+	}
+	return storedjson.DescribePage(page), cpubudget.YieldIfLarge(r.Context(), proto.Size(page))
 }
 
 // listStates returns a page of the stored keys of a class. With the parameter key, it answers like getState, because a path

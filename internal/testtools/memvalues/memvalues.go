@@ -9,16 +9,20 @@ import (
 )
 
 // Store finds values by their checksums, and deletes none. So it can load the keys of every earlier state, and of every copy.
-// But it has only the latest rows of parked keys. The zero value is empty. The methods are safe for concurrent use.
+// But it has only the latest rows of parked keys and lists. The zero value is empty. The methods are safe for concurrent use.
 type Store struct {
 	writes sync.Map // each state.ValueWrite that has stored a part, by the checksum of its field afterwards
-	rows   sync.Map // the value of each row of a parked key
+	rows   sync.Map // the value of each row of a parked key or a list
 }
 
 // Add records the writes of an entry.
 func (s *Store) Add(writes []state.ValueWrite) {
 	for _, w := range writes {
 		switch {
+		case w.DeletedItems > 0:
+			for i := range w.DeletedItems {
+				s.rows.Delete(state.ListRow(w.Row, i+1))
+			}
 		case w.Row != "" && w.Deleted == 0:
 			s.rows.Store(w.Row, w.Part)
 		case w.Row != "":
@@ -60,6 +64,11 @@ func (s *Store) Load(k *state.StoredKey) (*state.StoredKey, error) {
 		slices.Reverse(parts)
 		return parts, nil
 	})
+}
+
+// ReadItems returns items of a list of the key id.
+func (s *Store) ReadItems(id state.KeyID, l *state.StoredList, page state.ItemRange) ([]string, error) {
+	return l.ReadItems(s, id, page)
 }
 
 // Reader implements clusterapi.ValueReader for one state.
