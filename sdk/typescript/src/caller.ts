@@ -13,10 +13,12 @@ import {
 import type { Chunk } from './base/values.js';
 import type { MethodName } from './declare.js';
 import { type Definition, encodeArgument, type Method, titleOf } from './definition.js';
+import { type ItemRange, type ListPage, type ReadListOptions, readListPage } from './list-page.js';
 import { isInsideKey, StepScope } from './scope.js';
 import type { Fields } from './state/json.js';
 import type { Stateful } from './stateful.js';
 import type { StateOf, Stored } from './stored.js';
+import type { ItemOf, ListName } from './stored-list.js';
 import { checkTicket, type TicketOptions, type TicketRequest } from './tickets.js';
 import { type ItemSink, type Updates, type WatchOptions, type WatchRequest, watchKey } from './watch.js';
 
@@ -34,15 +36,25 @@ export interface StatefulClass<T extends Stateful> {
 /** StoredClass is a stored class that an app has declared. Reading its keys needs no worker. */
 export interface StoredClass<T extends Stored<object>> extends StatefulClass<T> {
   /**
-   * Returns the state after all completed calls of a key, or undefined if the key has neither state nor timers. Throws a
+   * Returns the state after all completed calls of a key, or undefined if the key has no stored data. Throws a
    * StateError if the state doesn't fit its type.
    */
   readState(key: string | number): Promise<StateOf<T> | undefined>;
+  /**
+   * Returns a page of a stored list after all completed calls. A missing key or list yields an empty page. Throws a
+   * StateError if an item doesn't fit its type.
+   */
+  readList<Name extends ListName<T>>(
+    key: string | number,
+    name: Name,
+    options?: ReadListOptions,
+  ): Promise<ListPage<ItemOf<T[Name]>>>;
   /** Returns stored keys, ordered by their bytes. */
   listKeys(options?: ListOptions): Promise<string[]>;
   /**
-   * Deletes the state, the timers and the events of a key, even if the state doesn't fit its type. Returns whether the key
-   * had state or timers. It needs the permission of `limpet key delete`. For its own key, a method uses `destroy`.
+   * Deletes the state, the lists, the timers and the events of a key, even if the state doesn't fit its type. Returns
+   * whether the key had stored data. It needs the permission of `limpet key delete`. For its own key, a method uses
+   * `destroy`.
    */
   deleteKey(key: string | number): Promise<boolean>;
   /**
@@ -148,6 +160,8 @@ export interface Backend {
   attach(runId: string, address: Address): Promise<Call<unknown>>;
   /** Returns the stored fields of a key, or undefined if it has neither state nor timers. */
   readState(definition: Definition, key: string): Promise<Fields | undefined>;
+  /** Returns the JSON of items. The page can end early. */
+  readList(definition: Definition, key: string, range: ItemRange): Promise<ListPage<string>>;
   listKeys(definition: Definition, page: Page): Promise<string[]>;
   /** Returns whether the key had state or timers. */
   deleteKey(definition: Definition, key: string): Promise<boolean>;
@@ -197,6 +211,10 @@ export function createClass<T extends Stateful>(definition: Definition, backend:
       const key = checkKey(definition, givenKey);
       const stored = await backend().readState(definition, key);
       return stored && stateType.createState(stateType.readKey(titleOf(definition, key), stored));
+    },
+    async readList(givenKey: unknown, list: string, readOptions: ReadListOptions = {}) {
+      const key = checkKey(definition, givenKey);
+      return readListPage(definition, key, list, readOptions, (range) => backend().readList(definition, key, range));
     },
     async listKeys(listOptions: ListOptions = {}) {
       checkOptions(`listKeys of ${title}`, listOptions, listRules);

@@ -17,6 +17,7 @@ import type { Definition, Method } from './definition.js';
 import { StateType } from './state/state-type.js';
 import { Stateful } from './stateful.js';
 import { type StateOf, Stored } from './stored.js';
+import type { ItemOf, ListName } from './stored-list.js';
 
 export interface MethodOptions<Argument = unknown> {
   /** How often a failed call is tried again. The default is 0. */
@@ -81,6 +82,11 @@ export interface ClassOptions<T> {
    * a stored field must be of the same JSON kind as its default, unless that is null.
    */
   state?: T extends Stored<object> ? StateOf<T> | Schema<StateOf<T>> : never;
+  /**
+   * Synchronous schemas for the items of stored lists, by field. A schema checks new items, and adds its defaults to old
+   * items. The other lists have the schemas of a declared base class, or accept any value that stored state accepts.
+   */
+  lists?: { [K in ListName<T>]?: Schema<ItemOf<T[K]>> };
   /** A key of a stored class is deleted this long after its latest completed call. By default, it is kept for ever. */
   keep?: T extends Stored<object> ? string : never;
   /** With false, the history of runs keeps no arguments, results, errors, text and logs of the calls. */
@@ -119,6 +125,10 @@ const classRules = {
     allowed: 'an object with the defaults, or a Standard Schema',
     accepts: (value: unknown) => isObject(value) || aSchema.accepts(value),
   },
+  lists: {
+    allowed: 'an object with Standard Schemas by the names of lists',
+    accepts: (value: unknown) => isObject(value) && Object.values(value).every(aSchema.accepts),
+  },
   keep: aDurationUpTo(maxStoredDays),
   record: aBoolean,
   methods: anObject,
@@ -155,7 +165,7 @@ export function define<T extends Stateful>(
   }
   if (type.length > 0) throw new TypeError(`${where}: the constructor must have no parameters`);
   const isStored = type.prototype instanceof Stored;
-  for (const field of ['state', 'keep'] as const) {
+  for (const field of ['state', 'lists', 'keep'] as const) {
     if (isStored || options[field] === undefined) continue;
     throw new TypeError(`${where} has the option ${field}, but stores nothing: extend Stored instead of Stateful`);
   }
@@ -163,8 +173,13 @@ export function define<T extends Stateful>(
     throw new TypeError(`${where}: fenced is true: remove it, because the cluster stores the class's state`);
   }
   const stateType = isStored ? new StateType(where, options.state) : undefined;
-  const methods = defineMethods(where, membersOf(type), options.methods ?? {}, inheritedMethods(type), isStored, warn);
-  declaredMethods.set(type, methods);
+  const base = findDeclaredBase(type);
+  const methods = defineMethods(where, membersOf(type), options.methods ?? {}, base?.methods ?? [], isStored, warn);
+  const listSchemas = new Map([
+    ...(base?.listSchemas ?? []),
+    ...Object.entries((options.lists ?? {}) as Record<string, Schema>),
+  ]);
+  declaredClasses.set(type, { methods, listSchemas });
   return {
     type,
     title: where,
@@ -177,6 +192,7 @@ export function define<T extends Stateful>(
     version: options.version ?? 0,
     isFenced: options.fenced ?? false,
     stateType,
+    listSchemas,
     keepSeconds: secondsOf(options.keep),
     isRecorded: options.record ?? true,
     methods,
@@ -189,12 +205,14 @@ function secondsOf(duration: string | undefined): number | undefined {
 
 type Warn = (message: string) => unknown;
 
-const declaredMethods = new WeakMap<object, readonly Method[]>();
+type Inherited = Pick<Definition, 'methods' | 'listSchemas'>;
 
-/** inheritedMethods returns the methods of the nearest base class that has been declared. */
-function inheritedMethods(type: object): readonly Method[] {
+const declaredClasses = new WeakMap<object, Inherited>();
+
+/** findDeclaredBase returns the options of the nearest base class that has been declared. */
+function findDeclaredBase(type: object): Inherited | undefined {
   const base: object | null = Object.getPrototypeOf(type);
-  return base ? (declaredMethods.get(base) ?? inheritedMethods(base)) : [];
+  return base ? (declaredClasses.get(base) ?? findDeclaredBase(base)) : undefined;
 }
 
 /** membersOf returns the methods and accessors of a class, including those of its own base classes. */

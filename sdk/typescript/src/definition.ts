@@ -42,6 +42,8 @@ export interface Definition {
   readonly isFenced: boolean;
   /** Undefined unless the class is stored. */
   readonly stateType: StateType | undefined;
+  /** By the name of the list. Only an instance shows the names of the lists without a schema. */
+  readonly listSchemas: ReadonlyMap<string, Schema>;
   readonly keepSeconds: number | undefined;
   readonly isRecorded: boolean;
   readonly methods: readonly Method[];

@@ -22,9 +22,11 @@ export {
   StepInterrupted,
 } from './errors.js';
 export { type StepOptions, step, stepId } from './instances/steps.js';
+export type { ListPage, ReadListOptions } from './list-page.js';
 export { currentCallId, log } from './scope.js';
 export { Stateful } from './stateful.js';
 export { Stored, type TimerOptions, type TimerTarget } from './stored.js';
+export { StoredList } from './stored-list.js';
 export { currentUser, type TicketOptions } from './tickets.js';
 export type { Update, Updates, WatchOptions } from './watch.js';
 export type { Worker, WorkerOptions } from './worker.js';

@@ -9,7 +9,14 @@ import type { SharedState } from './state/copy.js';
 import type { KeyState, LoadedState } from './state/key-state.js';
 import { maxStepStreamedBytes } from './state/limits.js';
 import type { StepGuard } from './state/step-guard.js';
-import type { Commit, LoadStepsResponse, MethodStep, PutStepResponse } from './wire/generated.js';
+import type {
+  Commit,
+  LoadItemsRequest,
+  LoadItemsResponse,
+  LoadStepsResponse,
+  MethodStep,
+  PutStepResponse,
+} from './wire/generated.js';
 
 /** FencedKey is a key with the fence of one stay at a worker. */
 export interface FencedKey {
@@ -42,6 +49,8 @@ export interface Task extends FencedKey {
   readonly store?: TaskStore | undefined;
   /** Only calls have it. */
   readonly steps?: StepStore;
+  /** Only calls and free runs have it. */
+  readonly items?: ItemStore;
   /** Wraps each method, hook and function of a step. */
   enter?<T>(scope: ChildCounter, fn: () => T): T;
 }
@@ -66,6 +75,13 @@ export interface StepStore {
   put(step: MethodStep): Promise<PutStepResponse>;
   /** Aborts the attempt's signal, after an answer has said that the attempt is over. */
   cancelAttempt(): void;
+}
+
+export type ItemRequest = Pick<LoadItemsRequest, 'list' | 'generation' | 'start' | 'limit'>;
+
+/** ItemStore loads the committed items of the stored lists of an attempt's key. */
+export interface ItemStore extends Pick<StepStore, 'cancelAttempt'> {
+  load(request: ItemRequest): Promise<LoadItemsResponse>;
 }
 
 /** TaskStore gives a call the stored state of its key. */

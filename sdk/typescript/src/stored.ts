@@ -1,9 +1,9 @@
 import { types } from 'node:util';
 import {
   aDelay,
+  aStoredName,
   checkOptions,
   invalid,
-  isText,
   maxStoredDays,
   type Rule,
   show,
@@ -56,14 +56,14 @@ export abstract class Stored<State extends object> extends Stateful {
    * The function of a step gets its own copy, and work that outlives this function counts as background work.
    */
   get state(): State {
-    if (this.#ownScope && !outlivedStep()) return (currentStep()?.guard ?? this.#keyState).value as State;
+    if (ownScopeOf(this) && !outlivedStep()) return (currentStep()?.guard ?? this.#keyState).value as State;
     const shared = sharedScopeOf(bindingOf(this))?.shared?.state;
     if (shared) return shared.value as State;
     return (isLateWork(this, this.key) ? this.#keyState.copy : this.#keyState.liveCopy) as State;
   }
 
   set state(value: State) {
-    this.#requireMethod('replace the state');
+    requireMethod(this, 'replace the state');
     this.#keyState.value = value;
   }
 
@@ -74,7 +74,7 @@ export abstract class Stored<State extends object> extends Stateful {
   // The compiler can't look into the type `this`. The mapped type makes it infer the members of the subclass instead.
   timer<T>(this: { [K in keyof T]: T[K] } | Stored<State>, name: string, options?: TimerOptions): TimerTarget<T>;
   timer(name: string, options: TimerOptions = {}): unknown {
-    const { definition } = this.#requireMethod('set a timer');
+    const { definition } = requireMethod(this, 'set a timer');
     const where = `the timer ${show(checkName('timer', name))}`;
     checkOptions(where, options, timerRules);
     const { after, at } = options;
@@ -85,7 +85,7 @@ export abstract class Stored<State extends object> extends Stateful {
     timers.set(name, time);
     const entries = definition.methods.map((method) => {
       const choose = (...args: unknown[]) => {
-        this.#requireMethod('set a timer');
+        requireMethod(this, 'set a timer');
         if (method.atMostOnce) {
           throw new TypeError(`${where} can't call ${method.title}: it has the option atMostOnce, but timers repeat`);
         }
@@ -98,7 +98,7 @@ export abstract class Stored<State extends object> extends Stateful {
 
   /** Removes a timer if it exists, also if it is due and its call waits. */
   cancelTimer(name: string): void {
-    this.#requireMethod('cancel a timer');
+    requireMethod(this, 'cancel a timer');
     this.#keyState.timers.set(checkName('cancelTimer', name), undefined);
   }
 
@@ -107,7 +107,7 @@ export abstract class Stored<State extends object> extends Stateful {
    * together. Beyond that, it throws a StateError with the code 'limpet.state_limit'.
    */
   publish(event: string | number | boolean | object | null): void {
-    this.#requireMethod('publish an event');
+    requireMethod(this, 'publish an event');
     if (event === undefined) throw invalid('publish', 'the argument', event, 'a JSON value');
     this.#keyState.events.add(JSON.stringify(encodeValue(event, 'event', 'the argument of publish')));
   }
@@ -115,55 +115,56 @@ export abstract class Stored<State extends object> extends Stateful {
   /** The cursor that belongs to `state` now. A watcher that begins after it gets exactly the later events. */
   get cursor(): string {
     const shared = sharedScopeOf(bindingOf(this))?.shared?.state;
-    if (!shared) this.#requireMethodOrStep('read the cursor');
+    if (!shared) requireMethodOrStep(this, 'read the cursor');
     const { cursor } = shared ?? this.#keyState.events;
     if (!cursor) throw new NonRetryableError('the task has no cursor: upgrade the nodes');
     return cursor;
   }
 
   /**
-   * Deletes the state, the timers and the events of earlier calls of this key. `state` has its defaults at once. The
-   * instance is closed.
+   * Deletes the state, the lists, the timers and the events of earlier calls of this key. At once, `state` has its
+   * defaults, and the lists are empty. The instance is closed.
    */
   destroy(): void {
-    this.#requireMethod('destroy the key');
+    requireMethod(this, 'destroy the key');
     this.#keyState.destroy();
   }
 
   get #keyState(): KeyState {
     return bindingOf(this).state as KeyState;
   }
+}
 
-  /** Undefined unless the calling code is part of the running method or hook. */
-  get #ownScope(): Scope | undefined {
-    const { scope } = bindingOf(this);
-    return scope === currentScope() ? scope : undefined;
-  }
+/** ownScopeOf returns undefined unless the calling code is part of the running method or hook of an instance. */
+export function ownScopeOf(instance: Stateful): Scope | undefined {
+  const { scope } = bindingOf(instance);
+  return scope === currentScope() ? scope : undefined;
+}
 
-  #requireMethod(action: string): Scope {
-    const [scope, step] = [this.#requireMethodOrStep(action), currentStep() ?? outlivedStep()];
-    if (!step) return scope;
-    throw new StateError(
-      `the step ${show(step.name)} can't ${action}, because a later attempt would skip that; ` +
-        `return the value from the step, and ${action} in the method`,
-    );
-  }
+/** requireMethod throws unless the calling code may change the stored data of an instance. */
+export function requireMethod(instance: Stateful, action: string): Scope {
+  const [scope, step] = [requireMethodOrStep(instance, action), currentStep() ?? outlivedStep()];
+  if (!step) return scope;
+  throw new StateError(
+    `the step ${show(step.name)} can't ${action}, because a later attempt would skip that; ` +
+      `return the value from the step, and ${action} in the method`,
+  );
+}
 
-  #requireMethodOrStep(action: string): Scope {
-    const scope = this.#ownScope;
-    if (scope && !scope.isHook) return scope;
-    if (sharedScopeOf(bindingOf(this))) {
-      const { name } = this.constructor;
-      throw new StateError(`a shared method of ${name} can't ${action}; use a method that isn't shared`);
-    }
-    throw new Error(`only a method of ${this.constructor.name} can ${action}, and no hook or background work`);
+function requireMethodOrStep(instance: Stateful, action: string): Scope {
+  const scope = ownScopeOf(instance);
+  if (scope && !scope.isHook) return scope;
+  if (sharedScopeOf(bindingOf(instance))) {
+    const { name } = instance.constructor;
+    throw new StateError(`a shared method of ${name} can't ${action}; use a method that isn't shared`);
   }
+  throw new Error(`only a method of ${instance.constructor.name} can ${action}, and no hook or background work`);
 }
 
 /** StateOf is the type of the state of a stored class. */
 export type StateOf<T> = T extends { state: infer State } ? State : never;
 
-function checkName(where: string, name: unknown): string {
-  if (isText(name, 256)) return name;
-  throw invalid(where, 'name', name, 'a text of 1 to 256 bytes without NUL');
+function checkName(where: string, name: string): string {
+  if (aStoredName.accepts(name)) return name;
+  throw invalid(where, 'name', name, aStoredName.allowed);
 }

@@ -1,5 +1,16 @@
 // The compiler checks this file; nothing runs it.
-import { App, type Call, currentUser, type InstanceInfo, Stateful, Stored, step, stepId } from 'limpet';
+import {
+  App,
+  type Call,
+  currentUser,
+  type InstanceInfo,
+  type ListPage,
+  Stateful,
+  Stored,
+  StoredList,
+  step,
+  stepId,
+} from 'limpet';
 import { z } from 'zod';
 
 type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
@@ -148,6 +159,49 @@ class Machine extends Stateful {
 const machine = app.stateful(Machine).key('k');
 expectType<'state' | 'timer' | 'destroy' | 'rollback' | 'publish' | 'cursor'>()('state' as keyof typeof machine);
 await app.stateful(Machine).createTicket('k', { user: 'ada', methods: ['publish'] });
+
+type Message = { text: string };
+
+class Thread extends Stored<object> {
+  readonly messages = new StoredList<Message>();
+  tags = new StoredList<string>();
+  draft: string[] = [];
+  async say(text: string) {
+    this.messages.append({ text });
+    this.tags.extend(new Set([text]));
+    this.timer('again').say(text);
+    expectType<number>()(this.messages.length);
+    expectType<Message[]>()(await this.messages.last(5));
+    expectType<string[]>()(await this.tags.read(0, 5));
+    for await (const message of this.messages) expectType<Message>()(message);
+    // @ts-expect-error: the item has the wrong type
+    this.messages.append(text);
+    // @ts-expect-error: append accepts one item
+    this.tags.append(text, text);
+    // @ts-expect-error: a string is one item
+    this.tags.extend(text);
+    // @ts-expect-error: a list has no index
+    this.tags[0];
+    // @ts-expect-error: the loop needs await
+    for (const _ of this.tags);
+    // @ts-expect-error: only clear removes items
+    this.tags.length = 0;
+    // @ts-expect-error: an array can't replace a list
+    this.tags = [];
+  }
+}
+
+const threads = app.stateful(Thread, { state: {}, lists: { messages: z.object({ text: z.string().default('') }) } });
+app.worker('w', { classes: [threads] });
+expectType<'say'>()('say' as keyof ReturnType<typeof threads.key>);
+expectType<ListPage<Message>>()(await threads.readList('k', 'messages', { start: 1, limit: 2 }));
+expectType<ListPage<string>>()(await threads.readList('k', 'tags'));
+// @ts-expect-error: the field is no stored list
+await threads.readList('k', 'draft');
+// @ts-expect-error: the class has no such list
+app.stateful(Thread, { state: {}, lists: { draft: z.string() } });
+// @ts-expect-error: the schema doesn't match the items
+app.stateful(Thread, { state: {}, lists: { tags: z.number() } });
 
 // A step returns the awaited result of its function, with null for undefined.
 expectType<number>()(await step('s', () => 1 + 1));

@@ -69,6 +69,13 @@ export const aSignal: Rule = { allowed: 'an AbortSignal', accepts: (value) => va
 
 export const anArray: Rule = { allowed: 'an array', accepts: Array.isArray };
 
+export const aCount: Rule = { ...aWholeNumber(0, Number.MAX_SAFE_INTEGER), allowed: 'a whole number, at least 0' };
+
+export const aStoredName: Rule = {
+  allowed: 'a text of 1 to 256 bytes without NUL',
+  accepts: (value) => isText(value, 256),
+};
+
 export const aDuration = aDurationUpTo(7);
 
 export function aDurationUpTo(days: number): Rule {

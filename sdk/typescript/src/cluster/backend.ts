@@ -18,6 +18,7 @@ import {
 } from '../caller.js';
 import { type Definition, decodeChunk } from '../definition.js';
 import { CallError, CircleError, ClusterError, guessError, messageOf, readMarkedError } from '../errors.js';
+import type { ItemRange, ListPage } from '../list-page.js';
 import { currentScope, currentStep } from '../scope.js';
 import type { Fields } from '../state/json.js';
 import type { TicketRequest } from '../tickets.js';
@@ -102,6 +103,11 @@ export class ClusterBackend implements Backend {
     const asking = this.#nodes.call('GetState', { space: qualify(this.settings, name), key }, { patienceMs: startMs });
     const { stored } = await publicly(`can't read the state of ${title}`, asking);
     return stored && new Map(stored.fields.map((field) => [field.name, field.value]));
+  }
+
+  readList({ name, title }: Definition, key: string, range: ItemRange): Promise<ListPage<string>> {
+    const request = { space: qualify(this.settings, name), key, ...range };
+    return publicly(`can't read a list of ${title}`, this.#nodes.call('ReadList', request, { patienceMs: startMs }));
   }
 
   async listKeys({ name, title }: Definition, { prefix, after, limit }: Page): Promise<string[]> {

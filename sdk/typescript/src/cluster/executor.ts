@@ -14,10 +14,18 @@ import { codes, describeTooLarge, markError, NonRetryableError } from '../errors
 import { describeFailure } from '../instances/failure.js';
 import type { Instances } from '../instances/instances.js';
 import { freeRetries } from '../instances/leftovers.js';
-import { type ChildCounter, outsideOfScopes, type StepStore, type Task, type TaskStore } from '../scope.js';
+import {
+  type ChildCounter,
+  type ItemStore,
+  outsideOfScopes,
+  type StepStore,
+  type Task,
+  type TaskStore,
+} from '../scope.js';
 import { Assignment } from '../wire/assignment.js';
 import type { AssignedAction } from '../wire/generated.js';
 import { actionTypes, type Link, reportTypes } from '../wire/link.js';
+import { ClusterItemStore } from './item-store.js';
 import { ClusterStepStore } from './step-store.js';
 import { workflowName } from './workflows.js';
 
@@ -65,8 +73,11 @@ export class Attempt implements Task {
   }
 
   get steps(): StepStore {
-    const takeBack = () => this.executor.takeBack(this, 'the cluster has taken this attempt back');
-    return new ClusterStepStore(this.executor.link.nodes, this.action, this.signal, takeBack);
+    return new ClusterStepStore(this.executor.link.nodes, this.action, this.signal, () => this.#takeBack());
+  }
+
+  get items(): ItemStore {
+    return new ClusterItemStore(this.executor.link.nodes, this.action, this.signal, () => this.#takeBack());
   }
 
   log(level: string, line: string): void {
@@ -114,6 +125,10 @@ export class Attempt implements Task {
   watch<T>(runId: string, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
     const wait = { taskRunId: this.action.taskRunExternalId, key: `${this.handler.space}/${this.key}`, runId };
     return this.executor.link.waits.watch(wait, work);
+  }
+
+  #takeBack(): void {
+    this.executor.takeBack(this, 'the cluster has taken this attempt back');
   }
 
   async #confirmText(): Promise<void> {

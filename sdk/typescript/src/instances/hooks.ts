@@ -7,6 +7,7 @@ import { AppError, NonRetryableError, reasonOf, StateError } from '../errors.js'
 import { Scope, type Task } from '../scope.js';
 import type { KeyState } from '../state/key-state.js';
 import { construct, type Stateful } from '../stateful.js';
+import { bindLists } from '../stored-list.js';
 import { type Entries, type Entry, stalledSeconds } from './entries.js';
 import { describeFailure } from './failure.js';
 import type { Fences } from './fences.js';
@@ -53,6 +54,7 @@ export class Hooks {
         entry.instance = instance;
         const hidden = entry.state && reservedInStored.find((name) => Object.hasOwn(instance, name));
         if (hidden) throw new NonRetryableError(`the field ${hidden} hides a member of Stored; choose another name`);
+        bindLists(this.definition, instance);
         await instance.load?.();
         const stray = entry.state?.discardStrayChange('load');
         if (stray) throw new StateError(stray);

@@ -6,6 +6,7 @@ import { type Definition, encodeResult, type Method, titleOf } from '../definiti
 import { Scope, storeOf, type Task } from '../scope.js';
 import { SharedState } from '../state/copy.js';
 import { emptyCommit } from '../state/key-state.js';
+import { createLists } from '../state/list-version.js';
 import type { Stateful } from '../stateful.js';
 import { parseArgument } from '../validation.js';
 import type { Entry } from './entries.js';
@@ -150,8 +151,8 @@ export class SharedCalls {
     if (!stateType) return undefined;
     const [store, title] = [storeOf(task, this.definition), titleOf(this.definition, task.key)];
     const known = state?.findReading(store.version);
-    if (known) return new SharedState(stateType, title, store.cursor, () => known);
-    const { cursor, stored } = await untilAborted(store.load(), [task.signal]);
-    return new SharedState(stateType, title, cursor, () => stateType.readKey(title, stored));
+    if (known) return new SharedState(stateType, title, store.cursor, known.lists, () => known);
+    const { cursor, stored, lists } = await untilAborted(store.load(), [task.signal]);
+    return new SharedState(stateType, title, cursor, createLists(lists), () => stateType.readKey(title, stored));
   }
 }

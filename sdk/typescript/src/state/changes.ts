@@ -9,7 +9,12 @@ import { describeSource, maxSuspects } from './schema.js';
 import { checkNames, deletedField, type StateType } from './state-type.js';
 import { keepUnknownMembers } from './unknown-members.js';
 
-export const operations = { set: 1, append: 2, remove: 3 } as const;
+export const operations = { set: 1, append: 2, remove: 3, appendItems: 4, replaceItems: 5 } as const;
+
+/** isListChange reports whether a change belongs to a stored list, and not to a field of the state. */
+export function isListChange({ operation }: FieldChange): boolean {
+  return operation === operations.appendItems || operation === operations.replaceItems;
+}
 
 /** Base is the state before a method. */
 export interface Base {
@@ -109,20 +114,20 @@ export class ChangePlanner {
   }
 }
 
-/** listChanges returns the changes that lead from one stored form to another. */
-export function listChanges(before: Fields, after: Fields): FieldChange[] {
+/** diffFields returns the changes that lead from one stored form to another. */
+export function diffFields(before: Fields, after: Fields): FieldChange[] {
   return findChangedFields(after, before).map((name) => {
     const json = after.get(name);
-    if (json === undefined) return { name, operation: operations.remove, value: '' };
+    if (json === undefined) return { name, operation: operations.remove, value: '', items: [] };
     const items = findAppended(before.get(name), json);
-    return { name, operation: items ? operations.append : operations.set, value: items ?? json };
+    return { name, operation: items ? operations.append : operations.set, value: items ?? json, items: [] };
   });
 }
 
 /** applyChanges returns the fields that the cluster has after the changes. */
 export function applyChanges(fields: Fields, changes: readonly FieldChange[]): Fields {
   const result = new Map(fields);
-  for (const { name, operation, value } of changes) {
+  for (const { name, operation, value } of changes.filter((change) => !isListChange(change))) {
     if (operation === operations.remove) result.delete(name);
     else result.set(name, operation === operations.append ? append(fields.get(name), value) : value);
   }

@@ -1,5 +1,6 @@
 import { StateError } from '../errors.js';
 import { StateCache } from './cache.js';
+import type { Lists } from './list-version.js';
 import type { Reading, StateType } from './state-type.js';
 
 /** StateCopy is a state for code that may only read it. */
@@ -29,6 +30,7 @@ export class SharedState {
     private readonly type: StateType,
     private readonly title: string,
     readonly cursor: string,
+    readonly lists: Lists,
     private readonly read: () => Reading,
   ) {}
 

@@ -4,10 +4,12 @@ import { show } from '../base/options.js';
 import { codes, messageOf, StateError } from '../errors.js';
 import type { Commit, TimerSetting } from '../wire/generated.js';
 import { StateCache } from './cache.js';
-import { type Base, ChangePlanner, listChanges } from './changes.js';
+import { type Base, ChangePlanner, diffFields } from './changes.js';
 import { StateCopy } from './copy.js';
 import { type Fields, findChangedFields } from './json.js';
 import { describeNearlyFull, maxKeyBytes, sizeOf } from './limits.js';
+import { ListChanges, type ListView, viewOf } from './list-changes.js';
+import { createLists, type ListHead, type Lists, ListVersion } from './list-version.js';
 import { isContainer } from './object-content.js';
 import { StateObjects } from './objects.js';
 import { StateOwner } from './owner.js';
@@ -35,6 +37,7 @@ export interface StoredState {
   readonly version: string;
   /** Includes the fields that this code doesn't know. */
   readonly stored: Fields;
+  readonly lists?: readonly ListHead[];
 }
 
 /** LoadedState is a state together with the cursor for its watchers. */
@@ -47,7 +50,9 @@ export interface Timer extends Pick<TimerSetting, 'afterMs' | 'atUnixMs'> {
   readonly call?: { readonly method: string; readonly input: unknown };
 }
 
-interface Snapshot extends StoredState, Reading, Base {
+interface Snapshot extends Reading, Base {
+  readonly version: string;
+  readonly lists: Lists;
   objects: StateObjects;
 }
 
@@ -113,6 +118,8 @@ export class KeyState {
   #pending: Snapshot | undefined;
   /** Set from a call of destroy until its outcome is known. */
   #cleared: Snapshot | undefined;
+  /** Set once the running method changes a list. */
+  #listChanges: ListChanges | undefined;
   #value: object;
   #copy: StateCopy | undefined;
   /** The previous copy, which background work may have kept during a commit. */
@@ -212,6 +219,21 @@ export class KeyState {
     return seen && new StateCopy(this.type, { seen, unreadable: (this.#cleared ?? this.#latest).unreadable });
   }
 
+  /** changeLists returns the running method's changes of the lists. */
+  changeLists(): ListChanges {
+    this.#listChanges ??= new ListChanges(this.title, (this.#cleared ?? this.#committed).lists);
+    return this.#listChanges;
+  }
+
+  /** viewList returns a list for the running method or hook. */
+  viewList(name: string): ListView {
+    if (this.#listChanges) return this.#listChanges.view(name);
+    const list = (this.#pending ?? this.#cleared ?? this.#committed).lists.get(name);
+    // The hooks save and close can run before the worker knows whether a commit has counted, so they must ask a node.
+    const isUnconfirmed = list && list !== this.#committed.lists.get(name);
+    return viewOf(isUnconfirmed ? new ListVersion(list.generation, list.length) : list);
+  }
+
   /** beginCall prepares the state for a method of the instance. Stray changes must have been discarded. */
   beginCall(instance: object): void {
     this.timers.clear();
@@ -230,7 +252,7 @@ export class KeyState {
   }
 
   /** findReading returns the state with a version that the cluster has named for a shared call, if it is in memory. */
-  findReading(version: string): Reading | undefined {
+  findReading(version: string): (Reading & { readonly lists: Lists }) | undefined {
     const found = [this.#committed, this.#pending].find((snapshot) => snapshot?.version === version);
     if (found?.version && !found.isExact) this.#warnOfVaryingDefaults(found);
     return found;
@@ -256,6 +278,7 @@ export class KeyState {
     if (this.#pending) this.#retireCopy();
     this.#pending = undefined;
     this.#cleared = undefined;
+    this.#listChanges = undefined;
     this.#retireLiveCopy();
     this.#owner.undoMethod();
     this.#restore('method');
@@ -296,6 +319,7 @@ export class KeyState {
   destroy(): void {
     this.#cleared = { ...this.#read({ version: '', stored: new Map() }), isExact: true };
     this.#value = this.#cleared.objects.root;
+    this.#listChanges = undefined;
     this.timers.clear();
   }
 
@@ -313,12 +337,15 @@ export class KeyState {
     const base = this.#cleared ?? this.#committed;
     const { stored, seen, objects } = this.#prepareToStore(base);
     this.#checkSize(stored);
-    const changes = listChanges(base.stored, stored);
+    const changes = diffFields(base.stored, stored);
+    const isMigrated = base.isMigrated || changes.length > 0;
+    if (this.#listChanges) changes.push(...this.#listChanges.encode());
     const [baseVersion, destroy] = [this.#committed.version, this.#cleared !== undefined];
     const version = changes.length > 0 ? randomUUID().replaceAll('-', '') : '';
     const unreadable = new Map([...base.unreadable].filter(([name]) => !seen.has(name)));
-    const isMigrated = base.isMigrated || changes.length > 0;
-    const next = { version, stored, seen, unreadable, objects, isExact: true, isMigrated };
+    const lists = this.#listChanges?.apply(version) ?? base.lists;
+    this.#listChanges = undefined;
+    const next = { version, stored, lists, seen, unreadable, objects, isExact: true, isMigrated };
     if (version || destroy) {
       this.#retireCopy();
       this.#pending = next;
@@ -332,12 +359,12 @@ export class KeyState {
   }
 
   /** read returns the snapshot of a new state. */
-  #read({ version, stored }: StoredState): Snapshot {
+  #read({ version, stored, lists }: StoredState): Snapshot {
     const reading = this.type.readKey(this.title, stored);
     const [value, seen] = [this.type.createState(reading), share(reading.seen, stored)];
     if (!this.#hasGetters) this.#cache.fill(value, seen);
     const objects = StateObjects.record(this.#owner, value);
-    return { ...reading, version, stored, seen, objects, isExact: false, isMigrated: false };
+    return { ...reading, version, stored, lists: createLists(lists), seen, objects, isExact: false, isMigrated: false };
   }
 
   /** The result of a getter can differ from its stored value. */
@@ -372,7 +399,7 @@ export class KeyState {
     const size = sizeOf(stored);
     if (size > maxKeyBytes) {
       const message = `the state of ${this.title} would have ${size} bytes, but the limit is ${maxKeyBytes}`;
-      throw new StateError(`${message}; keep larger data in a store of your own`, codes.stateLimit);
+      throw new StateError(`${message}; keep larger data in a StoredList, or in a store of your own`, codes.stateLimit);
     }
     const warning = !this.#hasWarnedOfSize && describeNearlyFull(this.title, stored, size);
     if (!warning) return;

@@ -2,6 +2,9 @@ import type { Fields } from './json.js';
 
 export const maxKeyBytes = 1 << 20;
 export const maxFields = 1000;
+export const maxLists = 16;
+export const maxCallItemBytes = 1 << 20;
+export const maxPageItems = 1000;
 export const maxSteps = 10_000;
 export const maxStepValueBytes = 1 << 20;
 export const maxStepStreamedBytes = 2 << 20;
@@ -20,6 +23,6 @@ export function describeNearlyFull(title: string, stored: Fields, size: number):
   const { name, bytes } = sizes.reduce((largest, field) => (field.bytes > largest.bytes ? field : largest));
   return (
     `the state of ${title} is nearly full: it has ${usage}, and its largest field is state.${name} with ${bytes} bytes; ` +
-    'remove old data, or keep it in a store of your own'
+    'move a growing list into a StoredList, or remove old data'
   );
 }

@@ -20,7 +20,7 @@ export const maxSuspects = 32;
  * validateState applies a schema to a state. A strict schema doesn't see the members that it would refuse as unknown.
  * `decode` must return a new state each time, because a schema can change its input.
  */
-export function validateState(schema: Schema, decode: () => object): SchemaResult<unknown> {
+export function validateState(schema: Schema, decode: () => unknown): SchemaResult<unknown> {
   const unknown = new Map<string, Path>();
   for (;;) {
     const state = decode();

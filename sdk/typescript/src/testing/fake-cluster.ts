@@ -41,6 +41,7 @@ import type { Stored } from '../stored.js';
 import { aUser, type TicketRequest } from '../tickets.js';
 import type { Commit } from '../wire/generated.js';
 import { FakeCall, type FakeRequest } from './fake-call.js';
+import { readItems } from './fake-lists.js';
 import { type FakeBinding, FakeSpace, keyLeft } from './fake-space.js';
 import { FakeSteps } from './fake-steps.js';
 import { FakeStore, hasData, type StoredTimer } from './fake-store.js';
@@ -68,7 +69,7 @@ const maxRounds = 10_000;
 /**
  * FakeCluster executes all calls of an app's classes in this process, until it is stopped. It stands in for a cluster
  * with one worker, and uses the worker's code for instances and hooks. `idle`, `age`, `backoff`, `startTimeout`,
- * `onStop`, `version` and `record` have no effect. Stored classes have their state, timers, events and `keep`, with a clock
+ * `onStop`, `version` and `record` have no effect. Stored classes have their state, lists, timers, events and `keep`, with a clock
  * that only `advance` moves. A ticket has its claims, but no signature and no address, so no browser can use it.
  */
 export class FakeCluster {
@@ -110,6 +111,7 @@ export class FakeCluster {
         const row = this.#store.get(definition, key);
         return hasData(row) ? row.stored : undefined;
       },
+      readList: async (definition, key, range) => readItems(this.#store.get(definition, key).lists, range),
       deleteKey: async (definition, key) => {
         if (!hasData(this.#store.get(definition, key))) return false;
         const isBusy = this.#isBusy(definition, key);
@@ -183,12 +185,12 @@ export class FakeCluster {
     return Object.fromEntries(timers.map((timer) => [timer.name, describe(timer)]));
   }
 
-  /** Replaces the state of a key with fields of any shape, such as those of older code, and removes its timers and events. */
+  /** Replaces the state of a key with fields of any shape, such as older code stored. Removes its lists, timers and events. */
   async setState(declared: StoredClass<Stored<object>>, key: string | number, fields: object): Promise<void> {
     await this.#replace(...this.#storedKey(declared, key), fields);
   }
 
-  /** Deletes the state, the timers and the events of a key, like `limpet key delete`. */
+  /** Deletes the state, the lists, the timers and the events of a key, like `limpet key delete`. */
   async delete(declared: StoredClass<Stored<object>>, key: string | number): Promise<void> {
     await this.#replace(...this.#storedKey(declared, key), {});
   }
@@ -492,6 +494,7 @@ export class FakeCluster {
         renewFence,
         store,
         steps: this.#steps.storeFor(call),
+        items: this.#store.itemStoreFor(definition, key, () => interrupt(stateReplaced)),
         context: this.#context,
       };
       instances.call(method, { input }, task).then(complete).catch(reject);
@@ -503,7 +506,7 @@ export class FakeCluster {
   }
 
   #free(definition: Definition, key: string): Promise<void> {
-    const freeing = this.#spaceOf(definition).free(key, this.#context);
+    const freeing = this.#spaceOf(definition).free(key, this.#context, this.#store.itemStoreFor(definition, key));
     return freeing.finally(() => this.#noteChange());
   }
 

@@ -8,6 +8,7 @@ import { describeFailure } from '../instances/failure.js';
 import { Instances } from '../instances/instances.js';
 import { freeRetries } from '../instances/leftovers.js';
 import { sharedGraceMs } from '../instances/shared-calls.js';
+import type { ItemStore } from '../scope.js';
 import type { FakeCall } from './fake-call.js';
 import { isReloadDue } from './reloads.js';
 
@@ -81,7 +82,7 @@ export class FakeSpace {
   }
 
   /** free takes the shared calls of a key back, and executes its free run. No ordinary call of the key may be running. */
-  async free(key: string, context: Context<unknown> | undefined): Promise<void> {
+  async free(key: string, context: Context<unknown> | undefined, items: ItemStore): Promise<void> {
     const binding = this.bindings.get(key);
     if (!binding) return;
     binding.isLeaving = true;
@@ -89,7 +90,7 @@ export class FakeSpace {
     if (!this.bindings.has(key)) return; // the worker was killed
     for (const call of binding.attempts.keys()) call.abortAttempt(keyLeft);
     const { signal } = new AbortController();
-    const task = { key, fence: binding.fence, runId: randomUUID(), signal, stream: async () => {}, context };
+    const task = { key, fence: binding.fence, runId: randomUUID(), signal, stream: async () => {}, context, items };
     try {
       for (let retries = freeRetries; ; retries--) {
         try {

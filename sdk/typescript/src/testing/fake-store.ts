@@ -1,7 +1,8 @@
 import { randomUUID } from 'node:crypto';
 import { show } from '../base/options.js';
 import type { Definition } from '../definition.js';
-import { type CallError, codes, RetryAfterError, StateError } from '../errors.js';
+import { type CallError, ClusterError, codes, RetryAfterError, StateError } from '../errors.js';
+import type { ItemStore } from '../scope.js';
 import { applyChanges } from '../state/changes.js';
 import type { Fields } from '../state/json.js';
 import type { StoredState } from '../state/key-state.js';
@@ -9,6 +10,7 @@ import { maxFields, maxKeyBytes, sizeOf } from '../state/limits.js';
 import type { Commit, TimerSetting } from '../wire/generated.js';
 import type { FakeCall } from './fake-call.js';
 import { FakeEvents } from './fake-events.js';
+import { applyListChanges, type FakeList, readItems } from './fake-lists.js';
 
 const maxTimers = 16;
 const minPauseMs = 2000;
@@ -28,6 +30,7 @@ export interface StoredTimer extends TimerSetting {
 export interface Row extends StoredState {
   readonly definition: Definition;
   readonly key: string;
+  readonly lists: readonly FakeList[];
   readonly timers: readonly StoredTimer[];
   readonly expiresMs: number;
 }
@@ -58,6 +61,19 @@ export class FakeStore {
     return events;
   }
 
+  /** itemStoreFor returns the store of an attempt. If a list is gone, a call restarts, and a free run gets an error. */
+  itemStoreFor(definition: Definition, key: string, restartCall?: () => void): ItemStore {
+    return {
+      load: async (request) => {
+        const { items, length, generation } = readItems(this.get(definition, key).lists, request);
+        const isStale = generation !== request.generation || request.start + request.limit > length;
+        if (!isStale || restartCall) return { isStale, items };
+        throw new ClusterError(`can't read the list ${show(request.list)}: it was replaced or deleted`, 409);
+      },
+      cancelAttempt: () => restartCall?.(),
+    };
+  }
+
   /** commit applies the commit of a call, or throws a StateError at a limit. */
   commit(call: FakeCall, commit: Commit): void {
     const { definition, key } = call.request;
@@ -74,6 +90,7 @@ export class FakeStore {
       ...old,
       version: commit.version || old.version,
       stored: new Map([...applyChanges(old.stored, commit.changes)].sort(([a], [b]) => (a < b ? -1 : 1))), // as a node does
+      lists: applyListChanges(old.lists, commit),
       timers: [...kept, ...added],
       expiresMs: commit.isShared ? old.expiresMs : this.nowMs + (commit.keepMs || Number.POSITIVE_INFINITY),
     };
@@ -81,7 +98,7 @@ export class FakeStore {
     this.eventsOf(definition, key).commit(commit, hasData(row));
   }
 
-  /** replace removes the timers and the events of a key, and sets its fields. Without fields, it deletes the key. */
+  /** replace removes the lists, the timers and the events of a key, and sets its fields. Without fields, it deletes the key. */
   replace(definition: Definition, key: string, stored: Fields): void {
     this.#put({ ...emptyRow(definition, key), version: stored.size > 0 ? randomUUID() : '', stored });
     this.eventsOf(definition, key).replace({ isImport: stored.size > 0 });
@@ -120,7 +137,15 @@ export function hasData({ version, timers }: Row): boolean {
 }
 
 function emptyRow(definition: Definition, key: string): Row {
-  return { definition, key, version: '', stored: new Map(), timers: [], expiresMs: Number.POSITIVE_INFINITY };
+  return {
+    definition,
+    key,
+    version: '',
+    stored: new Map(),
+    lists: [],
+    timers: [],
+    expiresMs: Number.POSITIVE_INFINITY,
+  };
 }
 
 function checkLimits({ key, stored, timers }: Row): void {

@@ -216,13 +216,13 @@ export class Link {
   /** loadState returns the state of a task run's key. It tries until the signal aborts. */
   async loadState(taskRunId: string, signal: AbortSignal): Promise<LoadedState> {
     const request = { workerId: this.workerId, taskRunId };
-    const { version, cursor, fields } = await this.nodes.call(
+    const { version, cursor, fields, lists } = await this.nodes.call(
       'LoadState',
       request,
       { ...forever, signal },
       this.#headers,
     );
-    return { version, cursor, stored: new Map(fields.map(({ name, value }) => [name, value])) };
+    return { version, cursor, lists, stored: new Map(fields.map(({ name, value }) => [name, value])) };
   }
 
   /**

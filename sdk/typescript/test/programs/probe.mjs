@@ -88,8 +88,43 @@ async function execute(instance, own, { do: action, text, call, steps = [] }, re
       return put((await Promise.all(steps.map((one) => executeAll([one])))).flatMap(({ values }) => values));
     case 'detach':
       return void Promise.allSettled([attempt()]).then(() => writeFileSync(fileOf(key, text), ''));
+    case 'list':
+      return useList(instance, text, put, async () => put((await executeAll(steps)).values));
     default:
       return own[action](text, call, result);
+  }
+}
+
+/** useList executes the step "list". `put` appends to the values of the result. */
+async function useList(instance, description, put, executeInner) {
+  const [name, operation, ...words] = description.split(' ');
+  const [list, numbers] = [instance[name], words.map(Number)];
+  put([]);
+  switch (operation) {
+    case 'append':
+      return list.append(words.join(' '));
+    case 'fill': {
+      const [length, size] = numbers;
+      return list.extend(Array.from({ length }, (_, index) => String(list.length + index).padEnd(size, 'x')));
+    }
+    case 'move':
+      list.extend(instance.state.lines);
+      instance.state.lines = [];
+      return;
+    case 'clear':
+      return list.clear();
+    case 'length':
+      return put([String(list.length)]);
+    case 'each': {
+      let count = 0;
+      for await (const item of list) {
+        put([item]);
+        if (++count === 1) await executeInner();
+      }
+      return;
+    }
+    default:
+      return put(await list[operation](...numbers));
   }
 }
 
@@ -354,6 +389,12 @@ const classes = new Map();
 function liveClass(Base, options) {
   class Live extends Base {
     static isLive = true;
+    constructor() {
+      super();
+      if (Base !== StoredProbe || !limpet.StoredList) return; // the last release lacks it
+      this.lines = new limpet.StoredList();
+      this.notes = new limpet.StoredList();
+    }
     peek(steps) {
       return this.run(steps);
     }
@@ -406,6 +447,7 @@ const operations = {
     return bytesOf(data).toString('hex');
   },
   state: async (request) => (await declare(request.class).readState(request.key)) ?? null,
+  list: ({ class: type, key, name, start, limit }) => declare(type).readList(key, name, { start, limit }),
   delete: (request) => declare(request.class).deleteKey(request.key),
   keys: ({ class: name, prefix, after, limit }) => declare(name).listKeys({ prefix, after, limit }),
   async watch({ id, class: name, key, after, with_calls: calls }) {

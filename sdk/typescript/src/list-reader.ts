@@ -1,0 +1,79 @@
+import { setImmediate as yieldToLoop } from 'node:timers/promises';
+import { ClusterError, NonRetryableError } from './errors.js';
+import type { Scope } from './scope.js';
+import type { ItemCodec } from './state/item-codec.js';
+import { maxPageItems } from './state/limits.js';
+import type { ListView } from './state/list-changes.js';
+
+/** ListReader executes one read or iteration of a method or hook. Later changes of the list don't affect it. */
+export class ListReader<Item> {
+  constructor(
+    private readonly scope: Scope,
+    private readonly codec: ItemCodec,
+    private readonly view: ListView,
+  ) {}
+
+  get length(): number {
+    return this.view.length;
+  }
+
+  async read(start: number, limit: number): Promise<Item[]> {
+    const end = Math.min(start + limit, this.length);
+    const items: string[] = [];
+    while (start + items.length < end) items.push(...(await this.#readPage(start + items.length, end)));
+    this.view.stored.fillCache(start, items);
+    return items.map((json, index) => this.codec.decode(json, start + index) as Item);
+  }
+
+  async *iterate(): AsyncGenerator<Item> {
+    for (let position = 0; position < this.length; ) {
+      for (const json of await this.#readPage(position, this.length)) {
+        this.#checkScope();
+        yield this.codec.decode(json, position++) as Item;
+      }
+    }
+  }
+
+  /** readPage returns 1 to maxPageItems items from `start` on. They end before `end`. */
+  async #readPage(start: number, end: number): Promise<readonly string[]> {
+    this.#checkScope();
+    const { stored, added } = this.view;
+    const pageEnd = Math.min(end, start + maxPageItems);
+    if (start >= stored.length) return added.slice(start - stored.length, pageEnd - stored.length);
+    if (start >= stored.cacheStart) return stored.readCache(start, pageEnd);
+    try {
+      return await this.#loadPage(start, Math.min(pageEnd, stored.cacheStart) - start);
+    } catch (error) {
+      await yieldToLoop(); // a loop that swallows the cancellation must not block the worker
+      throw error;
+    }
+  }
+
+  async #loadPage(start: number, limit: number): Promise<readonly string[]> {
+    const { name, title } = this.codec;
+    const task = this.scope.owner;
+    const store = task?.items;
+    // A call closes an instance whose lists can be outdated. Asking for them would end the attempt of that call.
+    const isClosedByCall = !this.scope.task && task?.store !== undefined;
+    if (!store || isClosedByCall) {
+      throw new NonRetryableError(`can't read ${title}, because the instance may no longer have its key; use readList`);
+    }
+    task.signal.throwIfAborted();
+    const { isStale, items } = await store.load({ list: name, generation: this.view.stored.generation, start, limit });
+    this.#checkScope(); // the completion of a method also makes its attempt stale
+    if (isStale) store.cancelAttempt();
+    task.signal.throwIfAborted();
+    if (items.length === 0) throw new ClusterError(`can't read ${title}: the node has returned no item ${start}`);
+    return items;
+  }
+
+  #checkScope(): void {
+    if (this.scope.hasEnded) throw outsideReadError(this.codec);
+  }
+}
+
+export function outsideReadError({ title }: ItemCodec): Error {
+  return new NonRetryableError(
+    `only a running method or hook can read ${title}; in background work and other code, use readList of the class`,
+  );
+}

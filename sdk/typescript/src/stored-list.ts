@@ -1,0 +1,189 @@
+import { types } from 'node:util';
+import { aCount, aStoredName, invalid, show } from './base/options.js';
+import { type Definition, titleOf } from './definition.js';
+import { NonRetryableError } from './errors.js';
+import { ListReader, outsideReadError } from './list-reader.js';
+import { sharedScopeOf } from './scope.js';
+import { ItemCodec } from './state/item-codec.js';
+import type { KeyState } from './state/key-state.js';
+import { maxLists } from './state/limits.js';
+import { type ListChanges, viewOf } from './state/list-changes.js';
+import { bindingOf, type Stateful } from './stateful.js';
+import { ownScopeOf, requireMethod } from './stored.js';
+
+/** ListName is the union of the fields of T that are stored lists. */
+export type ListName<T> = { [K in keyof T]-?: T[K] extends StoredList<unknown> ? K : never }[keyof T];
+
+/** ItemOf is the type of the items of a stored list. */
+export type ItemOf<List> = List extends StoredList<infer Item> ? Item : never;
+
+/** Field is the place of a list in its instance. */
+interface Field {
+  readonly instance: Stateful;
+  readonly codec: ItemCodec;
+}
+
+/** Contains each StoredList. Its field is undefined until the constructor of its instance has returned. */
+const fields = new WeakMap<object, Field | undefined>();
+
+/**
+ * StoredList is a list of any length that the cluster stores beside the state of a key, and that is never loaded whole.
+ * Declare it as a field of a Stored class: `messages = new StoredList<Message>()`. The name of the field is the stored
+ * name, so it can't begin with `#`. The option `lists` of `App.stateful` can add a schema.
+ *
+ * Changes take effect together with the result of their call, or not at all. A method sees its own changes, and a shared
+ * method sees the list that belongs to its `state`. Reads return copies, oldest first.
+ */
+export class StoredList<Item> implements AsyncIterable<Item> {
+  constructor();
+  constructor(...args: unknown[]) {
+    if (args.length > 0) {
+      throw new TypeError('StoredList accepts no arguments; pass a schema in the option lists of App.stateful');
+    }
+    fields.set(this, undefined);
+  }
+
+  /** The number of items. It needs no request. */
+  get length(): number {
+    return this.#beginRead().length;
+  }
+
+  /**
+   * Adds a copy of an item to the end. Throws a StateError if the item can't be stored exactly, or if the call would add
+   * more than 1 MiB of JSON to its lists.
+   */
+  append(item: Item): void;
+  append(...items: Item[]): void {
+    if (items.length !== 1) {
+      throw new TypeError(`append accepts one item, but got ${items.length}; use extend for several items`);
+    }
+    this.extend(items);
+  }
+
+  /** Is like `append` for several items. After an error, it has added none of them. */
+  extend(items: Iterable<Item> & object): void {
+    const { codec } = this.#field;
+    const changes = this.#beginChange();
+    if (typeof items === 'string' || types.isUint8Array(items) || typeof items?.[Symbol.iterator] !== 'function') {
+      throw invalid('extend', 'items', items, 'an array or another iterable of items; use append for one item');
+    }
+    const { length } = changes.view(codec.name);
+    const encoded: string[] = [];
+    let bytes = 0;
+    for (const item of items) {
+      const json = codec.encode(item, length + encoded.length);
+      bytes += Buffer.byteLength(json);
+      changes.checkRoom(codec.name, bytes); // the iterable can be endless
+      encoded.push(json);
+    }
+    this.#beginChange().add(codec.name, encoded, bytes); // a generator can have called destroy
+  }
+
+  /** Removes all items. */
+  clear(): void {
+    this.#beginChange().clear(this.#field.codec.name);
+  }
+
+  /** Returns the latest `n` items, or all items of a shorter list. */
+  async last(n: number): Promise<Item[]> {
+    this.#checkCount('last', 'n', n);
+    const reader = this.#beginRead();
+    return reader.read(Math.max(0, reader.length - n), n);
+  }
+
+  /** Returns up to `limit` items from the position `start` on. The first item has the position 0. */
+  async read(start: number, limit: number): Promise<Item[]> {
+    this.#checkCount('read', 'start', start);
+    this.#checkCount('read', 'limit', limit);
+    return this.#beginRead().read(start, limit);
+  }
+
+  /** Yields the items that the list has when the loop begins. It keeps one page in memory at a time. */
+  [Symbol.asyncIterator](): AsyncIterator<Item> {
+    return this.#beginRead().iterate();
+  }
+
+  /** @internal */
+  [Symbol.iterator](): never {
+    throw new TypeError("a StoredList isn't in memory; use `for await`, or await last(n) or read(start, limit)");
+  }
+
+  /** @internal */
+  toJSON(): never {
+    throw new TypeError("a StoredList isn't in memory; use the awaited result of last(n) or read(start, limit)");
+  }
+
+  get #field(): Field {
+    const field = fields.get(this);
+    if (field) return field;
+    throw new NonRetryableError(
+      'this StoredList has no name: declare it as a field of a Stored class, as in `messages = new StoredList()`, and ' +
+        "use it in methods and hooks. The field can't be static, and its name can't begin with #",
+    );
+  }
+
+  #beginChange(): ListChanges {
+    const { instance, codec } = this.#field;
+    return (requireMethod(instance, `change the list ${codec.name}`).state as KeyState).changeLists();
+  }
+
+  #beginRead(): ListReader<Item> {
+    const { instance, codec } = this.#field;
+    const scope = ownScopeOf(instance) ?? sharedScopeOf(bindingOf(instance));
+    if (!scope) throw outsideReadError(codec);
+    const view = scope.state?.viewList(codec.name) ?? viewOf(scope.shared?.state?.lists.get(codec.name));
+    return new ListReader(scope, codec, view);
+  }
+
+  #checkCount(method: string, parameter: string, value: unknown): void {
+    if (!aCount.accepts(value)) throw invalid(`${this.#field.codec.name}.${method}`, parameter, value, aCount.allowed);
+  }
+}
+
+// Without a compiler, list[0] would be undefined, and an assigned item would be lost. Only unknown members reach the proxy.
+const indexGuard: ProxyHandler<object> = {
+  get: (target, name, list) => Reflect.get(target, refuseIndex(name), list),
+  set: (target, name, value, list) => Reflect.set(target, refuseIndex(name), value, list),
+};
+Object.setPrototypeOf(StoredList.prototype, new Proxy({}, indexGuard));
+
+function refuseIndex(name: string | symbol): string | symbol {
+  if (typeof name === 'symbol' || !/^-?\d+$/.test(name)) return name;
+  throw new TypeError(`a StoredList has no index [${name}]; await last(n) or read(start, limit), or use append`);
+}
+
+const listGetters = new WeakSet<object>();
+
+/** isListField reports whether bindLists has found a list in a field. It calls no getter. */
+export function isListField(instance: object, name: string | symbol): boolean {
+  return listGetters.has(Object.getOwnPropertyDescriptor(instance, name)?.get as object);
+}
+
+/** bindLists names the lists of a new instance after their fields, and makes these fields read-only. */
+export function bindLists(definition: Definition, instance: Stateful): void {
+  const { title, stateType, listSchemas } = definition;
+  const fieldValue = (name: string) => Object.getOwnPropertyDescriptor(instance, name)?.value;
+  const names = Object.getOwnPropertyNames(instance).filter((name) => fields.has(fieldValue(name)));
+  if (names.length > maxLists) {
+    throw new NonRetryableError(`${title} has ${names.length} stored lists, but the limit is ${maxLists}`);
+  }
+  for (const name of listSchemas.keys()) {
+    if (names.includes(name)) continue;
+    throw new NonRetryableError(`the option lists names ${show(name)}, but ${title} has no StoredList in such a field`);
+  }
+  for (const name of names) {
+    const list = fieldValue(name);
+    const refuse = (problem: string) => new NonRetryableError(`the StoredList ${title}.${name} ${problem}`);
+    if (!stateType) throw refuse('is in a class that stores nothing: extend Stored instead of Stateful');
+    if (!aStoredName.accepts(name)) throw refuse(`needs another name: it must be ${aStoredName.allowed}`);
+    if (fields.get(list)) throw refuse('is also in another field or instance: write `new StoredList()` for each field');
+    const codec = new ItemCodec(name, titleOf(definition, bindingOf(instance).key), listSchemas.get(name));
+    fields.set(list, { instance, codec });
+    const get = () => list;
+    const set = () => {
+      throw refuse("can't be replaced; use its methods clear and extend");
+    };
+    listGetters.add(get);
+    Object.defineProperty(instance, name, { get, set, enumerable: false, configurable: false });
+  }
+}
