@@ -122,6 +122,7 @@ type class struct {
 	newInstance func() Stateful
 	hasSave     bool
 	stateType   reflect.Type // nil unless the class is stored
+	lists       []listField
 	methods     []*methodSettings
 	problems    []error
 }
@@ -137,8 +138,10 @@ func NewClass[T Stateful](c *Client, name string, newInstance func() T, options 
 		client: c, name: name, options: options, newInstance: func() Stateful { return newInstance() },
 		hasSave: t.Implements(reflect.TypeFor[Saver]()), stateType: stateTypeOf(t),
 	}
+	var listProblem error
+	cls.lists, listProblem = findListFields(t, cls.stateType != nil)
 	cls.problems = []error{
-		checkName("the name", name), checkHooks(t, cls.stateType != nil), cls.checkStorage(),
+		checkName("the name", name), checkHooks(t, cls.stateType != nil), cls.checkStorage(), listProblem,
 		checkOption("MaxKeys", options.MaxKeys, 1, maxKeysOfClass),
 		checkOption("Idle", options.Idle, time.Second, maxIdleOfClass),
 		checkOption("Age", options.Age, time.Second, maxAgeOfClass),
@@ -281,7 +284,7 @@ func WithSave() MethodOption { return methodOption(func(m *methodSettings) { m.s
 // calls at a time.
 //
 // Protect the fields that a shared method uses with a mutex, or make them atomic. It must not use [Instance.LastCall] or
-// [Stored.State]: [Stored.CopyState] returns the committed state. It can't change the state or the timers, or publish, and
+// [Stored.State]: [Stored.CopyState] returns the committed state. It can't change the state, lists or timers, or publish, and
 // it doesn't count as a change that needs a Save.
 //
 // A shared method doesn't run beside Load, Close, or the Save before its key leaves. If the instance must be closed, the

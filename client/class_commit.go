@@ -34,9 +34,10 @@ func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, key
 		return nil, nil //nolint:nilnil // the instance stays
 	}
 	var fields keystate.Fields
+	var lists keystate.Lists
 	began := time.Now()
 	if e.state != nil || key.version != "" {
-		fields, err = s.loadState(task, e, key)
+		fields, lists, err = s.loadState(task, e, key)
 	}
 	reading := time.Since(began)
 	defer func() {
@@ -58,7 +59,7 @@ func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, key
 		return nil, nil //nolint:nilnil // the instance stays
 	}
 	defer task.times.addSince(loadPart, time.Now())
-	state, err := keystate.Load(s.class.stateType, key.version, fields)
+	state, err := keystate.Load(s.class.stateType, key.version, fields, lists)
 	if err != nil {
 		return nil, newUnfitStateError(s.class.name, e.key, err)
 	}
@@ -67,12 +68,12 @@ func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, key
 
 // loadState returns the stored state after the instance's latest commit. It first waits for the report of that commit,
 // because the version in the assignment can be older than the commit.
-func (s *instanceSet) loadState(task *taskContext, e *instanceEntry, key *assignedKey) (keystate.Fields, error) {
+func (s *instanceSet) loadState(task *taskContext, e *instanceEntry, key *assignedKey) (keystate.Fields, keystate.Lists, error) {
 	if e.reported != nil && e.reported != task.reported {
 		select {
 		case <-e.reported:
 		case <-task.Done():
-			return nil, context.Cause(task)
+			return nil, nil, context.Cause(task)
 		}
 	}
 	return s.fetchState(task, key)
@@ -80,7 +81,7 @@ func (s *instanceSet) loadState(task *taskContext, e *instanceEntry, key *assign
 
 // fetchState asks a node for the stored state of a task's key. It stores the version and the cursor of this state in
 // key. It doesn't need the lock of the key.
-func (s *instanceSet) fetchState(task *taskContext, key *assignedKey) (keystate.Fields, error) {
+func (s *instanceSet) fetchState(task *taskContext, key *assignedKey) (keystate.Fields, keystate.Lists, error) {
 	w := s.worker
 	var res *limpetv1.LoadStateResponse
 	err := w.client.call(task, fmt.Sprintf("load the state of %s %q", s.class.name, key.Key), func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
@@ -88,10 +89,11 @@ func (s *instanceSet) fetchState(task *taskContext, key *assignedKey) (keystate.
 		return err
 	})
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	key.version, key.cursor = res.GetVersion(), res.GetCursor()
-	return fieldsOf(res.GetFields())
+	fields, err := fieldsOf(res.GetFields())
+	return fields, keystate.NewLists(res.GetLists()), err
 }
 
 // attachState connects a new instance with its state, if the class is stored.
@@ -115,6 +117,7 @@ func (s *instanceSet) attachState(e *instanceEntry) error {
 		const depth = 4 // includes the fields of a struct to which the instance points
 		return hasPartOfType(reflect.TypeOf(instance), t, depth)
 	}
+	s.bindLists(e)
 	return stored.attach(state, owner)
 }
 
@@ -128,7 +131,7 @@ func (s *instanceSet) warnIfAlmostFull(e *instanceEntry) {
 	}
 	e.hasWarnedSize = true
 	largest := slices.MaxFunc(slices.Sorted(maps.Keys(fields)), func(a, b string) int { return cmp.Compare(len(fields[a]), len(fields[b])) })
-	s.log.Warn("limpet: the state of a key is almost full; remove data, or keep it in a store of your own", "key", e.key,
+	s.log.Warn("limpet: the state of a key is almost full; move a growing list into a StoredList, or remove data", "key", e.key,
 		"bytes", fields.Size(), "max_bytes", limpetv1.MaxStoredKeyBytes, "fields", len(fields), "max_fields", limpetv1.MaxStoredFields, "largest_field", largest)
 }
 
@@ -138,7 +141,7 @@ func (s *instanceSet) checkStateAfterLoad(e *instanceEntry) error {
 	if path != "" {
 		return &StateError{CodeBadState, fmt.Sprintf("Load has changed %s of %s: only methods can change the state", path, s.title(e))}
 	}
-	return err
+	return cmp.Or(err, s.undoListAssignments(e))
 }
 
 // callAndCommit calls a method of a stored class, and returns its result together with its commit.
@@ -151,10 +154,10 @@ func (s *instanceSet) callAndCommit(task *taskContext, e *instanceEntry, cursor 
 		}
 		e.state.Value().Set(decoded)
 	}
-	call := &storedCall{class: s.class, state: e.state, cursor: cursor}
+	call := &storedCall{class: s.class, state: e.state, cursor: cursor, lists: e.state.BeginListChanges()}
 	out, err := s.runMethod(task, e, call, method)
 	call.end()
-	if err = cmp.Or(err, context.Cause(task)); err == nil {
+	if err = cmp.Or(err, context.Cause(task), s.undoListAssignments(e)); err == nil {
 		began := time.Now()
 		out.commit, err = e.state.EndCall()
 		task.times.addSince(savePart, began)
@@ -170,6 +173,7 @@ func (s *instanceSet) callAndCommit(task *taskContext, e *instanceEntry, cursor 
 		s.rollBack(task, e)
 		return callOutput{}, err
 	}
+	e.state.CommitLists(out.commit, &call.lists)
 	s.warnIfAlmostFull(e)
 	out.commit.Timers, out.commit.CancelledTimers, out.commit.KeepMs = call.timers, call.cancelledTimers, s.class.options.Keep.Milliseconds()
 	out.commit.Events, e.reported = call.events, task.reported

@@ -34,7 +34,7 @@ const (
 	CodeCircle = taskerror.Circle
 	// CodeBadState means that the stored state doesn't fit its type, that the method has left a state that can't be stored,
 	// or that a shared method or a step has tried to change the state or the timers, or to publish an event. It also means that
-	// the result of a step can't be stored, or doesn't fit its type.
+	// the result of a step or an item of a list can't be stored, or doesn't fit its type.
 	CodeBadState = taskerror.BadState
 	// CodeStateLimit means that the changes or the steps of the call exceed a limit or a quota.
 	CodeStateLimit = taskerror.StateLimit
@@ -65,7 +65,8 @@ func (e *AppError) Error() string { return e.Message }
 
 // StateError means that the state of a stored class doesn't fit its type or can't be stored, or that a shared method has tried
 // to change it, or that a call publishes too much. [Step] returns it if the step's function changes the state, if the result
-// can't be stored or no longer fits its type, or if a limit for steps is exceeded. It ends a call without a retry.
+// can't be stored or no longer fits its type, or if a limit for steps is exceeded. A [StoredList] returns it for the same problems
+// with its items. It ends a call without a retry.
 type StateError struct {
 	// Code is [CodeBadState] or [CodeStateLimit].
 	Code string

@@ -26,6 +26,7 @@ type classScope struct {
 	hasEnded   atomic.Bool
 	call       *storedCall                 // nil except in the ordinary methods of stored classes
 	shared     *sharedCall                 // nil except in shared methods
+	hookLists  *hookLists                  // nil except in the hooks of classes with lists
 	steps      atomic.Pointer[methodSteps] // nil before the first step
 }
 
@@ -51,6 +52,7 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, sta
 		if err := s.attachState(e); err != nil {
 			return err
 		}
+		s.showListsToHook(taskOf(ctx), e)
 		if loader, ok := instance.(Loader); ok {
 			return loader.Load(ctx)
 		}
@@ -129,6 +131,7 @@ func (s *instanceSet) runHook(task *taskContext, e *instanceEntry, name string, 
 	scope := s.openScope(task, e)
 	defer scope.scope.hasEnded.Store(true)
 	scope.scope.isHook = true
+	s.showListsToHook(scope, e)
 	scope.childCount = new(atomic.Int32)
 	scope.childCount.Store(firstNumber + rand.Int32N(numbers)) //nolint:gosec // needs no secure random number
 	scope.classCalls = &callCounter{prefix: uuid.NewString()}

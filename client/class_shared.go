@@ -54,8 +54,8 @@ type sharedCall struct {
 
 	interrupt context.CancelCauseFunc
 	returned  chan struct{}
-	// copyState returns a new copy of the committed state, and its cursor. It is nil unless the class is stored.
-	copyState func() (*keystate.State, string, error)
+	// readCommitted always returns the same version, and needs mu. It is nil unless the class is stored.
+	readCommitted func() (committedState, error)
 
 	mu     sync.Mutex
 	copied *keystate.State // nil until the method reads the state
@@ -78,7 +78,7 @@ func (s *instanceSet) callShared(ctx Context, method func(Context, Stateful) (ca
 	}
 	defer e.gate.dismiss(call)
 	if call.state != nil {
-		call.copyState = s.committedStateReader(task, key, call.state)
+		call.readCommitted = s.committedStateReader(task, key, call.state)
 	}
 	scope := s.openScope(task, e)
 	scope.scope.shared = call
@@ -228,34 +228,50 @@ func (s *instanceSet) interruptSharedAttempts(freed FreedKey) {
 	}
 }
 
-// committedStateReader returns a function that decodes the version of the state that an assignment names. If the instance
-// doesn't have this version now, the function reads the state from a node.
-func (s *instanceSet) committedStateReader(task *taskContext, key assignedKey, state *keystate.State) func() (*keystate.State, string, error) {
-	fields, isKnown := state.FieldsOf(key.version)
-	return func() (_ *keystate.State, cursor string, err error) {
+// committedState is the version of a key's data that a shared call sees.
+type committedState struct {
+	key    assignedKey // has the cursor of this version
+	class  *class
+	fields keystate.Fields
+	lists  keystate.Lists
+}
+
+// committedStateReader returns a function that returns the version of the state that an assignment names. If the instance
+// doesn't have this version now, the function reads the state from a node, once.
+func (s *instanceSet) committedStateReader(task *taskContext, key assignedKey, state *keystate.State) func() (committedState, error) {
+	fields, lists, isKnown := state.ContentOf(key.version)
+	return func() (_ committedState, err error) {
 		if !isKnown {
-			if fields, err = s.fetchState(task, &key); err != nil {
-				return nil, "", err
-			}
+			fields, lists, err = s.fetchState(task, &key)
+			isKnown = err == nil
 		}
-		copied, err := keystate.Load(s.class.stateType, "", fields)
-		if err != nil {
-			return nil, "", newUnfitStateError(s.class.name, key.Key, err)
-		}
-		return copied, key.cursor, nil
+		return committedState{key, s.class, fields, lists}, err
 	}
 }
 
 // readState returns the call's copy of the committed state, and makes it at the first use.
-func (c *sharedCall) readState() (_ reflect.Value, err error) {
+func (c *sharedCall) readState() (reflect.Value, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.copied == nil {
-		if c.copied, c.cursor, err = c.copyState(); err != nil {
+		committed, err := c.readCommitted()
+		if err != nil {
 			return reflect.Value{}, err
 		}
+		if c.copied, err = keystate.Load(committed.class.stateType, "", committed.fields, nil); err != nil {
+			return reflect.Value{}, newUnfitStateError(committed.class.name, committed.key.Key, err)
+		}
+		c.cursor = committed.key.cursor
 	}
 	return c.copied.Value(), nil
+}
+
+// readLists returns the lists that belong to the call's copy of the committed state.
+func (c *sharedCall) readLists() (keystate.Lists, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	committed, err := c.readCommitted()
+	return committed.lists, err
 }
 
 // readCursor returns the cursor of the call's copy of the committed state. state identifies the instance that asks.

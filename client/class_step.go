@@ -54,7 +54,7 @@ func AtMostOnce() StepOption { return func(o *stepOptions) { o.isAtMostOnce = tr
 // The context of fn is also a [Context]. Chunks that fn streams, for example with [StreamValue], are streamed again in later
 // attempts. Its calls of other keys belong to the step. Goroutines that fn starts must use its context, not the method's context.
 //
-// Later attempts skip fn, so it must not change [Stored.State] or timers, publish events, or destroy the key. Return a value, and
+// Later attempts skip fn, so it must not change [Stored.State], lists or timers, publish events, or destroy the key. Return a value, and
 // make the change in the method. Otherwise, the change or the step fails with [CodeBadState].
 //
 // To find a change of State, Step reads it without a lock before and after fn. It does so only in the method's own goroutine,

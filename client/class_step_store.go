@@ -96,7 +96,7 @@ func (s *methodSteps) checkAttempt() error {
 		return nil
 	}
 	s.wasCancelled.Store(true)
-	s.task.execution.hasCancelledStep.Store(true)
+	s.task.execution.discardsResult.Store(true)
 	return cmp.Or(context.Cause(s.task), ErrCancelled) // an interceptor may have detached the method's context from the attempt
 }
 

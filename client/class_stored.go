@@ -32,7 +32,8 @@ const (
 )
 
 // Stored replaces [Instance] in the type of a [Class] whose state and timers the cluster stores. The changes of a call take
-// effect together with its result, or not at all. The instance can also implement [RollbackHandler].
+// effect together with its result, or not at all. The instance can also implement [RollbackHandler]. The state can have 1 MiB,
+// so use a [StoredList] for data that keeps growing.
 //
 // S is a struct, or a map with string keys. It is stored as JSON, with the names from its tags:
 //
@@ -171,15 +172,15 @@ func (s *Stored[S]) CancelTimer(ctx context.Context, name string) error {
 	})
 }
 
-// Destroy deletes the state, the timers and the earlier events of the key when the call completes, and then the instance is
-// closed. State has its defaults at once, and later changes of the method are stored. All events of this call are published.
-// ctx must belong to a running method.
+// Destroy deletes the state, the lists, the timers and the earlier events of the key when the call completes, and then the
+// instance is closed. State has its defaults and the lists are empty at once, and later changes of the method are stored. All
+// events of this call are published. ctx must belong to a running method.
 func (s *Stored[S]) Destroy(ctx context.Context) error {
 	return changeCall(ctx, "destroy the key", func(call *storedCall) error {
 		if err := call.checkState(s.state); err != nil {
 			return err
 		}
-		call.timers, call.cancelledTimers = nil, nil
+		call.timers, call.cancelledTimers, call.lists = nil, nil, keystate.ListChanges{}
 		return call.state.Destroy()
 	})
 }
@@ -242,7 +243,7 @@ func checkTimerName(name string) error {
 	return nil
 }
 
-// storedCall collects the changes of timers, and the events, during one execution of a method.
+// storedCall collects the changes of lists and timers, and the events, during one execution of a method.
 type storedCall struct {
 	class *class
 	state *keystate.State
@@ -251,6 +252,7 @@ type storedCall struct {
 
 	mu       sync.Mutex
 	hasEnded bool
+	lists    keystate.ListChanges
 	// Timers that are due together start in the order in which they were set.
 	timers          []*limpetv1.TimerSetting
 	cancelledTimers []string
@@ -307,8 +309,8 @@ func (c *storedCall) forgetTimer(name string) {
 	c.cancelledTimers = slices.DeleteFunc(c.cancelledTimers, func(other string) bool { return other == name })
 }
 
-// ReadState returns the state of a key after all completed calls. It needs no worker. exists is false if the key has neither
-// state nor timers. If the state doesn't fit S, the error is a [*StateError].
+// ReadState returns the state of a key after all completed calls. It needs no worker. exists is false if the key has no
+// state, lists or timers. If the state doesn't fit S, the error is a [*StateError].
 func ReadState[S any](ctx context.Context, c *Client, class, key string) (state S, exists bool, err error) {
 	t := reflect.TypeFor[S]()
 	if err := errors.Join(checkName("the name of the class", class), checkKey(key), keystate.CheckType(t)); err != nil {
@@ -347,7 +349,7 @@ func fieldsOf(list []*limpetv1.StateField) (keystate.Fields, error) {
 	return fields, nil
 }
 
-// DeleteKey deletes the state, the timers and the events of a key, and reports whether the key had data. It needs no worker,
+// DeleteKey deletes the state, lists, timers and events of a key, and reports whether the key had data. It needs no worker,
 // so it also works if the state doesn't fit its type. The token needs the permission for `limpet key delete`.
 //
 // The key's instance is closed, and its running call starts again. So a method deletes its own key with [Stored.Destroy].
@@ -376,7 +378,7 @@ type KeyRange struct {
 	Limit int
 }
 
-// ListKeys returns the keys of a stored class that have state or timers, ordered by their bytes. It needs no worker. Only the
+// ListKeys returns the keys of a stored class that have state, lists or timers, ordered by their bytes. It needs no worker. Only the
 // last page has fewer keys than the limit.
 func (c *Client) ListKeys(ctx context.Context, class string, r KeyRange) (keys []string, _ error) {
 	err := errors.Join(

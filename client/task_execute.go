@@ -47,10 +47,10 @@ type execution struct {
 	cancel      context.CancelCauseFunc
 	done        chan struct{} // closed when the attempt has returned
 	isOver      atomic.Bool   // the handler has returned, or the attempt was taken back
-	// hasCancelledStep is true if a step of a method has returned the cancellation of its context.
-	hasCancelledStep atomic.Bool
-	logs             logOrder
-	times            *callTimes // nil unless the task belongs to a class
+	// discardsResult is true if a step or the read of a list has returned the cancellation of the attempt to a method.
+	discardsResult atomic.Bool
+	logs           logOrder
+	times          *callTimes // nil unless the task belongs to a class
 }
 
 // start executes an attempt in a new goroutine, unless the worker already knows the assignment. A
@@ -136,7 +136,7 @@ func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable 
 	switch {
 	case errors.Is(cause, ErrEvicted):
 		return // the task continues in another attempt
-	case needsNoReport && (err != nil || e.hasCancelledStep.Load()):
+	case needsNoReport && (err != nil || e.discardsResult.Load()):
 		return // no report is needed, because the cluster has ended this attempt or assigns it again
 	case err == nil && call.commit != nil:
 		w.commit(a, string(raw), call.commit, e.times)

@@ -15,11 +15,11 @@
 // Shared calls run beside the other calls of their key. With [limpet.ClassOptions.NeverEvict], a new key waits while the worker
 // is full, until the test releases another key. The options OnStop and Version have no effect.
 //
-// For stored classes, it has the state, the timers and the limits of each key. Its clock for timers and for
+// For stored classes, it has the state, the lists, the timers and the limits of each key. Its clock for timers and for
 // [limpet.ClassOptions.Keep] moves only in [Cluster.Advance]. [limpet.ReadState] and [limpet.Client.ListKeys] work with its
-// client, and so do [limpet.Client.DeleteKey], [limpet.Client.Watch] and [limpet.Client.CreateTicket]. It has no port for
-// browsers: use [AsUser] instead. If an instance has no hooks and no fields of its own, its state is decoded again from the
-// stored JSON before every second call.
+// client, and so do [limpet.ReadList], [limpet.Client.DeleteKey], [limpet.Client.Watch] and [limpet.Client.CreateTicket]. It has
+// no port for browsers: use [AsUser] instead. If an instance has no hooks and no fields of its own except lists, its state is
+// decoded again from the stored JSON before every second call.
 package limpettest
 
 import (

@@ -16,10 +16,21 @@ func isReloadDue(instance any, callNumber int) bool {
 	case limpet.Loader, limpet.Saver, limpet.RollbackHandler, io.Closer:
 		return false
 	}
-	t := jsontype.WithoutPointers(reflect.TypeOf(instance))
-	for t.Kind() == reflect.Struct && t.NumField() == 1 {
-		t = jsontype.WithoutPointers(t.Field(0).Type)
+	return callNumber%2 == 0 && hasOnlyStoredData(jsontype.WithoutPointers(reflect.TypeOf(instance)))
+}
+
+// hasOnlyStoredData reports whether t consists of [limpet.Stored] and stored lists.
+func hasOnlyStoredData(t reflect.Type) bool {
+	if t.Kind() != reflect.Struct {
+		return false
 	}
-	embedsOnlyStored := t.PkgPath() == reflect.TypeFor[limpet.Instance]().PkgPath()
-	return embedsOnlyStored && callNumber%2 == 0
+	if t.PkgPath() == reflect.TypeFor[limpet.Instance]().PkgPath() {
+		return true
+	}
+	for f := range t.Fields() {
+		if !hasOnlyStoredData(f.Type) {
+			return false
+		}
+	}
+	return true
 }

@@ -347,7 +347,7 @@ func (s memberService) LoadState(_ context.Context, request *limpetv1.LoadStateR
 	s.update(func() {
 		key := s.runs[request.GetTaskRunId()].key
 		k := s.storedKey(key)
-		res = &limpetv1.LoadStateResponse{Version: k.version, Fields: k.stateFields(), Cursor: s.eventLog(key).cursor()}
+		res = &limpetv1.LoadStateResponse{Version: k.version, Fields: k.stateFields(), Lists: k.lists.infos(), Cursor: s.eventLog(key).cursor()}
 	})
 	return res, nil
 }

@@ -77,7 +77,7 @@ func (c *Cluster) Timers(class, key string) (timers []Timer) {
 	return timers
 }
 
-// SetState replaces the state of a key and removes its timers and events, like `limpet key import`. state is a struct, a map, or an
+// SetState replaces the state of a key and removes its lists, timers and events, like `limpet key import`. state is a struct, a map, or an
 // object in a [json.RawMessage]. It needn't fit the class, so a test can show how new code meets old state.
 func (c *Cluster) SetState(class, key string, state any) {
 	c.tb.Helper()
@@ -92,7 +92,7 @@ func (c *Cluster) SetState(class, key string, state any) {
 	})
 }
 
-// DeleteState deletes the state, the timers and the events of a key, like `limpet key delete`. The key then leaves the worker.
+// DeleteState deletes the state, lists, timers and events of a key, like `limpet key delete`. The key then leaves the worker.
 func (c *Cluster) DeleteState(class, key string) {
 	c.node.update(func() { c.node.deleteKey(keyName{class, key}) })
 }
@@ -100,6 +100,7 @@ func (c *Cluster) DeleteState(class, key string) {
 type storedKey struct {
 	version string
 	fields  keystate.Fields
+	lists   storedLists
 	timers  []*keyTimer
 	expires time.Time // zero if the key is kept for ever
 }
@@ -179,10 +180,15 @@ func (n *node) commit(r *run, output string, c *limpetv1.Commit) {
 	case c.GetDestroy():
 		old = &storedKey{}
 	}
-	next := &storedKey{version: cmp.Or(c.GetVersion(), old.version), fields: keystate.Fields{}, timers: n.changeTimers(old.timers, r, c)}
+	next := &storedKey{version: cmp.Or(c.GetVersion(), old.version), fields: keystate.Fields{}, lists: storedLists{}, timers: n.changeTimers(old.timers, r, c)}
 	maps.Copy(next.fields, old.fields)
+	maps.Copy(next.lists, old.lists)
 	for _, change := range c.GetChanges() {
-		next.fields.Apply(change)
+		if change.IsOfList() {
+			next.lists.apply(change, next.version)
+		} else {
+			next.fields.Apply(change)
+		}
 	}
 	if c.GetKeepMs() > 0 {
 		next.expires = n.now.Add(time.Duration(c.GetKeepMs()) * time.Millisecond)

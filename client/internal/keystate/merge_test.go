@@ -75,7 +75,7 @@ func TestChangedItemKeepsUnknownMembersByItsID(t *testing.T) {
 func TestRandomDefaultOfAnItemIsTheSameInAllCalls(t *testing.T) {
 	type state struct{ Items []identified }
 	k := load[state](t, keystate.Fields{"Items": `[{"new":1}]`})
-	fields, _ := k.FieldsOf("v1")
+	fields, _, _ := k.ContentOf("v1")
 	copied, _ := k.Copy()
 	if shared := load[state](t, fields).value; !reflect.DeepEqual(shared, k.value) || !reflect.DeepEqual(copied.Interface(), k.value) {
 		t.Errorf("got the copies %v and %v of %v", shared, copied, k.value)

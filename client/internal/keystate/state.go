@@ -37,6 +37,7 @@ func (f Fields) Apply(c *limpetv1.FieldChange) {
 		f[c.GetName()] = old[:len(old)-1] + "," + c.GetValue()[1:]
 	case limpetv1.FieldChange_SET, limpetv1.FieldChange_OPERATION_UNSPECIFIED:
 		f[c.GetName()] = c.GetValue()
+	case limpetv1.FieldChange_APPEND_ITEMS, limpetv1.FieldChange_REPLACE_ITEMS: // stored lists aren't fields
 	}
 }
 
@@ -53,10 +54,10 @@ type TooLargeError int
 
 // Error names the size and the limit.
 func (e TooLargeError) Error() string {
-	return fmt.Sprintf("it would have %d bytes, but the limit is %d; keep larger data in a store of your own", int(e), limpetv1.MaxStoredKeyBytes)
+	return fmt.Sprintf("it would have %d bytes, but the limit is %d; move a growing list into a StoredList, or keep larger data in a store of your own", int(e), limpetv1.MaxStoredKeyBytes)
 }
 
-// State is the state of one instance. Only Copy and FieldsOf can be called while another method is running.
+// State is the state of one instance. Only Copy and ContentOf can be called while another method is running.
 type State struct {
 	stateType reflect.Type
 	// value is the variable that the instance uses.
@@ -74,6 +75,7 @@ type snapshot struct {
 	version string
 	// stored includes the fields and members that the type lacks.
 	stored Fields
+	lists  Lists
 	// value is never changed, and shares nothing with the instance that the instance can change.
 	value reflect.Value
 	// varying contains the fields that have got a default such as a random ID. The next commit must store them.
@@ -118,17 +120,18 @@ func CheckType(t reflect.Type) error {
 		return fmt.Errorf("the state is a %v: must be a struct or a map with string keys, without its own methods for JSON or text; "+
 			"only the types of its fields can have such methods", t)
 	}
-	_, err := Load(t, "", nil)
+	_, err := Load(t, "", nil, nil)
 	return err
 }
 
 // Load reads a state. It returns an error with the path of a field that doesn't fit the type t.
-func Load(t reflect.Type, version string, stored Fields) (_ *State, err error) {
+func Load(t reflect.Type, version string, stored Fields, lists Lists) (_ *State, err error) {
 	defer catchPanic(&err)
 	s := &State{stateType: t}
 	if s.value, s.committed, err = readSnapshot(t, version, stored); err != nil {
 		return nil, err
 	}
+	s.committed.lists = lists
 	s.shared.Store(s.committed)
 	s.sharedCommitted.Store(s.committed)
 	return s, nil
@@ -181,16 +184,16 @@ func (s *State) Copy() (reflect.Value, error) {
 	return Decode(s.stateType, s.shared.Load().visibleFields())
 }
 
-// FieldsOf returns the fields of a version for a shared call, unless it is neither the committed nor the pending one.
+// ContentOf returns the fields and lists of a version for a shared call, unless it is neither the committed nor the pending one.
 // The caller must not change them.
-func (s *State) FieldsOf(version string) (_ Fields, isKnown bool) {
+func (s *State) ContentOf(version string) (_ Fields, _ Lists, isKnown bool) {
 	for _, known := range []*snapshot{s.shared.Load(), s.sharedCommitted.Load()} {
 		if known.version == version {
 			s.warnOfVaryingDefaults(known)
-			return known.visibleFields(), true
+			return known.visibleFields(), known.lists, true
 		}
 	}
-	return nil, false
+	return nil, nil, false
 }
 
 func (s *State) warnOfVaryingDefaults(known *snapshot) {
@@ -238,7 +241,7 @@ func (s *State) Destroy() (err error) {
 	return err
 }
 
-// EndCall returns the commit for a method that has returned, without timers. After an error, the caller must roll back.
+// EndCall returns the commit for a method that has returned, without timers and lists. After an error, the caller must roll back.
 func (s *State) EndCall() (_ *limpetv1.Commit, err error) {
 	defer catchPanic(&err)
 	commit := &limpetv1.Commit{BaseVersion: s.committed.version, Destroy: s.cleared != nil}
@@ -274,7 +277,7 @@ func (s *State) EndCall() (_ *limpetv1.Commit, err error) {
 
 // nextSnapshot returns a snapshot of the instance's variable, and its changes since base. They include the outdated fields.
 func (s *State) nextSnapshot(base *snapshot, outdated Fields) (*snapshot, []*limpetv1.FieldChange, error) {
-	next := &snapshot{version: rand.Text(), stored: Fields{}, value: shallowCopy(base.value)}
+	next := &snapshot{version: rand.Text(), stored: Fields{}, lists: base.lists, value: shallowCopy(base.value)}
 	maps.Copy(next.stored, base.stored)
 	changes, err := s.findChanges(base, next, outdated)
 	if err != nil {

@@ -99,7 +99,7 @@ func loadFor[S any](tb testing.TB, fields keystate.Fields, mayKeepReferences boo
 func (k *key[S]) reload() {
 	k.tb.Helper()
 	var err error
-	if k.State, err = keystate.Load(reflect.TypeFor[S](), "v1", maps.Clone(k.fields)); err != nil {
+	if k.State, err = keystate.Load(reflect.TypeFor[S](), "v1", maps.Clone(k.fields), nil); err != nil {
 		k.tb.Fatal(err)
 	}
 	owner := keystate.Owner{Name: k.name, MayKeepReferences: k.mayKeepReferences, Warn: func(_, text string) { k.warnings = append(k.warnings, text) }}
@@ -214,7 +214,7 @@ func TestUnfitStateIsRefusedWithItsPath(t *testing.T) {
 		{"data", `{"a":1}`, "data"},
 		{"data", `"\ud800"`, "data"},
 	} {
-		if _, err := keystate.Load(reflect.TypeFor[memory](), "v1", keystate.Fields{c.name: c.text}); err == nil || !strings.HasPrefix(err.Error(), "state."+c.path+" ") {
+		if _, err := keystate.Load(reflect.TypeFor[memory](), "v1", keystate.Fields{c.name: c.text}, nil); err == nil || !strings.HasPrefix(err.Error(), "state."+c.path+" ") {
 			t.Errorf("%s is %s: got the error %v", c.name, c.text, err)
 		}
 	}

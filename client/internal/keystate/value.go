@@ -9,7 +9,7 @@ import (
 	"slices"
 )
 
-// This file applies the rules of a state to the steps of a method.
+// This file applies the rules of a state to the steps of a method, and to the items of stored lists.
 
 // EncodeValue returns the JSON of the variable v. It returns an error unless other workers would read an equal value from it.
 func EncodeValue(v reflect.Value) (_ string, err error) {
@@ -18,6 +18,10 @@ func EncodeValue(v reflect.Value) (_ string, err error) {
 	if v.Type() == reflect.TypeFor[struct{}]() {
 		return "null", nil // as in the other languages, for a function without a result
 	}
+	return encodeExactly(v)
+}
+
+func encodeExactly(v reflect.Value) (string, error) {
 	encoded, p := encode(nil, v, 0)
 	if p != nil {
 		return "", p
@@ -50,6 +54,30 @@ func DecodeValue(text string, v reflect.Value) (err error) {
 func nameRootValue(err *error) {
 	if p, ok := errors.AsType[*problem](*err); ok {
 		p.root = "value"
+	}
+}
+
+// EncodeItem is like [EncodeValue] for an item of a list. The path in an error begins with list and position.
+func EncodeItem(v reflect.Value, list string, position int) (_ string, err error) {
+	defer nameItem(&err, list, position)
+	defer catchPanic(&err)
+	return encodeExactly(v)
+}
+
+// DecodeItem reads valid JSON without white space into the zero variable v. The path in an error begins with list and position.
+func DecodeItem(text string, v reflect.Value, list string, position int) (err error) {
+	defer nameItem(&err, list, position)
+	defer catchPanic(&err)
+	setDefaults(v)
+	if p := decode(text, v); p != nil {
+		return p
+	}
+	return nil
+}
+
+func nameItem(err *error, list string, position int) {
+	if p, ok := errors.AsType[*problem](*err); ok {
+		p.in(position).root = list
 	}
 }
 

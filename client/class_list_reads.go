@@ -1,0 +1,211 @@
+package limpet
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"reflect"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/client/internal/keystate"
+)
+
+// This file chooses the version of a stored list that a method or hook sees, and loads and decodes its items.
+
+// listRead is one read or iteration.
+type listRead struct {
+	listID
+
+	task *taskContext
+	view keystate.ListView
+}
+
+// hookLists contains the lists for one execution of a hook. The two versions differ only in a free run, whose assignment doesn't
+// show whether the latest commit has counted.
+type hookLists struct {
+	state              *keystate.State
+	committed, pending keystate.Lists
+}
+
+// showListsToHook lets a running hook read the committed lists. It needs the lock of the key.
+func (s *instanceSet) showListsToHook(hook *taskContext, e *instanceEntry) {
+	if e.state == nil || len(s.class.lists) == 0 {
+		return
+	}
+	committed, pending, pendingVersion := e.state.Lists()
+	if key, _ := s.assignedKeyOf(hook); key.hasVersion && key.version == pendingVersion {
+		committed = pending
+	} else if key.hasVersion {
+		pending = committed
+	}
+	hook.scope.hookLists = &hookLists{e.state, committed, pending}
+}
+
+// choose returns the version that the cluster has of the list of r. Nodes refuse LoadState in a free run, so it asks for an item
+// that only one version has.
+func (h *hookLists) choose(ctx context.Context, r listRead) (keystate.Lists, error) {
+	tried, other := h.pending, h.committed
+	if tried[r.name] == other[r.name] {
+		return tried, nil
+	}
+	if tried[r.name] == nil {
+		tried, other = other, tried
+	}
+	err := tried.LoadLastItem(r.name, r.loader(ctx))
+	if status.Code(err) == codes.FailedPrecondition {
+		return other, nil
+	}
+	return tried, err
+}
+
+// beginRead returns the list as the method or hook of ctx sees it now.
+func (b listBinding) beginRead(ctx context.Context) (r listRead, err error) {
+	if b.state == nil {
+		return r, NonRetryable(errUnboundList)
+	}
+	r = listRead{listID: b.listID, task: taskOf(ctx)}
+	if err := r.checkScope(); err != nil {
+		return r, err
+	}
+	var lists keystate.Lists
+	switch scope := r.task.scope; {
+	case scope.call != nil && scope.call.state == b.state:
+		scope.call.mu.Lock()
+		defer scope.call.mu.Unlock()
+		if scope.call.hasEnded {
+			return r, r.scopeError()
+		}
+		r.view = scope.call.lists.View(b.name)
+		return r, nil
+	case scope.shared != nil && scope.shared.state == b.state:
+		lists, err = scope.shared.readLists()
+	case scope.hookLists != nil && scope.hookLists.state == b.state:
+		lists, err = scope.hookLists.choose(ctx, r)
+	default:
+		err = r.scopeError()
+	}
+	r.view = lists.View(b.name)
+	return r, err
+}
+
+// checkScope returns an error unless the read belongs to a method or hook that is still running.
+func (r listRead) checkScope() error {
+	if r.task == nil || r.task.scope == nil || r.task.scope.hasEnded.Load() {
+		return r.scopeError()
+	}
+	return nil
+}
+
+func (id listID) scopeError() error {
+	return NonRetryable(fmt.Errorf("limpet: only a running method or hook of %s %q can read its list %q, with its own context: use ReadList elsewhere", id.class, id.key, id.name))
+}
+
+func (id listID) checkCount(parameter string, value int) error {
+	if value < 0 {
+		return NonRetryable(fmt.Errorf("limpet: read the list %q: %s is %d: must be 0 or more", id.name, parameter, value))
+	}
+	return nil
+}
+
+func readItems[T any](ctx context.Context, r listRead, start, limit int) ([]T, error) {
+	texts, err := r.view.Read(start, limit, r.loader(ctx))
+	if err != nil {
+		return nil, err
+	}
+	return decodeItems[T](r.listID, start, texts)
+}
+
+// yieldItems passes each item to yield, until yield returns false.
+func yieldItems[T any](ctx context.Context, r listRead, yield func(T, error) bool) error {
+	for position := 0; position < r.view.Len(); {
+		page, err := r.view.Page(position, r.view.Len(), r.loader(ctx))
+		if err != nil {
+			return err
+		}
+		for _, text := range page {
+			var item T
+			if err := cmp.Or(r.checkScope(), r.decodeItem(position, text, &item)); err != nil || !yield(item, nil) {
+				return err
+			}
+			position++
+		}
+	}
+	return nil
+}
+
+// loader returns a function that reads committed items from a node. That function cancels an attempt that is stale.
+func (r listRead) loader(ctx context.Context) keystate.ItemLoader {
+	return func(generation string, start, limit int) ([]string, error) {
+		a := r.task.action
+		res, err := r.send(ctx, &limpetv1.LoadItemsRequest{
+			TaskRunId: a.GetTaskRunExternalId(), Attempt: a.GetRetryCount(), Proof: a.GetJobRunId(),
+			List: r.name, Generation: generation, Start: int64(start), Limit: int32(limit),
+		})
+		switch count := len(res.GetItems()); {
+		case err != nil:
+			return nil, cmp.Or(context.Cause(ctx), fmt.Errorf("limpet: %w", explainOldCluster(err)))
+		case res.GetIsStale():
+			r.task.execution.discardsResult.Store(true)
+			r.task.worker.takeBack(r.task.execution, ErrCancelled)
+			return nil, ErrCancelled
+		case count == 0 || count > limit:
+			return nil, fmt.Errorf("limpet: a node has sent %d items of the list %q: must be from 1 to %d", count, r.name, limit)
+		}
+		return res.GetItems(), r.compactItems(res.GetItems())
+	}
+}
+
+// send repeats a request until a node accepts or rejects it, ctx ends, or the method or hook returns.
+func (r listRead) send(ctx context.Context, request *limpetv1.LoadItemsRequest) (res *limpetv1.LoadItemsResponse, err error) {
+	var b backoff
+	for {
+		err = r.task.worker.client.call(ctx, fmt.Sprintf("read the list %q", r.name), func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+			if err = r.checkScope(); err == nil {
+				res, err = limpetv1.NewMemberClient(conn).LoadItems(ctx, request)
+			}
+			return err
+		})
+		if status.Code(err) != codes.ResourceExhausted || !b.wait(ctx) {
+			return res, err
+		}
+	}
+}
+
+// compactItems checks the JSON in the answer of a node and removes its white space, because package keystate relies on both.
+func (id listID) compactItems(texts []string) error {
+	var compact bytes.Buffer
+	for i, text := range texts {
+		compact.Reset()
+		if err := json.Compact(&compact, []byte(text)); err != nil {
+			return fmt.Errorf("limpet: a node has sent invalid JSON for the list %q: %w", id.name, err)
+		}
+		if compact.Len() < len(text) {
+			texts[i] = compact.String()
+		}
+	}
+	return nil
+}
+
+// decodeItems decodes the items from the position start on. The result is never nil, like a slice in a state.
+func decodeItems[T any](id listID, start int, texts []string) ([]T, error) {
+	items := make([]T, len(texts))
+	for i, text := range texts {
+		if err := id.decodeItem(start+i, text, &items[i]); err != nil {
+			return nil, err
+		}
+	}
+	return items, nil
+}
+
+func (id listID) decodeItem(position int, text string, pointer any) error {
+	if err := keystate.DecodeItem(text, reflect.ValueOf(pointer).Elem(), id.name, position); err != nil {
+		return &StateError{CodeBadState, fmt.Sprintf("item %d in the list %q of %s %q doesn't fit its type: %v", position, id.name, id.class, id.key, err)}
+	}
+	return nil
+}

@@ -1,0 +1,392 @@
+package limpet_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/client/limpettest"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+)
+
+// tests/contract/test_lists.py has the behaviour that all languages share.
+
+type diaryEntry struct {
+	Tags  []string `json:"tags"`
+	Data  []byte   `json:"data"`
+	Extra any      `json:"extra"`
+}
+
+type diaryBase struct {
+	limpet.Stored[chatMemory]
+
+	Lines limpet.StoredList[string] `json:"lines,omitempty"`
+}
+
+type diary struct {
+	diaryBase
+
+	Entries limpet.StoredList[diaryEntry]
+	service *diaryService
+}
+
+func (d *diary) Save(ctx limpet.Context) error     { return d.service.step(ctx, "save", "") }
+func (d *diary) Rollback(ctx limpet.Context) error { return d.service.step(ctx, "rollback", "") }
+
+// diaryService is the stored class "diary" with the key "k".
+type diaryService struct {
+	*counterService
+
+	cluster      *limpettest.Cluster
+	write, peek  *limpet.Method[struct{}, struct{}]
+	diary        *diary // the latest instance
+	loadedRanges []string
+	// around replaces the requests for lists, and the commits.
+	around func(request, reply any, send func() error) error
+}
+
+func startDiary(t *testing.T) *diaryService {
+	t.Helper()
+	s := &diaryService{counterService: newCounterService(t), around: func(_, _ any, send func() error) error { return send() }}
+	s.cluster = limpettest.New(t, s.logOption(), intercept(func(request, reply any, send func() error) error {
+		switch r := request.(type) {
+		case *limpetv1.LoadItemsRequest:
+			s.mu.Lock()
+			s.loadedRanges = append(s.loadedRanges, fmt.Sprintf("%d+%d", r.GetStart(), r.GetLimit()))
+			s.mu.Unlock()
+		case *limpetv1.ReadListRequest, *limpetv1.CommitCallRequest:
+		default:
+			return send()
+		}
+		return s.around(request, reply, send)
+	}))
+	class := limpet.NewClass(s.cluster.Client(), "diary", func() *diary { s.diary = &diary{service: s}; return s.diary }, limpet.ClassOptions{})
+	method := func(_ *diary, ctx limpet.Context, none struct{}) (struct{}, error) {
+		return none, s.step(ctx, ctx.TaskName(), "")
+	}
+	s.write, s.peek = limpet.NewMethod(class, "write", method), limpet.NewMethod(class, "peek", method, limpet.WithShared())
+	s.cluster.StartWorker(limpet.WithClasses(class))
+	return s
+}
+
+// run executes an action in an ordinary method.
+func (s *diaryService) run(action func(limpet.Context) error) error {
+	s.on("write", action)
+	_, err := s.write.Call(s.t.Context(), "k", struct{}{})
+	return err
+}
+
+func (s *diaryService) add(lines ...string) {
+	s.t.Helper()
+	wantNoError(s.t, s.run(func(ctx limpet.Context) error { return s.diary.Lines.Append(ctx, lines...) }))
+}
+
+func (s *diaryService) release() {
+	s.t.Helper()
+	wantNoError(s.t, s.cluster.Release("diary", "k"))
+}
+
+// expectLast returns an action that compares the latest n lines.
+func (s *diaryService) expectLast(n int, want ...string) func(limpet.Context) error {
+	return func(ctx limpet.Context) error {
+		got, err := s.diary.Lines.Last(ctx, n)
+		if err == nil && !slices.Equal(got, want) {
+			s.t.Errorf("got the lines %.10q, want %.10q", got, want)
+		}
+		return err
+	}
+}
+
+// wantLoads runs an action, and compares the ranges that the worker has requested since the previous comparison.
+func (s *diaryService) wantLoads(action func(limpet.Context) error, want ...string) {
+	s.t.Helper()
+	if wantNoError(s.t, s.run(action)); !slices.Equal(s.loadedRanges, want) {
+		s.t.Errorf("got requests for the items %v, want %v", s.loadedRanges, want)
+	}
+	s.loadedRanges = nil
+}
+
+func numberedLines(count, bytes int) (lines []string) {
+	for i := range count {
+		lines = append(lines, fmt.Sprintf("%-*d", bytes-len(`""`), i))
+	}
+	return lines
+}
+
+func TestListRequestsOnlyItemsThatAreNotCached(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s, lines := startDiary(t), numberedLines(1500, 10)
+		last := func(n int) func(limpet.Context) error { return s.expectLast(n, lines[max(0, len(lines)-n):]...) }
+		s.add(lines[:1400]...)
+		s.add(lines[1400:]...)
+		s.wantLoads(last(1000))
+		s.wantLoads(last(math.MaxInt), "0+500")
+		s.wantLoads(last(1001), "499+1")
+		s.release()
+		s.wantLoads(last(0))
+		s.wantLoads(func(ctx limpet.Context) error {
+			for range s.diary.Lines.All(ctx) {
+				break
+			}
+			for _, err := range s.diary.Lines.All(ctx) {
+				wantNoError(t, err)
+			}
+			_, beyondEnd := s.diary.Lines.Read(ctx, math.MaxInt, math.MaxInt)
+			_, err := s.diary.Lines.Read(ctx, 1490, 9)
+			return errors.Join(beyondEnd, err)
+		}, "0+1000", "0+1000", "1000+500", "1490+9")
+		s.wantLoads(last(50), "1450+50")
+		s.wantLoads(last(60), "1440+10")
+		s.wantLoads(last(60))
+
+		lines = numberedLines(257, 1024)
+		s.add(lines...)
+		s.wantLoads(last(257), "1500+1")
+		lines = append(lines, strings.Repeat("x", 256<<10), "small")
+		s.add(lines[257:]...)
+		s.wantLoads(last(3), "1756+2")
+	})
+}
+
+type newerEntry struct {
+	Mood string `json:"mood"`
+}
+
+func (e *newerEntry) SetDefaults() { e.Mood = "calm" }
+
+func TestItemsFollowTheRulesOfTheState(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := startDiary(t)
+		var sent []string
+		s.around = func(request, _ any, send func() error) error {
+			if r, ok := request.(*limpetv1.CommitCallRequest); ok {
+				sent = r.GetCommit().GetChanges()[0].GetItems()
+			}
+			return send()
+		}
+		wantNoError(t, s.run(func(ctx limpet.Context) error {
+			entry := diaryEntry{Tags: []string{"<a>"}, Data: []byte{255}}
+			wantNoError(t, s.diary.Entries.Append(ctx, entry, diaryEntry{}))
+			read, err := s.diary.Entries.Last(ctx, 2)
+			entry.Tags[0], read[0].Tags[0] = "changed", "changed"
+			for _, unfit := range []any{math.NaN(), 1, "\xff", &s.diary.Lines} {
+				wantText(t, fmt.Sprint(s.diary.Entries.Append(ctx, entry, diaryEntry{Extra: unfit})), `"Entries"`, "items.1.extra")
+			}
+			return err
+		}))
+		want := []string{`{"tags":["<a>"],"data":{"$limpet.bytes":"/w=="},"extra":null}`, `{"tags":[],"data":{"$limpet.bytes":""},"extra":null}`}
+		if !slices.Equal(sent, want) {
+			t.Errorf("got the items %v, want %v", sent, want)
+		}
+		wantCode(t, s.run(func(ctx limpet.Context) error { return s.diary.Lines.Append(ctx, "\xff") }), limpet.CodeBadState)
+		page, err := limpet.ReadList[newerEntry](t.Context(), s.cluster.Client(), "diary", "k", "Entries", 1, 0)
+		if !slices.Equal(page.Items, []newerEntry{{"calm"}}) || page.Length != 2 {
+			t.Errorf("got the page %v and the error %v", page, err)
+		}
+		_, err = limpet.ReadList[map[string]chatMemory](t.Context(), s.cluster.Client(), "diary", "k", "Entries", 1, 0)
+		if unfit, ok := errors.AsType[*limpet.StateError](err); !ok || !strings.Contains(unfit.Message, "Entries.1.") {
+			t.Errorf("got the error %v, want a StateError with the path", err)
+		}
+	})
+}
+
+func declarationError[T any, P interface {
+	*T
+	limpet.Stateful
+}](c *limpet.Client) string {
+	class := limpet.NewClass(c, "bad", func() P { return new(T) }, limpet.ClassOptions{})
+	_, err := limpet.NewWorker(c, "w", limpet.WithClasses(class))
+	return fmt.Sprint(err)
+}
+
+func TestInvalidDeclarationsOfLists(t *testing.T) {
+	type (
+		list      = limpet.StoredList[int]
+		part      struct{ A list }
+		notStored struct {
+			limpet.Instance
+			part
+		}
+		pointer struct {
+			diaryBase
+			A *list
+		}
+		inPointer struct {
+			diaryBase
+			*part
+		}
+		unexported struct {
+			diaryBase
+			_ list
+		}
+		sameName struct {
+			diaryBase
+			A list `json:"lines"`
+		}
+		tooMany struct {
+			diaryBase
+			A, B, C, D, E, F, G, H, I, J, K, L, M, N, O, P list
+		}
+		inState struct{ limpet.Stored[part] }
+	)
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := limpettest.New(t).Client()
+		wantText(t, declarationError[notStored](c), "embed limpet.Stored")
+		wantText(t, declarationError[pointer](c), "is a pointer")
+		wantText(t, declarationError[inPointer](c), "embedded pointer")
+		wantText(t, declarationError[unexported](c), "must be exported")
+		wantText(t, declarationError[sameName](c), `"lines"`)
+		wantText(t, declarationError[tooMany](c), "17 lists")
+		wantText(t, declarationError[inState](c), "state.A", "beside limpet.Stored")
+	})
+}
+
+func TestMisusedListLosesNothingSilently(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := startDiary(t)
+		s.add("a")
+		wantCode(t, s.run(func(limpet.Context) error { s.diary.Lines = limpet.StoredList[string]{}; return nil }), limpet.CodeBadState, "Clear")
+		wantCode(t, s.run(func(ctx limpet.Context) error { return new(diary).Lines.Append(ctx, "x") }), limpet.CodeCrash, "no worker has loaded")
+		wantNoError(t, s.run(s.expectLast(9, "a")))
+		closed := s.diary
+		s.release()
+		wantNoError(t, s.run(func(method limpet.Context) error {
+			wantText(t, fmt.Sprint(closed.Lines.Clear(method)), "another instance")
+			for _, ctx := range []context.Context{method, t.Context()} {
+				var errs []error
+				for _, err := range closed.Lines.All(ctx) {
+					errs = append(errs, err)
+				}
+				wantText(t, fmt.Sprint(errs), "ReadList")
+			}
+			return nil
+		}))
+	})
+}
+
+func TestUndeclaredListsCountTowardsTheLimit(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := startDiary(t)
+		s.around = func(request, _ any, send func() error) error {
+			if r, ok := request.(*limpetv1.CommitCallRequest); ok && r.GetCommit().GetBaseVersion() == "" {
+				for _, name := range numberedLines(limpetv1.MaxKeyLists-1, 5) {
+					r.Commit.Changes = append(r.Commit.Changes, &limpetv1.FieldChange{Name: name, Operation: limpetv1.FieldChange_APPEND_ITEMS, Items: []string{"1"}})
+				}
+			}
+			return send()
+		}
+		s.add("a")
+		s.release()
+		s.add("b")
+		wantCode(t, s.run(func(ctx limpet.Context) error { return s.diary.Entries.Append(ctx, diaryEntry{}) }), limpet.CodeStateLimit, "17 lists")
+		wantNoError(t, s.run(func(ctx limpet.Context) error {
+			err := errors.Join(s.diary.Lines.Clear(ctx), s.diary.Entries.Append(ctx, diaryEntry{}))
+			wantText(t, fmt.Sprint(s.diary.Lines.Append(ctx, "c")), "17 lists")
+			return err
+		}))
+	})
+}
+
+func TestHooksSeeOnlyItemsThatHaveCounted(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := startDiary(t)
+		s.on("rollback", s.expectLast(9, "a"))
+		s.on("save", s.expectLast(9, "a"), s.expectLast(9, "a"), s.expectLast(9, "a"), s.expectLast(9))
+		s.add("a")
+		s.release()
+		refusesCommits := true
+		s.around = func(request, _ any, send func() error) error {
+			if _, isCommit := request.(*limpetv1.CommitCallRequest); isCommit && refusesCommits {
+				return status.Error(codes.InvalidArgument, "injected")
+			}
+			return send()
+		}
+		appendInVain := func() {
+			wantCode(t, s.run(func(ctx limpet.Context) error { return s.diary.Lines.Append(ctx, "x") }), limpet.CodeCrash, "injected")
+		}
+		appendInVain()
+		appendInVain()
+		s.release()
+		s.wantSteps("write , save , write , rollback , write , save ")
+		for _, refusesCommits = range []bool{true, false} {
+			_ = s.run(func(ctx limpet.Context) error { return s.diary.Lines.Clear(ctx) }) // Save checks the outcome
+			s.release()
+		}
+	})
+}
+
+func TestReadOfItemsOutlastsFailuresOfNodes(t *testing.T) {
+	testkit.Within(t, 5*time.Second, func(t *testing.T) {
+		s := startDiary(t)
+		s.add("a")
+		s.release()
+		failures := []codes.Code{codes.Unimplemented, codes.ResourceExhausted, codes.Unavailable}
+		s.around = func(_, _ any, send func() error) error {
+			if len(failures) == 0 {
+				return send()
+			}
+			defer func() { failures = failures[1:] }()
+			return status.Error(failures[0], "injected")
+		}
+		_, err := limpet.ReadList[string](t.Context(), s.cluster.Client(), "diary", "k", "lines", 0, 0)
+		wantText(t, fmt.Sprint(err), "too old")
+		s.wantLoads(s.expectLast(1, "a"), "0+1", "0+1", "0+1")
+	})
+}
+
+func TestReadListBeginsAgainInANewGeneration(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := startDiary(t)
+		s.add("a", "b")
+		replace := sync.OnceValue(func() error {
+			return s.run(func(ctx limpet.Context) error {
+				return errors.Join(s.diary.Lines.Clear(ctx), s.diary.Lines.Append(ctx, "c", "d", "e"))
+			})
+		})
+		s.around = func(_, reply any, send func() error) error {
+			err := send()
+			if page, ok := reply.(*limpetv1.ReadListResponse); ok {
+				page.Items, err = page.GetItems()[:1], replace()
+			}
+			return err
+		}
+		page, err := limpet.ReadList[string](t.Context(), s.cluster.Client(), "diary", "k", "lines", 0, 2)
+		if fmt.Sprint(page.Items) != "[c d]" || page.Length != 3 {
+			t.Errorf("got the page %v and the error %v", page, err)
+		}
+	})
+}
+
+func TestGoroutinesAndSharedCallsUseAListTogether(t *testing.T) {
+	const goroutines = 8
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := startDiary(t)
+		s.add("a")
+		s.release()
+		s.on("peek", slices.Repeat([]func(limpet.Context) error{s.expectLast(99, "a")}, goroutines)...)
+		wantNoError(t, s.run(func(ctx limpet.Context) error {
+			for range goroutines {
+				go func() {
+					_, sharedErr := s.peek.Start(t.Context(), "k", struct{}{})
+					_, err := s.diary.Lines.Last(ctx, 99)
+					wantNoError(t, errors.Join(sharedErr, err, s.diary.Lines.Append(ctx, "b", "c")))
+				}()
+			}
+			synctest.Wait()
+			return nil
+		}))
+		wantNoError(t, s.run(s.expectLast(99, strings.Split("a"+strings.Repeat("bc", goroutines), "")...)))
+	})
+}
