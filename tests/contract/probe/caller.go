@@ -29,6 +29,7 @@ type request struct {
 	Calls          []request       `json:"calls,omitempty"`
 	Prefix         string          `json:"prefix,omitempty"`
 	After          string          `json:"after,omitempty"`
+	Start          int             `json:"start,omitempty"`
 	Limit          int             `json:"limit,omitempty"`
 	WithCalls      bool            `json:"with_calls,omitempty"`
 	Watcher        int             `json:"watcher,omitempty"`
@@ -102,6 +103,8 @@ func (c *caller) answer(ctx context.Context, r request) (any, error) {
 	case "state":
 		state, exists, err := limpet.ReadState[storedState](ctx, c.client, qualify(r.Class), r.Key)
 		return map[bool]any{true: state}[exists], err
+	case "list":
+		return limpet.ReadList[string](ctx, c.client, qualify(r.Class), r.Key, r.Name, r.Start, r.Limit)
 	case "delete":
 		return c.client.DeleteKey(ctx, qualify(r.Class), r.Key)
 	case "keys":

@@ -24,6 +24,9 @@ type storedState struct {
 type storedProbe struct {
 	limpet.Stored[storedState]
 
+	Lines limpet.StoredList[string] `json:"lines"`
+	Notes limpet.StoredList[string] `json:"notes"`
+
 	client  *limpet.Client
 	version *int
 }
@@ -94,13 +97,16 @@ func (p *storedProbe) peek(ctx limpet.Context, steps []step) (storedResult, erro
 	return p.runOn(ctx, state, steps)
 }
 
-func (p *storedProbe) runOn(ctx limpet.Context, state *storedState, steps []step) (storedResult, error) {
-	out := storedResult{Version: p.version}
-	runner := stepRunner[storedResult]{
+func (p *storedProbe) runner(state *storedState) stepRunner[storedResult] {
+	return stepRunner[storedResult]{
 		probe: p.plain(), values: func(r *storedResult) *[]string { return &r.Values },
 		do: func(ctx limpet.Context, s step, out *storedResult) error { return p.do(ctx, state, s, out) },
 	}
-	if err := runner.executeAll(ctx, steps, &out); err != nil {
+}
+
+func (p *storedProbe) runOn(ctx limpet.Context, state *storedState, steps []step) (storedResult, error) {
+	out := storedResult{Version: p.version}
+	if err := p.runner(state).executeAll(ctx, steps, &out); err != nil {
 		return storedResult{}, err
 	}
 	out.Lines = state.Lines
@@ -160,6 +166,8 @@ func (p *storedProbe) do(ctx limpet.Context, state *storedState, s step, out *st
 		return errors.Join(err, newCaller[json.RawMessage, result](p.client, *s.Call).SetTimerAt(ctx, name, at, s.Call.Argument))
 	case "cancel-timer":
 		return p.CancelTimer(ctx, s.Text)
+	case "list":
+		return p.useList(ctx, state, s, out)
 	case "destroy":
 		return p.Destroy(ctx)
 	case "publish":
