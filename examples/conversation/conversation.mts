@@ -1,10 +1,11 @@
 import { openai } from '@ai-sdk/openai';
 import type { LanguageModelV3, LanguageModelV3CallOptions, LanguageModelV3StreamPart } from '@ai-sdk/provider';
 import { type ModelMessage, simulateReadableStream, stepCountIs, streamText, tool, wrapLanguageModel } from 'ai';
-import { App, AppError, StepInterrupted, Stored, step, stepId } from 'limpet';
+import { App, AppError, StepInterrupted, Stored, StoredList, step, stepId } from 'limpet';
 import { z } from 'zod';
 
 const bankUrl = process.env.BANK_URL ?? 'http://127.0.0.1:8200';
+const recent = 20; // the number of entries that the model gets, and that the page loads at a time
 
 type Choice = { id: string; approved: boolean };
 type Read = (model: LanguageModelV3, params: LanguageModelV3CallOptions) => Promise<LanguageModelV3StreamPart[]>;
@@ -30,7 +31,30 @@ async function pay(dollars: number) {
   return `wasn't confirmed. Don't repeat it, but ask the bank about ${stepId()}`;
 }
 
-class Conversation extends Stored<{ messages: ModelMessage[]; lines: object[] }> {
+/** A reminder or a whole turn, so the model never gets a tool's result without its call. */
+type Entry = { messages: ModelMessage[]; reminder?: string };
+
+function linesOf({ messages, reminder }: Entry) {
+  if (reminder !== undefined) return [{ role: 'reminder', text: reminder }];
+  const lines: { role: string; text: string }[] = [];
+  let answer = '';
+  for (const { role, content } of messages) {
+    if (typeof content === 'string') {
+      lines.push({ role, text: content });
+      continue;
+    }
+    for (const part of content) {
+      if (part.type === 'text') answer += part.text;
+      if (part.type === 'tool-result' && part.toolName === 'refund' && part.output.type === 'text') {
+        lines.push({ role: 'bank', text: part.output.value });
+      }
+    }
+  }
+  return [...lines, { role: 'assistant', text: answer }];
+}
+
+class Conversation extends Stored<object> {
+  history = new StoredList<Entry>();
   #answering?: string;
   /** Stop ends only the waits in #read and #approve, so it never abandons a payment. */
   #stop = new AbortController();
@@ -40,11 +64,12 @@ class Conversation extends Stored<{ messages: ModelMessage[]; lines: object[] }>
     this.#answering = this.runId;
     this.#stop = new AbortController();
     this.#questions.clear();
-    await this.stream({ question: this.#add('user', text) });
-    this.state.messages.push({ role: 'user', content: text });
+    await this.stream({ question: text });
+    const question: ModelMessage = { role: 'user', content: text };
+    const earlier = (await this.history.last(recent)).flatMap(({ messages }) => messages);
     const run = streamText({
       model: stepModel(openai.chat('gpt-4o'), (model, params) => this.#read(model, params)),
-      messages: this.state.messages,
+      messages: [...earlier, question],
       tools: {
         set_reminder: tool({
           inputSchema: z.object({ seconds: z.int().positive(), text: z.string() }),
@@ -59,8 +84,7 @@ class Conversation extends Stored<{ messages: ModelMessage[]; lines: object[] }>
       abortSignal: this.signal,
     });
     for await (const part of run.fullStream) if (part.type === 'error') throw part.error;
-    this.state.messages.push(...(await run.response).messages);
-    this.#add('assistant', (await run.steps).map(({ text }) => text).join(''));
+    this.#add({ messages: [question, ...(await run.response).messages] });
   }
 
   /** Returns the decision when its step has stored it. The first click counts. */
@@ -74,12 +98,16 @@ class Conversation extends Stored<{ messages: ModelMessage[]; lines: object[] }>
     if (runId === this.#answering) this.#stop.abort();
   }
 
-  show() {
-    return { lines: this.state.lines, cursor: this.cursor };
+  /** Returns the latest lines. For older lines, pass the result's `start` as `before`. */
+  async show(before?: number | null) {
+    const end = before ?? this.history.length;
+    const start = Math.max(0, end - recent);
+    const lines = (await this.history.read(start, end - start)).flatMap(linesOf);
+    return { lines, start, cursor: this.cursor };
   }
 
   remind(text: string) {
-    this.#add('reminder', text);
+    this.#add({ messages: [], reminder: text });
   }
 
   async #setReminder(callId: string, seconds: number, text: string) {
@@ -98,7 +126,7 @@ class Conversation extends Stored<{ messages: ModelMessage[]; lines: object[] }>
         outcome = `may have been paid. Don't repeat it, but ask the bank about ${error.stepId}`;
       }
     }
-    return this.#add('bank', `The refund of $${dollars} ${outcome}.`);
+    return `The refund of $${dollars} ${outcome}.`;
   }
 
   async #approve(name: string, text: string) {
@@ -147,20 +175,19 @@ class Conversation extends Stored<{ messages: ModelMessage[]; lines: object[] }>
     }
   }
 
-  #add(role: string, text: string) {
-    this.state.lines.push({ role, text });
-    this.publish({ role, text });
-    return text;
+  #add(entry: Entry) {
+    this.history.append(entry);
+    for (const line of linesOf(entry)) this.publish(line);
   }
 }
 
 export const app = new App();
 export const conversations = app.stateful(Conversation, {
-  state: { messages: [], lines: [] },
+  state: {},
   methods: {
     say: { input: z.string(), timeout: '1h' },
     decide: { input: z.object({ id: z.string(), approved: z.boolean() }), shared: true },
     stop: { input: z.string(), shared: true },
-    show: { shared: true },
+    show: { input: z.int().nonnegative().nullish(), shared: true },
   },
 });
