@@ -25,8 +25,10 @@ from limpet._errors import (
     StepInterrupted,
 )
 from limpet._instances._steps import step, step_id
+from limpet._read_list import ListPage, read_list
 from limpet._stateful import Stateful
 from limpet._stored import Stored, delete_key, list_keys, read_state
+from limpet._stored_list import StoredList
 from limpet._task import Chunk, InstanceInfo, Update, current_call_id
 from limpet._threads import to_thread
 from limpet._tickets import create_ticket, current_user
@@ -42,12 +44,14 @@ __all__ = [
     "ClusterError",
     "HookError",
     "InstanceInfo",
+    "ListPage",
     "NonRetryableError",
     "RetryAfterError",
     "StateError",
     "Stateful",
     "StepInterrupted",
     "Stored",
+    "StoredList",
     "Update",
     "Updates",
     "Worker",
@@ -59,6 +63,7 @@ __all__ = [
     "delete_key",
     "list_keys",
     "method",
+    "read_list",
     "read_state",
     "start",
     "step",

@@ -14,6 +14,7 @@ from limpet._declare import Class, find_methods
 from limpet._state._state_type import StateType
 from limpet._stateful import Stateful
 from limpet._stored import Stored, find_state_annotation
+from limpet._stored_list import find_lists
 from limpet._worker import Label, Lifespan, Worker
 
 if TYPE_CHECKING:
@@ -145,6 +146,7 @@ class App:
                 _options.boolean(f"evict of {title}", evict),
                 _options.choice(f"on_stop of {title}", on_stop, get_args(OnStop)) == "keep_until_idle",
                 _options.whole_number(f"version of {title}", version, 0, 2**31 - 1),
+                find_lists(owner),
             )
             # A notebook defines a class again when its cell runs again.
             if (earlier := self._classes.get(cls.name)) and not _is_redefinition(earlier.type, owner):

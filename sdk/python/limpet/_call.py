@@ -79,7 +79,10 @@ class Transport(Protocol):
     def chunks(self, run_id: str) -> AsyncGenerator[Chunk, None]: ...
 
     async def read_state(self, cls: Class, key: str) -> dict[str, bytes] | None:
-        """Returns the stored fields of a key, or None if it has neither state nor timers."""
+        """Returns the stored fields of a key, or None if it has no stored data."""
+
+    async def read_list(self, cls: Class, key: str, name: str, start: int, limit: int) -> tuple[list[bytes], int, str]:
+        """Returns a page that can end early, and the length and the generation of the list."""
 
     async def delete_key(self, cls: Class, key: str) -> bool: ...
 

@@ -17,6 +17,7 @@ from limpet._base._generics import TypeArguments, arguments_of, substitute
 from limpet._base._values import ChangedValueError, Codec, Encoded, explain
 from limpet._errors import BadArgumentError, NonRetryableError
 from limpet._state._state_type import StateType
+from limpet._state._step_type import StepType
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
@@ -279,6 +280,7 @@ class Class:
     evicts: bool = True
     keeps_until_idle: bool = False
     version: int = 0
+    list_types: dict[str, StepType] = field(default_factory=dict, repr=False)  # of the items of each stored list
 
     def workflow_name(self, method: Method) -> str:
         return f"{self.name}.{method.name.lower()}"

@@ -54,14 +54,14 @@ class Stored(Stateful, Generic[S]):
 
     @state.setter
     def state(self, value: S) -> None:
-        _state_in_method(self, "replace the state").ownership.value = value
+        state_in_method(self, "replace the state").ownership.value = value
 
     def timer(self, name: str, *, after: _options.Duration | None = None, at: datetime | None = None) -> Any:
         """Sets a timer that calls a method of this key: `self.timer("nudge", after="10m").remind(text)`.
 
         It replaces a timer with the same name. Without `after` and `at`, it is due as soon as this call has completed.
         """
-        state, name = _state_in_method(self, "set a timer"), _options.text("the name of the timer", name)
+        state, name = state_in_method(self, "set a timer"), _options.text("the name of the timer", name)
         if after is not None and at is not None:
             raise ValueError(f"the timer {name!r} has both after and at: pass only one")
         when = (
@@ -75,7 +75,7 @@ class Stored(Stateful, Generic[S]):
 
     def cancel_timer(self, name: str) -> Awaitable[None]:
         """Removes a timer if it exists, also if it is due and its call waits."""
-        _state_in_method(self, "cancel a timer").timers[_options.text("the name of the timer", name)] = None
+        state_in_method(self, "cancel a timer").timers[_options.text("the name of the timer", name)] = None
         return Done()
 
     def publish(self, event: Any) -> Awaitable[None]:
@@ -83,7 +83,7 @@ class Stored(Stateful, Generic[S]):
 
         A call can publish 250 events with 256 KiB together. Beyond that, it raises `StateError`.
         """
-        _state_in_method(self, "publish an event").publish(encode_event(event))
+        state_in_method(self, "publish an event").publish(encode_event(event))
         return Done()
 
     @property
@@ -99,11 +99,11 @@ class Stored(Stateful, Generic[S]):
         return f"{prefix}.{int(number) + (0 if scope.is_shared else len(self._limpet_state.events))}"
 
     def destroy(self) -> Awaitable[None]:
-        """Deletes the state, the timers and the earlier events of this key. The events of this call are kept.
+        """Deletes the state, lists, timers and earlier events of this key. The events of this call are kept.
 
-        `state` has its defaults at once. The instance is closed.
+        `state` has its defaults at once, and the lists are empty. The instance is closed.
         """
-        _state_in_method(self, "destroy the key").destroy()
+        state_in_method(self, "destroy the key").destroy()
         return Done()
 
     async def rollback(self) -> None:
@@ -129,7 +129,7 @@ def _method_scope(instance: Stored[Any], action: str) -> Scope:
     return scope
 
 
-def _state_in_method(instance: Stored[Any], action: str) -> KeyState:
+def state_in_method(instance: Stored[Any], action: str) -> KeyState:
     scope = _method_scope(instance, action)
     if isinstance(scope, StepScope):
         raise StateError(
@@ -167,7 +167,7 @@ class _TimerTarget:
                 method.decode_argument(envelope)
             except BadArgumentError as error:
                 raise TypeError(f"the timer {self._name!r} has an {error}") from None
-            state = _state_in_method(self._instance, "set a timer")
+            state = state_in_method(self._instance, "set a timer")
             state.timers[self._name] = Timer(self._when, name.lower(), envelope)
             return Done()
 
@@ -207,13 +207,13 @@ def prepare_read(
 
 
 async def read_state(cls: type[Stored[S]], key: str | int, /) -> S | None:
-    """Returns the state after all completed calls of a key, or None if it has neither state nor timers."""
+    """Returns the state after all completed calls of a key, or None if it has no stored data."""
     _, reading, decode = prepare_read(cls, key)
     return cast(S | None, decode(await reading))
 
 
 async def delete_key(cls: type[Stored[Any]], key: str | int, /) -> bool:
-    """Deletes the state and the timers of a key, even if they are unreadable, and returns whether it had any.
+    """Deletes the state, lists and timers of a key, even if they are unreadable, and returns whether it had any.
 
     Like `limpet key delete`, it needs the role operate. It takes effect at once, also if a calling method fails later.
     """

@@ -14,6 +14,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 from limpet._base._times import CallTimes
 from limpet._declare import Class, Method
 from limpet._state._key_state import Commit, KeyState, StateView
+from limpet._state._lists import Lists
 
 
 @dataclass(frozen=True, repr=False)
@@ -119,8 +120,11 @@ class Task(Protocol):
     async def renew_fence(self, fence: int) -> int:
         """Returns a higher fence for the key, or the given one if the cluster is too old to renew fences."""
 
-    async def load_state(self) -> tuple[str, dict[str, bytes]]:
-        """Returns the current version and the fields of the key's state. `stored_version` and `cursor` follow."""
+    async def load_state(self) -> tuple[str, dict[str, bytes], Lists]:
+        """Returns the current version, fields and lists of the key. `stored_version` and `cursor` follow."""
+
+    async def load_items(self, name: str, generation: str, start: int, limit: int) -> list[bytes] | None:
+        """Returns 1 to `limit` committed items of a list. If the attempt is over, it cancels it and returns None."""
 
     def attach_commit(self, commit: Commit) -> Callable[[], Awaitable[object]]:
         """Adds a commit to the completion. The result waits until the cluster has applied or ignored it."""

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any, Generic, ParamSpec, Self, TypeVar, cast
 
-from limpet import _call, _stored, _tickets, _watch
+from limpet import _call, _read_list, _stored, _tickets, _watch
 from limpet._base import _options
 from limpet._cluster._executor import is_in_worker_loop
 from limpet._task import Chunk, InstanceInfo, Update
@@ -18,6 +18,7 @@ __all__ = [
     "create_ticket",
     "delete_key",
     "list_keys",
+    "read_list",
     "read_state",
     "start",
     "watch",
@@ -126,6 +127,14 @@ def read_state(cls: type[_stored.Stored[R]], key: str | int, /) -> R | None:
     """Like `limpet.read_state`."""
     transport, reading, decode = _stored.prepare_read(cls, key)
     return cast(R | None, decode(_wait(transport, reading)))
+
+
+def read_list(
+    cls: type[_stored.Stored[Any]], key: str | int, name: str, /, start: int = 0, limit: int = 100
+) -> _read_list.ListPage:
+    """Like `limpet.read_list`."""
+    transport, reading, decode = _read_list.prepare_read(cls, key, name, start, limit)
+    return decode(_wait(transport, reading))
 
 
 def delete_key(cls: type[_stored.Stored[Any]], key: str | int, /) -> bool:

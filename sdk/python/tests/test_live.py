@@ -359,7 +359,7 @@ async def test_shared_call_is_no_change_but_prevents_the_sweep() -> None:
 
 async def test_unknown_version_is_read_from_a_node_and_leaves_the_instance_alone() -> None:
     async def load_state() -> Any:
-        return "v2", {"lines": b'["from a node"]'}
+        return "v2", {"lines": b'["from a node"]'}, {}
 
     async def read(self: Any) -> Any:
         return self.state.lines

@@ -228,9 +228,9 @@ def new_attempt(link: Any, **members: Any) -> Attempt:
 
 
 async def test_loaded_state_replaces_the_version_and_the_cursor_of_the_assignment() -> None:
-    attempt = new_attempt(SimpleNamespace(load_state=lambda _: asyncio.sleep(0, ("new", "loaded.7", {"a": b"1"}))))
+    attempt = new_attempt(SimpleNamespace(load_state=lambda _: asyncio.sleep(0, ("new", "loaded.7", {"a": b"1"}, {}))))
     attempt.stored_version, attempt.cursor = "old", "assigned.3"
-    assert await attempt.load_state() == ("new", {"a": b"1"})
+    assert await attempt.load_state() == ("new", {"a": b"1"}, {})
     assert (attempt.stored_version, attempt.cursor) == ("new", "loaded.7")
 
 

@@ -1,4 +1,4 @@
-"""The requests of `limpet.step`, against a gRPC server that gives the answers that a real node rarely gives."""
+"""The requests of steps and lists, against a gRPC server that gives the answers that a real node rarely gives."""
 
 import asyncio
 import contextlib
@@ -14,7 +14,7 @@ import pytest
 from limpet._base._settings import Settings
 from limpet._cluster._executor import Attempt, Executor
 from limpet._instances import _steps
-from limpet._task import StepStatus, open_scope
+from limpet._task import StepStatus, current_scope, open_scope
 from limpet._wire import generated, steps, thread
 from limpet._wire.call_stream import Kind
 from limpet._wire.connection import Code
@@ -43,6 +43,8 @@ class Node:
         assert (request.task_run_id, request.attempt, request.proof) == ("task", 2, "proof")
         if name == "PutStep":
             self.events.append(StepStatus(request.step.status).name)
+        elif name == "LoadItems":
+            self.events.append(f"{request.list} {request.generation} {request.start} {request.limit}")
         else:
             self.events.append("check" if request.only_check else f"load{request.after}")
         outcome = self.script.pop(0) if self.script else {}
@@ -80,7 +82,7 @@ async def in_method(*script: Code | dict[str, Any], max_message: int = 2**22) ->
     """Runs a block as a method, with an open call stream, and with a clock that only `Node.now` moves."""
     node, server = Node(list(script)), grpc.server(ThreadPoolExecutor(4))
     unary = grpc.unary_unary_rpc_method_handler
-    handlers = {name: unary(functools.partial(node.unary, name)) for name in ("LoadSteps", "PutStep")}
+    handlers = {name: unary(functools.partial(node.unary, name)) for name in ("LoadSteps", "PutStep", "LoadItems")}
     for name, handler in (handlers | {"StreamCalls": grpc.stream_stream_rpc_method_handler(node.stream_calls)}).items():
         _, service, method = generated.METHODS[name][0].split("/")
         server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, {method: handler})])
@@ -157,3 +159,16 @@ async def test_step_above_max_message_is_not_sent() -> None:
         with pytest.raises(limpet.StateError, match="max-message is 1000") as caught:
             await limpet.step("a", str, "x" * 1000)
     assert (caught.value.code, node.events) == ("limpet.state_limit", ["load0"])
+
+
+async def test_items_are_requested_until_a_node_answers_or_the_attempt_is_over() -> None:
+    script = Code.UNAVAILABLE, Code.RESOURCE_EXHAUSTED, {"items": ['"é"']}, Code.FAILED_PRECONDITION, {}, STALE
+    async with in_method(*script) as node:
+        task = current_scope().task
+        load = functools.partial(task.load_items, "notes", "v1", 5, 2)
+        assert await load() == ['"é"'.encode()]
+        for _ in range(2):
+            with pytest.raises(limpet.ClusterError, match="'notes'"):
+                await load()
+        assert not task.is_cancelled and await load() is None and task.is_cancelled
+    assert node.events == ["notes v1 5 2"] * 6

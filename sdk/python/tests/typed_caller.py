@@ -37,6 +37,21 @@ class Room(limpet.Stored[Message]):
         return assert_type(self.cursor, str)
 
 
+@app.stateful()
+class Archive(limpet.Stored[Message]):
+    messages = limpet.StoredList(Message)
+    mixed: limpet.StoredList[int | str] = limpet.StoredList(int | str)
+
+    async def add(self, message: Message) -> None:
+        self.messages.append(message)
+        assert_type(await self.messages.last(1), list[Message])
+        assert_type([item async for item in self.mixed], list[int | str])
+        assert_type(await limpet.read_list(Archive, "k", "messages", start=1), limpet.ListPage)
+        self.messages.append("hello")  # type: ignore[arg-type]
+        self.messages[0]  # type: ignore[index]
+        self.messages = []  # type: ignore[assignment]
+
+
 async def right_calls(cluster: FakeCluster) -> None:
     assert_type(await Chat.key("k").say(Message(text="hello")), list[str])
     assert_type(await Chat.key(17, release=True).count(), int)

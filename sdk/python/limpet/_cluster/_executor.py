@@ -36,11 +36,13 @@ from limpet._instances import _failure
 from limpet._instances._instances import Instances
 from limpet._instances._leftovers import FREE_RETRIES
 from limpet._state._key_state import Commit
+from limpet._state._lists import Lists
 from limpet._task import Scope, StepRecord, current_scope
 from limpet._wire import steps, thread
 from limpet._wire.assignment import Assignment, DelayedStarts
 from limpet._wire.call_stream import Kind
 from limpet._wire.link import CANCEL, COMPLETED, FAILED, START, STARTED, Link
+from limpet._wire.lists import load_items
 from limpet._wire.messages import Message, rpc
 
 T = TypeVar("T")
@@ -137,10 +139,17 @@ class Attempt:
     async def renew_fence(self, fence: int) -> int:
         return await thread.on_wire(self.executor.link.renew_fence(self.task_run_id, fence))
 
-    async def load_state(self) -> tuple[str, dict[str, bytes]]:
-        version, cursor, fields = await thread.on_wire(self.executor.link.load_state(self.task_run_id))
+    async def load_state(self) -> tuple[str, dict[str, bytes], Lists]:
+        version, cursor, fields, lists = await thread.on_wire(self.executor.link.load_state(self.task_run_id))
         self.stored_version, self.cursor = version, cursor
-        return version, fields
+        return version, fields, lists
+
+    async def load_items(self, name: str, generation: str, start: int, limit: int) -> list[bytes] | None:
+        loading = load_items(self.executor.link.nodes, self.assignment.action, name, generation, start, limit)
+        items = await thread.on_wire(loading)
+        if items is None and not self.has_ended:
+            self.cancel(_TAKEN_BACK)
+        return items
 
     def attach_commit(self, commit: Commit) -> Callable[[], Awaitable[object]]:
         self.commit, wait = commit.as_message(), self.assignment.report_waiter()

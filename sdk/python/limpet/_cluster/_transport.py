@@ -112,6 +112,12 @@ class ClusterTransport:
         answer = await thread.on_wire(self._client().ask("GetState", space=self._settings.qualify(cls.name), key=key))
         return {one.name: one.value.encode() for one in answer.stored.fields} if answer.HasField("stored") else None
 
+    async def read_list(self, cls: Class, key: str, name: str, start: int, limit: int) -> tuple[list[bytes], int, str]:
+        space = self._settings.qualify(cls.name)
+        asking = self._client().ask("ReadList", space=space, key=key, list=name, start=start, limit=limit)
+        page = await thread.on_wire(asking)
+        return [item.encode() for item in page.items], page.length, page.generation
+
     async def delete_key(self, cls: Class, key: str) -> bool:
         headers = [("limpet-request-id", str(uuid.uuid4()))]  # a repeated request must not delete newer data
         space = self._settings.qualify(cls.name)

@@ -144,6 +144,8 @@ class Hooks:
             state, entry.state, entry.latest_call = entry.state, None, None
             if instance is None:  # a release has given up the instance meanwhile
                 return
+            if state:
+                state.is_closed = True
             try:
                 with self._time_hook("close", task), self.user_code(instance.key, task, is_hook=True):
                     await instance.close()

@@ -13,6 +13,7 @@ from limpet._declare import Class, Method
 from limpet._instances._entries import Entry
 from limpet._instances._hooks import Hooks, Invoke, raise_if_cancelled
 from limpet._state._key_state import KeyState, StateView
+from limpet._state._lists import NO_LISTS
 from limpet._state._ownership import Constants
 from limpet._stored import Stored
 from limpet._task import Task
@@ -41,13 +42,14 @@ class StoredCalls:
         if state and state.adopt(version):
             return None
         fields: dict[str, bytes] = {}
+        lists = NO_LISTS
         reading = Stopwatch()  # counts only if an instance is created
         if state or version:
             # The assignment can be older than the latest commit, so only a node can say that it hasn't counted.
             if state and state.wait_for_report:
                 await state.wait_for_report()
             with reading:
-                version, fields = await task.load_state()
+                version, fields, lists = await task.load_state()
         if state and state.adopt(version):
             return None
         if state and state.can_return_to(version):
@@ -57,7 +59,7 @@ class StoredCalls:
         await self._hooks.drop_for_reload(entry, task, "its stored state was replaced or deleted")
         task.times.load.microseconds += reading.microseconds
         with task.times.load:
-            return KeyState(state_type, self._hooks.title(task.key), version, fields, self._constants)
+            return KeyState(state_type, self._hooks.title(task.key), version, fields, self._constants, lists)
 
     async def call_and_commit(
         self,
@@ -73,9 +75,9 @@ class StoredCalls:
         entry.calls += 1
         if is_reload_due and is_reload_due(entry.instance, entry.calls):
             assert self._class.state_type
-            _, fields = await task.load_state()
+            _, fields, _ = await task.load_state()
             state.ownership.restore(self._class.state_type.decode(fields), {})
-        state.begin_call(entry.instance)
+        state.begin_call(entry.instance, bool(self._class.list_types))
         try:
             output = await self._hooks.run_method(entry, task, method, invoke)
             raise_if_cancelled(task)

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from limpet._errors import StateError
 from limpet._state._container_options import OPTIONS_FIELD
+from limpet._state._lists import NO_LISTS, Lists
 from limpet._state._objects import Places
 from limpet._state._ownership import Ownership
 from limpet._state._read_back import Links, MayLink, ReadBack
@@ -38,6 +39,7 @@ class Snapshot(NamedTuple):
     seen: Fields  # as this code encodes the state that it has read from them
     is_own: bool = False  # true if this instance has written them, and so has already removed renamed fields
     links: Links = ()  # for a rollback
+    lists: Lists = NO_LISTS
 
 
 class Plan(NamedTuple):

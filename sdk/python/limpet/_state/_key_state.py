@@ -11,7 +11,7 @@ change the state in the middle of a method. The object, the copy and the copy be
 Each call of a shared method gets a `StateView` of its own, and never touches these objects.
 
 After a method, `_ownership` separates the state from other keys, `_changes` finds the changes for the commit, and
-`_read_back` makes the object like the state that a reload would return.
+`_read_back` makes the object like the state that a reload would return. `_lists` has the changes of the stored lists.
 """
 
 import contextlib
@@ -36,6 +36,7 @@ from limpet._state._container_options import (
     set_options,
     settle_options,
 )
+from limpet._state._lists import NO_LISTS, CallLists, ListChange, Lists, ListVersion, apply_list_changes
 from limpet._state._objects import Path, Place, Places, name_of, path_of
 from limpet._state._ownership import Constants, Lookout, Ownership
 from limpet._state._read_back import Links, field_of, find_links, may_be_linked_by_load, restore_link
@@ -70,18 +71,21 @@ class Commit(NamedTuple):
     timers: dict[str, Timer | None]  # None cancels a timer
     keep: timedelta | None
     events: Sequence[str] = ()  # as JSON
+    list_changes: Sequence[ListChange] = ()
     is_shared: bool = False
 
     def as_message(self) -> dict[str, Any]:
         if self.is_shared:
             return {"is_shared": True}
-        message = {
+        message: dict[str, Any] = {
             "base_version": self.base_version,
             "version": self.version,
             "destroy": self.destroys,
             "changes": [{"name": name, "operation": how, "value": value} for name, how, value in self.changes],
             "keep_ms": self.keep // _MILLISECOND if self.keep else 0,
         }
+        if self.list_changes:
+            message["changes"] += [change._asdict() for change in self.list_changes]
         if self.timers:
             message["timers"] = [_timer_message(name, timer) for name, timer in self.timers.items() if timer]
             message["cancelled_timers"] = [name for name, timer in self.timers.items() if timer is None]
@@ -107,8 +111,9 @@ class StateView:
     """The private copy of the committed state that one call of a shared method reads, or a step's copy."""
 
     def __init__(
-        self, state_type: StateType, title: str, fields: Fields, seen: Fields | None, lookout: Lookout
+        self, state_type: StateType, title: str, fields: Fields, seen: Fields | None, lookout: Lookout, lists: Lists
     ) -> None:
+        self.lists = lists
         self._type = state_type
         self._title = title
         self._fields = fields
@@ -145,7 +150,13 @@ class StateView:
 
 class KeyState:
     def __init__(
-        self, state_type: StateType, title: str, version: str, fields: Fields, constants: Constants | None = None
+        self,
+        state_type: StateType,
+        title: str,
+        version: str,
+        fields: Fields,
+        constants: Constants | None = None,
+        lists: Lists = NO_LISTS,
     ) -> None:
         self._type = state_type
         self._title = title
@@ -154,7 +165,7 @@ class KeyState:
         self._version_prefix, self._version_numbers = os.urandom(12).hex(), itertools.count()
         try:
             self.ownership = Ownership(title, state_type.decode(fields), self._constants)
-            self._committed = self._snapshot(version, fields)
+            self._committed = self._snapshot(version, fields, lists)
         except StateError as error:
             reason = describe_unreadable(state_type, fields, error)
             raise StateError(f"the stored state of {title} doesn't fit its type: {reason}") from error.__cause__
@@ -176,6 +187,8 @@ class KeyState:
         self.timers: dict[str, Timer | None] = {}
         self.events: list[str] = []
         self._event_bytes = 0
+        self._call_lists: CallLists | None = None  # set while a call runs, if the class has lists
+        self.is_closed = False
         self.wait_for_report: Callable[[], Awaitable[object]] | None = None
         if problem := describe_lost_text(fields, self._committed.seen):
             self.warn_once("text", problem)
@@ -216,19 +229,32 @@ class KeyState:
             return self.copy()
         return found[0]
 
-    def view(self, version: str, fields: Fields | None = None) -> StateView | None:
+    def view(self, version: str, fields: Fields | None = None, lists: Lists = NO_LISTS) -> StateView | None:
         """Returns a view of a version that the cluster has named, or None if its fields are unknown."""
         for snapshot in self._committed, self._pending:
             if snapshot and snapshot.version == version:
-                return StateView(self._type, self._title, snapshot.stored, snapshot.seen, Lookout(self._constants))
+                lookout = Lookout(self._constants)
+                return StateView(self._type, self._title, snapshot.stored, snapshot.seen, lookout, snapshot.lists)
         if version and fields is None:
             return None
-        return StateView(self._type, self._title, fields or {}, None, Lookout(self._constants))
+        return StateView(self._type, self._title, fields or {}, None, Lookout(self._constants), lists)
 
     def view_for_step(self) -> StateView:
         """Returns a view of the state with the changes of the running method."""
         fields = _with_options(self._type.encode(self.value), self._committed.stored)
-        return StateView(self._type, self._title, fields, None, Lookout(self._constants))
+        return StateView(self._type, self._title, fields, None, Lookout(self._constants), NO_LISTS)
+
+    def lists_of_call(self) -> CallLists:
+        """Returns the lists for the running method and its steps."""
+        assert self._call_lists
+        return self._call_lists
+
+    def list_for_hook(self, name: str) -> ListVersion | None:
+        """Returns a list after the latest method. If that commit may not have counted, its cached items are missing."""
+        latest = (self._pending or self._committed).lists.get(name)
+        if latest is None or latest is self._committed.lists.get(name):
+            return latest
+        return ListVersion(latest.generation, latest.length)
 
     def encode_current(self) -> Fields | None:
         """Returns the JSON for `find_change_since`, or None if the method has left the state unreadable for now."""
@@ -262,7 +288,7 @@ class KeyState:
         self._end_draft()
         self._committed = self._restore(self._committed, self._earlier)
         set_options(self.value, self._earlier_options)
-        self._pending, self._cleared = None, None
+        self._pending = self._cleared = self._call_lists = None
         self._retire_copy()
 
     def discard_stray_change(self, culprit: str) -> str | None:
@@ -281,7 +307,9 @@ class KeyState:
             return f"{culprit} has changed {own or name} of {self._title}; this is discarded, as only methods can"
         return None
 
-    def begin_call(self, instance: Any = None) -> None:
+    def begin_call(self, instance: Any = None, has_lists: bool = False) -> None:
+        if has_lists:
+            self._call_lists = CallLists(self._title, self._committed.lists)
         self.timers, self.events, self._event_bytes = {}, [], 0
         self._earlier, self.is_in_call, self._draft = self.ownership.places, True, None
         if self._type.has_options and self._is_used_by_load:
@@ -322,7 +350,8 @@ class KeyState:
 
     def destroy(self) -> None:
         self.ownership.value, self.timers = self._type.decode({}), {}
-        self._cleared = self._snapshot("", {})
+        self._cleared = self._snapshot("", {}, NO_LISTS)
+        self._call_lists = CallLists(self._title, NO_LISTS)
 
     def end_call(self, keep: timedelta | None, instance: Any = None) -> Commit:
         """Returns the commit for a method that has returned. After a `StateError`, the caller must roll back."""
@@ -341,14 +370,18 @@ class KeyState:
         except StateError as error:
             raise StateError(f"the state of {self._title} can't be stored exactly: {error}") from error.__cause__
         self._check_size(stored)
-        version = f"{self._version_prefix}{next(self._version_numbers)}" if changes else ""
-        if changes or self._cleared:
-            self._pending = Snapshot(version, stored, _share(seen, stored), is_own=True, links=links)
+        list_changes, self._call_lists = self._call_lists.find_changes() if self._call_lists else (), None
+        version = f"{self._version_prefix}{next(self._version_numbers)}" if changes or list_changes else ""
+        if version or self._cleared:
+            lists = apply_list_changes(base.lists, list_changes, version) if list_changes else base.lists
+            is_own = base.is_own or bool(changes)
+            self._pending = Snapshot(version, stored, _share(seen, stored), is_own, links, lists)
             self._retire_copy()
         elif seen != base.seen or links or base.links:
             self._committed = base._replace(seen=seen, links=links)
         events, self.events = self.events, []  # an idle instance must not keep them in memory
-        return Commit(self._committed.version, version, self._cleared is not None, changes, self.timers, keep, events)
+        destroys = self._cleared is not None
+        return Commit(self._committed.version, version, destroys, changes, self.timers, keep, events, list_changes)
 
     def _find_changes(self, base: Snapshot) -> tuple[list[Change], Fields, Fields, Links]:
         """Returns the changes, and the stored fields, the seen fields and the links after them."""
@@ -391,7 +424,7 @@ class KeyState:
         return [Change(OPTIONS_FIELD, SET if field else REMOVE, field)]
 
     def _check_size(self, stored: Fields) -> None:
-        advice = "keep larger data in a store of your own"
+        advice = "keep a growing list in a limpet.StoredList, and other large data in a store of your own"
         if (size := _size_of(stored)) > MAX_KEY_BYTES:
             message = f"the state of {self._title} would have {size} bytes, but the limit is {MAX_KEY_BYTES}"
             raise StateError(f"{message}; {advice}", STATE_LIMIT)
@@ -409,8 +442,8 @@ class KeyState:
         self._old_copy = draft or self._old_copy
         return None
 
-    def _snapshot(self, version: str, stored: Fields) -> Snapshot:
-        return Snapshot(version, stored, _share(self._type.encode(self.value), stored))
+    def _snapshot(self, version: str, stored: Fields, lists: Lists) -> Snapshot:
+        return Snapshot(version, stored, _share(self._type.encode(self.value), stored), lists=lists)
 
     def _retire_copy(self) -> None:
         self._old_copy, self._copy = self._copy or self._old_copy, None

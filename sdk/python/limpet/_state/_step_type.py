@@ -1,4 +1,4 @@
-"""Turns the value of a step into JSON and back, with the rules of stored state."""
+"""Turns the value of a step, or an item of a stored list, into JSON and back, with the rules of stored state."""
 
 import asyncio
 import collections.abc

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from limpet._base import _log
 from limpet._base._settings import Settings
 from limpet._errors import ClusterError, describe_too_large, mark_error
+from limpet._state._lists import NO_LISTS, Lists, ListVersion
 from limpet._wire.addresses import Addresses
 from limpet._wire.call_stream import Kind
 from limpet._wire.companion import Companion
@@ -195,10 +196,11 @@ class Link:
             else:
                 await self.report(action, kind, payload[: _ALWAYS_ACCEPTED_BYTES // 8] + " (cut off)", times, **fields)
 
-    async def load_state(self, task_run_id: str) -> tuple[str, str, dict[str, bytes]]:
-        """Returns the version, the cursor and the fields of the state of a task run's key."""
+    async def load_state(self, task_run_id: str) -> tuple[str, str, dict[str, bytes], Lists]:
+        """Returns the version, the cursor, the fields and the lists of a task run's key."""
         answer = await self.call("LoadState", math.inf, task_run_id=task_run_id)  # the call's timeout ends the wait
-        return answer.version, answer.cursor, {field.name: field.value.encode() for field in answer.fields}
+        lists = {one.name: ListVersion(one.generation, one.length) for one in answer.lists} or NO_LISTS
+        return answer.version, answer.cursor, {field.name: field.value.encode() for field in answer.fields}, lists
 
     def log(self, task_run_id: str, attempt: int, level: str, line: str) -> None:
         """Stores a log line with a task run. It can be called from any thread, and doesn't wait."""

@@ -17,10 +17,10 @@ _FIRST_PAUSE_SECONDS, _MAX_PAUSE_SECONDS = 0.1, 2
 async def load_steps(nodes: Nodes, action: Message, *, only_check: bool) -> list[StepRecord] | None:
     """Returns the steps of all pages, or None if the attempt is over."""
     records: list[StepRecord] = []
-    fields = {**_attempt_of(action), "only_check": only_check, "after": 0}
+    fields = {**attempt_of(action), "only_check": only_check, "after": 0}
     while True:
         try:
-            page = await _repeat_while_full(lambda: nodes.call("LoadSteps", patience=math.inf, **fields))
+            page = await repeat_while_full(lambda: nodes.call("LoadSteps", patience=math.inf, **fields))
         except RpcError as error:
             if error.code in (Code.UNIMPLEMENTED, Code.FAILED_PRECONDITION):
                 raise NonRetryableError(f"limpet.step needs newer nodes: upgrade all nodes; {error.detail}") from None
@@ -37,7 +37,7 @@ def encode_put(nodes: Nodes, action: Message, record: StepRecord) -> bytes:
     """Returns a PutStepRequest. Any thread can call it."""
     step = record._asdict()
     step["count"] = step.pop("number")
-    request: bytes = rpc("PutStep").request(step=step, **_attempt_of(action)).SerializeToString()
+    request: bytes = rpc("PutStep").request(step=step, **attempt_of(action)).SerializeToString()
     if len(request) > nodes.max_message:  # a node would refuse it with the same code as for a lack of memory
         problem = f"the step {record.name!r} has {len(request)} bytes, but max-message is {nodes.max_message}"
         raise StateError(f"{problem}: store large data elsewhere, and return a reference", STATE_LIMIT)
@@ -51,7 +51,7 @@ async def put_step(nodes: Nodes, name: str, request: bytes) -> Message:
         return (await nodes.call_quickly("PutStep", Kind.STEP, request, patience=math.inf))[0]
 
     try:
-        return await _repeat_while_full(put)
+        return await repeat_while_full(put)
     except RpcError as error:
         if error.code == Code.INVALID_ARGUMENT:
             raise StateError(f"the cluster has refused the step {name!r}: {error.detail}", STATE_LIMIT) from None
@@ -62,11 +62,11 @@ def read_step(step: Message) -> StepRecord:
     return StepRecord(step.name, step.count, StepStatus(step.status), step.value, step.error, step.streamed)
 
 
-def _attempt_of(action: Message) -> dict[str, Message]:
+def attempt_of(action: Message) -> dict[str, Message]:
     return {"task_run_id": action.task_run_external_id, "attempt": action.retry_count, "proof": action.job_run_id}
 
 
-async def _repeat_while_full(call: Callable[[], Awaitable[Message]]) -> Message:
+async def repeat_while_full(call: Callable[[], Awaitable[Message]]) -> Message:
     pause = _FIRST_PAUSE_SECONDS
     while True:
         try:

@@ -27,6 +27,7 @@ from limpet._instances._instances import Instances
 from limpet._instances._leftovers import FREE_RETRIES
 from limpet._instances._steps import MAX_STEPS
 from limpet._state._key_state import Commit
+from limpet._state._lists import Lists, ListVersion
 from limpet._state._state_type import Fields
 from limpet._stored import Done
 from limpet._task import Chunk, InstanceInfo, Scope, StepRecord, Update, current_scope
@@ -113,7 +114,8 @@ class _Attempt:
     method: Method | None = None
     has_ended: bool = False
     is_cancelled: bool = False
-    is_taken_back: bool = False  # true for a shared attempt that has outlasted its key's stay at the worker
+    is_taken_back: bool = False  # true if the call starts again without using a retry, although its worker lives
+    future: asyncio.Future[Any] = field(init=False)
 
     def __post_init__(self) -> None:
         self.user = self.run.user
@@ -144,10 +146,23 @@ class _Attempt:
                     peer.run.instance = InstanceInfo(str(self.bound[self.key]), is_new=True)
         return self.bound[self.key]
 
-    async def load_state(self) -> tuple[str, Fields]:
+    async def load_state(self) -> tuple[str, Fields, Lists]:
         row = self.read_row()
         self.stored_version, self.cursor = row.version, self.events.cursor
-        return row.version, row.fields
+        lists = {name: ListVersion(generation, len(items)) for name, (generation, items) in row.lists.items()}
+        return row.version, row.fields, lists
+
+    async def load_items(self, name: str, generation: str, start: int, limit: int) -> list[bytes] | None:
+        await asyncio.sleep(0)
+        if self.is_cancelled or self.has_ended:
+            return None
+        stored = self.read_row().get_list(name)
+        if stored.generation == generation and start + limit <= len(stored.items):
+            return stored.items[start : start + limit]
+        if self.method is None:
+            raise ClusterError(f"can't read the list {name!r}: it no longer has the items that this instance knows")
+        self.is_taken_back = self.is_cancelled = self.future.cancel()
+        return None
 
     def attach_commit(self, commit: Commit) -> Callable[[], Awaitable[object]]:
         self.commit = commit
@@ -173,9 +188,9 @@ class FakeCluster:
     `release`. With `evict=False`, a new key waits for that. `on_stop` and `version` have no effect. At the end of the
     block, unfinished calls are cancelled, and all keys are saved.
 
-    Stored classes have their state, timers, events and `keep`, and `limpet.read_state` and `limpet.watch` work. The
-    clock of these stands still until `advance` moves it. `limpet.create_ticket` returns a ticket that no node accepts;
-    call methods with `as_user` instead.
+    Stored classes have their state, lists, timers, events and `keep`, and `limpet.read_state`, `limpet.read_list` and
+    `limpet.watch` work. Their clock stands still until `advance` moves it. `limpet.create_ticket` returns a ticket that
+    no node accepts; call methods with `as_user` instead.
     """
 
     def __init__(self, app: App, *, context: "Context | None" = None) -> None:
@@ -268,11 +283,11 @@ class FakeCluster:
         return self._store.timers_of(_stored_key(cls, key))
 
     async def set_state(self, cls: type[Any], key: str | int, fields: dict[str, Any]) -> None:
-        """Replaces the state of a key with JSON values, such as those of older code, and removes its timers."""
+        """Replaces a key's state with JSON values, for example from older code, and removes its lists and timers."""
         await self._leave_replaced(cls, key, self._store.import_fields(_stored_key(cls, key), fields))
 
     async def delete(self, cls: type[Any], key: str | int) -> None:
-        """Deletes the state and the timers of a key, like `limpet key delete`."""
+        """Deletes the state, the lists and the timers of a key, like `limpet key delete`."""
         await self._leave_replaced(cls, key, self._store.replace(_stored_key(cls, key), Row()))
 
     async def release(self, cls: type[Any], key: str | int) -> None:
@@ -488,7 +503,7 @@ class FakeCluster:
             attempt.method = method
             run.show(events, "call")
             instances = self._instances_of(cls)
-            task = asyncio.ensure_future(function(instances, attempt))
+            task = attempt.future = asyncio.ensure_future(function(instances, attempt))
             self._attempts[task] = attempt
             task.add_done_callback(self._attempts.pop)
             if options.shared:
@@ -655,6 +670,10 @@ class _Transport:
     async def read_state(self, cls: Class, key: str) -> Fields | None:
         row = self._cluster._store.rows.get((cls, key))
         return row.fields if row else None
+
+    async def read_list(self, cls: Class, key: str, name: str, start: int, limit: int) -> tuple[list[bytes], int, str]:
+        generation, items = self._cluster._store.get((cls, key)).get_list(name)
+        return items[start : start + limit], len(items), generation
 
     async def delete_key(self, cls: Class, key: str) -> bool:
         cluster = self._cluster

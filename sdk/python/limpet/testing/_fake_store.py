@@ -5,7 +5,7 @@ import uuid
 from collections import defaultdict
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 from pydantic_core import to_json
 
@@ -14,6 +14,7 @@ from limpet._errors import STATE_LIMIT, StateError
 from limpet._instances import _failure
 from limpet._state._changes import apply_changes
 from limpet._state._key_state import MAX_FIELDS, MAX_KEY_BYTES, Commit
+from limpet._state._lists import REPLACE_ITEMS
 from limpet._state._state_type import Fields
 from limpet.testing._fake_events import FakeEvents
 from limpet.testing._fake_steps import FakeSteps
@@ -45,12 +46,21 @@ class FakeTimer:
         return self._envelope.get("input")
 
 
+class FakeList(NamedTuple):
+    generation: str
+    items: list[bytes]
+
+
 @dataclass(frozen=True)
 class Row:
     version: str = ""
     fields: Fields = field(default_factory=dict)
     timers: dict[str, FakeTimer] = field(default_factory=dict)
     expires: datetime | None = None
+    lists: dict[str, FakeList] = field(default_factory=dict)  # a commit changes them in place
+
+    def get_list(self, name: str) -> FakeList:
+        return self.lists.get(name) or FakeList("", [])
 
 
 class FakeStore:
@@ -76,8 +86,13 @@ class FakeStore:
                 due = timer.when if isinstance(timer.when, datetime) else self.now + timer.when
                 timers[name] = FakeTimer(timer.method, due, _envelope=timer.envelope)
         expires = old.expires if commit.is_shared else self.now + commit.keep if commit.keep else None
-        row = Row(commit.version or old.version, apply_changes(old.fields, commit.changes), timers, expires)
+        row = Row(commit.version or old.version, apply_changes(old.fields, commit.changes), timers, expires, old.lists)
         _check_limits(key[1], row)
+        for name, operation, items in commit.list_changes:
+            if operation == REPLACE_ITEMS:
+                del row.lists[name]
+            if items:
+                row.lists.setdefault(name, FakeList(commit.version, [])).items.extend(items)
         self.events[key].commit(commit.events, destroys=commit.destroys, has_data=bool(row.version or row.timers))
         return [other for other in self._put(key, row) if other != run_id]
 

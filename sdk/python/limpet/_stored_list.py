@@ -1,0 +1,211 @@
+"""`StoredList`, which turns items into JSON and back, and checks that the current code may use the list."""
+
+import asyncio
+import functools
+import inspect
+from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar, cast, overload
+
+from pydantic import BaseModel
+
+from limpet._base import _options
+from limpet._errors import StateError
+from limpet._state._lists import MAX_LISTS, ListDraft, ListVersion
+from limpet._state._step_type import StepType
+from limpet._stored import Done, Stored, state_in_method
+from limpet._task import Scope, current_scope
+
+T = TypeVar("T")
+
+MAX_POSITION = 2**63 - 1
+_OPERATIONS = "use append, extend, clear, len, await last(n), await read(start, limit) or async for"
+
+
+class StoredList(Generic[T]):
+    """A list of any length beside the state of a `Stored` class: `messages = limpet.StoredList(Message)`.
+
+    The cluster stores it under the attribute's name, and it is never loaded whole. Changes take effect together with
+    the result of their call, or not at all. Reads and `async for` return copies, and cover the list as it was when they
+    began. A method sees its own changes, and a shared method the committed list. Hooks and steps can only read.
+
+    One call can add 1 MiB of JSON to all lists together. A key can have 16 lists.
+    """
+
+    _name = ""
+    _instance: Stored[Any] | None = None  # set in the copies that `__get__` returns
+
+    @overload
+    def __init__(self, item_type: type[T], /) -> None: ...
+
+    @overload
+    def __init__(self: "StoredList[Any]", item_type: object, /) -> None: ...
+
+    def __init__(self, item_type: object, /) -> None:
+        try:
+            self._type = StepType(item_type)
+        except TypeError as error:
+            raise TypeError(f"StoredList needs the type of its items, as in StoredList(str): {error}") from None
+
+    def append(self, item: T, /) -> Awaitable[None]:
+        """Adds a copy of an item. It raises `StateError` at a limit, or if the item can't be stored exactly."""
+        return self.extend((item,))
+
+    def extend(self, items: Iterable[T], /) -> Awaitable[None]:
+        """Like `append` for each item, but after an error it has added none of them."""
+        instance, action = self._bound_instance(), f"add to the list {self._name!r}"
+        lists = state_in_method(instance, action).lists_of_call()
+        if isinstance(items, str | bytes | bytearray | Mapping | BaseModel):
+            raise TypeError(f"can't extend {self._title()} with a {type(items).__name__}: use append, or pass a list")
+        texts, size = [], 0
+        for position, item in enumerate(items, lists.draft(self._name).length):
+            try:
+                texts.append(text := self._type.encode(item)[0].encode())
+            except StateError as error:
+                raise StateError(f"item {position} of {self._title()} can't be stored exactly: {error}") from None
+            lists.check_room(self._name, size := size + len(text))
+        # If this code runs in a thread, the method may have ended meanwhile.
+        state_in_method(instance, action).lists_of_call().extend(self._name, texts)
+        return Done()
+
+    def clear(self) -> Awaitable[None]:
+        """Removes all items."""
+        state_in_method(self._bound_instance(), f"clear the list {self._name!r}").lists_of_call().clear(self._name)
+        return Done()
+
+    def __len__(self) -> int:
+        return self._begin_read()[1].length
+
+    async def last(self, n: int) -> list[T]:
+        """Returns up to `n` latest items, the oldest first. The instance caches up to 1,000 items with 256 KiB."""
+        _options.whole_number("n", n, 0, MAX_POSITION)
+        return await self.read(max(0, len(self) - n), n)
+
+    async def read(self, start: int, limit: int) -> list[T]:
+        """Returns up to `limit` items from the position `start` on. The first item has the position 0."""
+        _options.whole_number("start", start, 0, MAX_POSITION)
+        _options.whole_number("limit", limit, 0, MAX_POSITION)
+        scope, draft = self._begin_read()
+        end = min(start + limit, draft.length)
+        texts: list[bytes] = []
+        while start + len(texts) < end:
+            texts += await draft.read_page(start + len(texts), end, functools.partial(self._load, scope))
+        draft.base.cache(start, texts)
+        title = self._title()
+        return [decode_item(self._type, title, position, text) for position, text in enumerate(texts, start)]
+
+    def __aiter__(self) -> AsyncIterator[T]:
+        scope, draft = self._begin_read()
+        return self._iterate(scope, draft, draft.length)
+
+    async def _iterate(self, scope: Scope, draft: ListDraft, end: int) -> AsyncIterator[T]:
+        position, title = 0, self._title()
+        while position < end:
+            for text in await draft.read_page(position, end, functools.partial(self._load, scope)):
+                self._check_scope(scope)
+                yield cast(T, decode_item(self._type, title, position, text))
+                position += 1
+
+    def _begin_read(self) -> tuple[Scope, ListDraft]:
+        scope = self._check_scope(current_scope())
+        if scope.state:
+            return scope, scope.state.lists_of_call().draft(self._name)
+        state = self._bound_instance()._limpet_state
+        version = scope.view.lists.get(self._name) if scope.view else state.list_for_hook(self._name)
+        return scope, ListDraft(version or ListVersion())
+
+    async def _load(self, scope: Scope, generation: str, start: int, limit: int) -> list[bytes]:
+        task = self._check_scope(scope).task
+        # A call can close an outdated instance, even of another key. A request for its items would end that attempt.
+        if task is None or (task.method and scope.is_hook and self._bound_instance()._limpet_state.is_closed):
+            self._refuse_read("the instance may no longer have its key")
+        items = None if task.is_cancelled else await task.load_items(self._name, generation, start, limit)
+        self._check_scope(scope)
+        if items is not None:
+            return items
+        if scope.is_hook:
+            self._refuse_read("the attempt that runs this hook has ended")
+        await asyncio.sleep(0)  # a method that swallows each cancellation must not block the loop
+        raise asyncio.CancelledError
+
+    def _check_scope(self, scope: Scope | None) -> Scope:
+        instance = self._bound_instance()
+        if scope is None or not scope.is_open_in(instance):
+            self._refuse_read("this code is outside of the key's running methods and hooks")
+        return scope
+
+    def _refuse_read(self, reason: str) -> NoReturn:
+        raise RuntimeError(f"can't read {self._title()}, because {reason}: use limpet.read_list")
+
+    def _bound_instance(self) -> Stored[Any]:
+        if self._instance is None:
+            raise TypeError(
+                "this StoredList belongs to no key: declare it in the body of a limpet.Stored class, "
+                f"and use self.{self._name or 'NAME'} in a method, or else limpet.read_list"
+            )
+        return self._instance
+
+    def _title(self) -> str:
+        instance = self._bound_instance()
+        return title_of_list(type(instance), instance.key, self._name)
+
+    def __set_name__(self, owner: type[Any], name: str) -> None:
+        self._name = self._name or name  # `find_lists` refuses a second name
+
+    def __get__(self, instance: object, owner: type[Any] | None = None) -> Self:
+        if not isinstance(instance, Stored):
+            return self
+        bound = object.__new__(type(self))
+        vars(bound).update(vars(self), _instance=instance)
+        return bound
+
+    def __set__(self, instance: object, value: NoReturn) -> None:
+        raise AttributeError(f"can't assign to the StoredList {self._name!r}: use clear and extend")
+
+    def __delete__(self, instance: object) -> None:
+        raise AttributeError(f"can't delete the StoredList {self._name!r}: use clear")
+
+    def __bool__(self) -> bool:
+        return self._instance is None or len(self) > 0  # tools that inspect a class test its attributes
+
+    def __repr__(self) -> str:
+        return f"<StoredList {self._name!r}>"
+
+    if not TYPE_CHECKING:  # type checkers must report these operations as missing
+
+        def _refuse_operation(self, *arguments: object) -> NoReturn:
+            raise TypeError(f"the StoredList {self._name!r} isn't a list in memory: {_OPERATIONS}")
+
+        __iter__ = __reversed__ = __contains__ = __getitem__ = __setitem__ = __delitem__ = _refuse_operation
+        __add__ = __radd__ = _refuse_operation
+
+        def __getattr__(self, name: str) -> NoReturn:
+            raise AttributeError(f"the StoredList {self._name!r} has no attribute {name!r}: {_OPERATIONS}")
+
+
+def title_of_list(owner: type[Any], key: str, name: str) -> str:
+    return f"the list {name!r} of {owner.__name__} {key!r}"
+
+
+def decode_item(item_type: StepType, title: str, position: int, text: bytes) -> Any:
+    try:
+        return item_type.decode(text.decode())
+    except StateError as error:
+        raise StateError(f"item {position} of {title} doesn't fit its type: {error}") from None
+
+
+def find_lists(owner: type[Any]) -> dict[str, StepType]:
+    """Checks the lists of a class, including inherited lists, and returns the types of their items by name."""
+    types: dict[str, StepType] = {}
+    for name in dir(owner):
+        member: Any = inspect.getattr_static(owner, name, None)
+        if not issubclass(type(member), StoredList):  # isinstance would run the code of lazy proxies
+            continue
+        title = f"{owner.__name__}.{name}"
+        if not issubclass(owner, Stored):
+            raise TypeError(f"{title} is a StoredList, but the class stores nothing: inherit from limpet.Stored")
+        if member._name != name:
+            raise TypeError(f"{title} needs its own list: write {name} = limpet.StoredList(...) in the class's body")
+        types[_options.text(f"the name of a list of {owner.__name__}", name)] = member._type
+    if len(types) > MAX_LISTS:
+        raise TypeError(f"{owner.__name__} has {len(types)} stored lists, but the limit is {MAX_LISTS}")
+    return types
