@@ -36,6 +36,9 @@ WITHOUT_OPTIONS, both are ordinary methods. The variable CLASS_VERSION sets its 
 "version". With "noevict" in the name, it has evict=False and room for one key. With "keeps", it has
 on_stop="keep_until_idle" and idle 3s. The caller's operation "instance" is addressed like "result", and returns
 {"id": ..., "is_new": ...} or null. Its operation "stream" returns a JSON value as {"value": ...}.
+
+A stored class with "live" in its name has the stored lists "lines" and "notes", whose items are texts. The caller's
+operation "list" reads the list "name", optionally with start and limit, and returns items, length and generation.
 """
 
 import contextlib
@@ -123,6 +126,19 @@ def step(do, text="", call=None, steps=()):
                     NAME STEP_ID", "refused CODE MESSAGE" for an AppError, or "error MESSAGE". It lets cancellation pass
     together        executes each inner step concurrently, and then appends their values in the order of the steps
     detach NAME     executes the inner steps in the background, and creates KEY.NAME when they have ended in any way
+
+    The step "list" uses a stored list. Its text is "LIST OPERATION ARGUMENTS", with both spaces even if there are no
+    arguments. The operations in the second group append to "values".
+
+    append TEXT       appends the text, which can contain spaces
+    fill COUNT SIZE   extends the list once by COUNT items: their positions, padded at the end with "x" to SIZE bytes
+    move              extends the list by the lines of the state, and empties these lines
+    clear             clears the list
+
+    length            the length, as text
+    last N            the last N items
+    read START LIMIT  these items
+    each              all items of an iteration. After the first item, it executes the inner steps with the same result
     """
     return {"do": do, "text": text, **({"call": call} if call else {}), **({"steps": list(steps)} if steps else {})}
 

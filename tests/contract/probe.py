@@ -113,8 +113,38 @@ async def execute(instance, step, result):
                 put(*inner["values"])
         case "detach":
             spawn(detach())
+        case "list":
+            await use_list(instance, step, result)
         case _:
             await instance._do(step["do"], text, step.get("call"), result)
+
+
+async def use_list(instance, step, result):
+    name, operation, text = step["text"].split(" ", 2)
+    items, values = getattr(instance, name), result.setdefault("values", [])
+    match operation:
+        case "append":
+            items.append(text)
+        case "fill":
+            count, size = map(int, text.split())
+            items.extend([str(len(items) + number).ljust(size, "x") for number in range(count)])
+        case "move":
+            items.extend(instance.state.lines)
+            instance.state.lines = []
+        case "clear":
+            items.clear()
+        case "length":
+            values.append(str(len(items)))
+        case "last":
+            values += await items.last(int(text))
+        case "read":
+            values += await items.read(*map(int, text.split()))
+        case "each":
+            inner = list(step.get("steps", []))
+            async for item in items:
+                values.append(item)
+                while inner:
+                    await execute(instance, inner.pop(0), result)
 
 
 class Probe(limpet.Stateful):
@@ -403,6 +433,10 @@ def add_live_methods(base, version):
     has_options = "WITHOUT_OPTIONS" not in os.environ
 
     class LiveProbe(base):
+        if base is not Probe and hasattr(limpet, "StoredList"):  # the last release lacks it
+            lines = limpet.StoredList(str)
+            notes = limpet.StoredList(str)
+
         async def run(self, steps: list[Any]) -> dict[str, Any]:
             return await super().run(steps) | {"version": version}
 
@@ -458,6 +492,10 @@ async def answer(request):
         case "state":
             state = await limpet.read_state(declare(request["class"]), request["key"])
             return state and dataclasses.asdict(state)
+        case "list":
+            page = {name: request[name] for name in ("start", "limit") if name in request}
+            cls = declare(request["class"])
+            return dataclasses.asdict(await limpet.read_list(cls, request["key"], request["name"], **page))
         case "delete":
             return await limpet.delete_key(declare(request["class"]), request["key"])
         case "keys":
