@@ -9,10 +9,11 @@ import aiohttp
 import anyio
 import limpet
 import pydantic_ai as ai
-from pydantic import BaseModel, PositiveInt, TypeAdapter
+from pydantic import BaseModel, NonNegativeInt, PositiveInt, TypeAdapter
 from pydantic_ai.models.wrapper import WrapperModel
 
 BANK_URL = os.environ.get("BANK_URL", "http://127.0.0.1:8200")
+RECENT = 20  # the number of entries that the model gets, and that the page loads at a time
 
 
 class StepModel(WrapperModel):
@@ -45,9 +46,7 @@ async def refund(ctx: ai.RunContext[Any], dollars: PositiveInt) -> str:
             outcome = await limpet.step(f"pay:{ctx.tool_call_id}", pay, dollars, at_most_once=True)
         except limpet.StepInterrupted as error:
             outcome = f"may have been paid. Don't repeat it, but ask the bank about {error.step_id}"
-    report = f"The refund of ${dollars} {outcome}."
-    ctx.deps._add("bank", report)
-    return report
+    return f"The refund of ${dollars} {outcome}."
 
 
 async def pay(dollars: int) -> str:
@@ -105,9 +104,21 @@ class Turn:
         return choice.approved
 
 
-class Memory(BaseModel):
-    messages: list[Any] = []  # for the model, as JSON
-    lines: list[dict[str, str]] = []  # for the page
+class Entry(BaseModel):
+    """A reminder or a whole turn, so the model never gets a tool's result without its call."""
+
+    messages: list[Any] = []  # of the agent library, as JSON
+    reminder: str | None = None
+
+    def lines(self) -> list[dict[str, str]]:
+        if self.reminder is not None:
+            return [{"role": "reminder", "text": self.reminder}]
+        parts = [part for message in self.messages for part in message["parts"]]
+        results = [part for part in parts if part["part_kind"] == "tool-return"]
+        lines = [("user", p["content"]) for p in parts if p["part_kind"] == "user-prompt"]
+        lines += [("bank", p["content"]) for p in results if p["tool_name"] == "refund"]
+        lines += [("assistant", "".join(p["content"] for p in parts if p["part_kind"] == "text"))]
+        return [{"role": role, "text": text} for role, text in lines]
 
 
 app = limpet.App()
@@ -116,18 +127,18 @@ agent = ai.Agent(tools=[set_reminder, refund])
 
 
 @app.stateful()
-class Conversation(limpet.Stored[Memory]):
+class Conversation(limpet.Stored[dict[str, Any]]):
+    history = limpet.StoredList(Entry)
     turn: Turn | None = None
 
     @limpet.method(timeout="1h")
     async def say(self, text: str) -> None:
         self.turn = Turn(self)
-        self._add("user", text)
         await self.stream({"question": text})
-        history = ai.ModelMessagesTypeAdapter.validate_python(self.state.messages)
+        recent = [message for entry in await self.history.last(RECENT) for message in entry.messages]
+        history = ai.ModelMessagesTypeAdapter.validate_python(recent)
         run = await agent.run(text, message_history=history, model=StepModel(model, self.turn.read), deps=self)
-        self.state.messages += ai.ModelMessagesTypeAdapter.dump_python(run.new_messages(), mode="json")
-        self._add("assistant", "".join(m.text or "" for m in run.new_messages() if m.kind == "response"))
+        self._add(Entry(messages=ai.ModelMessagesTypeAdapter.dump_python(run.new_messages(), mode="json")))
 
     @limpet.method(shared=True)
     async def decide(self, choice: Choice) -> Choice:
@@ -145,16 +156,20 @@ class Conversation(limpet.Stored[Memory]):
             self.turn.stopped.set_result(None)
 
     @limpet.method(shared=True)
-    async def show(self) -> dict[str, object]:
-        return {"lines": self.state.lines, "cursor": self.cursor}
+    async def show(self, before: NonNegativeInt | None = None) -> dict[str, object]:
+        """Returns the latest lines. For older lines, pass the result's `start` as `before`."""
+        end = len(self.history) if before is None else before
+        start = max(0, end - RECENT)
+        lines = [line for entry in await self.history.read(start, end - start) for line in entry.lines()]
+        return {"lines": lines, "start": start, "cursor": self.cursor}
 
     async def remind(self, text: str) -> None:
-        self._add("reminder", text)
+        self._add(Entry(reminder=text))
 
-    def _add(self, role: str, text: str) -> None:
-        line = {"role": role, "text": text}
-        self.state.lines.append(line)
-        self.publish(line)
+    def _add(self, entry: Entry) -> None:
+        self.history.append(entry)
+        for line in entry.lines():
+            self.publish(line)
 
 
 if __name__ == "__main__":

@@ -34,6 +34,7 @@
   }
 
   tab.isIdle = () => document.querySelectorAll('#log .assistant').length >= tab.turns.length;
+  setInterval(() => document.querySelector('#older:not([hidden])')?.click(), 1000); // A reset loads only the latest lines.
   setInterval(() => {
     if (!tab.isTalking || !tab.isIdle()) return;
     tab.turns.push(`${key}-${tab.turns.length + 1}`);

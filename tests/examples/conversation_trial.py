@@ -26,7 +26,7 @@ from cluster import Cluster
 
 PATIENCE = 300  # seconds for any wait
 MAX_KILLS_OF_A_TURN = 6  # A call fails when it has lost more than 10 workers.
-KILLS_OF_A_ROUND = 50  # Each round has new conversations, because a key holds only 1 MiB.
+KILLS_OF_A_ROUND = 50  # Each round has new conversations, so that the pages stay short.
 PERSON = Path(__file__).with_name("conversation_tab.js")
 
 
@@ -114,13 +114,13 @@ class Trial:
         return bool(self.cluster.ask("key", "get", f"conversation/{key}")["stored"].get("timers"))
 
     def await_last_lines(self, key: str, tabs: list[Page]) -> None:
-        """Waits until the key has no turn and no timer left, and the tabs have as many lines as its state."""
+        """Waits until the key has no turn and no timer left, and the tabs show all entries of its history."""
         tabs[0].wait_for_function("tab.isIdle()", polling=200)
         self.records.turns[key] = tabs[0].evaluate("tab.turns")
         until("the reminders", PATIENCE, lambda: not self.has_timers(key))
-        lines = self.cluster.call(f"state/conversation/{key}")["state"]["lines"]
+        entries = self.cluster.call(f"state/conversation/{key}")["lists"]["history"]["length"]
         for tab in tabs:
-            tab.wait_for_function("(count) => log.children.length >= count", arg=len(lines), polling=200)
+            tab.wait_for_function(f"log.querySelectorAll('.assistant, .reminder').length >= {entries}", polling=200)
             shown = tab.evaluate("[...log.children].map((line) => [line.className, line.textContent])")
             self.records.tabs.append(Tab(key, shown, *tab.evaluate("[tab.drafts, tab.decisions, tab.reopened]")))
 

@@ -21,7 +21,7 @@ LIBRARY = (ROOT / "sdk/typescript/dist/index.js").as_posix()
 WRAPPER = f"""
 import {{ appendFileSync }} from 'node:fs';
 import * as limpet from {json.dumps(LIBRARY)};
-export const {{ App, AppError, StepInterrupted, Stored, stepId }} = limpet;
+export const {{ App, AppError, StepInterrupted, Stored, StoredList, stepId }} = limpet;
 export async function step(name, ...rest) {{
   const value = await limpet.step(name, ...rest);
   appendFileSync(process.env.STEP_LOG, `${{name}} ${{JSON.stringify(value)}}\\n`);

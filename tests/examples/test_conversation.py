@@ -178,6 +178,35 @@ def test_conversation(example: Example) -> None:
     example.expect_turn("bye", example.full_answer("bye"))
 
 
+def test_long_conversation(example: Example) -> None:
+    # The model gets the latest 20 entries: the second turn has no history, and the third has the second.
+    for text, reminders, number, words in ("one", 0, 1, 0), ("two", 20, 1, 0), ("three", 19, 2, 16):
+        for _ in range(reminders):
+            reminder = f"<b>{len(example.lines)}</b> <img src=x>"
+            example.bed.cluster.call("call/conversation/ada/remind", reminder)
+            example.lines.append(("reminder", reminder))
+        example.say(text)
+        answer = f"You said: {text} That is your message number {number}, and my earlier answers had {words} words."
+        example.expect_turn(text, answer)
+
+    # A new tab shows the end. Each double click adds one page, and the visible lines stay in their place.
+    tab = example.tabs[1]
+    tab.reload()
+    lines, older = tab.locator("#log p"), tab.get_by_role("button", name="Show older messages")
+    expect(lines).to_have_count(21, timeout=PATIENCE * 1000)
+    expect(lines.last).to_be_in_viewport()
+    for count in 42, 45:
+        tab.evaluate("scrollTo(0, 0)")
+        tab.screenshot(path=example.bed.directory / "older.png")
+        first = lines.first.element_handle()
+        place = first.bounding_box()
+        older.evaluate("(button) => { button.click(); button.click(); }")
+        expect(lines).to_have_count(count, timeout=PATIENCE * 1000)
+        assert first.bounding_box() == pytest.approx(place, abs=1)
+    expect(older).to_be_hidden()
+    example.expect_lines()
+
+
 def test_answer_that_breaks_off_fails_its_turn(example: Example) -> None:
     example.say("think")
     example.expect_draft("think", "You said: think")
