@@ -129,6 +129,8 @@ type ListPage[T any] struct {
 // ReadList returns limit items of a [StoredList] from the position start on, or fewer at the end of the list. limit is up to
 // 1000, and 0 means 100. The page includes all completed calls, and needs no worker. It is empty if the key or the list doesn't
 // exist. If an item doesn't fit T, the error is a [*StateError].
+//
+//nolint:revive // it has the parameters of ReadState, and then of StoredList.Read
 func ReadList[T any](ctx context.Context, c *Client, class, key, name string, start, limit int) (none ListPage[T], _ error) {
 	id := listID{class, key, name}
 	err := errors.Join(checkName("the name of the class", class), checkKey(key), checkListName(name), checkOption("limit", limit, 1, limpetv1.MaxPageItems))

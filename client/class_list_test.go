@@ -32,7 +32,7 @@ type diaryEntry struct {
 type diaryBase struct {
 	limpet.Stored[chatMemory]
 
-	Lines limpet.StoredList[string] `json:"lines,omitempty"`
+	Lines limpet.StoredList[string] `json:"lines,omitzero"`
 }
 
 type diary struct {
@@ -137,7 +137,8 @@ func TestListRequestsOnlyItemsThatAreNotCached(t *testing.T) {
 		s.release()
 		s.wantLoads(last(0))
 		s.wantLoads(func(ctx limpet.Context) error {
-			for range s.diary.Lines.All(ctx) {
+			for _, err := range s.diary.Lines.All(ctx) {
+				wantNoError(t, err)
 				break
 			}
 			for _, err := range s.diary.Lines.All(ctx) {
