@@ -29,6 +29,8 @@ type ListCall struct {
 	// or was cancelled. MustAppear is true for the call of a timer that a completed call has set.
 	MustNotAppear bool `json:"must_not_appear,omitempty"`
 	MustAppear    bool `json:"must_appear,omitempty"`
+	// Pages is set if the client has read List from a stored list at a node, without a method.
+	Pages []ItemPage `json:"pages,omitempty"`
 
 	InstanceEvidence
 }
@@ -38,6 +40,8 @@ type InstanceEvidence struct {
 	// Process identifies the worker process, and Fence is the fence of the instance.
 	Process string `json:"process,omitempty"`
 	Fence   int64  `json:"fence,omitempty"`
+	// Stored is nil if the nodes have no stored lists.
+	Stored *ItemEvidence `json:"stored,omitempty"`
 	// The next fields are for shared calls. Phases contains the phase of the instance at the beginning and at the end of the
 	// method. Running is the value of the ordinary method that was running when the call had read the list, or 0.
 	Phases  []string `json:"phases,omitempty"`

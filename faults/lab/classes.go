@@ -30,7 +30,7 @@ import (
 //  2. Random faults hit the nodes, the workers, the network and the writes.
 //  3. The faults end, and the clients get their last answers.
 //  4. All workers are killed and restarted, so that only saved lists remain. Then each key is read, if necessary
-//     until its timers have fired.
+//     until its timers have fired. The stored list of a stored class is also read at each node (classes_items.go).
 //
 // The checker check.Lists gets only the calls of the clients, and check.MethodSteps only the records of the workers. The
 // program must not contain Porcupine, so the scenario also writes the calls to [CallsFile], and the tests of this package
@@ -58,8 +58,8 @@ type classKind struct {
 // withoutLastCall is the kind of class that doesn't restore last_call when it loads a list.
 const withoutLastCall = "no-last-call"
 
-// storedKind is the kind of class whose list the cluster stores. Its failed calls must leave nothing, and it has timers and
-// a shared method.
+// storedKind is the kind of class whose list the cluster stores. Its failed calls must leave nothing, and it has timers,
+// stored lists and a shared method.
 const storedKind = "stored"
 
 // classKinds returns the default kind, and then the others. The last two are controls, which must cause anomalies.
@@ -120,6 +120,7 @@ func callClassesUnderFaults(ctx context.Context, l *Lab, _ *client) (string, err
 	if len(r.languages) == 0 {
 		r.languages = Languages()
 	}
+	r.clients.hasLists = r.clients.isStored() && l.nodesHaveLists(ctx)
 	storeURL := ""
 	if kind.hasStore {
 		r.store = newListStore(kind.ignoresFence)
@@ -205,6 +206,9 @@ func (r *classRun) startWorkers(ctx context.Context, storeURL string) error {
 				w.Count, w.Slots, w.Class, w.Store = 1, workerSlots, r.kind.name, storeURL
 			}
 			w.env = append(w.env, "LIMPET_BIN="+l.cfg.Bin) // for the companion
+			if !r.clients.hasLists {
+				w.env = append(w.env, withoutListsVariable+"=1")
+			}
 			for _, file := range needed {
 				if _, err := os.Stat(file); err != nil {
 					return fmt.Errorf("%s is missing: run `make deps NAME=libraries` in the repository and start this scenario there, or use --languages go", file)

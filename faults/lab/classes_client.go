@@ -44,6 +44,7 @@ type listClients struct {
 	// lastNumber is the latest number that was used as a value or as an idempotency key.
 	lastNumber atomic.Int64
 	races      operatorRaces
+	hasLists   bool // true if the classes use stored lists
 
 	mu       sync.Mutex
 	calls    []history.ListCall
@@ -115,7 +116,7 @@ func (g *listClients) results() ([]history.ListCall, error) {
 	return slices.Clone(g.calls), errors.Join(g.refusals[:min(len(g.refusals), shown)]...)
 }
 
-// readAllKeys reads each key of a class that has had a call. It repeats reads that fail, or that lack the value of a timer.
+// readAllKeys reads each key of a class that has had a call.
 func (g *listClients) readAllKeys(ctx context.Context, class string) error {
 	calls, _ := g.results() // the scenario reports the refusals
 	c := g.newClient(class, 0)
@@ -123,17 +124,25 @@ func (g *listClients) readAllKeys(ctx context.Context, class string) error {
 		if ofKey[0].Class != class {
 			continue
 		}
-		limited, cancel := context.WithTimeout(ctx, answerPatience)
-		err := waitUntil(limited, answerPatience, "the final read of "+class+"/"+ofKey[0].Key, func() bool {
-			read, _ := c.call(limited, ofKey[0].Key, methodRead, listArgument{})
-			return read.OK && !slices.ContainsFunc(ofKey, func(x history.ListCall) bool { return x.MustAppear && !slices.Contains(read.List, x.Value) })
-		})
-		cancel()
+		err := c.readFinalState(ctx, ofKey[0].Key, ofKey)
+		if err == nil && g.hasLists {
+			err = c.readItemsAtAllNodes(ctx, ofKey[0].Key)
+		}
 		if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// readFinalState calls methodRead until it returns a list with the values of all timers in calls.
+func (c *listClient) readFinalState(ctx context.Context, key string, calls []history.ListCall) error {
+	ctx, cancel := context.WithTimeout(ctx, answerPatience)
+	defer cancel()
+	return waitUntil(ctx, answerPatience, "the final read of "+c.class+"/"+key, func() bool {
+		read, _ := c.call(ctx, key, methodRead, listArgument{})
+		return read.OK && !slices.ContainsFunc(calls, func(x history.ListCall) bool { return x.MustAppear && !slices.Contains(read.List, x.Value) })
+	})
 }
 
 // makeRandomCall calls the busy key with the index home. counts contains the number of calls for each index.
@@ -142,6 +151,8 @@ func (c *listClient) makeRandomCall(ctx context.Context, home int, counts *[busy
 	switch pick := c.rand.IntN(10); {
 	case c.isStored() && c.rand.IntN(3) == 0:
 		c.peek(ctx, keyAt(home), home == busyKeys-1)
+	case pick < 1 && c.hasLists:
+		c.readItemsAtRandomNode(ctx, keyAt(home))
 	case pick < 2:
 		c.read(ctx, keyAt(home))
 	case pick < 3:

@@ -50,6 +50,7 @@ func (c *listClient) callRarely(ctx, isWanted context.Context, number int) {
 	c.releasesKey = true
 	for calls := 0; isWanted.Err() == nil; calls++ {
 		key, pause := fmt.Sprintf("rare-%d-%d", number, calls/callsPerKey), time.Duration(c.rand.Int64N(int64(maxRarePause)))
+		c.readItemsAtRandomNode(ctx, key) // the key is often parked now
 		switch c.rand.IntN(6) {
 		case 0:
 			c.read(ctx, key)

@@ -20,7 +20,8 @@ type ClassResult struct {
 	Language string `json:"language"`
 	Kind     string `json:"kind"`
 	Keys     int    `json:"keys"`
-	// Calls includes the calls that methods have made. Uncertain is the number of calls that failed or got no answer.
+	// Calls includes the calls that methods have made, and the reads of stored lists at nodes. Uncertain is the number of calls
+	// that failed or got no answer.
 	Calls     int `json:"calls"`
 	Uncertain int `json:"uncertain"`
 	// Timers counts the timers that completed calls have set.
@@ -32,6 +33,8 @@ type ClassResult struct {
 	Fences      int `json:"fences,omitempty"`
 	// Steps is nil if the class takes no steps.
 	Steps *StepCounts `json:"steps,omitempty"`
+	// Lists is nil if the class has no stored lists.
+	Lists *ItemCounts `json:"lists,omitempty"`
 	// Parking is nil unless the nodes park keys soon.
 	Parking *ParkingResult `json:"parking,omitempty"`
 	// Faults counts all faults, except for faults that hit only the workers of other languages.
@@ -55,6 +58,9 @@ func (c *ClassResult) String() string {
 	if c.Kind == storedKind {
 		details = fmt.Sprintf(" %d shared calls, %d of them beside a running method; %d fences;", c.Shared, c.Overlapping, c.Fences)
 	}
+	if c.Lists != nil {
+		details += fmt.Sprintf(" %v;", c.Lists)
+	}
 	if p := c.Parking; p != nil {
 		details += fmt.Sprintf(" %v (during the random faults: %v);", &p.Total, &p.InFaults)
 	}
@@ -76,6 +82,9 @@ func (r *classRun) judge(all []history.ListCall) (figures string, err error) {
 		result := ClassResult{Language: class, Kind: r.kind.name, Calls: len(calls), Faults: countFaultsOf(class, l.history.History()), Anomalies: map[string]int{}}
 		result.Parking = r.parking[class]
 		violations := check.Lists(calls)
+		if r.clients.hasLists {
+			result.Lists, violations = countItems(calls), append(violations, check.ListItems(calls)...)
+		}
 		if class == goClassName {
 			counts, ofSteps, unproven := r.judgeSteps()
 			result.Steps, violations, err = counts, append(violations, ofSteps...), errors.Join(err, unproven)

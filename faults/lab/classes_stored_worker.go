@@ -3,6 +3,7 @@ package lab
 import (
 	"errors"
 	"os"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -18,7 +19,7 @@ const (
 	methodRemind  = "remind"
 	remindTimeout = time.Second
 	remindRetries = 1
-	// methodPeek is shared. It sleeps for PauseMs, reads the list, and sleeps for SleepMs.
+	// methodPeek is shared. It sleeps for PauseMs, reads the state, sleeps for SleepMs, and reads the stored lists.
 	methodPeek = "peek"
 )
 
@@ -32,6 +33,9 @@ type listState struct {
 // storedListClass is like [listClass], but the cluster stores its list. Its results also describe the instance.
 type storedListClass struct {
 	limpet.Stored[listState]
+
+	Items  limpet.StoredList[int] `json:"items"`
+	Recent limpet.StoredList[int] `json:"recent"`
 
 	appends          *limpet.Method[listArgument, listResult]
 	isOpen, isClosed atomic.Bool
@@ -64,20 +68,54 @@ func (c *storedListClass) evidence() history.InstanceEvidence {
 	return history.InstanceEvidence{Process: goClassName + "/" + strconv.Itoa(os.Getpid()), Fence: c.Fence}
 }
 
+// appendItem adds a value to the stored lists, unless it is 0. The state must not have the value yet.
+func (c *storedListClass) appendItem(ctx limpet.Context, value int) error {
+	if value == 0 || os.Getenv(withoutListsVariable) != "" {
+		return nil
+	}
+	err := c.Items.Append(ctx, value)
+	if all := append(slices.Clone(c.State.List), value); len(all)%history.RecentPeriod == 0 {
+		return errors.Join(err, c.Recent.Clear(ctx), c.Recent.Append(ctx, all[len(all)-history.RecentKept:]...))
+	}
+	return errors.Join(err, c.Recent.Append(ctx, value))
+}
+
+// readItems sets out.Stored.
+func (c *storedListClass) readItems(ctx limpet.Context, out *listResult) error {
+	if os.Getenv(withoutListsVariable) != "" {
+		return nil
+	}
+	length, lengthErr := c.Items.Len(ctx)
+	last, lastErr := c.Recent.Last(ctx, history.LastCount)
+	recent, recentErr := c.Recent.Read(ctx, 0, length)
+	out.Stored = &history.ItemEvidence{Length: length, Last: last, Recent: recent}
+	for item, err := range c.Items.All(ctx) {
+		if err != nil {
+			return err
+		}
+		out.Stored.Items = append(out.Stored.Items, item)
+	}
+	return errors.Join(lengthErr, lastErr, recentErr)
+}
+
 type storedListMethod = func(*storedListClass, limpet.Context, listArgument) (listResult, error)
 
-// watched returns a method that shows its value to shared calls while it runs, and adds the evidence to its result.
+// watched returns a method that also appends its value to the stored lists, shows it to shared calls while it runs, and adds
+// the evidence to its result.
 func watched(method storedListMethod) storedListMethod {
 	return func(c *storedListClass, ctx limpet.Context, in listArgument) (listResult, error) {
 		c.running.Store(int64(in.Value))
 		defer c.running.Store(0)
+		if err := c.appendItem(ctx, in.Value); err != nil {
+			return listResult{}, err
+		}
 		out, err := method(c, ctx, in)
 		out.InstanceEvidence = c.evidence()
-		return out, err
+		return out, errors.Join(err, c.readItems(ctx, &out))
 	}
 }
 
-// withList returns a method that executes a method of [listClass] on the stored list.
+// withList returns a method that executes a method of [listClass] on the list in the state.
 func withList(method func(*listClass, limpet.Context, listArgument) (listResult, error)) storedListMethod {
 	return watched(func(c *storedListClass, ctx limpet.Context, in listArgument) (listResult, error) {
 		return method(&listClass{Instance: c.Instance, appends: c.appends, list: &c.State.List}, ctx, in)
@@ -108,7 +146,7 @@ func (c *storedListClass) peek(ctx limpet.Context, in listArgument) (listResult,
 	out.List, out.Running = state.List, int(c.running.Load())
 	time.Sleep(time.Duration(in.SleepMs) * time.Millisecond)
 	out.Phases = append(out.Phases, c.phase())
-	return out, nil
+	return out, c.readItems(ctx, &out)
 }
 
 func declareStoredList(c *limpet.Client, appends *limpet.Method[listArgument, listResult], steps *stepRecorder) limpet.AnyClass {

@@ -93,6 +93,9 @@ func expectNoAnomalies(t *testing.T, report *lab.Report, verdicts map[string]key
 		if class.Kind == "stored" && class.Parking == nil {
 			t.Errorf("%s: the nodes have parked no keys", class.Language)
 		}
+		if class.Kind == "stored" && (class.Lists == nil || class.Lists.Items == 0 || class.Lists.SharedAfterMove == 0) {
+			t.Errorf("%s: got %v, want items in stored lists that shared calls have read after a move", class.Language, class.Lists)
+		}
 		if class.Kind == "stored" && class.Overlapping == 0 {
 			t.Errorf("%s: none of %d shared calls ran beside an ordinary method", class.Language, class.Shared)
 		}

@@ -7,8 +7,8 @@ import asyncio
 import json
 import os
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -16,6 +16,8 @@ import limpet
 
 NAME, KIND, STORE = sys.argv[1:]
 HOOK_SECONDS = 0.03
+HAS_LISTS = "LAB_WITHOUT_LISTS" not in os.environ
+RECENT_PERIOD, RECENT_KEPT, LAST_COUNT = 8, 4, 3  # see faults/history/stored_lists.go
 Fields = dict[str, Any]
 
 app = limpet.App()
@@ -72,7 +74,9 @@ class List(limpet.Stateful):
         return {"list": self.values, "run": call.run_id}
 
 
-class StoredList(limpet.Stored[dict[str, list[int]]]):
+class StoredValues(limpet.Stored[dict[str, list[int]]]):
+    items = limpet.StoredList(int)
+    recent = limpet.StoredList(int)
     phase = "loading"
     running = 0
 
@@ -87,45 +91,67 @@ class StoredList(limpet.Stored[dict[str, list[int]]]):
     def _result(self) -> Fields:
         return {"list": self.state.get("list", []), "process": f"python/{os.getpid()}", "fence": self.fence}
 
-    @contextmanager
-    def _adding(self, argument: Fields) -> Iterator[Fields]:
+    def _append_item(self, values: list[int]) -> None:
+        """Adds the last of the values to the stored lists."""
+        self.items.append(values[-1])
+        if len(values) % RECENT_PERIOD == 0:
+            self.recent.clear()
+            self.recent.extend(values[-RECENT_KEPT:])
+        else:
+            self.recent.append(values[-1])
+
+    async def _read_items(self) -> Fields:
+        if not HAS_LISTS:
+            return {}
+        stored = {
+            "length": len(self.items),
+            "last": await self.recent.last(LAST_COUNT),
+            "recent": await self.recent.read(0, len(self.items)),
+            "items": [item async for item in self.items],
+        }
+        return {"stored": stored}
+
+    @asynccontextmanager
+    async def _adding(self, argument: Fields) -> AsyncIterator[Fields]:
         """Appends the value, and shows it to shared calls until the end of the block."""
         self.state.setdefault("list", []).append(argument["value"])
+        if HAS_LISTS:
+            self._append_item(self.state["list"])
         self.running = argument["value"]
         try:
-            yield self._result()
+            yield self._result() | await self._read_items()
         finally:
             self.running = 0
 
     @limpet.method(timeout="3s", retries=2)
     async def read(self, _: Fields) -> Fields:
-        return self._result()
+        return self._result() | await self._read_items()
 
     @limpet.method(timeout="3s", retries=2)
     async def append(self, argument: Fields) -> Fields:
-        with self._adding(argument) as result:
+        async with self._adding(argument) as result:
             return result
 
     @limpet.method(timeout="3s", retries=2)
     async def relay(self, argument: Fields) -> Fields:
-        with self._adding(argument) as result:
-            other = await StoredList.key(argument["to"]).append({"value": argument["value"]})
+        async with self._adding(argument) as result:
+            other = await StoredValues.key(argument["to"]).append({"value": argument["value"]})
             return result | {"other": other["list"]}
 
     @limpet.method(timeout="3s", retries=2)
     async def follow(self, argument: Fields) -> Fields:
-        with self._adding(argument) as result:
+        async with self._adding(argument) as result:
             await asyncio.sleep(argument["pause_ms"] / 1000)
-            call = await limpet.start(StoredList.key(self.key).append, {"value": argument["next"]})
+            call = await limpet.start(StoredValues.key(self.key).append, {"value": argument["next"]})
             return result | {"run": call.run_id}
 
     @limpet.method(timeout="1s", retries=1)
     async def remind(self, argument: Fields) -> Fields:
-        with self._adding(argument) as result:
+        async with self._adding(argument) as result:
             timer = self.timer(str(argument["next"]), after=f"{argument.get('pause_ms', 0)}ms")
             timer.append({"value": argument["next"]})
             if "child" in argument:
-                await limpet.start(StoredList.key(self.key).append, {"value": argument["child"]})
+                await limpet.start(StoredValues.key(self.key).append, {"value": argument["child"]})
             await asyncio.sleep(argument.get("sleep_ms", 0) / 1000)
             if argument.get("fails"):
                 raise RuntimeError("the client has asked for this failure")
@@ -137,10 +163,10 @@ class StoredList(limpet.Stored[dict[str, list[int]]]):
         await asyncio.sleep(argument.get("pause_ms", 0) / 1000)
         result = self._result() | {"running": self.running}
         await asyncio.sleep(argument.get("sleep_ms", 0) / 1000)
-        return result | {"phases": [first_phase, self.phase]}
+        return result | {"phases": [first_phase, self.phase]} | await self._read_items()
 
 
-app.stateful(name="python", idle="10s", fenced=KIND != "stored")(StoredList if KIND == "stored" else List)
+app.stateful(name="python", idle="10s", fenced=KIND != "stored")(StoredValues if KIND == "stored" else List)
 
 if __name__ == "__main__":
     app.worker(NAME, drain_timeout="10s").start()

@@ -2,7 +2,7 @@
 // faults/lab/classes_worker.go and classes_stored_worker.go describe the methods, and classes_store.go the store.
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import { App, Stateful, Stored } from 'limpet';
+import { App, Stateful, Stored, StoredList } from 'limpet';
 
 const [name, kind, store] = process.argv.slice(2);
 
@@ -51,8 +51,12 @@ class List extends Stateful {
 }
 
 const hookMs = 30;
+const hasLists = !process.env.LAB_WITHOUT_LISTS;
+const [recentPeriod, recentKept, lastCount] = [8, 4, 3]; // see faults/history/stored_lists.go
 
-class StoredList extends Stored {
+class StoredValues extends Stored {
+  items = new StoredList();
+  recent = new StoredList();
   #phase = 'loading';
   #running = 0;
 
@@ -70,19 +74,39 @@ class StoredList extends Stored {
     return { list: this.state.list, process: `typescript/${process.pid}`, fence: this.fence };
   }
 
+  /** Adds the last of the values to the stored lists. */
+  #appendItem(values) {
+    this.items.append(values.at(-1));
+    if (values.length % recentPeriod === 0) {
+      this.recent.clear();
+      this.recent.extend(values.slice(-recentKept));
+    } else {
+      this.recent.append(values.at(-1));
+    }
+  }
+
+  async #readItems() {
+    if (!hasLists) return null;
+    const { length } = this.items;
+    const items = [];
+    for await (const item of this.items) items.push(item);
+    return { length, items, last: await this.recent.last(lastCount), recent: await this.recent.read(0, length) };
+  }
+
   /** Appends the value, and shows it to shared calls until rest has returned further fields of the result. */
   async #add(value, rest) {
     this.state.list.push(value);
+    if (hasLists) this.#appendItem(this.state.list);
     this.#running = value;
     try {
-      return { ...(await rest?.()), ...this.#result() };
+      return { ...(await rest?.()), ...this.#result(), stored: await this.#readItems() };
     } finally {
       this.#running = 0;
     }
   }
 
   async read() {
-    return this.#result();
+    return { ...this.#result(), stored: await this.#readItems() };
   }
 
   async append({ value }) {
@@ -115,7 +139,7 @@ class StoredList extends Stored {
     await sleep(pause_ms);
     const result = { ...this.#result(), running: this.#running };
     await sleep(sleep_ms);
-    return { ...result, phases: [firstPhase, this.#phase] };
+    return { ...result, phases: [firstPhase, this.#phase], stored: await this.#readItems() };
   }
 }
 
@@ -125,7 +149,7 @@ const saved = { ...read, save: true };
 const options = { name: 'typescript', idle: '10s' };
 const lists =
   kind === 'stored'
-    ? app.stateful(StoredList, {
+    ? app.stateful(StoredValues, {
         ...options,
         state: { list: [] },
         methods: {
