@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -19,6 +21,7 @@ import (
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/client/limpettest"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // tests/contract/test_lists.py has the behaviour that all languages share.
@@ -72,13 +75,17 @@ func startDiary(t *testing.T) *diaryService {
 		}
 		return s.around(request, reply, send)
 	}))
-	class := limpet.NewClass(s.cluster.Client(), "diary", func() *diary { s.diary = &diary{service: s}; return s.diary }, limpet.ClassOptions{})
+	s.cluster.StartWorker(s.declareDiary(s.cluster.Client()))
+	return s
+}
+
+func (s *diaryService) declareDiary(c *limpet.Client) limpet.WorkerOption {
+	class := limpet.NewClass(c, "diary", func() *diary { s.diary = &diary{service: s}; return s.diary }, limpet.ClassOptions{})
 	method := func(_ *diary, ctx limpet.Context, none struct{}) (struct{}, error) {
 		return none, s.step(ctx, ctx.TaskName(), "")
 	}
 	s.write, s.peek = limpet.NewMethod(class, "write", method), limpet.NewMethod(class, "peek", method, limpet.WithShared())
-	s.cluster.StartWorker(limpet.WithClasses(class))
-	return s
+	return limpet.WithClasses(class)
 }
 
 // run executes an action in an ordinary method.
@@ -324,6 +331,34 @@ func TestHooksSeeOnlyItemsThatHaveCounted(t *testing.T) {
 		for _, refusesCommits = range []bool{true, false} {
 			_ = s.run(func(ctx limpet.Context) error { return s.diary.Lines.Clear(ctx) }) // Save checks the outcome
 			s.release()
+		}
+	})
+}
+
+func TestSaveReadsAListWithRealServices(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		s, cluster := &diaryService{counterService: newCounterService(t)}, transporttest.New(t, transporttest.Config{})
+		dial := grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return cluster.Nodes[0].Connect(ctx) })
+		client, err := limpet.New(limpet.WithToken(cluster.Token), limpet.WithEndpoints("node:0"), s.logOption(), limpet.WithDialOptions(dial))
+		wantNoError(t, err)
+		t.Cleanup(func() { _ = client.Close() })
+		worker, err := limpet.NewWorker(client, "w", s.declareDiary(client), limpet.WithoutGossip(), limpet.WithDrainTimeout(0))
+		wantNoError(t, err)
+		running := transporttest.Start(func() (any, error) { return nil, worker.Run(t.Context()) })
+		t.Cleanup(func() { _, _ = running.Wait() })
+		synctest.Wait()
+
+		for _, timers := range []int{0, limpetv1.MaxKeyTimers + 1} { // the cluster refuses the second commit
+			s.on("write", func(ctx limpet.Context) error {
+				for _, name := range numberedLines(timers, 5) {
+					wantNoError(t, s.write.SetTimer(ctx, name, time.Hour, struct{}{}))
+				}
+				return s.diary.Lines.Append(ctx, "a")
+			})
+			s.on("save", s.expectLast(9, "a"))
+			_, _ = s.write.Call(t.Context(), "k", struct{}{}, limpet.WithRunRelease()) // Save checks the outcome
+			time.Sleep(5 * time.Second)
+			s.wantSteps("write , save ")
 		}
 	})
 }
