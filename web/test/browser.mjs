@@ -281,6 +281,28 @@ test('a double click calls a method once, and a later error of its answer is sho
   assert.deepEqual(faults, []);
 });
 
+test('a stored list is shown in pages, and its items stay text', async (t) => {
+  const { page, faults } = await openAlone(t, `#/keys/${leftKey}`);
+  const shows = (n) => page.getByText(`"Message ${n}. "`).waitFor();
+  const button = (name) => page.getByRole('button', { name, exact: true });
+  await shows(12407);
+  assert.ok(await button('Later').isDisabled());
+  await button('Earlier').click();
+  await shows(12388);
+  await page.getByLabel('Go to position').fill('0');
+  await page.keyboard.press('Enter');
+  await shows(0);
+  assert.ok(await button('Earlier').isDisabled());
+  await button('Later').click();
+  await shows(19);
+  await button('Latest').click();
+  await shows(12407);
+  await page.evaluate((key) => { location.hash = `#/keys/${encodeURIComponent(key)}`; }, hostileKey);
+  await page.getByRole('listitem').filter({ hasText: '12,407' }).getByText(JSON.stringify(hostile)).waitFor();
+  assert.equal(await page.locator('img').count(), 0);
+  assert.deepEqual(faults, []);
+});
+
 test('a key whose class is written in another case is shown and deleted by its exact name', async (t) => {
   const { own, page, faults, dialog, sent } = await openAlone(t, '#/classes');
   const describe = own.now.answers.DescribeKey;

@@ -93,9 +93,16 @@ export function keyLog(name) {
 }
 
 const timer = (name, method, more) => ({ name, method, argument: '', dueUnixMs: ago(-5400), runId: '', isRunning: false, failures: 0, retryUnixMs: '0', problem: '', ...more });
-function stored(state, timers = []) {
+function stored(state, timers = [], lists = []) {
   const fields = Object.entries(state).map(([name, value]) => ({ name, value: JSON.stringify(value) }));
-  return { version: 'v1', fields, timers, bytes: String(JSON.stringify(state).length), updatedUnixMs: ago(39), expiresUnixMs: ago(-7e6) };
+  return { version: 'v1', fields, timers, lists, bytes: String(JSON.stringify(state).length), updatedUnixMs: ago(39), expiresUnixMs: ago(-7e6) };
+}
+const list = (name) => ({ name, generation: 'g1', length: '12408', bytes: '9300000', items: [] });
+function readList(q) {
+  const { length, generation } = list(q.list);
+  const start = q.last ? length - q.limit : Number(q.start);
+  const item = (n) => JSON.stringify(q.list === hostile ? hostile : { role: n % 2 ? 'assistant' : 'user', text: `Message ${n}. `.repeat(n % 10 === 3 ? 90 : 1) });
+  return { items: Array.from({ length: Math.min(q.limit, length - start) }, (_, i) => item(start + i)), start: String(start), length, generation };
 }
 const conversation = { language: 'en', lines: ['Where is my order?', 'It left the warehouse today.'], tokens: 2052 };
 const largeState = { lines: Array.from({ length: 20_000 }, (_, n) => `line ${n} of a very long conversation`), ...Object.fromEntries(Array.from({ length: 5000 }, (_, n) => [`seen-${n}`, n])) };
@@ -111,9 +118,9 @@ export function describeKey(name) {
   const known = classes.find((c) => name.startsWith(`${c.name}/`));
   const data = {
     [busyKey]: { ...published([{ typing: 'ann' }, { line: 'It left the warehouse today.' }]), inUse: inMemory(name, openCalls()), stored: stored(conversation, [timer('digest', 'summarize', { failures: 3, retryUnixMs: ago(-16), runId: failedCall }), timer('goodbye', 'ask', { argument: '"Anything else?"' })]) },
-    [leftKey]: { left: { reason: 'evicted', text: 'it made room for another key', atMs: ago(2399), ...holder, freeRun: id(30), error: '' }, stored: stored(conversation) },
+    [leftKey]: { left: { reason: 'evicted', text: 'it made room for another key', atMs: ago(2399), ...holder, freeRun: id(30), error: '' }, stored: stored(conversation, [], [list('messages')]) },
     [largeKey]: { stored: stored(largeState), nearLimits: [{ limit: 'bytes', used: '860000', max: '1048576', largestField: 'lines' }] },
-    [hostileKey]: { ...published([hostile]), inUse: inMemory(name, []), stored: stored({ [hostile]: hostile }, [timer(hostile, 'ask', { argument: JSON.stringify(hostile), problem: hostile })]) },
+    [hostileKey]: { ...published([hostile]), inUse: inMemory(name, []), stored: stored({ [hostile]: hostile }, [timer(hostile, 'ask', { argument: JSON.stringify(hostile), problem: hostile })], [list(hostile)]) },
   }[name];
   return { inUse: null, left: null, stored: null, hidesStored: false, nearLimits: [], latestEvents: [], methods: known?.methods ?? [], isStoredClass: Boolean(known?.stored), ...data };
 }
@@ -145,5 +152,6 @@ export const classAnswers = {
   ListClasses: () => ({ classes, more: false, windowSeconds: 900 }),
   GetClass: getClass,
   CallMethod: (q) => ({ runId: q.method === 'summarize' ? failedCall : slowCall }),
+  ReadList: readList,
   DeleteStoredKeys: (q) => ({ deleted: q.keys }),
 };

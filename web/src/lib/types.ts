@@ -7,7 +7,7 @@ export type * from '../api/limpet/v1/explain';
 export type * from '../api/limpet/v1/member';
 export type * from '../api/limpet/v1/overview';
 export type * from '../api/limpet/v1/settings';
-export type { StateField, StoredKeyInfo, TimerInfo } from '../api/limpet/v1/stored';
+export type { ListInfo, StateField, StoredKeyInfo, TimerInfo } from '../api/limpet/v1/stored';
 
 /** The name of a call, such as 'ListRuns'. */
 export type Method = keyof Admin;

@@ -16,6 +16,7 @@ import { WorkerName } from '../ui/worker';
 import { CallForm } from './callform';
 import { KeyEvents } from './keyevents';
 import { FinishedRuns, KeyRuns } from './keyruns';
+import { StoredList } from './keylist';
 import { NearLimit, StoredState, Timers } from './keystate';
 import { Logs } from './logs';
 
@@ -65,6 +66,7 @@ export function Key({ name }: { name: string }) {
           <div class="stack beside">
             {methods.length > 0 && may('operate') && <CallForm name={name} methods={methods} />}
             {(hasData || data.isStoredClass) && <StoredState stored={stored} isHidden={data.hidesStored} />}
+            {stored?.lists.map((l) => <StoredList key={`${name} ${l.name} ${l.generation}`} stored={stored} list={l} />)}
             {stored && stored.timers.length > 0 && <Timers timers={stored.timers} />}
             {(hasData || data.isStoredClass) && <KeyEvents data={data} />}
           </div>
@@ -140,7 +142,7 @@ function remove(name: string): void {
   const [space, key] = splitKey(name);
   ask({
     title: 'Delete the stored data of the key?', act: 'Delete', danger: true,
-    text: <p>The state and the timers of <b class="key">{name}</b> are deleted. This can’t be undone. The instance is closed, and a running call starts again. Finished calls and their log stay in the history.</p>,
+    text: <p>The state, the lists and the timers of <b class="key">{name}</b> are deleted. This can’t be undone. The instance is closed, and a running call starts again. Finished calls and their log stay in the history.</p>,
     run: async () => ((await call('DeleteStoredKeys', { space, keys: [key] })).deleted.length ? 'Key deleted.' : 'The key had no stored data.'),
   });
 }

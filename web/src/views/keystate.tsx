@@ -19,7 +19,7 @@ export function NearLimit({ use: { limit, used, max, largestField } }: { use: Ke
       <Icon name="alert" />
       <span>
         <b>This key is {Math.floor((100 * num(used)) / num(max))}% full:</b> {amount}.{largestField && <> Its largest field is <bdi class="key"><code>{largestField}</code></bdi>.</>}
-        {' '}A call that exceeds the limit fails, so remove old data, or spread it over more keys.
+        {' '}A call that exceeds the limit fails, so remove old data, move it into a StoredList, or spread it over more keys.
       </span>
     </p>
   );
@@ -40,15 +40,16 @@ export function StoredState({ stored, isHidden }: { stored?: StoredKeyInfo | nul
   );
 }
 
-function Field({ f: { name, value } }: { f: StateField }) {
+/** Shows a JSON value, which can be folded if it has at least foldFrom characters. */
+export function Field({ f: { name, value }, foldFrom = 32 }: { f: StateField; foldFrom?: number }) {
   const [isOpen, setOpen] = useState(value.length < 1000);
   const text = useMemo(() => (isOpen ? pretty(value) : ''), [isOpen, value]);
   const size = useMemo(() => bytes(new Blob([value]).size), [value]);
-  if (value.length < 32) return <li><b class="key">{name}</b> <code class="key">{value}</code></li>;
+  if (value.length < foldFrom) return <li><b class="key">{name}</b> <code class="key">{value}</code></li>;
   return (
     <li>
       <details open={isOpen} onToggle={(e) => setOpen(e.currentTarget.open)}>
-        <summary><b class="key">{name}</b> {size}</summary>
+        <summary><b class="key">{name}</b> {size}{!isOpen && <> <code class="key muted">{value.slice(0, 60)}…</code></>}</summary>
         {isOpen && <LongText text={text} />}
       </details>
     </li>
