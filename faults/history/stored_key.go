@@ -54,16 +54,21 @@ const (
 	ValuesReceived = "received"          // before a snapshot
 	ValuesReopened = "reopened"          // a start has used a checkpoint
 	ValuesErased   = "erased"            // the node has completed a round of erasure
+
+	ItemsReadBy   = "of a list read by " // followed by the reader
+	ItemsStale    = "of a list refused for a stale attempt"
+	ItemsImported = "of a list imported from an upload"
 )
 
 // Operations on stored keys.
 const (
-	OpImportKey  = "import-key"
-	OpDeleteKey  = "delete-key"
-	OpReadState  = "read-state"
-	OpParkKeys   = "park-keys"
-	OpLoadKeys   = "load-keys"
-	OpLimitState = "limit-state" // set or remove the tenant's limit for stored keys
+	OpImportKey   = "import-key"
+	OpUploadItems = "upload-items"
+	OpDeleteKey   = "delete-key"
+	OpReadState   = "read-state"
+	OpParkKeys    = "park-keys"
+	OpLoadKeys    = "load-keys"
+	OpLimitState  = "limit-state" // set or remove the tenant's limit for stored keys
 )
 
 // Timer is the Mode of a MethodBegan event if a timer has made the call.

@@ -20,7 +20,7 @@ var (
 	recordAll = flag.Bool("record-all", false, "with -record, write the log of every scenario")
 )
 
-// TestRecordLogs writes the logs of scenarios to files until they contain every kind of command and every case of parking.
+// TestRecordLogs writes the logs of scenarios to files until they contain every kind of command and every case of parking and lists.
 // The tests of the state machine replay these logs.
 func TestRecordLogs(t *testing.T) {
 	if *recordDir == "" {
@@ -36,7 +36,7 @@ func TestRecordLogs(t *testing.T) {
 	}
 	const liveClass = "RegisterWorker with classes" // the rules for shared calls and versions have no command of their own
 	missing := map[string]bool{liveClass: true}
-	for _, kind := range append(sim.CommandKinds(), parkingCases()...) {
+	for _, kind := range slices.Concat(sim.CommandKinds(), parkingCases(), listCases()) {
 		missing[kind] = true
 	}
 	for seed := *firstSeed; (len(missing) > 0 || *recordAll) && seed < *firstSeed+seedCount(); seed++ {

@@ -194,7 +194,7 @@ func (b *execution) callSharedMethod() (e history.Event) {
 	f, s := taskOf(b.action)
 	key, version := b.keyAndVersion()
 	b.mu.Lock()
-	list, isKnown := b.versions[version]
+	seen, isKnown := b.versions[version]
 	b.mu.Unlock()
 	e = b.event(history.SharedMethodBegan)
 	if e.Detail = StateKept; !isKnown && version != "" {
@@ -202,9 +202,9 @@ func (b *execution) callSharedMethod() (e history.Event) {
 		if !ok {
 			return e
 		}
-		list, e.Detail = stored.list, StateLoaded
+		seen, e.Detail = stored, StateLoaded
 	}
-	e.Key, e.Call, e.Data = keySpace+"/"+key, b.run, &history.KeyData{List: list, Cursor: b.cursor}
+	e.Key, e.Call, e.Data = keySpace+"/"+key, b.run, &history.KeyData{List: seen.list, Cursor: b.cursor}
 	if f.name == sharedRingMethod {
 		e.Call, e.Mode = b.input().Timer, history.Timer
 	}
@@ -217,7 +217,7 @@ func (b *execution) callSharedMethod() (e history.Event) {
 	if sleep(b.ctx, took) == nil && b.waitThawed() {
 		b.runClassCode(f)
 	}
-	if !b.waitThawed() || b.ctx.Err() != nil {
+	if !b.readLastItems("a shared method", seen) || !b.waitThawed() || b.ctx.Err() != nil {
 		return e
 	}
 	if fails := !isCalm && w.chance(s.failureRate); fails {
@@ -234,6 +234,6 @@ func (in *workerProcess) shareVersion(c *stateCopy) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if c != nil && c.version != "" {
-		in.versions[c.version] = c.list
+		in.versions[c.version] = *c
 	}
 }

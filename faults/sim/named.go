@@ -130,6 +130,14 @@ func NamedPlans() []Named {
 			{At: 13 * s, Operation: ClockJump, Targets: []string{"n2"}, Amount: 3 * s},
 			{At: 17 * s, For: 500 * time.Millisecond, Operation: CrashAll},
 		}},
+		{"stored-lists-during-faults", []Step{
+			{Operation: UseStoredLists},
+			{At: s, For: 16 * s, Operation: UseStoredClass},
+			{At: s, For: 16 * s, Operation: ParkOften},
+			{At: 5 * s, For: 2 * s, Operation: CrashLeader},
+			{At: 8 * s, For: 4 * s, Operation: Split, Targets: []string{"n3"}},
+			{At: 14 * s, For: 500 * time.Millisecond, Operation: CrashAll},
+		}},
 		{"values-move-to-the-disks", []Step{
 			{At: 8 * s, For: 12 * s, Operation: UseStoredClass},
 			{For: 100 * time.Millisecond, Operation: Upgrade, Targets: []string{"n1"}},

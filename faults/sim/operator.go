@@ -52,6 +52,7 @@ func (w *world) operatorCalls(host string) map[Operation]func(Step) {
 		UseStoredClass:  func(s Step) { w.useStoredClass(host, s.For) },
 		UseLiveClass:    func(s Step) { w.useLiveClass(host, s.For) },
 		TakeMethodSteps: func(s Step) { w.useMethodSteps(host, s.For) },
+		UseStoredLists:  func(Step) { w.usesStoredLists.Store(true) },
 		ParkOften:       func(s Step) { w.parkOften(host, s.For) },
 		EraseOften:      func(s Step) { w.eraseOften(host, s.For) },
 		Backup:          func(Step) { w.saveAndCheckBackup(host) },

@@ -132,6 +132,7 @@ const (
 	UseStoredClass  Operation = "use-stored-class"  // like UseClasses, for the workers of StoreClass
 	UseLiveClass    Operation = "use-live-class"    // like UseStoredClass, with shared methods; the workers need a Class
 	TakeMethodSteps Operation = "take-method-steps" // from now on, methods take steps; for the time For, calls are cancelled and retried
+	UseStoredLists  Operation = "stored-lists"      // from now on, the stored class also has a stored list
 	ParkOften       Operation = "park-often"        // use further stored keys now and then, and park and load keys, for the time For
 	EraseOften      Operation = "erase-often"       // the setting erase-within is short for the time For
 	Backup          Operation = "backup"            // create a backup and read it
@@ -223,6 +224,7 @@ func NewPlan(seed uint64) *Plan {
 	randomizer{rand.New(rand.NewPCG(seed, 10))}.addMethodSteps(p) //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 11))}.addErasure(p)     //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 12))}.addParking(p)     //nolint:gosec // repeatable on purpose
+	randomizer{rand.New(rand.NewPCG(seed, 13))}.addStoredLists(p) //nolint:gosec // repeatable on purpose
 	p.Sort()
 	return p
 }

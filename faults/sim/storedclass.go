@@ -195,6 +195,7 @@ func (w *world) importKey(host, key string, change *history.KeyData) {
 	e := history.Event{Op: history.OpImportKey, Call: w.clients.nextCallID(), Data: change}
 	imported, replaces := &limpetv1.ImportedKey{Space: keySpace, Key: key, Commit: w.newCommit(stateCopy{}, change)}, w.chance(0.8)
 	imported.Commit.Destroy = false
+	w.uploadItems(host, imported)
 	w.clients.propose(w.ctx, host, e, func() *limpetv1.Command {
 		return &limpetv1.Command{Kind: &limpetv1.Command_ImportStoredKeys{ImportStoredKeys: &limpetv1.ImportStoredKeys{
 			TenantId: tenant, Keys: []*limpetv1.ImportedKey{imported}, Replace: replaces, Actor: "sim", Operation: e.Call,
@@ -265,6 +266,7 @@ func readKey(r clusterapi.ValueReader, key string) (keyRead, error) {
 	k, err = r.Load(k)
 	if err == nil {
 		read.info = class.DescribeStoredKey(read.view, k, true)
+		err = readAllItems(r, k, read.info)
 	}
 	return read, err
 }
@@ -277,6 +279,7 @@ func (w *world) readState(host, key string) {
 		e := history.Event{Op: history.OpReadState, Client: host, Since: since, Due: w.recorder.Since(time.Now())}
 		w.recordRead(e, key, info)
 		w.recordEvents(e, key, again)
+		w.checkStoredList(e.Op, again.info)
 	}
 }
 
@@ -291,6 +294,7 @@ func (w *world) recordAllStoredKeys(e history.Event, r clusterapi.ValueReader) {
 		}
 		w.recordRead(e, key, read.info)
 		w.recordEvents(e, key, read)
+		w.checkStoredList(e.Op, read.info)
 	}
 }
 
@@ -318,7 +322,7 @@ func (w *world) recordRead(e history.Event, key string, info *limpetv1.StoredKey
 // decodeList returns the list in the fields of a state, without the padding of its items.
 func (w *world) decodeList(fields []*limpetv1.StateField) (list []string) {
 	var last, wantLast string
-	values := map[string]any{listField: &list, lastField: &last}
+	values := map[string]any{listField: &list, lastField: &last, lengthField: new(int)}
 	for _, f := range fields {
 		if err := json.Unmarshal([]byte(f.GetValue()), values[f.GetName()]); err != nil {
 			w.fail("the stored field %s is %q: %v", f.GetName(), f.GetValue(), err)

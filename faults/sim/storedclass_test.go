@@ -37,6 +37,16 @@ func TestParkedKeysReachAllCases_Long(t *testing.T) {
 	playUntilReached(t, plansOf(t, "parked-keys-during-faults"), storedCases, parkingCases())
 }
 
+func TestStoredListsReachAllCases_Long(t *testing.T) {
+	testkit.SkipSlow(t)
+	playUntilReached(t, plansOf(t, "stored-lists-during-faults"), storedCases, listCases())
+}
+
+func listCases() []string {
+	const readBy = "values " + history.ItemsReadBy
+	return []string{readBy + "a method", readBy + history.OpReadState, readBy + history.OpBackup, "values " + history.ItemsStale, "values " + history.ItemsImported}
+}
+
 func parkingCases() []string {
 	return []string{
 		history.ParkedByLeader, history.LoadedForCall, history.LoadedForTimer, history.LoadedForExpiry, history.ExpiredBeforeCall,

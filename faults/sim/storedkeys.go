@@ -41,6 +41,9 @@ func (d *entryDiff) recordStoredKeys(before state.View) {
 			d.recordCompletedCall(before, report)
 		} else if x := c.GetImportStoredKeys(); x.GetTenantId() == tenant {
 			d.recordReplacedKey(x.GetOperation(), x.GetKeys()[0].GetKey(), res)
+			if res.Refusal == nil && x.GetKeys()[0].GetUpload() != nil {
+				d.stored = append(d.stored, history.Event{Kind: history.ValuesHandled, Cause: history.ItemsImported})
+			}
 		} else if x := c.GetDeleteStoredKeys(); x != nil {
 			d.recordReplacedKey(x.GetOperation(), x.GetKeys()[0], res)
 		}
@@ -135,10 +138,15 @@ func measureStoredKeys(n latestState) (withoutSteps int, stepBytes map[string]in
 	return withoutSteps, stepBytes
 }
 
-// eachStoredKeyDeadline calls yield with the times at which timers must start a run, and at which keys must expire. It returns
-// false if yield does.
+// eachStoredKeyDeadline calls yield with the times at which timers must start a run, and at which keys and uploads must expire.
+// It returns false if yield does.
 func eachStoredKeyDeadline(n latestState, yield func(string, state.Instant) bool) bool {
 	v := n.view
+	for _, u := range v.ListUploads() {
+		if !yield("the upload for key "+u.Key.Name(), u.ExpiresAt) {
+			return false
+		}
+	}
 	for _, k := range n.storedKeys() {
 		if k.ExpiresAt != 0 && len(k.Timers) == 0 && !v.KeyHasRuns(k.ID) && !yield("the expiry of key "+k.ID.Name(), k.ExpiresAt) {
 			return false

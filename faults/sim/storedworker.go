@@ -38,6 +38,7 @@ const padding = "~"
 type stateCopy struct {
 	version string
 	list    []string
+	stored  listCopy
 }
 
 // instance is the memory of a worker process for one key.
@@ -121,7 +122,7 @@ func (b *execution) loadState(key string) (stored stateCopy, ok bool) {
 	for range 5 {
 		if answer, err := b.requestState(key); err == nil {
 			b.cursor = answer.GetCursor()
-			return stateCopy{answer.GetVersion(), w.decodeList(answer.GetFields())}, true
+			return stateCopy{answer.GetVersion(), w.decodeList(answer.GetFields()), w.decodeStoredList(answer.GetFields(), answer.GetLists())}, true
 		}
 		if sleep(b.ctx, w.drawDurationBetween(50*time.Millisecond, 500*time.Millisecond)) != nil || !b.waitThawed() {
 			break
@@ -142,7 +143,7 @@ func (b *execution) requestState(key string) (*limpetv1.LoadStateResponse, error
 		return nil, err
 	}
 	info, run := read.info, &state.Run{ID: state.RunID(b.run), Sticky: &state.RunKey{ID: storedKeyID(key)}}
-	return &limpetv1.LoadStateResponse{Version: info.GetVersion(), Fields: info.GetFields(), Cursor: read.view.CursorForCall(run).String()}, nil
+	return &limpetv1.LoadStateResponse{Version: info.GetVersion(), Fields: info.GetFields(), Lists: info.GetLists(), Cursor: read.view.CursorForCall(run).String()}, nil
 }
 
 // executeStoredCall is like execute for a method of the stored class. Its reports go to node first.
@@ -221,7 +222,7 @@ func (b *execution) callStoredMethod(reported <-chan struct{}) (e history.Event)
 	if sleep(b.ctx, took) == nil && b.waitThawed() {
 		b.runClassCode(f)
 	}
-	if !b.waitThawed() || b.ctx.Err() != nil {
+	if !b.readLastItems("a method", *x.committed) || !b.waitThawed() || b.ctx.Err() != nil {
 		return e
 	}
 	if !isCalm && w.chance(w.failureRateOf(s)) {
@@ -230,11 +231,11 @@ func (b *execution) callStoredMethod(reported <-chan struct{}) (e history.Event)
 		return e
 	}
 	b.commit = w.newCommit(*x.committed, e.Data)
-	switch {
+	switch stored := x.committed.stored.after(b.commit); {
 	case e.Data.Destroys:
-		x.pending, x.isDestroyed = &stateCopy{b.commit.GetVersion(), e.Data.List}, true
+		x.pending, x.isDestroyed = &stateCopy{b.commit.GetVersion(), e.Data.List, stored}, true
 	case len(e.Data.List) > 0:
-		x.pending = &stateCopy{b.commit.GetVersion(), slices.Concat(x.committed.list, e.Data.List)}
+		x.pending = &stateCopy{b.commit.GetVersion(), slices.Concat(x.committed.list, e.Data.List), stored}
 	}
 	b.shareVersion(x.pending)
 	x.reported, e.Kind, e.Detail = reported, history.MethodReturned, w.chooseFateOfReport(isCalm)
@@ -335,6 +336,7 @@ func (w *world) newCommit(base stateCopy, change *history.KeyData) *limpetv1.Com
 	} else if list.GetOperation() == limpetv1.FieldChange_APPEND {
 		c.Changes = append(c.Changes, &limpetv1.FieldChange{Name: lastField, Operation: limpetv1.FieldChange_REMOVE})
 	}
+	w.addListChange(c, base.stored, items)
 	return c
 }
 

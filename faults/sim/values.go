@@ -121,6 +121,9 @@ func verifyValues(r clusterapi.ValueReader) error {
 		}
 		keys, bytes = keys+1, bytes+k.Cost()
 	}
+	for _, u := range r.View().ListUploads() {
+		bytes += u.AsKey().Cost()
+	}
 	if total := r.View().StoredTotal(); keys != total.Keys || bytes != total.Bytes {
 		return fmt.Errorf("the list has %d keys with %d bytes, and the state counts %d with %d", keys, bytes, total.Keys, total.Bytes)
 	}

@@ -64,7 +64,7 @@ type workerProcess struct {
 	received   map[attempt]bool
 	executions map[*execution]context.CancelFunc
 	instances  map[string]*instance // of the stored class, by key
-	versions   map[string][]string  // the lists that these instances have had, for shared calls
+	versions   map[string]stateCopy // the states that these instances have had, for shared calls
 
 	sdk           *sdk               // nil if the process calls the nodes directly, without gRPC
 	closeStream   context.CancelFunc // ends the stream of assignments
@@ -89,7 +89,7 @@ func (k *worker) start() {
 		k.generation++
 	}
 	in := &workerProcess{worker: k, name: fmt.Sprintf("%s-%d", k.host, k.startCount), generation: fmt.Sprint(k.generation), received: map[attempt]bool{}, executions: map[*execution]context.CancelFunc{}}
-	in.instances, in.versions, in.class = map[string]*instance{}, map[string][]string{}, k.classOfNextProcess()
+	in.instances, in.versions, in.class = map[string]*instance{}, map[string]stateCopy{}, k.classOfNextProcess()
 	in.ctx, in.kill = context.WithCancel(k.world.ctx)
 	k.current = in
 	if k.plan.SDK == "" {

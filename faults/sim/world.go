@@ -50,7 +50,9 @@ type world struct {
 
 	faultsEnded      atomic.Bool // from now on, the methods of the stored class succeed and set no timers
 	takesMethodSteps atomic.Bool
-	isClassStored    atomic.Bool // all methods of the stored class are registered
+	// usesStoredLists is true after the operation UseStoredLists.
+	usesStoredLists atomic.Bool
+	isClassStored   atomic.Bool // all methods of the stored class are registered
 
 	approvers sync.Map // the ids of the task runs that have asked for an approval
 
