@@ -30,9 +30,9 @@ import (
 type storedTrial struct {
 	*testbed.Cluster
 
-	turns, timers, keys    int
-	memoryLimit, release   string
-	program, workerCommand []string
+	turns, timers, keys, items int
+	memoryLimit, release       string
+	program, workerCommand     []string
 
 	table  testbed.Table
 	caller *testbed.Caller
@@ -46,20 +46,21 @@ func measureStored(ctx context.Context, args []string) error {
 	counters := &counterTrial{storedTrial: t}
 	program := []string{testbed.Python, testbed.Workers + "stored_cases.py"}
 	flags := newFlags()
-	parts := choiceFlag(flags, "parts", "calls", "release", "timers", "size", "idle", "burst")
+	parts := choiceFlag(flags, "parts", "calls", "release", "timers", "size", "idle", "burst", "lists")
 	*parts = []string{"calls", "release", "timers", "size"} // the other parts take long
 	flags.Lookup("parts").Usage += " (default " + strings.Join(*parts, ",") + ")"
 	worker := flags.String("worker", strings.Join(program, " ")+" worker", "shell command of a worker with the classes of stored_cases.py")
-	flags.IntVar(&t.turns, "turns", 30, "number of turns in the part calls")
+	flags.IntVar(&t.turns, "turns", 30, "number of turns in the parts calls and lists")
+	flags.IntVar(&t.items, "items", 1_000_000, "length of the long list in the part lists")
 	flags.IntVar(&t.timers, "timers", 100_000, "number of timers that are due at once in the part timers")
 	flags.IntVar(&t.keys, "keys", 200_000, "number of keys: of 20 kB in the part size, and small ones in the parts idle and burst")
-	flags.StringVar(&t.memoryLimit, "memory-limit", "", "memory of each node (default 1GiB in the part size, and 2GiB in idle and burst)")
+	flags.StringVar(&t.memoryLimit, "memory-limit", "", "memory of each node (default 1GiB in the parts size and lists, and 2GiB in idle and burst)")
 	flags.IntVar(&counters.importRate, "import-rate", 15_000, "expected keys per second of the import, which sets the timers' date in the part burst")
 	flags.BoolVar(&counters.isWarm, "warm", false, "create the keys of the part burst with calls, so that they are on the worker")
 	flags.UintVar(&counters.maxKeys, "max-keys", 0, "option MaxKeys of the worker in the parts idle and burst (default: as in the library)")
 	flags.DurationVar(&counters.rest, "rest", 30*time.Second, "pause between the import and the figures at rest in the part idle")
 	flags.StringVar(&t.release, "release", "0.2.0", "release or commit to compare with in the part release")
-	if err := parse(flags, args, "turns", "timers", "keys", "import-rate"); err != nil {
+	if err := parse(flags, args, "turns", "timers", "keys", "items", "import-rate"); err != nil {
 		return err
 	}
 	t.program, t.workerCommand = program, []string{"sh", "-c", "exec " + *worker}
@@ -68,6 +69,7 @@ func measureStored(ctx context.Context, args []string) error {
 		"timers":  {t.fireSingleTimers, t.fireTimersAtOnce},
 		"release": {t.compareWithRelease},
 		"size":    {t.importLargeStates, t.callIdleKeys, t.startLoad, t.awaitSnapshot, t.loseNodes, t.saveAndRestore, t.erase, t.fillQuota},
+		"lists":   {t.compareLists, t.moveLongList},
 		"idle":    {counters.measureIdleKeys},
 		"burst":   {counters.fireBurst, counters.verifyCounters},
 	}
@@ -75,6 +77,9 @@ func measureStored(ctx context.Context, args []string) error {
 	for _, part := range *parts {
 		options, start := &devcluster.Cluster{Balanced: true}, t.startPrograms
 		switch part {
+		case "lists":
+			start = t.startListPrograms
+			fallthrough
 		case "size":
 			options.Settings = []string{"LIMPET_MEMORY_LIMIT=" + cmp.Or(t.memoryLimit, "1GiB")}
 		case "idle", "burst":

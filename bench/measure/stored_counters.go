@@ -253,7 +253,7 @@ func (t *counterTrial) reportNodes(ctx context.Context) error {
 }
 
 // liveHeap makes a node collect its garbage, and returns the bytes that remain.
-func (t *counterTrial) liveHeap(ctx context.Context, n int) (bytes float64, _ error) {
+func (t *storedTrial) liveHeap(ctx context.Context, n int) (bytes float64, _ error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, t.HTTP(n)+"/debug/pprof/heap?gc=1&debug=1", http.NoBody)
 	if err != nil {
 		return 0, err

@@ -51,6 +51,18 @@ class Kept(limpet.Stored[Memory]):
         self.state.late.append(time.time() - due)
 
 
+@app.stateful()
+class Listed(limpet.Stored[Memory]):
+    lines = limpet.StoredList(str)
+
+    async def append(self, text: str) -> None:
+        self.lines.append(text)
+
+    async def last(self) -> int:
+        assert len(await self.lines.last(50)) == 50
+        return len(self.lines)
+
+
 def random_text(size: int) -> str:
     """Returns a text that compression can hardly shorten."""
     return base64.b64encode(random.randbytes(size * 3 // 4)).decode()
@@ -66,6 +78,7 @@ class Requests:
         self.load: list[asyncio.Task[None]] = []
         self.times: list[float] = []  # of the calls of the load, in seconds
         self.failures = 0
+        self.list_length = 0
 
     async def calls_per_second(self, name: str) -> float:
         """Calls the counters of the class "plain" or "kept" for a second. With "append", each call appends 1 kB."""
@@ -87,6 +100,17 @@ class Requests:
     async def append(self, key: str, kilobytes: int, times: int) -> None:
         for _ in range(times):
             await Kept.key(key).append([random_text(1000) for _ in range(kilobytes)])
+
+    async def time_list_call(self, name: str) -> float:
+        """Returns the milliseconds of "last", "append" or "page". "last" must come first."""
+        began = time.perf_counter()
+        if name == "last":
+            self.list_length = await Listed.key("chat").last()
+        elif name == "append":
+            await Listed.key("chat").append(random_text(1000))
+        else:
+            await limpet.read_list(Listed, "chat", "lines", start=random.randrange(self.list_length - 50), limit=50)
+        return 1000 * (time.perf_counter() - began)
 
     async def lateness_of_single_timers(self) -> list[float]:
         first = time.time() + 3
