@@ -110,7 +110,7 @@ func checkKeyLimits(fullestFirst []*limpetv1.KeyLimitUse, at thresholds) []findi
 	return []finding{{gradeWarning, strings.Join(append(texts, keyLimitAdvice), "; ")}}
 }
 
-const keyLimitAdvice = "a call that exceeds the limit fails, so remove old data, or spread it over more keys"
+const keyLimitAdvice = "a call that exceeds the limit fails, so remove old data, move it into a StoredList, or spread it over more keys"
 
 func percentOfKeyLimit(u *limpetv1.KeyLimitUse) int {
 	return fsm.LimitUse{Used: int(u.GetUsed()), Max: int(u.GetMax())}.Percent()

@@ -20,11 +20,12 @@ func (w *writeLog) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func TestStoredKeysSurviveImportBackupAndRestore(t *testing.T) {
-	t.Parallel()
+// startKeyCommands starts a node. want runs a command there, checks its exit code and a part of its output, and returns the output.
+func startKeyCommands(t *testing.T) (flags []string, want func(code int, text, stdin string, args ...string) string) {
+	t.Helper()
 	d := startTestCluster(t, 1)
-	flags := []string{"--addr", d.GRPC(0), "--token-file", d.Path("node-1", "admin.token")}
-	want := func(code int, text, stdin string, args ...string) string {
+	flags = []string{"--addr", d.GRPC(0), "--token-file", d.Path("node-1", "admin.token")}
+	return flags, func(code int, text, stdin string, args ...string) string {
 		t.Helper()
 		var out, errs strings.Builder
 		got := run(t.Context(), append(args, flags...), stdio{strings.NewReader(stdin), &out, &errs})
@@ -33,6 +34,11 @@ func TestStoredKeysSurviveImportBackupAndRestore(t *testing.T) {
 		}
 		return out.String()
 	}
+}
+
+func TestStoredKeysSurviveImportBackupAndRestore(t *testing.T) {
+	t.Parallel()
+	flags, want := startKeyCommands(t)
 	date := time.Now().AddDate(1, 0, 0).UTC().Format("2006-01-02T15:04:05.000Z")
 	var lines []string
 	for i := range 1002 {
@@ -74,24 +80,90 @@ func TestStoredKeysSurviveImportBackupAndRestore(t *testing.T) {
 	want(exitUsage, "FILE", "", "key", "import", os.DevNull+"/none")
 }
 
+// writerWithHook calls hook before its first write.
+type writerWithHook struct {
+	strings.Builder
+
+	hook func()
+}
+
+func (w *writerWithHook) WriteString(text string) (int, error) {
+	if w.Len() == 0 {
+		w.hook()
+	}
+	return w.Builder.WriteString(text)
+}
+
+func TestLongListsSurviveExportImportAndRestore(t *testing.T) {
+	t.Parallel()
+	flags, want := startKeyCommands(t)
+	lines := []string{storedjson.ExampleLine, storedjson.ExampleItemsLine, `{"class":"chat","key":"long","lists":{"other":[18446744073709551617,"<b>\u001b"]}}`}
+	for i := range 1500 {
+		lines = append(lines, fmt.Sprintf(`{"class":"chat","key":"long","list":"l","items":["%d-%s"]}`, i, strings.Repeat("x", 500)))
+	}
+	largest := `"` + strings.Repeat("x", limpetv1.MaxCallItemBytes-2) + `"`
+	lines = append(lines, `{"class":"chat","key":"max","state":{"n":1},"lists":{"l":[`+largest+`,1]}}`, `{"class":"chat","key":"next","state":{}}`)
+	want(exitOK, "imported 4 key", strings.Join(lines, "\r\n"), "key", "import")
+	exported := want(exitOK, `"messages":{"length":2,"items":["one","two"]}`, "", "key", "export", "chat")
+
+	want(exitOK, "1500", "", "key", "get", "chat/long")
+	want(exitOK, `1499      "1499-x`, "", "key", "get", "chat/long", "--list", "l")
+	want(exitOK, "for later ones, use --start 702", "", "key", "get", "chat/long", "--list", "l", "--start", "700", "--limit", "2")
+	want(exitOK, "2 of 2 item", "", "key", "get", "chat/max", "--list", "l")
+	want(exitOK, "18446744073709551617,", "", "key", "get", "chat/long", "--list", "other", "-o", "json")
+	want(exitOK, `"<b>\u001b"`, "", "key", "get", "chat/long", "--list", "other")
+	want(exitNotFound, "other", "", "key", "get", "chat/long", "--list", "othre")
+	want(exitUsage, "--list", "", "key", "get", "chat/long", "--start", "1")
+
+	file := filepath.Join(t.TempDir(), "backup")
+	want(exitOK, "", "", "snapshot", "save", file)
+	wantSameExport := func(after string) {
+		t.Helper()
+		if got := want(exitOK, "exported 4 key", "", "key", "export", "chat"); got != exported {
+			t.Errorf("after %s, the export has %d bytes instead of %d", after, len(got), len(exported))
+		}
+	}
+	want(exitOK, "deleted 1 key", "", "key", "delete", "chat/17", "--yes")
+	want(exitConflict, "1 key(s) were imported, up to line 1; to continue, repeat the command with --from-line 2", exported, "key", "import")
+	mixed := &writerWithHook{hook: func() { want(exitOK, "imported 3 key", exported, "key", "import", "--replace", "--from-line", "2") }}
+	if code := run(t.Context(), append([]string{"key", "export", "chat"}, flags...), stdio{strings.NewReader(""), mixed, &strings.Builder{}}); code == exitOK {
+		t.Error("an export has continued with a list that was replaced meanwhile")
+	}
+	want(exitUsage, "incomplete", mixed.String(), "key", "import", "--replace")
+	wantSameExport("an import")
+	want(exitOK, "deleted 4 key", "", "key", "delete", "--all", "chat", "--yes")
+	want(exitOK, "", "", "snapshot", "restore", file, "--yes")
+	wantSameExport("a restore")
+}
+
 func TestImportNamesTheLineAndTheField(t *testing.T) {
 	t.Parallel()
 	const start = `{"class":"c","key":"k",`
 	for line, want := range map[string]string{
-		`[1]`:                                                         "must be a JSON object",
-		`class,key`:                                                   "not JSON",
-		`{"key":"k","state":{}}`:                                      "class is missing",
-		`{"class":"c","key":1.5}`:                                     "key",
-		`{"class":"c","key":"\ud800"}`:                                "valid Unicode",
-		start + `"state":null}`:                                       "state is missing",
-		start + `"state":"{}"}`:                                       "without quotes",
-		start + `"state":{},"key":"j"}`:                               "key occurs twice",
-		start + `"state":{"a":1,"a":2}}`:                              "only once",
-		start + `"state":{"a":"` + "\xff\"}}":                         "not UTF-8",
-		start + `"state":{},"expires":"2030-01-31 12:00:00"}`:         "zone",
-		start + `"timers":[{"name":"t","method":"m"}]}`:               "timers[0].due is missing",
-		start + `"state":{"a":"` + strings.Repeat("x", 1<<20) + `"}}`: "exceeds the limit",
-		storedjson.ExampleLine:                                        "occurs in line 1 too",
+		`[1]`:                                                           "must be a JSON object",
+		`class,key`:                                                     "not JSON",
+		`{"key":"k","state":{}}`:                                        "class is missing",
+		`{"class":"c","key":1.5}`:                                       "key",
+		`{"class":"c","key":"\ud800"}`:                                  "valid Unicode",
+		start + `"state":null}`:                                         "state is missing",
+		start + `"state":"{}"}`:                                         "without quotes",
+		start + `"state":{},"key":"j"}`:                                 "key occurs twice",
+		start + `"state":{"a":1,"a":2}}`:                                "only once",
+		start + `"state":{"a":"` + "\xff\"}}":                           "not UTF-8",
+		start + `"state":{},"expires":"2030-01-31 12:00:00"}`:           "zone",
+		start + `"timers":[{"name":"t","method":"m"}]}`:                 "timers[0].due is missing",
+		start + `"state":{"a":"` + strings.Repeat("x", 1<<20) + `"}}`:   "exceeds the limit",
+		start + `"lists":[]}`:                                           "must be a JSON object",
+		start + `"lists":{"l":"[]"}}`:                                   "must be a JSON array",
+		start + `"lists":{"":[1]}}`:                                     "empty name",
+		start + `"lists":{"l":[],"l":[]}}`:                              "only once",
+		start + `"lists":{"l":{"length":2,"items":[1]}}}`:               "the file has 1 of its items",
+		start + `"lists":{"l":["` + strings.Repeat("x", 1<<20) + `"]}}`: "the limit for an item",
+		start + `"list":"l","items":[1]}`:                               "the key of the previous line",
+		start + `"list":"l","items":[1],"state":{}}`:                    "the line before it",
+		start + `"list":"l"}`:                                           "items is missing",
+		`{"class":"chat","key":17,"list":"l","start":1,"items":[]}`:     "must be 0",
+		storedjson.ExampleLine:                                          "occurs in line 1 too",
 	} {
 		var errs strings.Builder
 		code := run(t.Context(), []string{"key", "import"}, stdio{strings.NewReader(storedjson.ExampleLine + "\r\r\n" + line), &errs, &errs})

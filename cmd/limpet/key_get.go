@@ -25,21 +25,27 @@ import (
 const maxFinishedRunsOfKey = 10
 
 func newGetKey(c *client) *cobra.Command {
-	return c.addWatchFlag(&cobra.Command{
+	var items itemPage
+	cmd := c.addWatchFlag(&cobra.Command{
 		Use: "get SPACE/KEY", Short: "Show a key: its worker or why it left, its stored data, and its waiting and latest calls", Args: cobra.ExactArgs(1),
 		Long: `Show a key: its worker, or when and why it left its worker, and its unfinished and latest runs.
 
 For a key of a class, SPACE is the class. Each finished call shows how long it waited, and its times in load, in the method and
-in save. The state and the timers of a stored class need a token of the role client or operate.
+in save. The state, the lists and the timers of a stored class need a token of the role client or operate.
 
 The exit code is 3 if the key has no worker, no unfinished run and no stored data. The command then still prints the key's
 history, but not in the formats for programs.`,
 		Annotations: map[string]string{"name": "SPACE/KEY"},
-		Example:     "  limpet key get chat/17",
+		Example:     "  limpet key get chat/17\n  limpet key get chat/17 --list messages --start 100 --limit 50",
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if items.isChosen() {
+				return c.showItems(cmd.Context(), args[0], &items)
+			}
 			return c.do(cmd.Context(), c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error { return c.getKey(ctx, a, args[0]) })
 		},
 	})
+	items.bind(cmd.Flags())
+	return cmd
 }
 
 // keyPage contains the data that `limpet key get` shows.

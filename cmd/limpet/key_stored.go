@@ -21,11 +21,11 @@ import (
 	"github.com/limpet-dev/limpet/transport/class"
 )
 
-// This file shows, lists and deletes the keys of stored classes. key_export.go exports and imports them.
+// This file shows, lists and deletes the keys of stored classes. key_items.go shows their lists.
 
 func (c *client) showStoredKey(k *limpetv1.StoredKeyInfo) error {
 	c.printLine("")
-	c.printField("stored", fmt.Sprintf("%s, changed %s ago", clusterapi.Size(uint64(k.GetBytes())), formatAge(k.GetUpdatedUnixMs())))
+	c.printField("stored", fmt.Sprintf("%s, changed %s ago", clusterapi.Size(uint64(bytesWithLists(k))), formatAge(k.GetUpdatedUnixMs())))
 	expires := "never"
 	if k.GetExpiresUnixMs() != 0 {
 		expires = utcTime(k.GetExpiresUnixMs()) + ", but not while the key has calls or timers"
@@ -38,8 +38,8 @@ func (c *client) showStoredKey(k *limpetv1.StoredKeyInfo) error {
 			return err
 		}
 	}
-	if len(k.GetTimers()) == 0 {
-		return nil
+	if err := c.showLists(k.GetLists()); err != nil || len(k.GetTimers()) == 0 {
+		return err
 	}
 	c.printLine("")
 	return c.printTable("TIMER METHOD DUE FAILURES RUN +ARGUMENT NOTE", rows(k.GetTimers(), timerRow))
@@ -177,7 +177,7 @@ func storedKeyRow(k *limpetv1.StoredKeyInfo) []string {
 		next = utcTime(timers[0].GetDueUnixMs())
 	}
 	return []string{
-		output.Key(k.GetSpace() + "/" + k.GetKey()), fmt.Sprint(k.GetBytes()), formatAge(k.GetUpdatedUnixMs()), utcTime(k.GetExpiresUnixMs()),
+		output.Key(k.GetSpace() + "/" + k.GetKey()), fmt.Sprint(bytesWithLists(k)), formatAge(k.GetUpdatedUnixMs()), utcTime(k.GetExpiresUnixMs()),
 		fmt.Sprint(len(k.GetTimers())), fmt.Sprint(countFailingTimers(k)), next,
 	}
 }
@@ -186,8 +186,8 @@ func newDeleteKeys(c *client) *cobra.Command {
 	var selection string
 	var yes bool
 	cmd := &cobra.Command{
-		Use: "delete CLASS/KEY...", Short: "Delete the state and the timers of keys of stored classes",
-		Long: `Delete the state and the timers of keys of stored classes. The keys leave their workers, and their next calls find the
+		Use: "delete CLASS/KEY...", Short: "Delete the state, the lists and the timers of keys of stored classes",
+		Long: `Delete the state, the lists and the timers of keys of stored classes. The keys leave their workers, and their next calls find the
 default state. A call that is running starts again.
 
 With --all, the command counts the keys first, and deletes only those. Backups and the history of calls still contain the
@@ -202,7 +202,7 @@ data. A running node erases it from its other files within the setting erase-wit
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keys, what, err := c.selectStoredKeys(cmd.Context(), args, selection)
 			if err == nil && len(keys) > 0 {
-				err = c.confirm(yes, "delete the state and the timers of "+input.Line(what))
+				err = c.confirm(yes, "delete the state, the lists and the timers of "+input.Line(what))
 			}
 			if err != nil {
 				return err

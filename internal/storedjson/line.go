@@ -27,14 +27,18 @@ var wholeNumber = regexp.MustCompile(`^-?[0-9]+$`)
 // FormatLine returns the line of a key in an export, without a line break. A key that has only timers has no member "state".
 func FormatLine(k *limpetv1.StoredKeyInfo) ([]byte, error) {
 	line := struct {
-		Class   string          `json:"class"`
-		Key     string          `json:"key"`
-		State   json.RawMessage `json:"state,omitempty"`
-		Timers  []timerSetting  `json:"timers,omitempty"`
-		Expires string          `json:"expires,omitempty"`
-	}{Class: k.GetSpace(), Key: k.GetKey(), Expires: formatTime(k.GetExpiresUnixMs())}
+		Class   string                   `json:"class"`
+		Key     string                   `json:"key"`
+		State   json.RawMessage          `json:"state,omitempty"`
+		Lists   map[string]listBeginning `json:"lists,omitempty"`
+		Timers  []timerSetting           `json:"timers,omitempty"`
+		Expires string                   `json:"expires,omitempty"`
+	}{Class: k.GetSpace(), Key: k.GetKey(), Lists: map[string]listBeginning{}, Expires: formatTime(k.GetExpiresUnixMs())}
 	if k.GetVersion() != "" {
 		line.State = stateOf(k)
+	}
+	for _, l := range k.GetLists() {
+		line.Lists[l.GetName()] = listBeginning{l.GetLength(), valuesOf(l.GetItems())}
 	}
 	for _, t := range k.GetTimers() {
 		line.Timers = append(line.Timers, settingOf(t))
@@ -42,30 +46,52 @@ func FormatLine(k *limpetv1.StoredKeyInfo) ([]byte, error) {
 	return encode(line)
 }
 
+// Line is a line of an import.
+type Line struct {
+	// Key lacks the lists. If ContinuesKey is true, the line only adds items to the key of the previous line.
+	Key          *limpetv1.ImportedKey
+	ContinuesKey bool
+	Lists        []Items
+}
+
+// Name returns the class and the key, with a slash between them.
+func (l Line) Name() string { return l.Key.GetSpace() + "/" + l.Key.GetKey() }
+
 // ParseLine reads a line of an import, which must be valid UTF-8. It checks only the form; see class.CheckImportedKey for the
 // values. A member that is null counts as missing, because databases export empty columns so.
-func ParseLine(line []byte) (*limpetv1.ImportedKey, error) {
+func ParseLine(line []byte) (Line, error) {
 	var compact bytes.Buffer
 	if err := json.Compact(&compact, line); err != nil {
 		if errors.Is(json.NewDecoder(bytes.NewReader(line)).Decode(new(json.RawMessage)), io.ErrUnexpectedEOF) {
-			return nil, errors.New("the JSON is incomplete; each key needs one line of its own, and an interrupted export ends like this")
+			return Line{}, errors.New("the JSON is incomplete; each key needs one line of its own, and an interrupted export ends like this")
 		}
-		return nil, fmt.Errorf("not JSON: %w; each line must be an object like %s", err, ExampleLine)
+		return Line{}, fmt.Errorf("not JSON: %w; each line must be an object like %s", err, ExampleLine)
 	}
 	// Answers of the HTTP API have the last two members, which have no meaning here.
-	m, err := readMembers("", compact.String(), "class", "key", "state", "timers", "expires", "bytes", "updated")
+	m, err := readMembers("", compact.String(), []string{"class", "key", "state", "lists", "timers", "expires"}, "list", "start", "items", "bytes", "updated")
 	if err != nil {
-		return nil, err
+		return Line{}, err
 	}
 	if wholeNumber.MatchString(m["key"]) {
 		m["key"] = `"` + m["key"] + `"`
 	}
 	out := &limpetv1.ImportedKey{Commit: &limpetv1.Commit{}}
-	var errs [5]error
+	var errs [6]error
 	out.Space, errs[0] = parseText("class", m["class"])
 	out.Key, errs[1] = parseText("key", m["key"])
+	if isSet(m["list"]) || isSet(m["start"]) || isSet(m["items"]) {
+		items, err := parseMoreItems(m)
+		return Line{out, true, []Items{items}}, cmp.Or(errs[0], errs[1], err)
+	}
+	var lists []Items
+	if isSet(m["lists"]) {
+		lists, errs[5] = parseLists(m["lists"])
+	}
 	if isSet(m["state"]) {
 		out.Commit.Changes, errs[2] = parseState(m["state"])
+	}
+	if isSet(m["state"]) || isSet(m["lists"]) {
+		EnsureState(out)
 	}
 	if isSet(m["timers"]) {
 		out.Commit.Timers, errs[3] = parseTimers(m["timers"])
@@ -74,9 +100,16 @@ func ParseLine(line []byte) (*limpetv1.ImportedKey, error) {
 		out.ExpiresUnixMs, errs[4] = parseTime("expires", m["expires"])
 	}
 	if err = cmp.Or(errs[:]...); err == nil && len(out.GetCommit().GetChanges())+len(out.GetCommit().GetTimers()) == 0 {
-		err = errors.New("state is missing; a key needs a state, timers, or both")
+		err = errors.New("state is missing; a key needs a state, lists or timers")
 	}
-	return out, err
+	return Line{Key: out, Lists: lists}, err
+}
+
+// EnsureState gives a key without fields the empty state. Without a change, it would have no state at all, and so no lists.
+func EnsureState(k *limpetv1.ImportedKey) {
+	if len(k.GetCommit().GetChanges()) == 0 {
+		k.Commit.Changes = []*limpetv1.FieldChange{{Name: "_", Operation: limpetv1.FieldChange_REMOVE}}
+	}
 }
 
 func isSet(value string) bool { return value != "" && value != "null" }
@@ -92,9 +125,6 @@ func parseState(value string) (out []*limpetv1.FieldChange, _ error) {
 		}
 		out = append(out, &limpetv1.FieldChange{Name: name, Operation: limpetv1.FieldChange_SET, Value: pair[1]})
 	}
-	if len(out) == 0 { // without a change, the key would have no state at all
-		out = append(out, &limpetv1.FieldChange{Name: "_", Operation: limpetv1.FieldChange_REMOVE})
-	}
 	return out, nil
 }
 
@@ -105,7 +135,7 @@ func parseTimers(value string) (out []*limpetv1.TimerSetting, _ error) {
 	for i, item := range jsontext.Split(value) {
 		path := fmt.Sprintf("timers[%d].", i)
 		// Answers of the HTTP API also describe the tries of a timer. An imported timer begins again.
-		m, err := readMembers(path, item, "name", "method", "argument", "hints", "due", "call_id", "run_id", "running", "failures", "retry", "problem")
+		m, err := readMembers(path, item, []string{"name", "method", "argument", "hints", "due"}, "call_id", "run_id", "running", "failures", "retry", "problem")
 		if err != nil {
 			return nil, err
 		}
@@ -126,8 +156,8 @@ func parseTimers(value string) (out []*limpetv1.TimerSetting, _ error) {
 	return out, nil
 }
 
-// readMembers returns the members of an object, which may have only the known names. path begins the fields in errors.
-func readMembers(path, object string, known ...string) (map[string]string, error) {
+// readMembers returns the members of an object, which may have only the usual and the other names. path begins the fields in errors.
+func readMembers(path, object string, usual []string, others ...string) (map[string]string, error) {
 	field := cmp.Or(strings.TrimSuffix(path, "."), "the line")
 	if object[0] != '{' {
 		hint := ""
@@ -144,10 +174,9 @@ func readMembers(path, object string, known ...string) (map[string]string, error
 			return nil, err
 		case out[name] != "":
 			return nil, fmt.Errorf("%s occurs twice", path+name)
-		case !slices.Contains(known, name):
-			const documented = 5
-			hint := "use " + choice.Or(known[:documented])
-			if near := input.Closest(input.Shorten(name), known); near != "" {
+		case !slices.Contains(usual, name) && !slices.Contains(others, name):
+			hint := "use " + choice.Or(usual)
+			if near := input.Closest(input.Shorten(name), slices.Concat(usual, others)); near != "" {
 				hint = "did you mean " + near + "?"
 			}
 			return nil, fmt.Errorf("unknown field %q; %s", path+input.Shorten(name), hint)
