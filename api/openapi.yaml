@@ -143,10 +143,15 @@ paths:
       operationId: getState
       tags: [calls]
       summary: Reads the state and the timers of a key, without a worker. The status is 404 if nothing is stored.
+      parameters:
+        - {name: list, in: query, description: Return a page of this stored list of the key. A list that isn't stored is empty., schema: {type: string}}
+        - {name: start, in: query, description: "With list, the position of the first item.", schema: {type: integer, minimum: 0, default: 0}}
+        - {name: last, in: query, description: "With list, begin this many items before the end. It replaces start and limit.", schema: {type: integer, minimum: 1, maximum: 1000}}
+        - {name: limit, in: query, description: "With list, the maximum number of items.", schema: {type: integer, minimum: 1, maximum: 1000, default: 100}}
       responses:
         "200":
           description: The data of the key, with all earlier commits.
-          content: {application/json: {schema: {$ref: "#/components/schemas/StoredKey"}}}
+          content: {application/json: {schema: {oneOf: [{$ref: "#/components/schemas/StoredKey"}, {$ref: "#/components/schemas/ListPage"}]}}}
         default: {$ref: "#/components/responses/Error"}
 
   /api/v1/state/{class}:
@@ -162,12 +167,15 @@ paths:
         - {name: limit, in: query, description: A page also ends after about 2 MiB., schema: {type: integer, minimum: 1, maximum: 1000, default: 100}}
         - {name: values, in: query, description: Include the states and the arguments of timers., schema: {type: boolean, default: false}}
         - {name: key, in: query, description: 'Answer as getState does. A path can''t have the keys ".", ".." and "/".', schema: {type: string}}
+        - {name: list, in: query, description: Return a page of this stored list of the key. A list that isn't stored is empty., schema: {type: string}}
+        - {name: start, in: query, description: "With list, the position of the first item.", schema: {type: integer, minimum: 0, default: 0}}
+        - {name: last, in: query, description: "With list, begin this many items before the end. It replaces start and limit.", schema: {type: integer, minimum: 1, maximum: 1000}}
       responses:
         "200":
           description: A page, or the key in the parameter key.
           content:
             application/json:
-              schema: {oneOf: [{$ref: "#/components/schemas/StoredKeyList"}, {$ref: "#/components/schemas/StoredKey"}]}
+              schema: {oneOf: [{$ref: "#/components/schemas/StoredKeyList"}, {$ref: "#/components/schemas/StoredKey"}, {$ref: "#/components/schemas/ListPage"}]}
         default: {$ref: "#/components/responses/Error"}
 
   /api/v1/watch/{class}/{key}:
@@ -1832,11 +1840,30 @@ components:
         class: {type: string}
         key: {type: string}
         state: {type: object, additionalProperties: true, description: The stored fields. The class has defaults for the others.}
+        lists:
+          type: object
+          description: The stored lists that have items, by name. Missing if there are none.
+          additionalProperties:
+            type: object
+            required: [length, bytes, generation]
+            properties:
+              length: {type: integer}
+              bytes: {type: integer, description: The size that counts towards the quota.}
+              generation: {type: string, description: As in ListPage.}
         timers: {type: array, items: {$ref: "#/components/schemas/KeyTimer"}, description: The earliest first.}
         bytes: {type: integer, description: The size that counts towards the limit for one key.}
         updated: {type: string, format: date-time, description: The latest commit or import.}
         expires: {type: string, format: date-time, description: Missing if the key is kept for ever.}
         cursor: {type: string, description: The position of this state in the key's events; see watchKey. Missing in a list.}
+    ListPage:
+      type: object
+      required: [items, start, length, generation]
+      properties:
+        items: {type: array, items: {}, description: "The oldest first. A page ends after 1 MiB, but has at least one item unless it begins after the last."}
+        start: {type: integer, description: "The position of the first item, from 0."}
+        next: {type: integer, description: The start of the following page. Missing on the last page.}
+        length: {type: integer, description: The length of the whole list.}
+        generation: {type: string, description: "Pages belong together if it is equal. Clearing, deleting, importing and restoring change it."}
     KeyTimer:
       type: object
       required: [name, method, due, running, failures]

@@ -4,11 +4,14 @@ import (
 	"archive/tar"
 	"cmp"
 	"compress/gzip"
+	"crypto/sha256"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"math"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -61,6 +64,7 @@ type savedStoredKey struct {
 	Updated int64
 	Expires bool
 	Fields  map[string]string // JSON by name
+	Lists   map[string]string // SHA-256 of the items by name
 	Timers  []savedTimer
 }
 
@@ -422,6 +426,14 @@ func compareStoredKeys(t *testing.T, n *Node, want savedCluster) {
 		}
 		for _, x := range k.Timers {
 			got.Timers = append(got.Timers, savedTimer{x.Name, x.Method, x.Argument, time.Unix(0, x.DueWall).UnixMilli(), x.IsRunning})
+		}
+		got.Lists = maps.Clone(saved.Lists)
+		for list := range got.Lists {
+			items, err := values.ReadItems(k.ID, cmp.Or(k.List(list), &state.StoredList{}), state.ItemRange{Limit: math.MaxInt, MaxBytes: math.MaxInt})
+			if err != nil {
+				t.Fatal(err)
+			}
+			got.Lists[list] = fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Join(items, "\n"))))
 		}
 		if !reflect.DeepEqual(got, saved) {
 			t.Errorf("%s: stored key %s: got %+v, want %+v", n.Name(), name, got, saved)

@@ -329,6 +329,7 @@ func stateFeatures() []stateFeature {
 			script(parkedKey + "import c/2 timer:t=a/5s\nimport c/3 n=1 keep=1m\ntrigger r c.a sticky=c/1"),
 			script("load c/1 c/2 c/3\npark c/3"),
 		},
+		{"stored lists", script(keyWithList + "upload c/2 u/1 items:l+=1\nupload c/3 u/1 items:l+=1"), script("import c/2 upload=u/1 n=1\ndelete-key c/1")},
 		{"backlogs of timers", script(storedClass + runningTimers(directTimers) + boundKeyWithTimers + "sleep 1m"), script("load c/1")},
 		{
 			"events of keys",

@@ -13,7 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// parkedRows is the part of a node's disk that has the parked keys.
+// parkedRows is the part of a node's disk that has the parked keys and the lists.
 type parkedRows map[string]string
 
 func (rows parkedRows) FirstRow(from, to string) (first string, value []byte, _ error) {
@@ -30,9 +30,12 @@ func (rows parkedRows) after(writes []state.ValueWrite) parkedRows {
 	next := parkedRows{}
 	maps.Copy(next, rows)
 	for _, w := range writes {
-		if w.Deleted > 0 {
+		switch {
+		case w.DeletedItems > 0:
+			maps.DeleteFunc(next, func(row, _ string) bool { return row > w.Row && row <= state.ListRow(w.Row, w.DeletedItems) })
+		case w.Deleted > 0:
 			delete(next, w.Row)
-		} else if w.Row != "" {
+		case w.Row != "":
 			next[w.Row] = w.Part
 		}
 	}
@@ -54,7 +57,7 @@ func (b *testCluster) readHeads(ids []state.KeyID) *limpetv1.HeadsRead {
 // withHeads adds a read to an import or a deletion, if there are parked keys.
 func (b *testCluster) withHeads(c fsm.Command) fsm.Command {
 	switch {
-	case len(b.rows) == 0:
+	case b.m.Peek().StoredTotal().ParkedKeys == 0:
 	case c.GetImportStoredKeys() != nil:
 		c.GetImportStoredKeys().Read = b.readHeads(fsm.KeysToRead(c))
 	default:

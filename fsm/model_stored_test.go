@@ -1,6 +1,7 @@
 package fsm_test
 
 import (
+	"cmp"
 	"fmt"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -21,18 +22,24 @@ func (m *model) changeStoredKey() {
 		}, "delete the stored key %s", key)
 	} else {
 		value, replace := fmt.Sprintf("%s=%d", []string{"a", "b"}[m.draw(0, 1, "field")], len(m.script)), m.oneIn(2, "replace")
-		m.applyAndCompare(m.withHeads(importKeys(replace, m.importedKey("stored/"+key, value))), func() modelAnswer {
+		changes, lists := []string{value}, "none"
+		if part := fmt.Sprint(len(m.script), "/1"); m.oneIn(2, "upload a list") {
+			m.applyAndCompare(m.uploadPart("stored/"+key, part, "items:"+value), func() modelAnswer { return acceptedAnswer() }, "upload %s for the stored key %s", value, key)
+			changes, lists = append(changes, "upload="+part), value
+		}
+		m.applyAndCompare(m.withHeads(importKeys(replace, m.importedKey("stored/"+key, changes...))), func() modelAnswer {
 			if m.storedKeys[i] != "" && !replace {
 				return refusedAnswer(fsm.CodeConflict)
 			}
-			m.storedKeys[i] = value
+			m.storedKeys[i] = value + " " + lists
 			return acceptedAnswer()
 		}, "import %s into the stored key %s (replace: %t)", value, key, replace)
 	}
 	m.moveStoredKey("stored/" + key)
 	for i, want := range m.storedKeys {
-		if k, _ := m.keys().Get(testKeyID(fmt.Sprint("stored/", i))); describeFields(k) != want {
-			m.failWithScript("the stored key %d has %q, want %q", i, describeFields(k), want)
+		k, _ := m.keys().Get(testKeyID(fmt.Sprint("stored/", i)))
+		if got := describeFields(k) + " " + m.describeLists(k); got != cmp.Or(want, " none") {
+			m.failWithScript("the stored key %d has %q, want %q", i, got, want)
 		}
 	}
 }

@@ -468,7 +468,7 @@ func (p *scenarioPlayer) answerQuery(args []string) string {
 		return p.namesForIDs(strings.Join(s, "; "))
 	case "key", "keys", "frees", "gets", "instance":
 		return p.namesForIDs(p.answerKeyQuery(args))
-	case "state", "timers", "input", "is-stored", "events", "position", "place":
+	case "state", "timers", "input", "is-stored", "events", "position", "place", "lists":
 		return p.namesForIDs(p.answerStoredQuery(args))
 	case "method-steps":
 		return describeMethodSteps(p.m.Peek(), p.task(args[1]).ID)

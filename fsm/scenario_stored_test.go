@@ -21,13 +21,14 @@ import (
 //	no-commit RUN.TASK   complete a call like an old worker
 //	import SPACE/KEY [replace] CHANGE ... | delete-key SPACE/KEY
 //	park SPACE/KEY ... | load SPACE/KEY ... | ? place SPACE/KEY   see class_parking_test.go
+//	upload SPACE/KEY ID/PART CHANGE ... | ? lists SPACE/KEY   see class_list_test.go; an import takes upload=ID/PART
 //	name-timer SPACE/KEY TIMER RUN   give the latest run of a timer a name
 //	jump 1h   move only the wall clock | skip 1h   let time pass without entries
 //	? state SPACE/KEY | ? timers SPACE/KEY | ? input RUN | ? is-stored WORKFLOW
 //	? events SPACE/KEY   the stored events, as INDEX=JSON | ? position SPACE/KEY   the stream and the index of the latest event
 //
 // A CHANGE is FIELD=JSON, FIELD+=JSON, -FIELD, destroy, shared, keep=1h, version=V, cancel:TIMER, timer:TIMER=METHOD/DELAY[/ARGUMENT],
-// or event[:COUNT]=JSON. The delay @1h means the date one hour after the start of the wall clock.
+// items:LIST+=JSON,..., items:LIST=JSON,... or event[:COUNT]=JSON. The delay @1h means the date one hour after the start of the wall clock.
 func (p *scenarioPlayer) playStored(verb string, args []string) bool {
 	p.t.Helper()
 	switch verb {
@@ -60,6 +61,8 @@ func (p *scenarioPlayer) playStored(verb string, args []string) bool {
 	case "delete-key":
 		space, key, _ := strings.Cut(args[0], "/")
 		p.apply(p.withHeads(deleteKeys(space, key)))
+	case "upload":
+		p.apply(p.uploadPart(args[0], args[1], args[2:]...))
 	case "park":
 		p.apply(parkKeys(args...))
 	case "load":
@@ -100,6 +103,12 @@ func (b *testCluster) parseCommit(changes []string) *limpetv1.Commit {
 			c.KeepMs = parseDuration(b.t, value).Milliseconds()
 		case kind == "event":
 			c.Events = append(c.Events, slices.Repeat([]string{value}, atoi(b.t, cmp.Or(timer, "1")))...)
+		case kind == "items":
+			list, appends := strings.CutSuffix(timer, "+")
+			change(list, map[bool]limpetv1.FieldChange_Operation{true: limpetv1.FieldChange_APPEND_ITEMS, false: limpetv1.FieldChange_REPLACE_ITEMS}[appends])
+			last := c.GetChanges()[len(c.GetChanges())-1]
+			last.Value, last.Items = "", strings.Fields(strings.ReplaceAll(value, ",", " "))
+		case name == "upload":
 		case kind == "cancel":
 			c.CancelledTimers = append(c.CancelledTimers, timer)
 		case kind == "timer":
@@ -132,7 +141,13 @@ func withEmptyCommit(v state.View, t *state.TaskRun, report fsm.Command) fsm.Com
 
 func (b *testCluster) importedKey(name string, changes ...string) *limpetv1.ImportedKey {
 	space, key, _ := strings.Cut(name, "/")
-	return &limpetv1.ImportedKey{Space: space, Key: key, Commit: b.parseCommit(changes)}
+	x := &limpetv1.ImportedKey{Space: space, Key: key, Commit: b.parseCommit(changes)}
+	for _, word := range changes {
+		if part, ok := strings.CutPrefix(word, "upload="); ok {
+			x.Upload = b.parseUploadPart(part)
+		}
+	}
+	return x
 }
 
 func importKeys(replace bool, keys ...*limpetv1.ImportedKey) fsm.Command {
@@ -180,6 +195,8 @@ func (p *scenarioPlayer) answerStoredQuery(args []string) string {
 	switch {
 	case args[0] == "place":
 		return p.describePlace(testKeyID(args[1]))
+	case args[0] == "lists":
+		return p.describeLists(k)
 	case args[0] == "input":
 		return string(v.MustRun(state.RunID(p.id(args[1]))).Input)
 	case args[0] == "is-stored":

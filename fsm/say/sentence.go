@@ -82,7 +82,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.NoRoomForStickyKeys:   {"would add sticky keys, but the cluster has {1} of at most {2}, and keeps room for other tenants", "shorten the idle time of keys, or release some"},
 	cause.TenantStickyKeysLimit: {"would add sticky keys, but the tenant {3q} has {1} of at most {2}", "shorten the idle time of keys, or raise the limit with `limpet tenant set`"},
 
-	cause.StoredKeyTooLarge:   {text: "the key {1q} would have {2} bytes of state and timers, but the limit is {3}; keep larger data in a store of your own"},
+	cause.StoredKeyTooLarge:   {text: "the key {1q} would have {2} bytes of state and timers, but the limit is {3}; keep larger data in a StoredList, or in a store of your own"},
 	cause.StoredFieldsTooMany: {text: "the state of the key {1q} would have {2} top-level fields, but the limit is {3}; put the entries into one field"},
 	cause.KeyTimersTooMany:    {text: "the key {1q} would have {2} timers, but the limit is {3}; keep a list in the state, and set one timer for its first entry"},
 	cause.KeyListsTooMany:     {text: "the key {1q} would have {2} stored lists, but the limit is {3}; lists that its class no longer declares count until they are cleared"},
@@ -99,7 +99,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.CallStepsTooLarge:   {"the steps of the call would have more than {1} MiB together, which is the limit", "store large data elsewhere, or continue the work in another call"},
 	cause.CommitMissing:       {text: "the call belongs to a stored class, but its worker has reported no commit"},
 	cause.CommitUnexpected:    {text: "the worker has reported a commit, but the task belongs to no stored class"},
-	cause.AppendWithoutList:   {text: "the commit appends to the field {1q}, which is not a stored list"},
+	cause.AppendWithoutList:   {text: "the commit appends to the field {1q}, which doesn't contain a list"},
 	cause.StoredKeyExists:     {"has stored data already", "use --replace to overwrite it"},
 	cause.StoredKeyTwice:      {text: "occurs twice in the import"},
 	cause.SharedWorkflowUnfit: {text: "is declared as a shared method, so it must have the shape of a method, and no limits"},

@@ -39,7 +39,11 @@ type cartState struct {
 	Rings  int            `json:"rings"`
 }
 
-type cart struct{ limpet.Stored[cartState] }
+type cart struct {
+	limpet.Stored[cartState]
+
+	Log limpet.StoredList[string] `json:"log"`
+}
 
 // classes has the methods of the recording's classes.
 type classes struct {
@@ -170,6 +174,7 @@ func (w *work) importAndDeleteCarts(ctx context.Context, n int, text string) err
 	var lines strings.Builder
 	for _, key := range keys {
 		fmt.Fprintf(&lines, `{"class":"cart","key":"%s","state":{"lines":["%s"],"unknown":{"big":9007199254740993}},`, key, text)
+		fmt.Fprintf(&lines, `"lists":{"log":["%s","%s"]},`, text, strings.Repeat("x", 300<<10)) // so large that it needs an upload
 		fmt.Fprintf(&lines, `"timers":[{"name":"imported","method":"ring","argument":"%s","due":"%s","call_id":"%s"}]}`+"\n", text, due, importedCallID)
 	}
 	return inOrder(ctx, w.commandWithInput(lines.String(), "key", "import"), w.command("key", "delete", cartClass+"/"+keys[1], "--yes"))

@@ -2,6 +2,9 @@ package main
 
 import (
 	"context"
+	"crypto/sha256"
+	"fmt"
+	"strings"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -72,7 +75,9 @@ type expectedStoredKey struct {
 	Updated int64             `json:"updated"`
 	Expires bool              `json:"expires"`
 	Fields  map[string]string `json:"fields"`
-	Timers  []expectedTimer   `json:"timers"`
+	// Lists has the SHA-256 of the items of each list, with line breaks between them.
+	Lists  map[string]string `json:"lists,omitempty"`
+	Timers []expectedTimer   `json:"timers"`
 }
 
 type expectedTimer struct {
@@ -155,6 +160,9 @@ func (r *recording) askAboutStoredKeys(ctx context.Context) error {
 		}
 		for _, k := range list.GetKeys() {
 			key := expectedStoredKey{Version: k.GetVersion(), Updated: k.GetUpdatedUnixMs(), Expires: k.GetExpiresUnixMs() != 0, Fields: map[string]string{}}
+			if key.Lists, err = r.hashLists(ctx, k); err != nil {
+				return err
+			}
 			for _, f := range k.GetFields() {
 				key.Fields[f.GetName()] = f.GetValue()
 			}
@@ -165,4 +173,17 @@ func (r *recording) askAboutStoredKeys(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// hashLists returns the field Lists of an expectedStoredKey. Each list must fit into one page.
+func (r *recording) hashLists(ctx context.Context, k *limpetv1.StoredKeyInfo) (map[string]string, error) {
+	hashes := map[string]string{}
+	for _, l := range k.GetLists() {
+		page, err := limpetv1.NewMemberClient(r.conn).ReadList(ctx, &limpetv1.ReadListRequest{Space: k.GetSpace(), Key: k.GetKey(), List: l.GetName()})
+		if err != nil {
+			return nil, err
+		}
+		hashes[l.GetName()] = fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Join(page.GetItems(), "\n"))))
+	}
+	return hashes, nil
 }

@@ -85,6 +85,12 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			{feature.StoredClasses, errorOf(a.ImportStoredKeys(ctx, &limpetv1.ImportStoredKeysRequest{Keys: []*limpetv1.ImportedKey{{
 				Space: "chat", Key: "17", Commit: &limpetv1.Commit{Timers: []*limpetv1.TimerSetting{{Name: "t", Method: "say"}}},
 			}}}))},
+			{feature.StoredLists, errorOf(a.ImportStoredKeys(ctx, &limpetv1.ImportStoredKeysRequest{Keys: []*limpetv1.ImportedKey{{
+				Space: "chat", Key: "17", Commit: &limpetv1.Commit{Changes: []*limpetv1.FieldChange{{Name: "l", Operation: limpetv1.FieldChange_APPEND_ITEMS}}},
+			}}}))},
+			{feature.StoredLists, errorOf(a.UploadListPart(ctx, &limpetv1.UploadListPartRequest{Part: &limpetv1.ListPart{
+				Space: "chat", Key: "17", Part: &limpetv1.UploadPart{Id: tokenID, Number: 1},
+			}}))},
 
 			// The handler requires the feature.
 			{feature.StoredClasses, putClass(&limpetv1.ClassOptions{Stored: true})},

@@ -186,6 +186,10 @@ func TestBadCommitFailsTheCall(t *testing.T) {
 	}{
 		{nil, taskerror.BadState},
 		{setField("", "v1", "{"), taskerror.BadState},
+		{appendItems("", "v1", "1\n2"), taskerror.BadState},
+		{appendItems("", "v1", "1", " "), taskerror.BadState},
+		{appendItems("", "", "1"), taskerror.BadState},
+		{appendItems("", "v1", "1", strings.Repeat(" ", limpetv1.MaxCallItemBytes)), taskerror.StateLimit},
 		{setField("", "", "1"), taskerror.BadState},
 		{setField("", "v1", `"`+strings.Repeat("x", limpetv1.MaxStoredKeyBytes)+`"`), taskerror.StateLimit},
 		{setField("", "v1", `"`+strings.Repeat("x", 1000)+`"`), taskerror.StateLimit}, // exceeds the tenant's limit

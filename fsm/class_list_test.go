@@ -1,0 +1,181 @@
+package fsm_test
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// keyWithList leaves the call r of the key c/1 on its worker, and the call next behind it.
+const keyWithList = storedClass + `
+	import c/1 version=v1 n=1 items:l=1,2
+	trigger r c.a sticky=c/1
+	trigger next c.a sticky=c/1
+`
+
+func (b *testCluster) parseUploadPart(text string) *limpetv1.UploadPart {
+	id, number, _ := strings.Cut(text, "/")
+	return &limpetv1.UploadPart{Id: id, Number: int64(atoi(b.t, number))}
+}
+
+func (b *testCluster) uploadPart(name, part string, changes ...string) fsm.Command {
+	space, key, _ := strings.Cut(name, "/")
+	return &limpetv1.Command{Kind: &limpetv1.Command_UploadListPart{UploadListPart: &limpetv1.UploadListPart{
+		TenantId: testTenant, Part: &limpetv1.ListPart{Space: space, Key: key, Part: b.parseUploadPart(part), Changes: b.parseCommit(changes).GetChanges()},
+	}}}
+}
+
+// describeLists returns the lists of a key, which can be nil. It returns a complaint if the disk has rows of no list.
+func (b *testCluster) describeLists(k *state.StoredKey) string {
+	stray := 0
+	for row, value := range b.rows {
+		if strings.HasPrefix(row, state.ListRows) {
+			stray += len(value)
+		}
+	}
+	for other := range b.keys().List("", "") {
+		stray -= other.ListBytes()
+	}
+	for _, u := range b.m.Peek().ListUploads() {
+		stray -= u.AsKey().ListBytes()
+	}
+	if stray != 0 {
+		return fmt.Sprint(stray, " stray bytes")
+	}
+	var lists []string
+	for _, l := range cmp.Or(k, &state.StoredKey{}).Lists {
+		items, err := l.ReadItems(b.rows, k.ID, state.ItemRange{Limit: math.MaxInt, MaxBytes: math.MaxInt})
+		if err != nil {
+			return err.Error()
+		}
+		lists = append(lists, l.Name+"="+strings.Join(items, ","))
+	}
+	return cmp.Or(strings.Join(lists, " "), "none")
+}
+
+func manyLists(n int) string {
+	return strings.Join(generate(n, func(i int) string { return fmt.Sprintf("items:m%02d+=1", i) }), " ")
+}
+
+func TestCommitChangesLists(t *testing.T) {
+	var cases []scenario
+	for _, c := range [][3]string{
+		{"appends", "commit r.a items:l+=3 items:a+=0\ncommit next.a items:l+=4,5", "a=0 l=1,2,3,4,5"},
+		{"a field with the same name", "commit r.a l=[7] items:l+=3\n? state c/1 => l=[7] n=1\ncommit next.a -l", "l=1,2,3"},
+		{"no items", "commit r.a items:l+= items:a+= items:b=", "l=1,2"},
+		{"a clear", "commit r.a items:l=", "none"},
+		{"a clear and an append", "commit r.a items:l=3", "l=3"},
+		{"a generation that is used twice", "commit r.a n=2\ncommit next.a version=v1 items:l=3", "l=3"},
+		{"a repeated report", "commit r.a items:l+=3\ncommit r.a items:l+=3", "l=1,2,3"},
+		{"a cancelled call", "cancel r\ncommit r.a items:l+=3", "l=1,2"},
+		{"a failed commit", "commit r.a items:l=3 n+=[1]\n? r => FAILED", "l=1,2"},
+		{"a method that has missed an append", "commit r.a items:l+=3\ncommit next.a base=v1 items:l+=4", "l=1,2,3"},
+		{"destroy", "commit r.a destroy", "none"},
+		{"an append after destroy", "commit r.a destroy items:l+=3", "l=3"},
+		{"a deletion", "delete-key c/1\ncommit r.a base=v1 items:l+=3", "none"},
+		{"an import", "import c/1 replace items:a=9", "a=9"},
+		{"the expiry", "cancel next\ncommit r.a keep=1s\nsleep 1s", "none"},
+		{"16 lists", "commit r.a " + manyLists(15), "l=1,2 m00=1 ... m14=1"},
+		{"17 lists", "commit r.a " + manyLists(16) + "\n? error r.a => ...KEY_LISTS(c/1, 17, 16)...", "l=1,2"},
+		{"a parked key", "import c/2 items:l=5\npark c/2\n? lists c/2 => l=5\nload c/2\n? lists c/2 => l=5\npark c/2\ndelete-key c/2", "l=1,2"},
+	} {
+		cases = append(cases, scenario{c[0], c[1] + "\n? lists c/1 => " + c[2]})
+	}
+	playWithRestores(t, keyWithList, cases)
+}
+
+func TestUploadedListsAppearOnlyWithTheirImport(t *testing.T) {
+	const (
+		finish    = "\nimport c/1 replace upload=u/2 items:l+=7\n"
+		completes = finish + "? lists c/1 => a=0 l=5,6,7"
+		isRefused = finish + "? refusal => CONFLICT...COMMIT_UNFIT/UPLOAD\n? lists c/1 => l=1,2"
+	)
+	playWithRestores(t, keyWithList+"start r.a\nupload c/1 u/1 items:l+=5\nsleep 9m\nupload c/1 u/2 items:l+=6 items:a+=0\n", []scenario{
+		{"calls continue meanwhile", "commit r.a items:l+=3\n? lists c/1 => l=1,2,3" + completes},
+		{"the items outlast the upload's time", completes + "\nsleep 11m\n? lists c/1 => a=0 l=5,6,7"},
+		{"repeated parts", "upload c/1 u/1 items:l+=5\nupload c/1 u/2 items:l+=6" + completes},
+		{"a first part that arrives after the import", finish + "upload c/1 u/1 items:l+=5\nsleep 10m\n? lists c/1 => a=0 l=5,6,7"},
+		{"a gap", "upload c/1 u/4 items:l+=8\n? refusal => CONFLICT..." + completes},
+		{"too many lists", "upload c/1 u/3 " + manyLists(15) + "\n? refusal => INVALID..." + completes},
+		{"a refused import", "import c/1 upload=u/2 n=1\n? refusal => CONFLICT...STORED_KEY_EXISTS" + completes},
+		{"a deletion of the key", "delete-key c/1" + completes},
+		{"the end of another upload", "upload c/1 other/3" + completes},
+		{"just before its time is over", "sleep 9m59.999s" + completes},
+		{"when its time is over", "sleep 10m" + isRefused},
+		{"its own end", "upload c/1 u/3" + isRefused},
+		{"a part that the import doesn't know", "upload c/1 u/3 items:l+=8" + isRefused},
+		{"another upload", "upload c/1 other/1 items:l+=8\nupload c/1 other/2 items:l+=9" + isRefused},
+		{"another import", "import c/1 replace items:l=1,2" + isRefused},
+		{"an import that replaces one of the lists", "import c/1 replace upload=u/2 items:l=7\n? lists c/1 => a=0 l=7"},
+	})
+}
+
+func TestItemsNeedTheQuotaOnceAndNoMemory(t *testing.T) {
+	p := newStoredPlayer(t, keyWithList)
+	p.applyAll(putTenant(&limpetv1.PutTenant{TenantId: testTenant, Limits: &limpetv1.TenantLimits{StoredBytes: new(int64(3 << 20))}}))
+	before, large := p.m.Peek().StoredTotal(), " items:l+="+jsonText(limpetv1.MaxCallItemBytes)
+	p.playText("commit r.a" + large + "\n? r => COMPLETED")
+	if after := p.m.Peek().StoredTotal(); after.MemoryBytes != before.MemoryBytes || after.Bytes != before.Bytes+limpetv1.MaxCallItemBytes+8 {
+		t.Errorf("an item has changed the totals from %+v to %+v", before, after)
+	}
+	tooLong := p.uploadPart("c/2", "u/1", "items:l+=1")
+	tooLong.GetUploadListPart().GetPart().RemainingBytes = 2 << 20
+	p.expectRefusal(tooLong, "...TENANT_LIMIT/STORED_BYTES...")
+	p.playText("upload c/2 u/1" + large + "\ncommit next.a" + large + "\n? next => FAILED\nimport c/2 upload=u/1 n=1\n? state c/2 => n=1")
+}
+
+func TestDeletedTenantLosesOnlyItsOwnUploads(t *testing.T) {
+	p := newStoredPlayer(t, "upload c/1 u/1 items:l+=1")
+	gone := p.createTenant("acme", nil)
+	p.applyAll(withTenant(gone, p.uploadPart("c/1", "u/1", "items:l+=2")), deleteTenant(gone, true))
+	if p.advance(time.Second); len(p.rows) != 1 {
+		t.Errorf("the disk has %q, want one row", p.rows)
+	}
+	p.playText("import c/1 upload=u/1 n=1\n? lists c/1 => l=1")
+}
+
+func TestEachPageOfAListIsReadAndVerified(t *testing.T) {
+	items := generate(12, func(i int) string { return jsonText(5000 + i) })
+	p := newStoredPlayer(t, "import c/1 items:l="+strings.Join(items, ","))
+	k, _ := p.m.Peek().StoredKey(testKeyID("c/1"))
+	read := func(rows parkedRows, start, limit, maxBytes int) ([]string, error) {
+		return k.List("l").ReadItems(rows, k.ID, state.ItemRange{Start: int64(start), Limit: limit, MaxBytes: maxBytes})
+	}
+	for start := range len(items) + 1 {
+		for limit := range len(items) + 1 {
+			want := items[start:min(start+limit, len(items))]
+			byCount, err1 := read(p.rows, start, limit, math.MaxInt)
+			bySize, err2 := read(p.rows, start, math.MaxInt, len(strings.Join(want, "")))
+			if err := errors.Join(err1, err2); err != nil || !slices.Equal(byCount, want) || !slices.Equal(bySize, want) {
+				t.Errorf("from %d: got %d and %d items and %v, want %d", start, len(byCount), len(bySize), err, len(want))
+			}
+		}
+	}
+	names := slices.Sorted(maps.Keys(p.rows))
+	if len(names) != 4 {
+		t.Fatalf("got %d rows, want 4 with three items each", len(names))
+	}
+	for i, row := range names {
+		for fault, damage := range map[string]func(parkedRows){
+			"missing":   func(rows parkedRows) { delete(rows, row) },
+			"changed":   func(rows parkedRows) { rows[row] = strings.Replace(rows[row], "xxx", "xyx", 1) },
+			"misplaced": func(rows parkedRows) { rows[row] = rows[names[(i+1)%len(names)]] },
+		} {
+			rows := maps.Clone(p.rows)
+			damage(rows)
+			if got, err := read(rows, 3*i+1, 1, math.MaxInt); !errors.Is(err, state.ErrWrongValues) {
+				t.Errorf("row %d is %s: got %d items and %v", i, fault, len(got), err)
+			}
+		}
+	}
+}
