@@ -48,7 +48,7 @@ func measureWorkloads(ctx context.Context, args []string) error {
 		}
 		table.Row(name, testbed.Number(result.RunsPerSecond, 0))
 	}
-	fmt.Println("\ntables: bin/limpet bench report --into docs/performance.md; plots: bin/limpet bench plot")
+	fmt.Println("\ntables: bin/limpet bench report --into contributing/workloads.md --images ../docs/img; plots: bin/limpet bench plot")
 	return nil
 }
 

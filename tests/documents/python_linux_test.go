@@ -83,6 +83,10 @@ var pythonPrograms = []pythonProgram{
 			for item in "lamp", "rug": call(Cart.key("ann").add, item)
 			while not read_state(Cart, "ann").reminders: time.sleep(0.05)
 			print(call(Cart.key("ann").check_out), read_state(Cart, "ann"))'`},
+	{page: "docs/lists.md", want: `["old","new","newer"]`, use: `
+		echo '{"class":"chat","key":"17","state":{"lines":["old"]}}' | limpet key import
+		for text in new newer; do limpet call chat/17 say $text; done
+		limpet key export chat | grep -F '"lines":[]'`},
 	{page: "docs/steps.md", want: "paid ", use: `limpet call support/ann refund lamp`},
 	{page: "docs/live-sessions.md", want: "{'step': 1} stopped True", use: `
 		python -c 'if True:
