@@ -146,7 +146,7 @@ paths:
       parameters:
         - {name: list, in: query, description: Return a page of this stored list of the key. A list that isn't stored is empty., schema: {type: string}}
         - {name: start, in: query, description: "With list, the position of the first item.", schema: {type: integer, minimum: 0, default: 0}}
-        - {name: last, in: query, description: "With list, begin this many items before the end. It replaces start and limit.", schema: {type: integer, minimum: 1, maximum: 1000}}
+        - {name: last, in: query, description: "With list, return this many of the latest items, as far as they fit into a page. It replaces start and limit.", schema: {type: integer, minimum: 1, maximum: 1000}}
         - {name: limit, in: query, description: "With list, the maximum number of items.", schema: {type: integer, minimum: 1, maximum: 1000, default: 100}}
       responses:
         "200":
@@ -169,7 +169,7 @@ paths:
         - {name: key, in: query, description: 'Answer as getState does. A path can''t have the keys ".", ".." and "/".', schema: {type: string}}
         - {name: list, in: query, description: Return a page of this stored list of the key. A list that isn't stored is empty., schema: {type: string}}
         - {name: start, in: query, description: "With list, the position of the first item.", schema: {type: integer, minimum: 0, default: 0}}
-        - {name: last, in: query, description: "With list, begin this many items before the end. It replaces start and limit.", schema: {type: integer, minimum: 1, maximum: 1000}}
+        - {name: last, in: query, description: "With list, return this many of the latest items, as far as they fit into a page. It replaces start and limit.", schema: {type: integer, minimum: 1, maximum: 1000}}
       responses:
         "200":
           description: A page, or the key in the parameter key.

@@ -127,6 +127,10 @@ func TestReserveOfEachCommand(t *testing.T) {
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_UploadPayload{}}, reserveSmall, reserveSmall},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_ResetTopic{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_ImportStoredKeys{ImportStoredKeys: &limpetv1.ImportStoredKeys{}}}, reserveLarge, reserveLarge},
+		{"the deletion of an upload", &limpetv1.Command{Kind: &limpetv1.Command_UploadListPart{}}, reserveNone, reserveNone},
+		{"items for an import", &limpetv1.Command{Kind: &limpetv1.Command_UploadListPart{UploadListPart: &limpetv1.UploadListPart{
+			Part: &limpetv1.ListPart{Changes: []*limpetv1.FieldChange{{}}},
+		}}}, reserveLarge, reserveLarge},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_DeleteStoredKeys{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_ParkKeys{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_LoadKeys{}}, reserveNone, reserveNone},

@@ -34,7 +34,7 @@ A key is busy while it has unfinished runs, and idle otherwise. A closing key is
 a worker. REASON says why a key is closing or unbound. A key is warm if one of its tasks has completed on this worker, unless
 the worker is away. STARTED and WAITING count its unfinished runs. Names are quoted for the shell if necessary.
 
-With --stored, list the keys of a stored class that have state or timers instead, also if no worker holds them.`,
+With --stored, list the keys of a stored class that have state, lists or timers instead, also if no worker holds them.`,
 		example: "  limpet key list --space chat --worker gpu-1\n  limpet key list --state unbound\n  limpet key list --stored chat/user-",
 		fetch: func(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.StickyKeyInfo, string, error) {
 			return listKeys(ctx, a, req)

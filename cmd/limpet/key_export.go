@@ -3,11 +3,13 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
@@ -22,7 +24,7 @@ func newExportKeys(c *client) *cobra.Command {
 one line. A long list continues in the lines after it.
 
 The lines of a key have its data after one of its commits, but the keys are read one page after the other, and calls continue
-meanwhile. The export fails if a long list is cleared or deleted while it is being read.
+meanwhile. The export fails if a list of a key with more than 64 MiB is cleared or deleted while it is being read.
 The output isn't encrypted, and lacks the steps of failing timers.
 If the export is interrupted, its last line is incomplete, so no import accepts it.`,
 		Example: "  limpet key export chat > chat.jsonl\n  limpet key export chat/user-",
@@ -32,10 +34,14 @@ If the export is interrupted, its last line is incomplete, so no import accepts 
 
 // keyExport is one execution of `limpet key export`.
 type keyExport struct {
-	*client
+	storedReader
 
-	keys    int
-	written int64
+	keys int
+	// timersWithSteps counts the timers whose steps are missing, and exampleTimer describes one.
+	timersWithSteps int
+	exampleTimer    string
+	written         int64
+	keyErr          error
 	// lineEnd is written only with the next line. So the output is invalid JSON until it is complete, even if the process
 	// is killed.
 	lineEnd string
@@ -49,20 +55,18 @@ func (c *client) exportKeys(ctx context.Context, selection string) error {
 		info, err := f.Stat()
 		c.enableProgress(err != nil || !info.Mode().IsRegular())
 	}
-	e := &keyExport{client: c}
-	var timersWithSteps int
-	var example string
-	var writeErr error
-	err := c.visitStoredKeys(ctx, req, func(k *limpetv1.StoredKeyInfo) bool {
-		writeErr = e.writeKey(ctx, k)
-		for _, t := range k.GetTimers() {
-			if t.GetSteps() > 0 {
-				timersWithSteps, example = timersWithSteps+1, fmt.Sprintf("%q of the key %q", t.GetName(), k.GetKey())
+	e := &keyExport{}
+	err := c.call(ctx, 0, func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		e.storedReader = storedReader{c, limpetv1.NewMemberClient(conn)}
+		err := e.visitKeys(ctx, req, func(k *limpetv1.StoredKeyInfo) bool {
+			if e.keyErr == nil { // the client can call this function again, for the local node, and no key may be written twice
+				e.keyErr = e.exportKey(ctx, k)
 			}
-		}
-		return writeErr == nil
+			return e.keyErr == nil
+		})
+		return cmp.Or(e.keyErr, err)
 	})
-	if err = cmp.Or(err, writeErr); err == nil {
+	if err == nil {
 		_, err = io.WriteString(c.io.out, e.lineEnd)
 	}
 	switch {
@@ -72,37 +76,70 @@ func (c *client) exportKeys(ctx context.Context, selection string) error {
 		return err
 	case e.keys == 0:
 		return c.printNote("%s", noStoredKeysText(selection))
-	case timersWithSteps > 0:
+	case e.timersWithSteps > 0:
 		c.warn(fmt.Sprintf("%d timer(s), such as %s, have stored steps, which the export doesn't contain; after an import, these steps run again, "+
-			"also those that run at most once", timersWithSteps, example))
+			"also those that run at most once", e.timersWithSteps, e.exampleTimer))
 	}
 	return c.printNote("exported %d key(s)", e.keys)
 }
 
-// writeKey writes all lines of a key.
-func (e *keyExport) writeKey(ctx context.Context, k *limpetv1.StoredKeyInfo) error {
-	e.keys++
-	err := e.writeLine(storedjson.FormatLine(k))
-	for _, l := range k.GetLists() {
-		if start := int64(len(l.GetItems())); err == nil && start < l.GetLength() {
-			err = e.visitItems(ctx, k, l, start, l.GetLength(), func(start int64, items []string) error {
-				return e.writeLine(storedjson.FormatItems(k, l.GetName(), start, items))
-			})
+// exportKey writes a key. If one of its lists is replaced before any line is written, it reads the key again.
+func (e *keyExport) exportKey(ctx context.Context, k *limpetv1.StoredKeyInfo) error {
+	const maxTries = 10
+	for try, before := 1, e.written; k != nil; try++ {
+		err := e.writeKey(ctx, k)
+		if !errors.Is(err, errListReplaced) || e.written > before || try == maxTries {
+			return err
+		}
+		if k, err = e.readKey(ctx, k.GetSpace(), k.GetKey()); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
-// writeLine writes a JSON object, unless formatting it has failed with err.
-func (e *keyExport) writeLine(line []byte, err error) error {
+// writeKey writes all lines of a key. It holds them back until the key is complete, unless they need too much memory.
+func (e *keyExport) writeKey(ctx context.Context, k *limpetv1.StoredKeyInfo) error {
+	const maxHeldBytes = 64 << 20
+	first, err := storedjson.FormatLine(k)
 	if err != nil {
 		return err
 	}
+	held, bytes := [][]byte{first}, 0
+	flush := func() (err error) {
+		for ; len(held) > 0 && err == nil; held = held[1:] {
+			err = e.writeLine(held[0])
+		}
+		return err
+	}
+	for _, l := range k.GetLists() {
+		err := e.visitItems(ctx, k, l, int64(len(l.GetItems())), l.GetLength(), func(start int64, items []string) error {
+			line, err := storedjson.FormatItems(k, l.GetName(), start, items)
+			if held, bytes = append(held, line), bytes+len(line); err == nil && bytes > maxHeldBytes {
+				return flush()
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	e.keys++
+	for _, t := range k.GetTimers() {
+		if t.GetSteps() > 0 {
+			e.timersWithSteps, e.exampleTimer = e.timersWithSteps+1, fmt.Sprintf("%q of the key %q", t.GetName(), k.GetKey())
+		}
+	}
+	return flush()
+}
+
+// writeLine writes a JSON object.
+func (e *keyExport) writeLine(line []byte) error {
 	text := string(line[:len(line)-1])
 	if input.Line(text) != text { // much faster than the function below
 		text = output.EscapeControls(text)
 	}
-	_, err = io.WriteString(e.io.out, e.lineEnd+text)
+	_, err := io.WriteString(e.io.out, e.lineEnd+text)
 	e.lineEnd = "}\n"
 	e.written += int64(len(text) + len(e.lineEnd))
 	e.progress.Set(fmt.Sprintf("exported %d key(s) so far", e.keys), e.written, 0)

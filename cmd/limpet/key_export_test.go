@@ -101,7 +101,8 @@ func TestLongListsSurviveExportImportAndRestore(t *testing.T) {
 	for i := range 1500 {
 		lines = append(lines, fmt.Sprintf(`{"class":"chat","key":"long","list":"l","items":["%d-%s"]}`, i, strings.Repeat("x", 500)))
 	}
-	largest := `"` + strings.Repeat("x", limpetv1.MaxCallItemBytes-2) + `"`
+	const awkward = "\"\x7f\u202e" + `\\u007f` // an export escapes the two characters
+	largest := awkward + strings.Repeat("x", limpetv1.MaxCallItemBytes-len(awkward)-1) + `"`
 	lines = append(lines, `{"class":"chat","key":"max","state":{"n":1},"lists":{"l":[`+largest+`,1]}}`, `{"class":"chat","key":"next","state":{}}`)
 	want(exitOK, "imported 4 key", strings.Join(lines, "\r\n"), "key", "import")
 	exported := want(exitOK, `"messages":{"length":2,"items":["one","two"]}`, "", "key", "export", "chat")
@@ -125,13 +126,18 @@ func TestLongListsSurviveExportImportAndRestore(t *testing.T) {
 	}
 	want(exitOK, "deleted 1 key", "", "key", "delete", "chat/17", "--yes")
 	want(exitConflict, "1 key(s) were imported, up to line 1; to continue, repeat the command with --from-line 2", exported, "key", "import")
-	mixed := &writerWithHook{hook: func() { want(exitOK, "imported 3 key", exported, "key", "import", "--replace", "--from-line", "2") }}
-	if code := run(t.Context(), append([]string{"key", "export", "chat"}, flags...), stdio{strings.NewReader(""), mixed, &strings.Builder{}}); code == exitOK {
-		t.Error("an export has continued with a list that was replaced meanwhile")
-	}
-	want(exitUsage, "incomplete", mixed.String(), "key", "import", "--replace")
+	want(exitOK, "imported 3 key", exported, "key", "import", "--replace", "--from-line", "2")
 	wantSameExport("an import")
-	want(exitOK, "deleted 4 key", "", "key", "delete", "--all", "chat", "--yes")
+	const replaced = `{"class":"chat","key":"long","list":"l","start":0,"items":["new"]}`
+	during := &writerWithHook{hook: func() {
+		want(exitOK, "imported 1 key", `{"class":"chat","key":"long","state":{}}`+"\n"+replaced, "key", "import", "--replace")
+		want(exitOK, "deleted 1 key", "", "key", "delete", "chat/max", "--yes")
+	}}
+	code := run(t.Context(), append([]string{"key", "export", "chat"}, flags...), stdio{strings.NewReader(""), during, &strings.Builder{}})
+	if got := strings.Split(strings.TrimSpace(during.String()), "\n"); code != exitOK || len(got) != 4 || got[2] != replaced {
+		t.Errorf("with keys that change during the export: got the exit code %d and %.200q", code, got)
+	}
+	want(exitOK, "deleted 3 key", "", "key", "delete", "--all", "chat", "--yes")
 	want(exitOK, "", "", "snapshot", "restore", file, "--yes")
 	wantSameExport("a restore")
 }
@@ -159,7 +165,7 @@ func TestImportNamesTheLineAndTheField(t *testing.T) {
 		start + `"lists":{"l":[],"l":[]}}`:                              "only once",
 		start + `"lists":{"l":{"length":2,"items":[1]}}}`:               "the file has 1 of its items",
 		start + `"lists":{"l":["` + strings.Repeat("x", 1<<20) + `"]}}`: "the limit for an item",
-		start + `"list":"l","items":[1]}`:                               "the key of the previous line",
+		start + `"list":"l","items":[1]}`:                               "must have begun",
 		start + `"list":"l","items":[1],"state":{}}`:                    "the line before it",
 		start + `"list":"l"}`:                                           "items is missing",
 		`{"class":"chat","key":17,"list":"l","start":1,"items":[]}`:     "must be 0",

@@ -37,7 +37,7 @@ func (c *listChecker) add(number int, line storedjson.Line) error {
 		}
 		*c = listChecker{longLists: c.longLists, name: name, line: number}
 	case name != c.name:
-		return lineError(number, input.Invalid("key", name, "must be the key of the previous line, because this line has only items",
+		return lineError(number, input.Invalid("key", name, "must have begun in the lines just before, because this line has only items",
 			`begin each key, and --from-line, at a line with "state", "lists" or "timers"`))
 	}
 	for _, items := range line.Lists {
@@ -71,7 +71,7 @@ func (c *listChecker) addItems(x storedjson.Items) error {
 func (c *listChecker) endKey() error {
 	for _, l := range c.lists {
 		if l.length != storedjson.Unknown && l.length != l.items {
-			return lineError(c.line, fmt.Errorf(`the list %q has the length %d, but the file has %d of its items; export the key again, or remove "length"`,
+			return lineError(c.line, fmt.Errorf("the list %q has the length %d, but the file has %d of its items; `limpet key export` prints them all",
 				l.name, l.length, l.items))
 		}
 	}

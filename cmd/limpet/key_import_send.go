@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"github.com/google/uuid"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -22,6 +24,7 @@ type importSender struct {
 	operation string
 	sent      importProgress
 	open      openKey
+	lacksRoom bool // a part of an upload was refused for a quota
 }
 
 // importProgress describes the batches that the cluster has stored, and the next one.
@@ -49,6 +52,9 @@ func (k *keyImport) send(ctx context.Context) error {
 	k.step = "importing"
 	s := &importSender{keyImport: k, operation: uuid.NewString(), sent: importProgress{firstLine: k.firstLine}}
 	if err := k.do(ctx, 0, s.sendRest); err != nil {
+		if k.replace && s.lacksRoom {
+			err = fmt.Errorf("%w; with --replace, the old and the new items of a key need room together", err)
+		}
 		return s.sent.explain(err)
 	}
 	return k.printResult(map[string]any{"imported": s.sent.imported}, "imported %d key(s)", s.sent.imported)
@@ -118,6 +124,7 @@ func (s *importSender) sendPart(ctx context.Context) error {
 	part := &limpetv1.ListPart{Space: k.key.GetSpace(), Key: k.key.GetKey(), Part: k.key.GetUpload(), Changes: k.lists, RemainingBytes: k.unsentBytes}
 	k.lists, k.bytes = nil, 0
 	_, err := withinTimeout(ctx, s.client, s.admin.UploadListPart, &limpetv1.UploadListPartRequest{Part: part, Replace: s.replace})
+	s.lacksRoom = s.lacksRoom || status.Code(err) == codes.ResourceExhausted
 	return err
 }
 

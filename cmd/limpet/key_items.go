@@ -56,7 +56,13 @@ func (c *client) showItems(ctx context.Context, name string, p *itemPage) error 
 	if err := p.check(name); err != nil {
 		return &exitError{code: exitUsage, err: err}
 	}
-	k, l, err := c.findList(ctx, name, p.list)
+	return c.call(ctx, 0, func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		return storedReader{c, limpetv1.NewMemberClient(conn)}.printItems(ctx, name, p)
+	})
+}
+
+func (r storedReader) printItems(ctx context.Context, name string, p *itemPage) error {
+	k, l, err := r.findList(ctx, name, p.list)
 	if err != nil {
 		return err
 	}
@@ -65,23 +71,23 @@ func (c *client) showItems(ctx context.Context, name string, p *itemPage) error 
 		start = max(0, length-p.limit)
 	}
 	end, page := start+min(p.limit, length-start), &limpetv1.ReadListResponse{Start: start, Length: length, Generation: l.GetGeneration()}
-	err = c.visitItems(ctx, k, l, start, end, func(_ int64, items []string) error {
+	err = r.visitItems(ctx, k, l, start, end, func(_ int64, items []string) error {
 		page.Items = append(page.Items, items...)
 		return nil
 	})
 	switch {
 	case err != nil:
 		return err
-	case c.isForPrograms():
-		return c.printValue(storedjson.DescribePage(page))
+	case r.isForPrograms():
+		return r.printValue(storedjson.DescribePage(page))
 	case start >= length:
-		return c.printNote("no items found; the last item has the position %d", length-1)
+		return r.printNote("no items found; the last item has the position %d", length-1)
 	}
 	table := make([][]string, len(page.GetItems()))
 	for i, item := range page.GetItems() {
 		table[i] = []string{fmt.Sprint(start + int64(i)), item}
 	}
-	if err := c.printTable("POSITION VALUE", table); err != nil {
+	if err := r.printTable("POSITION VALUE", table); err != nil {
 		return err
 	}
 	note := fmt.Sprintf("%d of %d item(s)", end-start, length)
@@ -91,18 +97,13 @@ func (c *client) showItems(ctx context.Context, name string, p *itemPage) error 
 	if end < length {
 		note += fmt.Sprint("; for later ones, use --start ", end)
 	}
-	return c.printNote("%s", note)
+	return r.printNote("%s", note)
 }
 
 // findList returns the key name and one of its lists, or an error that names its other lists.
-func (c *client) findList(ctx context.Context, name, list string) (k *limpetv1.StoredKeyInfo, _ *limpetv1.ListInfo, err error) {
+func (r storedReader) findList(ctx context.Context, name, list string) (k *limpetv1.StoredKeyInfo, _ *limpetv1.ListInfo, err error) {
 	space, key, _ := strings.Cut(name, "/")
-	err = c.call(ctx, c.timeout, func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		res, err := limpetv1.NewMemberClient(conn).GetState(ctx, &limpetv1.GetStateRequest{Space: space, Key: key})
-		k = res.GetStored()
-		return err
-	})
-	if err != nil {
+	if k, err = r.readKey(ctx, space, key); err != nil {
 		return nil, nil, err
 	}
 	var names []string
@@ -122,28 +123,28 @@ func (c *client) findList(ctx context.Context, name, list string) (k *limpetv1.S
 	return nil, nil, &exitError{code: exitNotFound, err: err}
 }
 
+var errListReplaced = errors.New("was cleared, deleted or replaced while it was being read")
+
 // visitItems calls visit for each page of the list l of the key k, from the position start to before end.
-func (c *client) visitItems(
+func (r storedReader) visitItems(
 	ctx context.Context, k *limpetv1.StoredKeyInfo, l *limpetv1.ListInfo, start, end int64, visit func(start int64, items []string) error,
 ) error {
-	return c.call(ctx, 0, func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		for start < end {
-			page, err := withinTimeout(ctx, c, limpetv1.NewMemberClient(conn).ReadList, &limpetv1.ReadListRequest{
-				Space: k.GetSpace(), Key: k.GetKey(), List: l.GetName(), Start: start, Limit: int32(min(end-start, limpetv1.MaxPageItems)),
-			})
-			if err != nil {
-				return err
-			}
-			if page.GetGeneration() != l.GetGeneration() || len(page.GetItems()) == 0 {
-				return fmt.Errorf("the list %q of the key %q was cleared, deleted or restored while it was being read", l.GetName(), k.GetKey())
-			}
-			if err := visit(start, page.GetItems()); err != nil {
-				return err
-			}
-			start += int64(len(page.GetItems()))
+	for start < end {
+		page, err := withinTimeout(ctx, r.client, r.member.ReadList, &limpetv1.ReadListRequest{
+			Space: k.GetSpace(), Key: k.GetKey(), List: l.GetName(), Start: start, Limit: int32(min(end-start, limpetv1.MaxPageItems)),
+		})
+		if err != nil {
+			return err
 		}
-		return nil
-	})
+		if page.GetGeneration() != l.GetGeneration() || len(page.GetItems()) == 0 {
+			return fmt.Errorf("the list %q of the key %q %w", l.GetName(), k.GetKey(), errListReplaced)
+		}
+		if err := visit(start, page.GetItems()); err != nil {
+			return err
+		}
+		start += int64(len(page.GetItems()))
+	}
+	return nil
 }
 
 // showLists prints the lists of a key, without their items.

@@ -84,22 +84,39 @@ func newStatesRequest(selection string) *limpetv1.ListStatesRequest {
 // visitStoredKeys calls visit for the keys of all pages, until it returns false.
 func (c *client) visitStoredKeys(ctx context.Context, req *limpetv1.ListStatesRequest, visit func(*limpetv1.StoredKeyInfo) bool) error {
 	return c.call(ctx, 0, func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		for {
-			page, err := withinTimeout(ctx, c, limpetv1.NewMemberClient(conn).ListStates, req)
-			if err != nil {
-				return err
-			}
-			for _, k := range page.GetKeys() {
-				if !visit(k) {
-					return nil
-				}
-			}
-			if page.GetNext() == "" || page.GetNext() == req.GetAfter() {
+		return storedReader{c, limpetv1.NewMemberClient(conn)}.visitKeys(ctx, req, visit)
+	})
+}
+
+// storedReader reads stored keys in many calls over one connection.
+type storedReader struct {
+	*client
+
+	member limpetv1.MemberClient
+}
+
+func (r storedReader) visitKeys(ctx context.Context, req *limpetv1.ListStatesRequest, visit func(*limpetv1.StoredKeyInfo) bool) error {
+	for {
+		page, err := withinTimeout(ctx, r.client, r.member.ListStates, req)
+		if err != nil {
+			return err
+		}
+		for _, k := range page.GetKeys() {
+			if !visit(k) {
 				return nil
 			}
-			req.After = page.GetNext()
 		}
-	})
+		if page.GetNext() == "" || page.GetNext() == req.GetAfter() {
+			return nil
+		}
+		req.After = page.GetNext()
+	}
+}
+
+// readKey returns the data of a key without its items, or nil if it has none.
+func (r storedReader) readKey(ctx context.Context, space, key string) (*limpetv1.StoredKeyInfo, error) {
+	res, err := withinTimeout(ctx, r.client, r.member.GetState, &limpetv1.GetStateRequest{Space: space, Key: key})
+	return res.GetStored(), err
 }
 
 func noStoredKeysText(selection string) string {

@@ -28,6 +28,9 @@ func uniqueValue(f protoreflect.FieldDescriptor) any {
 	if f.Name() == "refused" { // a part of the failed calls
 		n /= 10
 	}
+	if f.FullName() == "limpet.v1.ListInfo.length" { // an export reads all items
+		n = 2
+	}
 	switch f.Kind() {
 	case protoreflect.StringKind:
 		return string(f.Name())
@@ -117,6 +120,7 @@ func TestEachPlaceOnTheScreenHasItsOwnValue(t *testing.T) {
 		show([]string{"explain", "RUN"}, "wide", false)
 		show([]string{"explain", "RUN", "--kind", "worker"}, "wide", true)
 		show([]string{"run", "get", "RUN", "--events"}, "wide", true)
+		show([]string{"key", "get", "CLASS/KEY", "--list", "name", "--limit", "1"}, "wide", true)
 		workerMode = "draining" // only this mode shows the progress of a drain
 		show([]string{"worker", "get", "DRAINING"}, "wide", true)
 		show([]string{"worker", "get", "DRAINING"}, "wide", false)

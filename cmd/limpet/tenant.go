@@ -31,7 +31,7 @@ func (l *tenantLimits) bind(f *pflag.FlagSet) {
 	f.Int64Var(&l.rate, "new-runs", 0, "maximum number of new runs per second; 0 for no limit")
 	f.Int64Var(&l.keys, "sticky-keys", 0, "maximum number of sticky keys in use; 0 for no limit")
 	f.Int64Var(&l.topicBytes, "topic-bytes", 0, "maximum size in bytes of all topics; 0 for no limit")
-	f.Int64Var(&l.storedBytes, "stored-bytes", 0, "maximum size in bytes of the state and timers of stored classes; 0 for no limit")
+	f.Int64Var(&l.storedBytes, "stored-bytes", 0, "maximum size in bytes of the state, lists and timers of stored classes; 0 for no limit")
 	f.Var(&l.topicAge, "topic-age", "how long messages of topics are stored; 0 for 24h")
 }
 

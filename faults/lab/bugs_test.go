@@ -80,7 +80,8 @@ func attemptFlags(bug string) (out [][]string) {
 	if bug == "commit-with-two-of-five" {
 		nodes = "5"
 	}
-	if bug == "stale-load-accepted" || bug == "parked-key-taken-for-absent" {
+	switch bug {
+	case "stale-load-accepted", "parked-key-taken-for-absent", "list-append-twice", "parking-loses-lists":
 		out = append(out, []string{"--scenario", "classes", "--class", "stored", "--duration", runDuration.String()})
 	}
 	for _, name := range scenariosByBug[bug] {

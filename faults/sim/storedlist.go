@@ -7,6 +7,9 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm/feature"
@@ -28,7 +31,7 @@ const (
 	firstSeedWithLists = 60
 )
 
-// listCopy is what a worker knows about the stored list in one version of a state.
+// listCopy is a worker's record of the stored list in one version of a state.
 type listCopy struct {
 	generation string
 	length     int
@@ -130,7 +133,9 @@ func (b *execution) readLastItems(reader string, c stateCopy) bool {
 		TaskRunId: b.key.task, Attempt: b.key.number, Proof: b.assignment.GetJobRunId(),
 		List: storedListName, Generation: c.stored.generation, Start: int64(c.stored.length - n), Limit: int32(n),
 	}, limpetv1.MemberClient.LoadItems, (*class.Service).LoadItems)
-	switch {
+	switch code := status.Code(err); {
+	case code == codes.FailedPrecondition, code == codes.InvalidArgument, code == codes.PermissionDenied, code == codes.Unimplemented:
+		w.fail("run %s was refused the items of a stored list: %v", b.run, err)
 	case err != nil: // the method catches the error
 	case answer.GetIsStale():
 		w.recordValues("", history.ItemsStale)

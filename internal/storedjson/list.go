@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
+	"regexp"
 	"slices"
 	"strconv"
+	"unicode/utf8"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/input"
@@ -98,10 +100,29 @@ func parseItems(path, list string, m map[string]string) (Items, error) {
 		}
 		out.Items = jsontext.Split(value)
 	}
+	for i, item := range out.Items {
+		if len(item) > limpetv1.MaxCallItemBytes {
+			out.Items[i] = withoutOptionalEscapes(item)
+		}
+	}
 	var startErr, lengthErr error
 	out.Start, startErr = parseCount(path+"start", m["start"])
 	out.Length, lengthErr = parseCount(path+"length", m["length"])
 	return out, cmp.Or(startErr, lengthErr)
+}
+
+// escapePattern matches an escaped backslash, a surrogate pair, or another escaped character.
+var escapePattern = regexp.MustCompile(`\\\\|\\ud[89ab]..\\ud[c-f]..|\\u....`)
+
+// withoutOptionalEscapes undoes the escapes with which an export protects terminals, and can make an item too large.
+func withoutOptionalEscapes(value string) string {
+	return escapePattern.ReplaceAllStringFunc(value, func(escape string) string {
+		var text string
+		if json.Unmarshal([]byte(`"`+escape+`"`), &text) != nil || text < "\x7f" || text == string(utf8.RuneError) {
+			return escape
+		}
+		return text
+	})
 }
 
 func parseCount(field, value string) (int64, error) {
@@ -110,7 +131,7 @@ func parseCount(field, value string) (int64, error) {
 	}
 	n, err := strconv.ParseInt(value, 10, 64)
 	if err != nil || n < 0 {
-		return 0, input.Invalid(field, value, "must be a whole number from 0 on", "")
+		return 0, input.Invalid(field, value, "must be a whole number, 0 or more", "")
 	}
 	return n, nil
 }

@@ -69,7 +69,7 @@ func newClasses(sdk *limpet.Client) (c classes) {
 	})
 	c.add = limpet.NewMethod(carts, "add", func(x *cart, ctx limpet.Context, line string) (int, error) {
 		x.State.Lines, x.State.Counts, x.State.Photo = append(x.State.Lines, line), map[string]int{line: 1}, []byte{0, 255}
-		return len(x.State.Lines), errors.Join(
+		return len(x.State.Lines), errors.Join(x.Log.Append(ctx, line),
 			x.Publish(ctx, line), c.ring.SetTimer(ctx, "soon", time.Millisecond, line), c.ring.SetTimer(ctx, "later "+line, distant, line))
 	})
 	c.held = limpet.NewMethod(carts, heldMethod, func(*cart, limpet.Context, string) (int, error) { return 0, nil })

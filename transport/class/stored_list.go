@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -57,7 +59,7 @@ func (s *Service) LoadItems(ctx context.Context, r *limpetv1.LoadItemsRequest) (
 		items, err := values.ReadItems(k.ID, l, r.GetStart(), int(r.GetLimit()), maxItemPageBytes)
 		return &limpetv1.LoadItemsResponse{Items: items}, err
 	case !t.Commits:
-		return nil, &fsm.Refusal{Code: fsm.CodeConflict, Field: "list", Got: r.GetList(), Want: "no longer has the items that this instance knows"}
+		return nil, &fsm.Refusal{Code: fsm.CodeConflict, Field: "list", Got: r.GetList(), Want: "was deleted or replaced, or the instance's last commit was refused"}
 	}
 	attempt.Kind, attempt.Commit = compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED, &limpetv1.Commit{BaseVersion: impossibleVersion}
 	return &limpetv1.LoadItemsResponse{IsStale: true}, s.Reporter.Propose(ctx, tenant, attempt)
@@ -94,7 +96,27 @@ func ReadList(ctx context.Context, d *call.Cluster, r *limpetv1.ReadListRequest)
 		out.Start = max(0, l.Length-int64(limit))
 	}
 	out.Items, err = values.ReadItems(k.ID, l, out.GetStart(), int(limit), maxItemPageBytes)
+	if isCut := out.GetStart()+int64(len(out.GetItems())) < l.Length; err == nil && isCut && r.GetLast() {
+		out.Items, err = readFullPageFromEnd(values, k.ID, l)
+		out.Start = l.Length - int64(len(out.GetItems()))
+	}
 	return out, err
+}
+
+// readFullPageFromEnd returns as many of the latest items of a list as fit into maxItemPageBytes.
+func readFullPageFromEnd(values call.Values, id state.KeyID, l *state.StoredList) (items []string, _ error) {
+	for at, room := l.Length-1, maxItemPageBytes; at >= 0; at-- {
+		one, err := values.ReadItems(id, l, at, 1, room)
+		if err != nil {
+			return nil, err
+		}
+		if len(one) == 0 {
+			break
+		}
+		items, room = append(items, strings.Clone(one[0])), room-len(one[0]) // the item would keep a copy of its whole row
+	}
+	slices.Reverse(items)
+	return items, nil
 }
 
 // addFirstItems adds the beginnings of the lists to the description of the key k.

@@ -45,6 +45,7 @@ func (s *server) describeStoredKey(r *http.Request, tenant state.TenantID, key s
 	if r.URL.Query().Has("list") {
 		return s.readList(r, className, key)
 	}
+	s.warnOfUnusedParameters(r, "list", "start", "last", "limit")
 	k, cursor, err := class.StoredKey(r.Context(), s.calls, tenant, className, key)
 	if err != nil {
 		return nil, err
@@ -57,6 +58,15 @@ func (s *server) describeStoredKey(r *http.Request, tenant state.TenantID, key s
 		hint = "the class has no stored keys at all; check its name and its namespace, and that it is a stored class"
 	}
 	return nil, apierror.NotFound("key", className+"/"+key, "nothing is stored for this key", hint)
+}
+
+// warnOfUnusedParameters warns of each of the parameters names in a request that lacks the parameter missing.
+func (s *server) warnOfUnusedParameters(r *http.Request, missing string, names ...string) {
+	for _, name := range names {
+		if r.URL.Query().Has(name) {
+			s.calls.Warn(r.Context(), "the parameter "+name+" has no effect without the parameter "+missing)
+		}
+	}
 }
 
 // readList returns a page of a stored list.
@@ -92,6 +102,7 @@ func (s *server) listStates(r *http.Request, tenant state.TenantID) (any, error)
 		}
 		return s.describeStoredKey(r, tenant, key)
 	}
+	s.warnOfUnusedParameters(r, "key", "list", "start", "last")
 	req := &limpetv1.ListStatesRequest{
 		Space: r.PathValue("class"), Prefix: q.text("prefix"), After: q.text("after"),
 		Limit: int32(q.number("limit", 0, 1, class.MaxStoredKeysPerCall)), WithValues: q.flag("values", false),

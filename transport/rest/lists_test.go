@@ -329,7 +329,8 @@ func TestEveryParameterOfAListIsTested(t *testing.T) {
 			stableRoute + "/streams/payloads":       {"ref"},
 			"/api/v1/calls/{run}":                   {"wait"},
 			"/api/v1/watch/{class}/{key}":           {"after", "text"},
-			"/api/v1/state/{class}":                 {"prefix", "after", "limit", "values", "key"}, // also a list; see TestStateOfAnyKeyCanBeReadAndListed
+			"/api/v1/state/{class}/{key}":           {"list", "start", "last", "limit"},
+			"/api/v1/state/{class}":                 {"prefix", "after", "limit", "values", "key", "list", "start", "last"}, // also a list; see TestStateOfAnyKeyCanBeReadAndListed
 		}
 		for _, l := range s.lists() {
 			queries := append(slices.Collect(maps.Keys(l.orders)), "limit&offset", l.options, l.direction)

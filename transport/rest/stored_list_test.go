@@ -77,6 +77,9 @@ func TestGenerationSurvivesAnAppendButNoRestore(t *testing.T) {
 		if p := b.readPage("chat/a?list=l"); p.Generation != first.Generation || len(p.Items) != 1 || p.Next != 1 {
 			t.Errorf("got %d items of the generation %q, want only the large one of %q", len(p.Items), p.Generation, first.Generation)
 		}
+		if p := b.readPage("chat/a?list=l&last=2"); p.Start != 1 || len(p.Items) != 1 {
+			t.Errorf("got %d items from %d on, want only the latest", len(p.Items), p.Start)
+		}
 		b.cluster.Restore(saved, 7)
 		if p := b.readPage("chat/a?list=l"); p.Generation == first.Generation || p.Length != 1 {
 			t.Errorf("got the generation %q and the length %d after a restore", p.Generation, p.Length)

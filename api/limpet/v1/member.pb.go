@@ -2790,7 +2790,8 @@ type LoadStateResponse struct {
 	Fields  []*StateField `protobuf:"bytes,2,rep,name=fields,proto3" json:"fields,omitempty"`
 	// The cursor of this state, like the entry limpet.pin.cursor of an assignment.
 	Cursor string `protobuf:"bytes,3,opt,name=cursor,proto3" json:"cursor,omitempty"`
-	// The lists that belong to this version. Their generations are only for LoadItems.
+	// The lists that belong to this version. Their generations are only for LoadItems, and don't change in a restore. So a
+	// library must tie the items in its memory to the version.
 	Lists         []*ListInfo `protobuf:"bytes,4,rep,name=lists,proto3" json:"lists,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3014,7 +3015,7 @@ type ReadListRequest struct {
 	Start int64 `protobuf:"varint,4,opt,name=start,proto3" json:"start,omitempty"`
 	// Up to 1,000; 0 means 100.
 	Limit int32 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
-	// True to begin limit items before the end. start must be 0 then.
+	// True for the page that ends with the last item. start must be 0 then.
 	Last          bool `protobuf:"varint,6,opt,name=last,proto3" json:"last,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

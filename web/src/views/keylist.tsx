@@ -17,11 +17,12 @@ export function StoredList({ stored: { space, key }, list }: { stored: StoredKey
   const start = num(data?.start);
   const end = start + (data?.items.length ?? 0);
   const length = num(list.length);
+  const step = Math.max(1, end < length || position === null ? end - start : pageItems); // large items make pages shorter
   const goTo = (to: number): void => setPosition(Math.max(0, Math.min(Math.floor(to), length - 1)));
   return (
     <Card title={<>List <bdi class="key">{list.name}</bdi></>} note={`${plural(length, 'item')}, ${bytes(list.bytes)}`}>
       <div class="row pages">
-        <button type="button" disabled={!data || start === 0} onClick={() => goTo(start - pageItems)}>Earlier</button>
+        <button type="button" disabled={!data || start === 0} onClick={() => goTo(start - step)}>Earlier</button>
         <button type="button" disabled={!data || end >= length} onClick={() => goTo(end)}>Later</button>
         <button type="button" disabled={position === null} onClick={() => setPosition(null)}>Latest</button>
         <input type="number" min={0} max={length - 1} placeholder="Go to position" aria-label="Go to position" onChange={(e) => e.currentTarget.value && goTo(e.currentTarget.valueAsNumber)} />

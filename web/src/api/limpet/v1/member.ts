@@ -411,7 +411,10 @@ export interface LoadStateResponse {
   fields: StateField[];
   /** The cursor of this state, like the entry limpet.pin.cursor of an assignment. */
   cursor: string;
-  /** The lists that belong to this version. Their generations are only for LoadItems. */
+  /**
+   * The lists that belong to this version. Their generations are only for LoadItems, and don't change in a restore. So a
+   * library must tie the items in its memory to the version.
+   */
   lists: ListInfo[];
 }
 
@@ -445,7 +448,7 @@ export interface ReadListRequest {
   start: string;
   /** Up to 1,000; 0 means 100. */
   limit: number;
-  /** True to begin limit items before the end. start must be 0 then. */
+  /** True for the page that ends with the last item. start must be 0 then. */
   last: boolean;
 }
 
