@@ -153,6 +153,9 @@ func taskMetadata(view state.View, run *state.Run, t *state.TaskRun) []byte {
 			add(limpetv1.MetadataPinVersion, view.StoredVersion(run.Sticky.ID))
 		}
 	}
+	if run.FreesKey() && view.IsStoredClass(run.Tenant, run.Sticky.ID.Space()) {
+		add(limpetv1.MetadataPinVersion, view.StoredVersion(run.Sticky.ID))
+	}
 	if len(pin) == 0 && !keymeta.MayHaveEntry(run.Metadata) {
 		return run.Metadata
 	}

@@ -117,8 +117,8 @@ const (
 	MetadataPinState = "limpet.pin.state"
 	// MetadataPinFence is a number that grows whenever another process gets the key. It is missing for "away".
 	MetadataPinFence = "limpet.pin.fence"
-	// MetadataPinVersion is the version of the key's stored state, or empty if it has none. Only the calls of stored classes
-	// have this entry.
+	// MetadataPinVersion is the version of the key's stored state, or empty if it has none. Only the calls and the free runs
+	// of stored classes have this entry. In a free run, it shows whether the worker's latest commit has counted.
 	MetadataPinVersion = "limpet.pin.version"
 	// MetadataPinCursor is the cursor for watchers that belongs to this version. It ends with a dot and a decimal number, to
 	// which a library adds the number of events that the call has published. Only the calls of stored classes have this entry.
