@@ -159,6 +159,7 @@ func (s *instanceSet) callAndCommit(task *taskContext, e *instanceEntry, cursor 
 	call.end()
 	if err = cmp.Or(err, context.Cause(task), s.undoListAssignments(e)); err == nil {
 		began := time.Now()
+		e.state.KeepDefaultsForItems(&call.lists)
 		out.commit, err = e.state.EndCall()
 		task.times.addSince(savePart, began)
 		if err != nil {

@@ -52,7 +52,7 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, sta
 		if err := s.attachState(e); err != nil {
 			return err
 		}
-		s.showListsToHook(taskOf(ctx), e)
+		s.showListsToHook(taskOf(ctx), e, "Load")
 		if loader, ok := instance.(Loader); ok {
 			return loader.Load(ctx)
 		}
@@ -131,7 +131,7 @@ func (s *instanceSet) runHook(task *taskContext, e *instanceEntry, name string, 
 	scope := s.openScope(task, e)
 	defer scope.scope.hasEnded.Store(true)
 	scope.scope.isHook = true
-	s.showListsToHook(scope, e)
+	s.showListsToHook(scope, e, name)
 	scope.childCount = new(atomic.Int32)
 	scope.childCount.Store(firstNumber + rand.Int32N(numbers)) //nolint:gosec // needs no secure random number
 	scope.classCalls = &callCounter{prefix: uuid.NewString()}

@@ -129,7 +129,7 @@ func newInstanceSet(w *Worker, c *class) *instanceSet {
 // assignedKey is the key of a call, as the cluster knew it when it assigned the attempt.
 type assignedKey struct {
 	StickyKey
-	// version is the version of the stored state. hasVersion is false unless the cluster expects a commit.
+	// version is the version of the stored state. hasVersion is false unless the cluster stores the class.
 	version    string
 	hasVersion bool
 	// cursor is the position in the key's events that belongs to the version.

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"reflect"
 
@@ -26,42 +27,44 @@ type listRead struct {
 	view keystate.ListView
 }
 
-// hookLists contains the lists for one execution of a hook. The two versions differ only in a free run, whose assignment doesn't
-// show whether the latest commit has counted.
+// hookLists selects the lists for one execution of a hook.
 type hookLists struct {
-	state              *keystate.State
-	committed, pending keystate.Lists
+	state *keystate.State
+	// candidates contains the versions that the cluster can have. It is empty after a deletion or an import.
+	candidates []keystate.Lists
 }
 
 // showListsToHook lets a running hook read the committed lists. It needs the lock of the key.
-func (s *instanceSet) showListsToHook(hook *taskContext, e *instanceEntry) {
+func (s *instanceSet) showListsToHook(hook *taskContext, e *instanceEntry, name string) {
 	if e.state == nil || len(s.class.lists) == 0 {
 		return
 	}
-	committed, pending, pendingVersion := e.state.Lists()
-	if key, _ := s.assignedKeyOf(hook); key.hasVersion && key.version == pendingVersion {
-		committed = pending
-	} else if key.hasVersion {
-		pending = committed
-	}
-	hook.scope.hookLists = &hookLists{e.state, committed, pending}
+	// Load and Rollback follow a version that can be newer than their assignment.
+	key, _ := s.assignedKeyOf(hook)
+	hook.scope.hookLists = &hookLists{e.state, e.state.PossibleLists(key.version, key.hasVersion && name == "Save")}
 }
 
-// choose returns the version that the cluster has of the list of r. Nodes refuse LoadState in a free run, so it asks for an item
-// that only one version has.
-func (h *hookLists) choose(ctx context.Context, r listRead) (keystate.Lists, error) {
-	tried, other := h.pending, h.committed
-	if tried[r.name] == other[r.name] {
-		return tried, nil
+// find returns the version in which the cluster has a list.
+func (h *hookLists) find(id listID) (keystate.Lists, error) {
+	switch {
+	case len(h.candidates) == 0:
+		return nil, NonRetryable(id.hookError(errors.New("its key was deleted or replaced: use ReadList")))
+	case h.candidates[0][id.name] != h.candidates[len(h.candidates)-1][id.name]:
+		return nil, NonRetryable(id.hookError(errors.New("the instance may no longer have its key: use ReadList")))
 	}
-	if tried[r.name] == nil {
-		tried, other = other, tried
+	return h.candidates[0], nil
+}
+
+func (id listID) hookError(reason error) error {
+	return fmt.Errorf("limpet: can't read the list %q of %s %q, because %w", id.name, id.class, id.key, reason)
+}
+
+// explainEndedAttempt adds advice to the error of a hook that has outlasted its attempt.
+func (r listRead) explainEndedAttempt(err error) error {
+	if !r.task.scope.isHook {
+		return err
 	}
-	err := tried.LoadLastItem(r.name, r.loader(ctx))
-	if status.Code(err) == codes.FailedPrecondition {
-		return other, nil
-	}
-	return tried, err
+	return r.hookError(fmt.Errorf("the call that runs this hook has timed out or was cancelled (%w): give the method a longer timeout, or use ReadList with another context", err))
 }
 
 // beginRead returns the list as the method or hook of ctx sees it now.
@@ -86,7 +89,7 @@ func (b listBinding) beginRead(ctx context.Context) (r listRead, err error) {
 	case scope.shared != nil && scope.shared.state == b.state:
 		lists, err = scope.shared.readLists()
 	case scope.hookLists != nil && scope.hookLists.state == b.state:
-		lists, err = scope.hookLists.choose(ctx, r)
+		lists, err = scope.hookLists.find(b.listID)
 	default:
 		err = r.scopeError()
 	}
@@ -148,12 +151,14 @@ func (r listRead) loader(ctx context.Context) keystate.ItemLoader {
 			List: r.name, Generation: generation, Start: int64(start), Limit: int32(limit),
 		})
 		switch count := len(res.GetItems()); {
+		case err != nil && r.task.Err() != nil:
+			return nil, r.explainEndedAttempt(cmp.Or(context.Cause(ctx), err))
 		case err != nil:
 			return nil, cmp.Or(context.Cause(ctx), fmt.Errorf("limpet: %w", explainOldCluster(err)))
 		case res.GetIsStale():
 			r.task.execution.discardsResult.Store(true)
 			r.task.worker.takeBack(r.task.execution, ErrCancelled)
-			return nil, ErrCancelled
+			return nil, r.explainEndedAttempt(ErrCancelled)
 		case count == 0 || count > limit:
 			return nil, fmt.Errorf("limpet: a node has sent %d items of the list %q: must be from 1 to %d", count, r.name, limit)
 		}

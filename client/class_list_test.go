@@ -2,6 +2,7 @@ package limpet_test
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"math"
@@ -359,6 +360,37 @@ func TestSaveReadsAListWithRealServices(t *testing.T) {
 			_, _ = s.write.Call(t.Context(), "k", struct{}{}, limpet.WithRunRelease()) // Save checks the outcome
 			time.Sleep(5 * time.Second)
 			s.wantSteps("write , save ")
+		}
+	})
+}
+
+type randomID struct{ ID string }
+
+func (r *randomID) SetDefaults() { r.ID = rand.Text() }
+
+func TestAppendAfterDestroyStoresRandomDefaults(t *testing.T) {
+	type thing struct {
+		limpet.Stored[randomID]
+
+		IDs limpet.StoredList[string]
+	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := limpettest.New(t)
+		class := limpet.NewClass(cluster.Client(), "thing", func() *thing { return &thing{} }, limpet.ClassOptions{})
+		reset := limpet.NewMethod(class, "reset", func(x *thing, ctx limpet.Context, items []string) (ids [2]string, _ error) {
+			ids[0] = x.State.ID
+			err := errors.Join(x.Destroy(ctx), x.IDs.Append(ctx, items...))
+			ids[1] = x.State.ID
+			return ids, err
+		})
+		cluster.StartWorker(limpet.WithClasses(class))
+		for _, items := range [][]string{{"a"}, {}} {
+			first, firstErr := reset.Call(t.Context(), "k", items)
+			second, err := reset.Call(t.Context(), "k", items)
+			wantNoError(t, errors.Join(firstErr, err))
+			if isStored := first[1] == second[0]; isStored != (len(items) > 0) {
+				t.Errorf("with the items %q, the ID %s has become %s", items, first[1], second[0])
+			}
 		}
 	})
 }

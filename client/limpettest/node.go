@@ -279,6 +279,8 @@ func (n *node) start(r *run) {
 	}
 	if r.commits {
 		metadata[limpetv1.MetadataPinVersion], metadata[limpetv1.MetadataPinCursor] = n.storedKey(r.key).version, n.eventLog(r.key).cursor()
+	} else if r.freesKey {
+		metadata[limpetv1.MetadataPinVersion] = n.storedKey(r.key).version
 	}
 	a := r.action(compat.ActionType_START_STEP_RUN)
 	a.ActionPayload, a.AdditionalMetadata = string(encode(map[string]any{"input": r.input})), new(string(encode(metadata)))

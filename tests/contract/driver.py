@@ -134,6 +134,7 @@ def step(do, text="", call=None, steps=()):
     fill COUNT SIZE   extends the list once by COUNT items: their positions, padded at the end with "x" to SIZE bytes
     move              extends the list by the lines of the state, and empties these lines
     clear             clears the list
+    note              appends "length=LENGTH" to KEY.events
 
     length            the length, as text
     last N            the last N items

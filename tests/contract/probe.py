@@ -133,6 +133,8 @@ async def use_list(instance, step, result):
             instance.state.lines = []
         case "clear":
             items.clear()
+        case "note":
+            note(instance.key, f"length={len(items)}")
         case "length":
             values.append(str(len(items)))
         case "last":
@@ -325,8 +327,10 @@ def define_stored_probe(state_type):
         async def rollback(self) -> None:
             file_of(self.key, "seen").write_text(json.dumps(self.state.lines))
             begin_hook(self.key, "rollback")
+            await run_steps_of_hook(self, "rollback")
 
         async def close(self) -> None:
+            await run_steps_of_hook(self, "close")
             begin_hook(self.key, "close")
 
         async def run(self, steps: list[Any]) -> dict[str, Any]:

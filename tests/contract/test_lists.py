@@ -251,6 +251,41 @@ def test_load_can_read_a_list_and_cannot_change_it(one_caller, key, method):
     assert effects(key) == ["read"]
 
 
+def test_free_run_sees_only_the_stored_list(bed, language, one_caller):
+    cls = unique_class("storedliveclosing")
+    with bed.worker(language, cls) as worker:
+        for change, is_refused, length in (fill(1), False, 3), (fill(1), True, 2), (CLEAR, False, 0), (CLEAR, True, 2):
+            key = bed.key_of(cls)
+            run_and_release(one_caller, key, fill(2))
+            if is_refused:
+                timers = [timer(key, str(number), "1h") for number in range(17)]
+                one_caller.failure("call", key.request("run", change, *timers))
+            else:
+                one_caller.lines(key, "run", change)
+            key.set_steps("close", LAST, use("note"))
+            bed.release(key)
+            key.wait_for_event(f"length={length}")
+
+        one_caller.lines(key, "run", fill(1))
+        key.set_steps("close", LENGTH)
+        bed.delete(key)
+        wait_until(lambda: "its key was deleted or replaced" in worker.output(), "the hook had failed")
+
+
+@slow
+@pytest.mark.parametrize("hook", ["load", "rollback"])
+def test_hook_that_reads_after_a_timeout_gets_advice(bed, language, one_caller, key, hook):
+    worker = bed.shared_worker(language, "storedlive")
+    earlier = len(worker.output())
+    run_and_release(one_caller, key, append("1"))
+    key.set_steps(hook, LAST)
+    key.file(f"hold-{hook}").touch()
+    one_caller.failure("call", key.request("short", step("wait", "never")))
+    key.file(f"hold-{hook}").unlink()
+    assert values(one_caller, key, "run", LAST) == ["1"]
+    wait_until(lambda: "a longer timeout" in worker.output()[earlier:], "the hook had failed")
+
+
 def test_code_that_outlives_its_method_cannot_use_a_list(one_caller, key):
     late = step("wait", "go"), caught(append("x"), draw("changed")), caught(LAST, draw("read"))
     one_caller.lines(key, "run", append("1"), step("detach", "done", steps=late))

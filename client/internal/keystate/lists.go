@@ -45,12 +45,6 @@ func NewLists(infos []*limpetv1.ListInfo) Lists {
 // View returns a list, which is empty if it isn't stored.
 func (l Lists) View(name string) ListView { return ListView{stored: l[name]} }
 
-// LoadLastItem asks a node for the last item of a list, even if it is cached. The list must have items.
-func (l Lists) LoadLastItem(name string, load ItemLoader) error {
-	_, err := load(l[name].generation, l[name].length-1, 1)
-	return err
-}
-
 func (l *list) cachedTail() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -189,6 +183,13 @@ func sizeOfItems(items []string) (bytes int) {
 	return bytes
 }
 
+// KeepDefaultsForItems makes EndCall store defaults such as a random ID, if items keep the key alive after Destroy.
+func (s *State) KeepDefaultsForItems(c *ListChanges) {
+	if s.cleared != nil && c.addedLists > 0 {
+		s.cleared.varying = s.clearedVarying
+	}
+}
+
 // CommitLists adds the changes of lists to the commit that EndCall has just returned, and to the pending snapshot.
 func (s *State) CommitLists(commit *limpetv1.Commit, c *ListChanges) {
 	maps.DeleteFunc(c.changed, func(name string, view ListView) bool { return view.Len() == 0 && c.base[name] == nil })
@@ -216,7 +217,13 @@ func (s *State) CommitLists(commit *limpetv1.Commit, c *ListChanges) {
 	s.shared.Store(&next)
 }
 
-// Lists returns the lists before and after the pending commit. Without such a commit, all results describe the committed state.
-func (s *State) Lists() (committed, pending Lists, pendingVersion string) {
-	return s.committed.lists, s.latest().lists, s.latest().version
+// PossibleLists returns the lists of the committed and of the latest snapshot. If the stored version is known, it leaves out
+// snapshots with another version.
+func (s *State) PossibleLists(version string, isKnown bool) (lists []Lists) {
+	for _, candidate := range []*snapshot{s.committed, s.latest()} {
+		if !isKnown || candidate.version == version {
+			lists = append(lists, candidate.lists)
+		}
+	}
+	return lists
 }

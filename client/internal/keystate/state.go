@@ -65,6 +65,8 @@ type State struct {
 	committed, pending *snapshot
 	// cleared is set from a call of Destroy until the outcome of this call is known.
 	cleared *snapshot
+	// clearedVarying contains the varying fields of cleared. These alone must not store a destroyed key again.
+	clearedVarying map[string]bool
 	// shared is the latest snapshot, and sharedCommitted the committed one, for other goroutines.
 	shared, sharedCommitted atomic.Pointer[snapshot]
 	// objects is nil until an instance has the state.
@@ -236,7 +238,7 @@ func (s *State) Destroy() (err error) {
 	value, cleared, err := readSnapshot(s.stateType, "", nil)
 	if err == nil {
 		s.value.Set(value)
-		s.cleared, cleared.varying = cleared, nil
+		s.cleared, s.clearedVarying, cleared.varying = cleared, cleared.varying, nil
 	}
 	return err
 }

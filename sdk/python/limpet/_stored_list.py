@@ -3,7 +3,7 @@
 import asyncio
 import functools
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Coroutine, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar, cast, overload
 
 from pydantic import BaseModel
@@ -13,7 +13,7 @@ from limpet._errors import StateError
 from limpet._state._lists import MAX_LISTS, ListDraft, ListVersion
 from limpet._state._step_type import StepType
 from limpet._stored import Done, Stored, state_in_method
-from limpet._task import Scope, current_scope
+from limpet._task import Scope, Task, current_scope
 
 T = TypeVar("T")
 
@@ -41,8 +41,10 @@ class StoredList(Generic[T]):
     def __init__(self: "StoredList[Any]", item_type: object, /) -> None: ...
 
     def __init__(self, item_type: object, /) -> None:
+        if isinstance(item_type, str):
+            raise TypeError(f"StoredList needs the type of its items, not the string {item_type!r}: omit the quotes")
         try:
-            self._type = StepType(item_type)
+            self._type = StepType(item_type, checks_options=True)
         except TypeError as error:
             raise TypeError(f"StoredList needs the type of its items, as in StoredList(str): {error}") from None
 
@@ -75,17 +77,20 @@ class StoredList(Generic[T]):
     def __len__(self) -> int:
         return self._begin_read()[1].length
 
-    async def last(self, n: int) -> list[T]:
+    def last(self, n: int) -> Coroutine[Any, Any, list[T]]:
         """Returns up to `n` latest items, the oldest first. The instance caches up to 1,000 items with 256 KiB."""
         _options.whole_number("n", n, 0, MAX_POSITION)
-        return await self.read(max(0, len(self) - n), n)
+        return self.read(max(0, len(self) - n), n)
 
-    async def read(self, start: int, limit: int) -> list[T]:
+    def read(self, start: int, limit: int) -> Coroutine[Any, Any, list[T]]:
         """Returns up to `limit` items from the position `start` on. The first item has the position 0."""
         _options.whole_number("start", start, 0, MAX_POSITION)
         _options.whole_number("limit", limit, 0, MAX_POSITION)
         scope, draft = self._begin_read()
-        end = min(start + limit, draft.length)
+        return self._read(scope, draft, start, min(start + limit, draft.length))
+
+    async def _read(self, scope: Scope, draft: ListDraft, start: int, end: int) -> list[T]:
+        self._check_scope(scope)
         texts: list[bytes] = []
         while start + len(texts) < end:
             texts += await draft.read_page(start + len(texts), end, functools.partial(self._load, scope))
@@ -109,9 +114,18 @@ class StoredList(Generic[T]):
         scope = self._check_scope(current_scope())
         if scope.state:
             return scope, scope.state.lists_of_call().draft(self._name)
-        state = self._bound_instance()._limpet_state
-        version = scope.view.lists.get(self._name) if scope.view else state.list_for_hook(self._name)
+        version = scope.view.lists.get(self._name) if scope.view else self._version_for_hook(scope.task)
         return scope, ListDraft(version or ListVersion())
+
+    def _version_for_hook(self, task: Task | None) -> ListVersion | None:
+        instance = self._bound_instance()
+        stored_version = task.stored_version if task and task.key == instance.key else None
+        candidates = [lists.get(self._name) for lists in instance._limpet_state.possible_lists(stored_version)]
+        if not candidates:
+            self._refuse_read("its key was deleted or replaced")
+        if candidates[0] is not candidates[-1]:
+            self._refuse_read("the instance may no longer have its key")
+        return candidates[0]
 
     async def _load(self, scope: Scope, generation: str, start: int, limit: int) -> list[bytes]:
         task = self._check_scope(scope).task
@@ -123,7 +137,8 @@ class StoredList(Generic[T]):
         if items is not None:
             return items
         if scope.is_hook:
-            self._refuse_read("the attempt that runs this hook has ended")
+            advice = "give the method a longer timeout, or use limpet.read_list"
+            self._refuse_read("the call that runs this hook has timed out or was cancelled", advice)
         await asyncio.sleep(0)  # a method that swallows each cancellation must not block the loop
         raise asyncio.CancelledError
 
@@ -133,8 +148,8 @@ class StoredList(Generic[T]):
             self._refuse_read("this code is outside of the key's running methods and hooks")
         return scope
 
-    def _refuse_read(self, reason: str) -> NoReturn:
-        raise RuntimeError(f"can't read {self._title()}, because {reason}: use limpet.read_list")
+    def _refuse_read(self, reason: str, advice: str = "use limpet.read_list") -> NoReturn:
+        raise RuntimeError(f"can't read {self._title()}, because {reason}: {advice}")
 
     def _bound_instance(self) -> Stored[Any]:
         if self._instance is None:
@@ -177,6 +192,11 @@ class StoredList(Generic[T]):
 
         __iter__ = __reversed__ = __contains__ = __getitem__ = __setitem__ = __delitem__ = _refuse_operation
         __add__ = __radd__ = _refuse_operation
+
+        def __eq__(self, other: object) -> bool:
+            return self._refuse_operation() if isinstance(other, list | tuple) else NotImplemented
+
+        __hash__ = object.__hash__
 
         def __getattr__(self, name: str) -> NoReturn:
             raise AttributeError(f"the StoredList {self._name!r} has no attribute {name!r}: {_OPERATIONS}")

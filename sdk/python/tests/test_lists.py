@@ -4,6 +4,8 @@ import asyncio
 import contextlib
 import itertools
 import json
+import uuid
+from collections import defaultdict, deque
 from datetime import UTC, datetime
 from typing import Any
 
@@ -109,6 +111,43 @@ async def test_renamed_field_is_removed_after_a_commit_with_only_items() -> None
         assert keys.stored() == {"text": "b", "tags": []}
 
 
+async def test_item_cannot_lose_the_options_of_its_containers() -> None:
+    class Item(BaseModel):
+        recent: deque[int] = deque(maxlen=3)
+        groups: defaultdict[str, list[int]] = defaultdict(list)
+
+    async with keys_with(Item) as keys:
+        reason = await keys.refusal("self.items.append(item)", item=Item(recent=deque([1], maxlen=2)))
+        assert "value.recent loses its maxlen" in reason
+        await keys.run(lambda self: self.items.append(Item()))
+        assert [item.recent.maxlen for item in await keys.run(iterate)] == [3]
+        assert await keys.run(lambda _: limpet.step("a", lambda: deque([1], maxlen=2), returns=deque[int]))
+
+
+async def test_append_after_destroy_stores_random_defaults() -> None:
+    class State(BaseModel):
+        id: uuid.UUID = Field(default_factory=uuid.uuid4)
+
+    async with keys_with(uuid.UUID, State) as keys:
+        await keys.do("self.destroy(); self.items.append(self.state.id)")
+        assert await keys.run(iterate) == [await keys.run(lambda self: self.state.id)]
+        await keys.do("self.destroy(); self.items.append(self.state.id); self.items.clear()")
+        assert not keys.stored()
+
+
+async def test_read_covers_the_list_as_it_was_at_the_call() -> None:
+    async def read(self: Any) -> list[Any]:
+        reads = asyncio.create_task(self.items.last(5)), self.items.read(0, 5)
+        self.items.append(2)
+        self.items.clear()
+        return await asyncio.gather(*reads)
+
+    async with keys_with(int) as keys:
+        await keys.do("self.items.append(1)")
+        assert await keys.run(lambda self: limpet.step("a", self.items.last, 5)) == [1]
+        assert await keys.run(read) == [[1], [1]]
+
+
 # Requests
 
 
@@ -180,7 +219,7 @@ async def test_hooks_never_read_items_that_are_not_stored() -> None:
     async def hook(self: Any) -> None:
         try:
             seen.append(await self.items.last(5))
-        except (limpet.ClusterError, RuntimeError) as error:
+        except RuntimeError as error:
             seen.append(type(error))
 
     async with keys_with(int, rollback=hook, close=hook) as keys:
@@ -194,7 +233,7 @@ async def test_hooks_never_read_items_that_are_not_stored() -> None:
         await keys.do("pass")
         keys.cluster._store.rows.clear()
         await keys.do("pass")  # this call closes the outdated instance
-        assert seen == [[1], [1, 2], limpet.ClusterError, RuntimeError]
+        assert seen == [[1], [1, 2], [1, 2], RuntimeError]
 
 
 async def test_only_the_method_and_its_threads_can_use_a_list() -> None:
@@ -202,8 +241,8 @@ async def test_only_the_method_and_its_threads_can_use_a_list() -> None:
         await keys.run(lambda self: limpet.to_thread(self.items.append, 1))
         with pytest.raises(limpet.CallError, match="only a method"):
             await keys.run(lambda self: asyncio.get_running_loop().run_in_executor(None, self.items.append, 0))
-        items, iterator = await keys.run(lambda self: (self.items, aiter(self.items)))
-        for read in items.last(1), anext(iterator), keys.run(lambda _: items.last(1), key="bob"):
+        items, iterator, late = await keys.run(lambda self: (self.items, aiter(self.items), self.items.last(1)))
+        for read in late, anext(iterator), keys.run(lambda _: items.last(1), key="bob"):
             with pytest.raises((RuntimeError, limpet.CallError), match="read_list"):
                 await read
         assert await keys.run(lambda _: items.last(5)) == [1]
@@ -223,7 +262,10 @@ async def test_only_the_method_and_its_threads_can_use_a_list() -> None:
         ("self.items.extend('ab')", "use append"),
         ("self.items.extend({'a': 1})", "use append"),
         ("self.items.extend(endless)", "limit is 1048576"),
-        ("self.state['a'] = self.items", "StoredList"),
+        ("self.state['a'] = self.items", "await last"),
+        ("self.publish(self.items)", "await last"),
+        ("self.items == []", "await last"),
+        ("[] != self.items", "await last"),
         ("self.items.append(self.items)", "StoredList"),
         ("type(self).items.append(1)", "self.items"),
         ("self.more = limpet.StoredList(int); self.more.append(1)", "body of a limpet.Stored class"),
@@ -282,7 +324,7 @@ def test_declarations_are_checked() -> None:
         (lambda: declare(limpet.Stored, "é" * 129), "256 bytes"),
         (lambda: declare(limpet.Stored, twin=Mixin.items), "its own list"),
         (lambda: limpet.StoredList(Mixin), "type of its items"),
-        (lambda: limpet.StoredList("messages"), "type of its items"),
+        (lambda: limpet.StoredList("int"), "omit the quotes"),
     ]:
         with pytest.raises((TypeError, ValueError), match=words):
             mistake()

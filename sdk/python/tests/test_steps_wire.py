@@ -161,6 +161,12 @@ async def test_step_above_max_message_is_not_sent() -> None:
     assert (caught.value.code, node.events) == ("limpet.state_limit", ["load0"])
 
 
+async def test_items_need_newer_nodes() -> None:
+    async with in_method(Code.UNIMPLEMENTED):
+        with pytest.raises(limpet.NonRetryableError, match="upgrade"):
+            await current_scope().task.load_items("notes", "v1", 0, 1)
+
+
 async def test_items_are_requested_until_a_node_answers_or_the_attempt_is_over() -> None:
     script = Code.UNAVAILABLE, Code.RESOURCE_EXHAUSTED, {"items": ['"é"']}, Code.FAILED_PRECONDITION, {}, STALE
     async with in_method(*script) as node:

@@ -158,12 +158,12 @@ export interface Backend {
   start(request: Request): Promise<Call<unknown>>;
   call(request: Request): Promise<unknown>;
   attach(runId: string, address: Address): Promise<Call<unknown>>;
-  /** Returns the stored fields of a key, or undefined if it has neither state nor timers. */
+  /** Returns the stored fields of a key, or undefined if it has no state, lists or timers. */
   readState(definition: Definition, key: string): Promise<Fields | undefined>;
   /** Returns the JSON of items. The page can end early. */
   readList(definition: Definition, key: string, range: ItemRange): Promise<ListPage<string>>;
   listKeys(definition: Definition, page: Page): Promise<string[]>;
-  /** Returns whether the key had state or timers. */
+  /** Returns whether the key had state, lists or timers. */
   deleteKey(definition: Definition, key: string): Promise<boolean>;
   /** Passes the items of a key to the sink, until the sink's signal aborts or the backend gives up. */
   watch(request: WatchRequest, sink: ItemSink): Promise<void>;

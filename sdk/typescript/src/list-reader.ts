@@ -3,14 +3,16 @@ import { ClusterError, NonRetryableError } from './errors.js';
 import type { Scope } from './scope.js';
 import type { ItemCodec } from './state/item-codec.js';
 import { maxPageItems } from './state/limits.js';
-import type { ListView } from './state/list-changes.js';
+import { type ListView, viewOf } from './state/list-changes.js';
+
+const mayHaveLeft = 'the instance may no longer have its key';
 
 /** ListReader executes one read or iteration of a method or hook. Later changes of the list don't affect it. */
 export class ListReader<Item> {
   constructor(
     private readonly scope: Scope,
     private readonly codec: ItemCodec,
-    private readonly view: ListView,
+    private readonly view = viewFor(scope, codec),
   ) {}
 
   get length(): number {
@@ -45,7 +47,12 @@ export class ListReader<Item> {
       return await this.#loadPage(start, Math.min(pageEnd, stored.cacheStart) - start);
     } catch (error) {
       await yieldToLoop(); // a loop that swallows the cancellation must not block the worker
-      throw error;
+      if (!this.scope.isHook || this.scope.hasEnded || !this.scope.owner?.signal.aborted) throw error;
+      throw new Error(
+        `can't read ${this.codec.title}, because the call that runs this hook has timed out or was cancelled; ` +
+          'give the method a longer timeout, or use readList',
+        { cause: error },
+      );
     }
   }
 
@@ -56,7 +63,7 @@ export class ListReader<Item> {
     // A call closes an instance whose lists can be outdated. Asking for them would end the attempt of that call.
     const isClosedByCall = !this.scope.task && task?.store !== undefined;
     if (!store || isClosedByCall) {
-      throw new NonRetryableError(`can't read ${title}, because the instance may no longer have its key; use readList`);
+      throw hookReadError(title, mayHaveLeft);
     }
     task.signal.throwIfAborted();
     const { isStale, items } = await store.load({ list: name, generation: this.view.stored.generation, start, limit });
@@ -70,6 +77,20 @@ export class ListReader<Item> {
   #checkScope(): void {
     if (this.scope.hasEnded) throw outsideReadError(this.codec);
   }
+}
+
+/** viewFor returns a list as a method or hook sees it now. */
+function viewFor({ state, shared, isHook, storedVersion }: Scope, { name, title }: ItemCodec): ListView {
+  if (!state) return viewOf(shared?.state?.lists.get(name));
+  if (!isHook) return state.viewList(name);
+  const candidates = state.possibleLists(storedVersion).map((lists) => lists.get(name));
+  if (candidates.length === 0) throw hookReadError(title, 'its key was deleted or replaced');
+  if (candidates[0] !== candidates.at(-1)) throw hookReadError(title, mayHaveLeft);
+  return viewOf(candidates[0]);
+}
+
+function hookReadError(title: string, reason: string): Error {
+  return new NonRetryableError(`can't read ${title}, because ${reason}; use readList`);
 }
 
 export function outsideReadError({ title }: ItemCodec): Error {

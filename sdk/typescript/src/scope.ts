@@ -47,6 +47,8 @@ export interface Task extends FencedKey {
   renewFence?(fence: number): Promise<number>;
   /** Only the calls of stored classes have it. */
   readonly store?: TaskStore | undefined;
+  /** The version of the state when a free run of a stored class was assigned. */
+  readonly freedVersion?: string | undefined;
   /** Only calls have it. */
   readonly steps?: StepStore;
   /** Only calls and free runs have it. */
@@ -109,6 +111,8 @@ export class Scope implements ChildCounter {
   owner: Task | undefined;
   /** The state of a stored class, except in a shared method. */
   state: KeyState | undefined;
+  /** In save and close, the version of the key's state, if the cluster has named it. */
+  storedVersion: string | undefined;
   takeChildIndex: () => number;
   onEnd: () => void = () => {};
 

@@ -7,7 +7,7 @@ import { sharedScopeOf } from './scope.js';
 import { ItemCodec } from './state/item-codec.js';
 import type { KeyState } from './state/key-state.js';
 import { maxLists } from './state/limits.js';
-import { type ListChanges, viewOf } from './state/list-changes.js';
+import type { ListChanges } from './state/list-changes.js';
 import { bindingOf, type Stateful } from './stateful.js';
 import { ownScopeOf, requireMethod } from './stored.js';
 
@@ -131,8 +131,7 @@ export class StoredList<Item> implements AsyncIterable<Item> {
     const { instance, codec } = this.#field;
     const scope = ownScopeOf(instance) ?? sharedScopeOf(bindingOf(instance));
     if (!scope) throw outsideReadError(codec);
-    const view = scope.state?.viewList(codec.name) ?? viewOf(scope.shared?.state?.lists.get(codec.name));
-    return new ListReader(scope, codec, view);
+    return new ListReader(scope, codec);
   }
 
   #checkCount(method: string, parameter: string, value: unknown): void {
@@ -141,13 +140,21 @@ export class StoredList<Item> implements AsyncIterable<Item> {
 }
 
 // Without a compiler, list[0] would be undefined, and an assigned item would be lost. Only unknown members reach the proxy.
-const indexGuard: ProxyHandler<object> = {
-  get: (target, name, list) => Reflect.get(target, refuseIndex(name), list),
-  set: (target, name, value, list) => Reflect.set(target, refuseIndex(name), value, list),
+const arrayGuard: ProxyHandler<object> = {
+  get: (target, name, list) => Reflect.get(target, refuseArrayMember(name), list),
+  set: (target, name, value, list) => Reflect.set(target, refuseArrayMember(name), value, list),
 };
-Object.setPrototypeOf(StoredList.prototype, new Proxy({}, indexGuard));
+Object.setPrototypeOf(StoredList.prototype, new Proxy({}, arrayGuard));
 
-function refuseIndex(name: string | symbol): string | symbol {
+// A setter in the class would make the compiler accept the assignment.
+Object.defineProperty(StoredList.prototype, 'length', {
+  set() {
+    throw new TypeError("the length of a StoredList can't be set; use clear to remove all items");
+  },
+});
+
+function refuseArrayMember(name: string | symbol): string | symbol {
+  if (name === 'push') throw new TypeError('a StoredList has no push; use append or extend');
   if (typeof name === 'symbol' || !/^-?\d+$/.test(name)) return name;
   throw new TypeError(`a StoredList has no index [${name}]; await last(n) or read(start, limit), or use append`);
 }

@@ -128,9 +128,9 @@ test('the habits of arrays fail, and lose nothing', async (t) => {
   const cases: [Action, RegExp][] = [
     [(list) => list[list.length - 1], /no index \[0\]/],
     [(list) => Reflect.set(list, 1, 'x'), /no index \[1\]/],
-    [(list) => Object.assign(list, { length: 0 }), /length/],
+    [(list) => Object.assign(list, { length: 0 }), /use clear/],
     [(list) => [...list], /for await/],
-    [(list) => list.push('x'), /push/],
+    [(list) => list.push('x'), /use append/],
     [(list) => list.append('x', 'y'), /extend/],
     [(list) => list.extend('xy'), /append/],
     [(list) => list.extend({ text: 'x' }), /append/],
@@ -182,7 +182,25 @@ test('rollback and close read only items that have counted', async (t) => {
   await release();
   await run(() => {});
   await cluster.delete(chats, 'k');
-  assert.deepEqual([seen, cluster.errors], [[[1], [1], 'ClusterError', 'ClusterError'], []]);
+  assert.deepEqual([seen, cluster.errors], [[[1], [1], [1], 'NonRetryableError'], []]);
+});
+
+test('an append after destroy stores random defaults', async (t) => {
+  class Thing extends Stored<{ id: number }> {
+    ids = new StoredList<number>();
+    reset(appends: boolean) {
+      this.destroy();
+      if (appends) this.ids.append(this.state.id);
+      return this.state;
+    }
+  }
+  const app = new App();
+  const things = app.stateful(Thing, { state: z.object({ id: z.number().default(Math.random) }) });
+  const cluster = new FakeCluster(app);
+  t.after(() => cluster.stop());
+  assert.deepEqual(await things.key('k').reset(true), await things.readState('k'));
+  await things.key('k').reset(false);
+  assert.equal(await things.readState('k'), undefined);
 });
 
 test('an iterator ends with its method', async (t) => {

@@ -27,6 +27,9 @@ func (p *storedProbe) useList(ctx limpet.Context, state *storedState, s step, ou
 		state.Lines = []string{}
 	case "clear":
 		return list.Clear(ctx)
+	case "note":
+		length, err := list.Len(ctx)
+		return cmp.Or(err, p.plain().record("length="+strconv.Itoa(length)))
 	case "length":
 		var length int
 		length, err = list.Len(ctx)

@@ -54,6 +54,13 @@ func (p *twiceProbe) run(ctx limpet.Context, steps []step) (out storedResult, er
 	return out, err
 }
 
+// closingProbe executes the steps of the hook close in Save, because Close has no context.
+type closingProbe struct{ storedProbe }
+
+func (p *closingProbe) Save(ctx limpet.Context) error {
+	return runStepsOfHook(ctx, p.Key, "close", p.run)
+}
+
 type storedResult struct {
 	Lines  []string `json:"lines"`
 	Cursor string   `json:"cursor,omitempty"`
@@ -80,7 +87,8 @@ func (p *storedProbe) Load(ctx limpet.Context) error {
 }
 
 func (p *storedProbe) Rollback(ctx limpet.Context) error {
-	return errors.Join(ctx.Err(), p.beginHook("rollback")) // the hook's context must outlast a cancelled call
+	// The hook's context must outlast a cancelled call.
+	return errors.Join(ctx.Err(), p.beginHook("rollback"), runStepsOfHook(ctx, p.Key, "rollback", p.run))
 }
 
 func (p *storedProbe) Close() error { return p.plain().record("close") }
@@ -197,6 +205,11 @@ func declareStored(c *limpet.Client, name string) limpet.AnyClass {
 	if strings.Contains(name, "twice") {
 		class := limpet.NewClass(c, qualify(name), func() *twiceProbe { return &twiceProbe{} }, limpet.ClassOptions{})
 		limpet.NewMethod(class, "run", (*twiceProbe).run)
+		return class
+	}
+	if strings.Contains(name, "closing") {
+		class := limpet.NewClass(c, qualify(name), func() *closingProbe { return &closingProbe{storedProbe{client: c}} }, limpet.ClassOptions{})
+		limpet.NewMethod(class, "run", (*closingProbe).run)
 		return class
 	}
 	options, version := liveOptions(name, limpet.ClassOptions{

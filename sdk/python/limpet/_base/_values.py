@@ -187,6 +187,8 @@ class Codec:
         except ValueError as error:
             try:
                 problem = f"{_find_unsendable(value, self._root)} can't be sent as JSON: {error}"
+                if ".StoredList'>" in problem:  # this layer can't import the class
+                    problem += "; a StoredList isn't in memory, so use await last(n) or await read(start, limit)"
             except RecursionError:
                 problem = f"{self._root} contains itself, or is nested too deeply"
         except RecursionError:

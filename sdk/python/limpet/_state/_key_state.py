@@ -36,7 +36,7 @@ from limpet._state._container_options import (
     set_options,
     settle_options,
 )
-from limpet._state._lists import NO_LISTS, CallLists, ListChange, Lists, ListVersion, apply_list_changes
+from limpet._state._lists import NO_LISTS, CallLists, ListChange, Lists, apply_list_changes
 from limpet._state._objects import Path, Place, Places, name_of, path_of
 from limpet._state._ownership import Constants, Lookout, Ownership
 from limpet._state._read_back import Links, field_of, find_links, may_be_linked_by_load, restore_link
@@ -249,12 +249,9 @@ class KeyState:
         assert self._call_lists
         return self._call_lists
 
-    def list_for_hook(self, name: str) -> ListVersion | None:
-        """Returns a list after the latest method. If that commit may not have counted, its cached items are missing."""
-        latest = (self._pending or self._committed).lists.get(name)
-        if latest is None or latest is self._committed.lists.get(name):
-            return latest
-        return ListVersion(latest.generation, latest.length)
+    def possible_lists(self, version: str | None) -> list[Lists]:
+        """Returns the lists of the snapshots with the stored version, or of all snapshots if it is unknown."""
+        return [one.lists for one in (self._committed, self._pending) if one and version in (None, one.version)]
 
     def encode_current(self) -> Fields | None:
         """Returns the JSON for `find_change_since`, or None if the method has left the state unreadable for now."""
@@ -364,13 +361,13 @@ class KeyState:
             if timer and not timer.method:
                 raise StateError(f"the timer {name!r} has no method: write self.timer({name!r}, ...).METHOD(argument)")
         base = self._cleared or self._committed
+        list_changes, self._call_lists = self._call_lists.find_changes() if self._call_lists else (), None
         try:
             self.ownership.end_call(instance)
-            changes, stored, seen, links = self._find_changes(base)
+            changes, stored, seen, links = self._find_changes(base, bool(list_changes))
         except StateError as error:
             raise StateError(f"the state of {self._title} can't be stored exactly: {error}") from error.__cause__
         self._check_size(stored)
-        list_changes, self._call_lists = self._call_lists.find_changes() if self._call_lists else (), None
         version = f"{self._version_prefix}{next(self._version_numbers)}" if changes or list_changes else ""
         if version or self._cleared:
             lists = apply_list_changes(base.lists, list_changes, version) if list_changes else base.lists
@@ -383,10 +380,10 @@ class KeyState:
         destroys = self._cleared is not None
         return Commit(self._committed.version, version, destroys, changes, self.timers, keep, events, list_changes)
 
-    def _find_changes(self, base: Snapshot) -> tuple[list[Change], Fields, Fields, Links]:
+    def _find_changes(self, base: Snapshot, changes_lists: bool) -> tuple[list[Change], Fields, Fields, Links]:
         """Returns the changes, and the stored fields, the seen fields and the links after them."""
         planner = Planner(self._type, base, self.ownership, self._earlier, self._may_link)
-        if base is self._cleared and planner.seen == base.seen:
+        if base is self._cleared and not changes_lists and planner.seen == base.seen:
             return [], {}, planner.seen, ()
         changes, stored, read_back = planner.plan()
         if read_back.separated:

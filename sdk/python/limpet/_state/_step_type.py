@@ -9,6 +9,7 @@ from typing import Any
 from pydantic_core import to_json
 
 from limpet._errors import StateError
+from limpet._state._container_options import describe_lost_option, settle_options
 from limpet._state._read_back import ReadBack
 from limpet._state._state_type import StateType
 
@@ -19,7 +20,9 @@ _SCALARS = (str, int, bool, type(None))
 class StepType:
     """Handles a value as a state with the single field "value". Its methods raise `StateError`."""
 
-    def __init__(self, annotation: Any) -> None:
+    def __init__(self, annotation: Any, *, checks_options: bool = False) -> None:
+        """With `checks_options`, it refuses a deque or a defaultdict that would lose its maxlen or factory."""
+        self._checks_options = checks_options
         self.is_any = annotation is Any
         self._exact_scalars = tuple(kind for kind in _SCALARS if self.is_any or annotation is kind)
         try:
@@ -36,7 +39,11 @@ class StepType:
         try:
             fields = self._type.encode(state)
             read = self._type.decode(fields)
-            ReadBack(state, read, {}, (), lambda *_: False)
+            containers = ReadBack(state, read, {}, (), lambda *_: False).containers
+            if containers and self._checks_options:
+                find_fixed = functools.cache(lambda: self._type.find_fixed_options(state))
+                if lost := settle_options(read, containers, find_fixed, can_store=False, may_reset=True)[1]:
+                    raise StateError(describe_lost_option(lost[0], "in a list"))
         except StateError as error:
             raise _rename_field(error) from None
         return fields["value"].decode(), read["value"]

@@ -47,6 +47,7 @@ export class Attempt implements Task {
   user: string | undefined;
   callId: string | undefined;
   store: TaskStore | undefined;
+  freedVersion: string | undefined;
   readonly runId: string;
   readonly controller = new AbortController();
   readonly signal = this.controller.signal;
@@ -246,7 +247,8 @@ export class Executor {
     attempt.callId = metadata['limpet.pin.call'] || undefined;
     this.#cancelOutdated(attempt);
     const version = metadata['limpet.pin.version'];
-    if (version !== undefined) {
+    if (!method) attempt.freedVersion = version;
+    else if (version !== undefined) {
       const { signal, assignment } = attempt;
       const load = () => untilAborted(this.link.loadState(action.taskRunExternalId, signal), [signal]);
       const cursor = metadata['limpet.pin.cursor'] ?? '';

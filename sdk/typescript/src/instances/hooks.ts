@@ -154,6 +154,9 @@ export class Hooks {
     const scope = new Scope(this.definition, entry.key, entry.task, isHook);
     scope.owner = task;
     scope.state = entry.state;
+    if ((code === 'save' || code === 'close') && task?.key === entry.key) {
+      scope.storedVersion = task.freedVersion ?? task.store?.version;
+    }
     entry.scope = scope;
     if (!isHook) task?.times?.begin('method');
     else if (code === 'load') task?.times?.begin('load');

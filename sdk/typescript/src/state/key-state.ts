@@ -9,7 +9,7 @@ import { StateCopy } from './copy.js';
 import { type Fields, findChangedFields } from './json.js';
 import { describeNearlyFull, maxKeyBytes, sizeOf } from './limits.js';
 import { ListChanges, type ListView, viewOf } from './list-changes.js';
-import { createLists, type ListHead, type Lists, ListVersion } from './list-version.js';
+import { createLists, type ListHead, type Lists } from './list-version.js';
 import { isContainer } from './object-content.js';
 import { StateObjects } from './objects.js';
 import { StateOwner } from './owner.js';
@@ -225,13 +225,15 @@ export class KeyState {
     return this.#listChanges;
   }
 
-  /** viewList returns a list for the running method or hook. */
+  /** viewList returns a list for the running method. */
   viewList(name: string): ListView {
-    if (this.#listChanges) return this.#listChanges.view(name);
-    const list = (this.#pending ?? this.#cleared ?? this.#committed).lists.get(name);
-    // The hooks save and close can run before the worker knows whether a commit has counted, so they must ask a node.
-    const isUnconfirmed = list && list !== this.#committed.lists.get(name);
-    return viewOf(isUnconfirmed ? new ListVersion(list.generation, list.length) : list);
+    return this.#listChanges?.view(name) ?? viewOf((this.#cleared ?? this.#committed).lists.get(name));
+  }
+
+  /** possibleLists returns the lists of the snapshots with the stored version, or of all snapshots if it is unknown. */
+  possibleLists(version: string | undefined): Lists[] {
+    const snapshots = [this.#committed, this.#latest].filter((one) => version === undefined || one.version === version);
+    return snapshots.map(({ lists }) => lists);
   }
 
   /** beginCall prepares the state for a method of the instance. Stray changes must have been discarded. */
@@ -317,7 +319,7 @@ export class KeyState {
   }
 
   destroy(): void {
-    this.#cleared = { ...this.#read({ version: '', stored: new Map() }), isExact: true };
+    this.#cleared = this.#read({ version: '', stored: new Map() });
     this.#value = this.#cleared.objects.root;
     this.#listChanges = undefined;
     this.timers.clear();
@@ -334,12 +336,14 @@ export class KeyState {
     }
     const timers = [...this.timers].flatMap(([name, timer]) => (timer ? [settingOf(name, timer)] : []));
     const cancelledTimers = [...this.timers].filter(([, timer]) => !timer).map(([name]) => name);
-    const base = this.#cleared ?? this.#committed;
+    const listChanges = this.#listChanges?.encode();
+    // Items keep a destroyed key alive, so defaults such as a random ID must be stored too.
+    const base = this.#cleared ? { ...this.#cleared, isExact: !listChanges?.length } : this.#committed;
     const { stored, seen, objects } = this.#prepareToStore(base);
     this.#checkSize(stored);
     const changes = diffFields(base.stored, stored);
     const isMigrated = base.isMigrated || changes.length > 0;
-    if (this.#listChanges) changes.push(...this.#listChanges.encode());
+    if (listChanges) changes.push(...listChanges);
     const [baseVersion, destroy] = [this.#committed.version, this.#cleared !== undefined];
     const version = changes.length > 0 ? randomUUID().replaceAll('-', '') : '';
     const unreadable = new Map([...base.unreadable].filter(([name]) => !seen.has(name)));

@@ -506,7 +506,10 @@ export class FakeCluster {
   }
 
   #free(definition: Definition, key: string): Promise<void> {
-    const freeing = this.#spaceOf(definition).free(key, this.#context, this.#store.itemStoreFor(definition, key));
+    const freeing = this.#spaceOf(definition).free(key, this.#context, () => ({
+      items: this.#store.itemStoreFor(definition, key),
+      freedVersion: this.#store.get(definition, key).version,
+    }));
     return freeing.finally(() => this.#noteChange());
   }
 

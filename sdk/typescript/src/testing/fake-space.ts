@@ -8,7 +8,7 @@ import { describeFailure } from '../instances/failure.js';
 import { Instances } from '../instances/instances.js';
 import { freeRetries } from '../instances/leftovers.js';
 import { sharedGraceMs } from '../instances/shared-calls.js';
-import type { ItemStore } from '../scope.js';
+import type { Task } from '../scope.js';
 import type { FakeCall } from './fake-call.js';
 import { isReloadDue } from './reloads.js';
 
@@ -82,7 +82,11 @@ export class FakeSpace {
   }
 
   /** free takes the shared calls of a key back, and executes its free run. No ordinary call of the key may be running. */
-  async free(key: string, context: Context<unknown> | undefined, items: ItemStore): Promise<void> {
+  async free(
+    key: string,
+    context: Context<unknown> | undefined,
+    readKey: () => Pick<Task, 'items' | 'freedVersion'>,
+  ): Promise<void> {
     const binding = this.bindings.get(key);
     if (!binding) return;
     binding.isLeaving = true;
@@ -90,7 +94,15 @@ export class FakeSpace {
     if (!this.bindings.has(key)) return; // the worker was killed
     for (const call of binding.attempts.keys()) call.abortAttempt(keyLeft);
     const { signal } = new AbortController();
-    const task = { key, fence: binding.fence, runId: randomUUID(), signal, stream: async () => {}, context, items };
+    const task = {
+      key,
+      fence: binding.fence,
+      runId: randomUUID(),
+      signal,
+      stream: async () => {},
+      context,
+      ...readKey(),
+    };
     try {
       for (let retries = freeRetries; ; retries--) {
         try {

@@ -113,6 +113,8 @@ async function useList(instance, description, put, executeInner) {
       return;
     case 'clear':
       return list.clear();
+    case 'note':
+      return note(instance.key, `length=${list.length}`);
     case 'length':
       return put([String(list.length)]);
     case 'each': {
@@ -273,8 +275,10 @@ class StoredProbe extends (limpet.Stored ?? Object) {
   rollback() {
     writeFileSync(fileOf(this.key, 'seen'), JSON.stringify(this.state.lines));
     beginHook(this.key, 'rollback');
+    return runStepsOfHook(this, 'rollback');
   }
-  close() {
+  async close() {
+    await runStepsOfHook(this, 'close');
     beginHook(this.key, 'close');
   }
 
