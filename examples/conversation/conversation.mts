@@ -6,6 +6,7 @@ import { z } from 'zod';
 
 const bankUrl = process.env.BANK_URL ?? 'http://127.0.0.1:8200';
 const recent = 20; // the number of entries that the model gets, and that the page loads at a time
+const maxText = 10_000; // characters in a message, so that a turn fits into its events, and recent turns into a result
 
 type Choice = { id: string; approved: boolean };
 type Read = (model: LanguageModelV3, params: LanguageModelV3CallOptions) => Promise<LanguageModelV3StreamPart[]>;
@@ -61,6 +62,7 @@ class Conversation extends Stored<object> {
   #questions = new Map<string, (approved: boolean) => Promise<Choice>>();
 
   async say(text: string) {
+    if (text.length > maxText) throw new AppError('too_long', `A message can have ${maxText} characters.`);
     this.#answering = this.runId;
     this.#stop = new AbortController();
     this.#questions.clear();

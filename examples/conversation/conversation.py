@@ -14,6 +14,7 @@ from pydantic_ai.models.wrapper import WrapperModel
 
 BANK_URL = os.environ.get("BANK_URL", "http://127.0.0.1:8200")
 RECENT = 20  # the number of entries that the model gets, and that the page loads at a time
+MAX_TEXT = 10_000  # characters in a message, so that a turn fits into its events, and RECENT turns into a result
 
 
 class StepModel(WrapperModel):
@@ -133,6 +134,8 @@ class Conversation(limpet.Stored[dict[str, Any]]):
 
     @limpet.method(timeout="1h")
     async def say(self, text: str) -> None:
+        if len(text) > MAX_TEXT:
+            raise limpet.AppError("too_long", f"A message can have {MAX_TEXT} characters.")
         self.turn = Turn(self)
         await self.stream({"question": text})
         recent = [message for entry in await self.history.last(RECENT) for message in entry.messages]

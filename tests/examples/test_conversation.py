@@ -179,6 +179,9 @@ def test_conversation(example: Example) -> None:
 
 
 def test_long_conversation(example: Example) -> None:
+    example.say("x" * 10_001)
+    expect(example.tabs[0].get_by_role("alert")).to_contain_text("10000", timeout=PATIENCE * 1000)
+
     # The model gets the latest 20 entries: the second turn has no history, and the third has the second.
     for text, reminders, number, words in ("one", 0, 1, 0), ("two", 20, 1, 0), ("three", 19, 2, 16):
         for _ in range(reminders):
