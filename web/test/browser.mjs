@@ -298,7 +298,7 @@ test('a stored list is shown in pages, and its items stay text', async (t) => {
   await button('Latest').click();
   await shows(12407);
   await page.evaluate((key) => { location.hash = `#/keys/${encodeURIComponent(key)}`; }, hostileKey);
-  await page.getByRole('listitem').filter({ hasText: '12,407' }).getByText(JSON.stringify(hostile)).waitFor();
+  await page.getByRole('listitem').filter({ hasText: '12,407' }).getByText(JSON.stringify(hostile).replaceAll('\u202e', '\\u202e')).waitFor();
   assert.equal(await page.locator('img').count(), 0);
   assert.deepEqual(faults, []);
 });

@@ -66,7 +66,6 @@ export function Key({ name }: { name: string }) {
           <div class="stack beside">
             {methods.length > 0 && may('operate') && <CallForm name={name} methods={methods} />}
             {(hasData || data.isStoredClass) && <StoredState stored={stored} isHidden={data.hidesStored} />}
-            {stored?.lists.map((l) => <StoredList key={`${name} ${l.name} ${l.generation}`} stored={stored} list={l} />)}
             {stored && stored.timers.length > 0 && <Timers timers={stored.timers} />}
             {(hasData || data.isStoredClass) && <KeyEvents data={data} />}
           </div>
@@ -78,6 +77,7 @@ export function Key({ name }: { name: string }) {
               <div class="scrolls"><KeyRuns label="Unfinished runs" runs={inUse.runs} /></div>
             </Card>
           )}
+          {stored?.lists.map((l) => <StoredList key={`${name} ${l.name} ${l.generation}`} stored={stored} list={l} />)}
           <FinishedRuns name={name} noun={isClass ? 'calls' : 'runs'} />
           {!isUnknown && <div id="key-log"><Logs stickyKey={name} isClass={isClass} /></div>}
         </div>

@@ -20,13 +20,15 @@ export function StoredList({ stored: { space, key }, list }: { stored: StoredKey
   const step = Math.max(1, end < length || position === null ? end - start : pageItems); // large items make pages shorter
   const goTo = (to: number): void => setPosition(Math.max(0, Math.min(Math.floor(to), length - 1)));
   return (
-    <Card title={<>List <bdi class="key">{list.name}</bdi></>} note={`${plural(length, 'item')}, ${bytes(list.bytes)}`}>
-      <div class="row pages">
-        <button type="button" disabled={!data || start === 0} onClick={() => goTo(start - step)}>Earlier</button>
-        <button type="button" disabled={!data || end >= length} onClick={() => goTo(end)}>Later</button>
-        <button type="button" disabled={position === null} onClick={() => setPosition(null)}>Latest</button>
-        <input type="number" min={0} max={length - 1} placeholder="Go to position" aria-label="Go to position" onChange={(e) => e.currentTarget.value && goTo(e.currentTarget.valueAsNumber)} />
-      </div>
+    <Card title={<>Stored list <code class="key">{list.name}</code></>} note={`${plural(length, 'item')}, ${bytes(list.bytes)}`}>
+      {(end - start < length || position !== null) && (
+        <div class="row list-pages">
+          <button type="button" disabled={!data || start === 0} onClick={() => goTo(start - step)}>Earlier</button>
+          <button type="button" disabled={!data || end >= length} onClick={() => goTo(end)}>Later</button>
+          <button type="button" disabled={position === null} onClick={() => setPosition(null)}>Latest</button>
+          <input type="number" min={0} max={length - 1} placeholder="Go to position" aria-label="Go to position" onChange={(e) => e.currentTarget.value && goTo(e.currentTarget.valueAsNumber)} />
+        </div>
+      )}
       {(error || !data) && <p class="muted">{error ?? 'Loading…'}</p>}
       <ul class="fields">
         {data?.items.map((value, i) => <Field key={`${data.generation} ${start + i}`} f={{ name: count(start + i), value }} foldFrom={shortItem} />)}

@@ -40,16 +40,19 @@ export function StoredState({ stored, isHidden }: { stored?: StoredKeyInfo | nul
   );
 }
 
+/** Escapes the characters in JSON that are invisible, or change the direction of the text. */
+const visible = (json: string): string => json.replace(/[\u007f-\u009f\u202a-\u202e\u2066-\u2069]/g, (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, '0')}`);
+
 /** Shows a JSON value, which can be folded if it has at least foldFrom characters. */
 export function Field({ f: { name, value }, foldFrom = 32 }: { f: StateField; foldFrom?: number }) {
   const [isOpen, setOpen] = useState(value.length < 1000);
-  const text = useMemo(() => (isOpen ? pretty(value) : ''), [isOpen, value]);
+  const text = useMemo(() => (isOpen ? visible(pretty(value)) : ''), [isOpen, value]);
   const size = useMemo(() => bytes(new Blob([value]).size), [value]);
-  if (value.length < foldFrom) return <li><b class="key">{name}</b> <code class="key">{value}</code></li>;
+  if (value.length < foldFrom) return <li><b class="key">{name}</b> <code class="key">{visible(value)}</code></li>;
   return (
     <li>
       <details open={isOpen} onToggle={(e) => setOpen(e.currentTarget.open)}>
-        <summary><b class="key">{name}</b> {size}{!isOpen && <> <code class="key muted">{value.slice(0, 60)}…</code></>}</summary>
+        <summary><b class="key">{name}</b> {size}{!isOpen && <> <code class="key muted">{visible(value.slice(0, 60))}…</code></>}</summary>
         {isOpen && <LongText text={text} />}
       </details>
     </li>
