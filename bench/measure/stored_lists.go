@@ -26,7 +26,7 @@ import (
 
 const (
 	shortListItems = 100
-	listKey        = "listed/chat"
+	listKey        = "listed/chat0"
 )
 
 // listPair contains the clusters with the short and with the long list.
@@ -35,11 +35,15 @@ type listPair []*storedTrial
 func (t *storedTrial) compareLists(ctx context.Context) error {
 	return testbed.RunWithCluster(ctx, &devcluster.Cluster{Balanced: true, Settings: t.Settings}, func(ctx context.Context, c *testbed.Cluster) error {
 		short := *t
-		short.Cluster, short.items = c, shortListItems
+		short.Cluster = c
 		p := listPair{&short, t}
 		return inOrder(ctx,
-			short.startListPrograms, short.importList, t.importList, p.compareNodes("after the import"),
-			short.restartNodes, t.restartNodes, p.compareCalls, p.compareNodes("after a restart and these calls"))
+			short.startListPrograms, short.importLists("chat", 1, shortListItems), t.timed("import of the long list", t.importLists("chat", 1, t.items)),
+			p.compareCalls, p.compareNodes("at rest"),
+			// The caches of a node grow with any stored data, up to a fixed size.
+			t.timed("import of as many items in short lists", short.importLists("other", t.items/shortListItems, shortListItems)),
+			p.compareNodes("if both clusters have as many items"),
+			t.timed("deletion of these short lists", short.command("key", "delete", "--all", "listed/other", "--yes")))
 	})
 }
 
@@ -51,33 +55,28 @@ func (t *storedTrial) startListPrograms(ctx context.Context) (err error) {
 	return err
 }
 
-// importList imports a key whose list has random texts of 1 kB.
-func (t *storedTrial) importList(ctx context.Context) error {
-	file, err := os.Create(filepath.Join(t.Site().Dir, "list.jsonl"))
-	if err != nil {
-		return err
-	}
-	defer func() { _ = os.Remove(file.Name()) }()
-	out, random := bufio.NewWriter(file), make([]byte, 750)
-	_, _ = fmt.Fprintln(out, `{"class":"listed","key":"chat","state":{}}`)
-	for range t.items {
-		_, _ = rand.Read(random)
-		_, _ = fmt.Fprintf(out, `{"class":"listed","key":"chat","list":"lines","items":[%q]}`+"\n", base64.StdEncoding.EncodeToString(random))
-	}
-	if err = errors.Join(out.Flush(), file.Close()); err != nil {
-		return err
-	}
-	return t.command("key", "import", file.Name())(ctx)
-}
-
-// restartNodes empties the buffers and caches that the import has filled.
-func (t *storedTrial) restartNodes(ctx context.Context) error {
-	for n := range testbed.Nodes {
-		if err := errors.Join(t.Signal(n, syscall.SIGTERM), t.restart(ctx, n)); err != nil {
+// importLists returns a step that imports keys whose lists have random texts of 1 kB. The keys are prefix0, prefix1 and so on.
+func (t *storedTrial) importLists(prefix string, keys, items int) func(context.Context) error {
+	return func(ctx context.Context) error {
+		file, err := os.Create(filepath.Join(t.Site().Dir, "list.jsonl"))
+		if err != nil {
 			return err
 		}
+		defer func() { _ = os.Remove(file.Name()) }()
+		out, random := bufio.NewWriter(file), make([]byte, 750)
+		for key := range keys {
+			start := fmt.Sprintf(`{"class":"listed","key":"%s%d",`, prefix, key)
+			_, _ = fmt.Fprintln(out, start+`"state":{}}`)
+			for range items {
+				_, _ = rand.Read(random)
+				_, _ = fmt.Fprintln(out, start+`"list":"lines","items":["`+base64.StdEncoding.EncodeToString(random)+`"]}`)
+			}
+		}
+		if err = errors.Join(out.Flush(), file.Close()); err != nil {
+			return err
+		}
+		return t.command("key", "import", file.Name())(ctx)
 	}
-	return nil
 }
 
 // compare reports the medians of a figure in both clusters, and the median of its ratio in each turn.

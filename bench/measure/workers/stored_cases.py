@@ -105,11 +105,11 @@ class Requests:
         """Returns the milliseconds of "last", "append" or "page". "last" must come first."""
         began = time.perf_counter()
         if name == "last":
-            self.list_length = await Listed.key("chat").last()
+            self.list_length = await Listed.key("chat0").last()
         elif name == "append":
-            await Listed.key("chat").append(random_text(1000))
+            await Listed.key("chat0").append(random_text(1000))
         else:
-            await limpet.read_list(Listed, "chat", "lines", start=random.randrange(self.list_length - 50), limit=50)
+            await limpet.read_list(Listed, "chat0", "lines", start=random.randrange(self.list_length - 50), limit=50)
         return 1000 * (time.perf_counter() - began)
 
     async def lateness_of_single_timers(self) -> list[float]:
