@@ -97,7 +97,7 @@ func (w *writerWithHook) WriteString(text string) (int, error) {
 func TestLongListsSurviveExportImportAndRestore(t *testing.T) {
 	t.Parallel()
 	flags, want := startKeyCommands(t)
-	lines := []string{storedjson.ExampleLine, storedjson.ExampleItemsLine, `{"class":"chat","key":"long","lists":{"other":[18446744073709551617,"<b>\u001b"]}}`}
+	lines := []string{storedjson.ExampleLine, storedjson.ExampleItemsLine, `{"class":"chat","key":"long","lists":{"other":[18446744073709551617,"<b>\u001b","no","\ud83d\ude00\\ud83d"]}}`}
 	for i := range 1500 {
 		lines = append(lines, fmt.Sprintf(`{"class":"chat","key":"long","list":"l","items":["%d-%s"]}`, i, strings.Repeat("x", 500)))
 	}
@@ -113,6 +113,8 @@ func TestLongListsSurviveExportImportAndRestore(t *testing.T) {
 	want(exitOK, "2 of 2 item", "", "key", "get", "chat/max", "--list", "l")
 	want(exitOK, "18446744073709551617,", "", "key", "get", "chat/long", "--list", "other", "-o", "json")
 	want(exitOK, `"<b>\u001b"`, "", "key", "get", "chat/long", "--list", "other")
+	want(exitOK, `- "no"`, "", "key", "get", "chat/long", "--list", "other", "-o", "yaml")
+	want(exitOK, "\n\"no\"\n", "", "key", "get", "chat/long", "--list", "other", "-o", "jsonl")
 	want(exitNotFound, "other", "", "key", "get", "chat/long", "--list", "othre")
 	want(exitUsage, "--list", "", "key", "get", "chat/long", "--start", "1")
 
@@ -159,6 +161,8 @@ func TestImportNamesTheLineAndTheField(t *testing.T) {
 		start + `"state":{},"expires":"2030-01-31 12:00:00"}`:           "zone",
 		start + `"timers":[{"name":"t","method":"m"}]}`:                 "timers[0].due is missing",
 		start + `"state":{"a":"` + strings.Repeat("x", 1<<20) + `"}}`:   "exceeds the limit",
+		start + `"lists":{"l":[1,"\ud83d"]}}`:                           "lists.l[1]",
+		start + `"list":{}}`:                                            "did you mean lists",
 		start + `"lists":[]}`:                                           "must be a JSON object",
 		start + `"lists":{"l":"[]"}}`:                                   "must be a JSON array",
 		start + `"lists":{"":[1]}}`:                                     "empty name",

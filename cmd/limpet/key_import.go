@@ -38,6 +38,7 @@ type keyImport struct {
 	firstLine int
 	step      string        // what the command is doing, for the progress
 	longLists map[int]int64 // from the listChecker
+	hasLists  bool
 }
 
 func newImportKeys(c *client) *cobra.Command {
@@ -56,6 +57,9 @@ applies the option keep of its class.
 Stored lists go into the key's line, as in "lists":{"messages":["one"]}. Any number of lines directly after it can add items:
 
   ` + storedjson.ExampleItemsLine + `
+
+An export also states how many items there are, so that a missing line is noticed: "lists":{"messages":{"length":3,"items":["one"]}},
+and in each further line "start", the position of its first item. Correct or remove these numbers if you add or remove items.
 
 A key appears only when all its items have arrived. Until then, the old and the new items both count towards the quota.
 
@@ -186,6 +190,7 @@ func (k *keyImport) check(ctx context.Context) error {
 	k.longLists = map[int]int64{}
 	lists := listChecker{longLists: k.longLists}
 	err := k.read(ctx, func(line int, parsed storedjson.Line) error {
+		k.hasLists = k.hasLists || len(parsed.Lists) > 0
 		if err := lists.add(line, parsed); err != nil || parsed.ContinuesKey {
 			return err
 		}

@@ -38,7 +38,7 @@ func (c *listChecker) add(number int, line storedjson.Line) error {
 		*c = listChecker{longLists: c.longLists, name: name, line: number}
 	case name != c.name:
 		return lineError(number, input.Invalid("key", name, "must have begun in the lines just before, because this line has only items",
-			`begin each key, and --from-line, at a line with "state", "lists" or "timers"`))
+			`begin the key with a line that has "state":{} instead of items; --from-line must name such a line`))
 	}
 	for _, items := range line.Lists {
 		if err := c.addItems(items); err != nil {
@@ -58,21 +58,25 @@ func (c *listChecker) addItems(x storedjson.Items) error {
 	case i == limpetv1.MaxKeyLists:
 		return input.Invalid("list", x.List, fmt.Sprintf("exceeds the limit of %d lists for one key", limpetv1.MaxKeyLists), "")
 	case x.Start != storedjson.Unknown && x.Start != l.items:
-		return input.Invalid("start", fmt.Sprint(x.Start), fmt.Sprintf("must be %d, the number of items of the list %q in the earlier lines", l.items, l.name), "")
+		return input.Invalid("start", fmt.Sprint(x.Start), fmt.Sprintf("must be %d, the number of items of the list %q in the earlier lines", l.items, l.name),
+			`if you have added or removed items, remove "start" from the lines`)
 	}
 	l.items += int64(len(x.Items))
 	for _, item := range x.Items {
 		c.bytes += int64(len(item))
 	}
-	return class.CheckItems(x.List, x.Items)
+	return class.CheckItems(x.List, l.items-int64(len(x.Items)), x.Items)
 }
 
 // endKey must also be called at the end of the file.
 func (c *listChecker) endKey() error {
 	for _, l := range c.lists {
 		if l.length != storedjson.Unknown && l.length != l.items {
-			return lineError(c.line, fmt.Errorf("the list %q has the length %d, but the file has %d of its items; `limpet key export` prints them all",
-				l.name, l.length, l.items))
+			advice := `if you have added or removed items, correct "length"`
+			if l.items == 0 {
+				advice = "answers of the HTTP API lack the items, so use `limpet key export`"
+			}
+			return lineError(c.line, fmt.Errorf("the list %q has the length %d, but the file has %d of its items; %s", l.name, l.length, l.items, advice))
 		}
 	}
 	if c.bytes > importBatchBytes {

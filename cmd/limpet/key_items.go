@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/internal/storedjson"
 )
 
@@ -78,6 +79,8 @@ func (r storedReader) printItems(ctx context.Context, name string, p *itemPage) 
 	switch {
 	case err != nil:
 		return err
+	case r.output == output.JSONLines:
+		return r.printValue(storedjson.DescribePage(page).Items)
 	case r.isForPrograms():
 		return r.printValue(storedjson.DescribePage(page))
 	case start >= length:
@@ -97,7 +100,7 @@ func (r storedReader) printItems(ctx context.Context, name string, p *itemPage) 
 	if end < length {
 		note += fmt.Sprint("; for later ones, use --start ", end)
 	}
-	return r.printNote("%s", note)
+	return r.printNote("%s; -o json shows whole values", note)
 }
 
 // findList returns the key name and one of its lists, or an error that names its other lists.

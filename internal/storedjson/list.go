@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"unicode/utf8"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -82,6 +83,8 @@ func parseLists(value string) (out []Items, _ error) {
 func parseMoreItems(m map[string]string) (Items, error) {
 	name, err := parseText("list", m["list"])
 	switch {
+	case strings.HasPrefix(m["list"], "{"):
+		return Items{}, errors.New("list must be the name of a list; did you mean lists?")
 	case err != nil:
 		return Items{}, err
 	case !isSet(m["items"]):

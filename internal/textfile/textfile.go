@@ -87,7 +87,7 @@ func ReadLines(from io.Reader, maxBytes int, visit func(number int, text []byte)
 	const bufferSize = 256 << 10
 	in := bufio.NewReaderSize(from, bufferSize)
 	start, _ := in.Peek(2) // the scanner reports errors
-	lines := bufio.NewScanner(transform.NewReader(in, decoderFor(start)))
+	lines := bufio.NewScanner(fullReader{transform.NewReader(in, decoderFor(start))})
 	lines.Buffer(make([]byte, min(bufferSize, maxBytes)), maxBytes)
 	lines.Split(splitLine)
 	number := 1
@@ -107,6 +107,20 @@ func ReadLines(from io.Reader, maxBytes int, visit func(number int, text []byte)
 		return fmt.Errorf("line %d has more than %d bytes", number, maxBytes)
 	}
 	return lines.Err()
+}
+
+// fullReader fills the whole buffer in each read. A decoder returns 4 KiB at a time, and a scanner searches its unfinished line
+// again after each read, which would take quadratic time.
+type fullReader struct{ from io.Reader }
+
+// Read implements [io.Reader].
+func (r fullReader) Read(p []byte) (n int, err error) {
+	for n < len(p) && err == nil {
+		var more int
+		more, err = r.from.Read(p[n:])
+		n += more
+	}
+	return n, err
 }
 
 // splitLine is a [bufio.SplitFunc] for lines that end with LF, CRLF or CR.

@@ -83,7 +83,12 @@ var pythonPrograms = []pythonProgram{
 			for item in "lamp", "rug": call(Cart.key("ann").add, item)
 			while not read_state(Cart, "ann").reminders: time.sleep(0.05)
 			print(call(Cart.key("ann").check_out), read_state(Cart, "ann"))'`},
-	{page: "docs/lists.md", want: `["old","new","newer"]`, use: `
+	{page: "docs/lists.md", continuation: 1, want: `["old","new","newer"]`, use: `
+		limpet call chat/16 say hello | grep hello
+		(sed '/^class Memory/,$d' program.py; cat continuation.py; echo 'app.worker("newer").start()') > newer.py
+		kill -9 $(cat worker.pid)
+		python newer.py > newer.log 2>&1 &
+		trap "kill $!" EXIT
 		echo '{"class":"chat","key":"17","state":{"lines":["old"]}}' | limpet key import
 		for text in new newer; do limpet call chat/17 say $text; done
 		limpet key export chat | grep -F '"lines":[]'`},

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -138,17 +139,34 @@ func describeLists(k *state.StoredKey, generationOf func(*state.StoredList) stri
 	return out
 }
 
-// CheckItems returns an error unless a list can have the name, and each of the items.
-func CheckItems(name string, items []string) error {
-	for _, item := range items {
+// CheckItems returns an error unless a list can have the name, and each of the items. start is the position of the first one.
+func CheckItems(name string, start int64, items []string) error {
+	for i, item := range items {
+		field := fmt.Sprintf("lists.%s[%d]", input.Shorten(name), start+int64(i))
 		if len(item) > limpetv1.MaxCallItemBytes {
-			return input.Invalid("lists."+name, item, fmt.Sprintf("has %d bytes, but the limit for an item is %d", len(item), limpetv1.MaxCallItemBytes), "")
+			return input.Invalid(field, fmt.Sprint(len(item), " bytes"), fmt.Sprintf("exceeds the limit for an item, which is %d bytes", limpetv1.MaxCallItemBytes), "")
 		}
-		if _, err := input.JSON("lists."+name, []byte(item)); err != nil {
+		if _, err := input.JSON(field, []byte(item)); err != nil {
+			return err
+		}
+		if err := checkSurrogates(field, item); err != nil {
 			return err
 		}
 	}
 	return checkListName(name)
+}
+
+// surrogatePattern matches an escaped backslash, a surrogate pair, or half of a pair.
+var surrogatePattern = regexp.MustCompile(`\\(?i:\\|ud[89ab]..\\ud[c-f]..|ud[89a-f]..)`)
+
+// checkSurrogates returns an error if an item has half of a surrogate pair. Python couldn't read it, and no method can repair an item.
+func checkSurrogates(field, item string) error {
+	for _, escape := range surrogatePattern.FindAllString(item, -1) {
+		if len(escape) == len(`\ud83d`) {
+			return input.Invalid(field, escape, "must be valid Unicode, but this is half of a character", "")
+		}
+	}
+	return nil
 }
 
 // CheckListPart is like [CheckImportedKey] for a part of an upload.
@@ -201,6 +219,9 @@ func checkListChange(c *limpetv1.FieldChange) (err error) {
 		}
 		if c.GetItems()[i] == "" {
 			return input.Invalid(field, item, "must have a JSON value in each item", "")
+		}
+		if err := checkSurrogates(field, item); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -188,6 +188,7 @@ func TestBadCommitFailsTheCall(t *testing.T) {
 		{setField("", "v1", "{"), taskerror.BadState},
 		{appendItems("", "v1", "1\n2"), taskerror.BadState},
 		{appendItems("", "v1", "1", " "), taskerror.BadState},
+		{appendItems("", "v1", `"\uDE00"`), taskerror.BadState},
 		{appendItems("", "", "1"), taskerror.BadState},
 		{appendItems("", "v1", "1", strings.Repeat(" ", limpetv1.MaxCallItemBytes)), taskerror.StateLimit},
 		{setField("", "", "1"), taskerror.BadState},

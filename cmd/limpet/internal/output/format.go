@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -138,6 +139,9 @@ func encodeYAML(v any) (string, error) {
 	return EscapeControls(b.String()), nil
 }
 
+// notTextInOldYAML matches the texts that need quotes only for readers of YAML 1.1, such as PyYAML: no is false, and 12:30 is 750.
+var notTextInOldYAML = regexp.MustCompile(`^(?i:yes|no|on|off|=|[-+]?\d[\d_]*(:[0-5]?\d)+(\.[\d_]*)?)$`)
+
 func yamlNode(v any) *yaml.Node {
 	switch v := v.(type) {
 	case map[string]any:
@@ -154,7 +158,7 @@ func yamlNode(v any) *yaml.Node {
 		return n
 	case string:
 		n := &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: v}
-		if strings.ContainsRune(v, '\n') || strings.ContainsFunc(v, isControl) {
+		if strings.ContainsRune(v, '\n') || strings.ContainsFunc(v, isControl) || notTextInOldYAML.MatchString(v) {
 			n.Style = yaml.DoubleQuotedStyle
 		}
 		return n
