@@ -43,7 +43,10 @@ func (b *testCluster) describeLists(k *state.StoredKey) string {
 			stray += len(value)
 		}
 	}
-	for other := range b.keys().List("", "") {
+	for other, err := range b.keys().List("", "") {
+		if err != nil {
+			return err.Error()
+		}
 		stray -= other.ListBytes()
 	}
 	for _, u := range b.m.Peek().ListUploads() {

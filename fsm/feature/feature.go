@@ -280,7 +280,7 @@ var (
 	ParkedKeys = Feature{9, "idle keys that need no memory"}
 	// TimerBacklogs makes the timers of resident keys wait for their turn while many others are running.
 	TimerBacklogs = Feature{9, "backlogs of timers"}
-	// StoredLists gives keys lists that grow on the disks, and are read in pages.
+	// StoredLists are lists beside the state of a key. They grow on the disks, and are read in pages.
 	StoredLists = Feature{9, "stored lists"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
