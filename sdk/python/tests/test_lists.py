@@ -219,7 +219,7 @@ async def test_hooks_never_read_items_that_are_not_stored() -> None:
     async def hook(self: Any) -> None:
         try:
             seen.append(await self.items.last(5))
-        except RuntimeError as error:
+        except limpet.StateError as error:
             seen.append(type(error))
 
     async with keys_with(int, rollback=hook, close=hook) as keys:
@@ -233,7 +233,7 @@ async def test_hooks_never_read_items_that_are_not_stored() -> None:
         await keys.do("pass")
         keys.cluster._store.rows.clear()
         await keys.do("pass")  # this call closes the outdated instance
-        assert seen == [[1], [1, 2], [1, 2], RuntimeError]
+        assert seen == [[1], [1, 2], [1, 2], limpet.StateError]
 
 
 async def test_only_the_method_and_its_threads_can_use_a_list() -> None:
