@@ -20,11 +20,12 @@ import (
 func newExportKeys(c *client) *cobra.Command {
 	return &cobra.Command{
 		Use: "export CLASS[/PREFIX]", Short: "Print the state, the lists and the timers of stored keys as JSON lines", Args: cobra.ExactArgs(1),
-		Long: `Print the state, the lists and the timers of the keys of a stored class as JSON lines, for "limpet key import". Each key has
-one line. A long list continues in the lines after it.
+		Long: `Print the state, the lists and the timers of the keys of a stored class as JSON lines, for "limpet key import". Each key
+begins with one line. A long list continues in the lines after it.
 
 The lines of a key have its data after one of its commits, but the keys are read one page after the other, and calls continue
-meanwhile. The export fails if a list of a key with more than 64 MiB is cleared or deleted while it is being read.
+meanwhile. If a list is cleared while it is being read, the command reads its key again. It fails after ten tries, or if the
+key has more than 64 MiB.
 The output isn't encrypted, and lacks the steps of failing timers.
 If the export is interrupted, its last line is incomplete, so no import accepts it.`,
 		Example: "  limpet key export chat > chat.jsonl\n  limpet key export chat/user-",

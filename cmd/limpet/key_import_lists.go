@@ -38,7 +38,7 @@ func (c *listChecker) add(number int, line storedjson.Line) error {
 		*c = listChecker{longLists: c.longLists, name: name, line: number}
 	case name != c.name:
 		return lineError(number, input.Invalid("key", name, "must have begun in the lines just before, because this line has only items",
-			`begin the key with a line that has "state":{} instead of items; --from-line must name such a line`))
+			`put the key's first line, which has its "state", before this line; --from-line must name such a line`))
 	}
 	for _, items := range line.Lists {
 		if err := c.addItems(items); err != nil {
@@ -59,7 +59,7 @@ func (c *listChecker) addItems(x storedjson.Items) error {
 		return input.Invalid("list", x.List, fmt.Sprintf("exceeds the limit of %d lists for one key", limpetv1.MaxKeyLists), "")
 	case x.Start != storedjson.Unknown && x.Start != l.items:
 		return input.Invalid("start", fmt.Sprint(x.Start), fmt.Sprintf("must be %d, the number of items of the list %q in the earlier lines", l.items, l.name),
-			`if you have added or removed items, remove "start" from the lines`)
+			`a line is missing or repeated, so export again; only if you have added or removed items yourself, remove "start" from the lines`)
 	}
 	l.items += int64(len(x.Items))
 	for _, item := range x.Items {
@@ -72,10 +72,8 @@ func (c *listChecker) addItems(x storedjson.Items) error {
 func (c *listChecker) endKey() error {
 	for _, l := range c.lists {
 		if l.length != storedjson.Unknown && l.length != l.items {
-			advice := `if you have added or removed items, correct "length"`
-			if l.items == 0 {
-				advice = "answers of the HTTP API lack the items, so use `limpet key export`"
-			}
+			const advice = "a line is missing or repeated, or comes from the HTTP API, so use a new `limpet key export`; " +
+				`only if you have added or removed items yourself, correct "length"`
 			return lineError(c.line, fmt.Errorf("the list %q has the length %d, but the file has %d of its items; %s", l.name, l.length, l.items, advice))
 		}
 	}

@@ -64,7 +64,7 @@ func (k *keyImport) send(ctx context.Context) error {
 // sendRest imports the keys that the cluster hasn't confirmed. The client can call it again, for the local node.
 func (s *importSender) sendRest(ctx context.Context, a limpetv1.AdminClient) error {
 	s.admin, s.firstLine, s.sent.batch, s.sent.bytes, s.open = a, s.sent.firstLine, nil, 0, openKey{}
-	if s.hasLists { // a node that has lists refuses the empty request in another way
+	if s.hasLists { // only a node without lists returns Unimplemented
 		if _, err := withinTimeout(ctx, s.client, a.UploadListPart, &limpetv1.UploadListPartRequest{}); status.Code(err) == codes.Unimplemented {
 			return errors.New("the file has stored lists, but the cluster is too old for them; upgrade its nodes")
 		}

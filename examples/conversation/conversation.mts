@@ -62,7 +62,7 @@ class Conversation extends Stored<object> {
   #questions = new Map<string, (approved: boolean) => Promise<Choice>>();
 
   async say(text: string) {
-    if (text.length > maxText) throw new AppError('too_long', `A message can have ${maxText} characters.`);
+    if ([...text].length > maxText) throw new AppError('too_long', `A message can have ${maxText} characters.`);
     this.#answering = this.runId;
     this.#stop = new AbortController();
     this.#questions.clear();

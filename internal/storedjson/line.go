@@ -105,7 +105,7 @@ func ParseLine(line []byte) (Line, error) {
 	return Line{Key: out, Lists: lists}, err
 }
 
-// EnsureState gives a key without fields the empty state. Without a change, it would have no state at all, and so no lists.
+// EnsureState adds a change without an effect if the key has no change. Otherwise, the cluster would store no state and no lists.
 func EnsureState(k *limpetv1.ImportedKey) {
 	if len(k.GetCommit().GetChanges()) == 0 {
 		k.Commit.Changes = []*limpetv1.FieldChange{{Name: "_", Operation: limpetv1.FieldChange_REMOVE}}

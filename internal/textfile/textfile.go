@@ -125,17 +125,11 @@ func (r fullReader) Read(p []byte) (n int, err error) {
 
 // splitLine is a [bufio.SplitFunc] for lines that end with LF, CRLF or CR.
 func splitLine(data []byte, atEOF bool) (advance int, line []byte, err error) {
-	advance, line, err = bufio.ScanLines(data, atEOF)
-	if advance == 0 && len(data) > 0 {
-		line = data[:len(data)-1] // a final CR may be the first half of CRLF
+	// A final CR may be the first half of CRLF.
+	if i := bytes.IndexAny(data, "\r\n"); i >= 0 && i+1 < len(data) && data[i] == '\r' && data[i+1] != '\n' {
+		return i + 1, data[:i], nil
 	}
-	switch i := bytes.IndexByte(line, '\r'); {
-	case i >= 0:
-		return i + 1, line[:i], nil
-	case advance == 0:
-		return 0, nil, nil
-	}
-	return advance, line, err
+	return bufio.ScanLines(data, atEOF)
 }
 
 func checkLine(number int, line []byte) error {

@@ -161,6 +161,9 @@ var surrogatePattern = regexp.MustCompile(`\\(?i:\\|ud[89ab]..\\ud[c-f]..|ud[89a
 
 // checkSurrogates returns an error if an item has half of a surrogate pair. Python couldn't read it, and no method can repair an item.
 func checkSurrogates(field, item string) error {
+	if !strings.Contains(item, `\u`) { // much faster than the pattern
+		return nil
+	}
 	for _, escape := range surrogatePattern.FindAllString(item, -1) {
 		if len(escape) == len(`\ud83d`) {
 			return input.Invalid(field, escape, "must be valid Unicode, but this is half of a character", "")

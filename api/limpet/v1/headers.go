@@ -163,7 +163,10 @@ const (
 )
 
 // DefaultPageItems and MaxPageItems apply to one read of a stored list.
-const DefaultPageItems, MaxPageItems = 100, 1000
+const (
+	DefaultPageItems = 100
+	MaxPageItems     = 1000
+)
 
 // IsOfList reports whether the change is about a stored list, and not about a field of the state.
 func (x *FieldChange) IsOfList() bool {
