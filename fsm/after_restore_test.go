@@ -16,6 +16,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/golden"
 )
@@ -148,11 +149,28 @@ func compareAfterRestore(tb testing.TB, entries []*fsm.Entry, saved, entriesPerC
 	for _, e := range entries[:saved] {
 		live.Apply(encodeAndDecodeEntry(tb, e))
 	}
-	applyAndCompareRestored(tb, live, []*restoredMachine{
+	machines := []*restoredMachine{
 		{name: "restored once", m: restoreFromSnapshot(tb, live)},
 		{name: "restored again and again", m: restoreFromSnapshot(tb, live), restoredRepeatedly: true},
-		{name: "restored later", m: restoreWithLaterClock(tb, live, 1000*time.Hour), aheadOfLive: 1000 * time.Hour},
-	}, entries[saved:], entriesPerComparison)
+	}
+	// The times of parked keys have an origin, which restores move only once the cluster has that feature. So the machine with
+	// the later clock is compared up to the raise of the level, and is restored again after it.
+	rest := entries[saved:]
+	parts := [][]*fsm.Entry{rest}
+	if i := slices.IndexFunc(rest, raisesToParkedKeys); i >= 0 {
+		parts = [][]*fsm.Entry{rest[:i], rest[i : i+1], rest[i+1:]}
+	}
+	for _, part := range parts {
+		compared := slices.Clone(machines)
+		if len(part) != 1 || !raisesToParkedKeys(part[0]) {
+			compared = append(compared, &restoredMachine{name: "restored later", m: restoreWithLaterClock(tb, live, 1000*time.Hour), aheadOfLive: 1000 * time.Hour})
+		}
+		applyAndCompareRestored(tb, live, compared, part, entriesPerComparison)
+	}
+}
+
+func raisesToParkedKeys(e *fsm.Entry) bool {
+	return slices.ContainsFunc(e.Commands, func(c fsm.Command) bool { return int(c.GetRaiseLevel().GetLevel()) >= feature.ParkedKeys.Level() })
 }
 
 // applyAndCompareRestored applies entries to a live machine and to the restored machines. It compares the outcome of
