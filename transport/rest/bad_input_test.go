@@ -117,7 +117,7 @@ func (c *apiContract) validAndBadRequests(tb testing.TB, pattern string, ids map
 			}
 		}
 		for _, name := range params["query"] {
-			if (name == "limit" || name == "offset") && !next(name+negativeCount, at("", "")+"?since=2000-01-01T00:00:00Z&only_tasks=false&"+name+"=-1", body) {
+			if (name == "limit" || name == "offset") && !next(name+negativeCount, at("", "")+"?since=2000-01-01T00:00:00Z&only_tasks=false&list=l&"+name+"=-1", body) {
 				return
 			}
 		}
