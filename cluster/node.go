@@ -173,13 +173,11 @@ func (n *Node) open(ctx context.Context) (err error) {
 	n.peerCalls.OnTraced = func(t *limpetv1.PeerTraced) {
 		n.recordLastTracedRun(state.RunEnd{At: state.Instant(t.GetInstant()), Run: state.RunID(t.GetRunId())})
 	}
-	idle := raftnet.NewIdleGate(n.cfg.Raft.Heartbeat)
-	n.storage.OnStored(idle.EntryStored)
 	n.transport = raftnet.New(raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: n.peerPort, MaxPool: 3, Timeout: 10 * time.Second, Logger: n.log.Named("raft"), MsgpackUseNewTimeFormat: true,
 	}), raftnet.Config{
 		Acks: &n.quorumAcks, Dead: n.storage.Abandoned(), WhyDead: ErrDisk, Handover: n.cfg.Raft.Election, LimitStalls: n.peerPort.LimitStalls,
-		Gate: n.voter, Idle: idle, Target: n.raftTarget, SendValues: n.sendValuesOfSnapshot,
+		Gate: n.voter, Idle: raftnet.NewIdleGate(n.cfg.Raft.Heartbeat), Target: n.raftTarget, SendValues: n.sendValuesOfSnapshot,
 	})
 	if err = n.openGroup(); err != nil {
 		return err

@@ -149,7 +149,7 @@ func Open(cfg Config) (*Group, error) {
 				out <- fmt.Errorf("%v", p)
 			}
 		}()
-		r, err := raft.NewRaft(rc, g.machine, cfg.Store.Logs, cfg.Store.Stable, cfg.Values.Snapshots(), cfg.Transport)
+		r, err := raft.NewRaft(rc, g.machine, cfg.Transport.WatchLog(cfg.Store.Logs), cfg.Store.Stable, cfg.Values.Snapshots(), cfg.Transport)
 		if err == nil {
 			if err = cfg.Store.CheckLoaded(r.LastIndex()); err != nil {
 				err = errors.Join(err, r.Shutdown().Error())

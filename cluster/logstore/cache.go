@@ -26,8 +26,7 @@ const (
 type entryCache struct {
 	raft.LogStore
 
-	maxBytes int                // maximum memory use of logs, in bytes
-	onStored func(index uint64) // may be nil
+	maxBytes int // maximum memory use of logs, in bytes
 
 	mu         sync.RWMutex
 	logs       []raft.Log // the newest entries, oldest first, without gaps
@@ -88,9 +87,6 @@ func (c *entryCache) StoreLog(l *raft.Log) error { return c.StoreLogs([]*raft.Lo
 func (c *entryCache) StoreLogs(logs []*raft.Log) error {
 	if err := c.LogStore.StoreLogs(logs); err != nil {
 		return err
-	}
-	if c.onStored != nil && len(logs) > 0 {
-		c.onStored(logs[len(logs)-1].Index)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -123,10 +123,6 @@ func (s *Store) IsAbandoned() bool { return s.guard.checkRunning() != nil }
 // node as the leader.
 func (s *Store) SetLeaderCheck(isLeader func() bool) { s.guard.isLeader.Store(&isLeader) }
 
-// OnStored sets a function that receives the index of the newest entry after each write. The function must not block.
-// Call OnStored before Raft starts.
-func (s *Store) OnStored(stored func(index uint64)) { s.cache.onStored = stored }
-
 // Health returns statistics about the writes to the log.
 func (s *Store) Health() clusterapi.DiskHealth { return s.guard.diskHealth() }
 

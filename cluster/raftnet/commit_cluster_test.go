@@ -22,8 +22,8 @@ import (
 var commitSeeds = flag.Uint64("commit-seeds", 32, "number of scenarios of TestEarlyCommitsAreNeverReplaced")
 
 // TestEarlyCommitsAreNeverReplaced runs five nodes of Raft over this transport, while voters come and go, links are blocked,
-// and nodes restart. No two nodes may apply different commands. A seed determines the faults, but not the order of
-// goroutines or Raft's timeouts.
+// writes fail, and nodes restart. No two nodes may apply different commands. A seed determines the faults, but not the order
+// of goroutines or Raft's timeouts.
 //
 // The test fails with the deliberate bugs of early_commit.go. After `make bugs`, run:
 //
@@ -34,7 +34,7 @@ func TestEarlyCommitsAreNeverReplaced(t *testing.T) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := rand.New(rand.NewPCG(seed, 0))
-				c := newCommitCluster(t, 2+int(seed%4), 1+r.IntN(6))
+				c := newCommitCluster(t, 2+int(seed%4), 1+r.IntN(6), func() time.Duration { return time.Duration(r.IntN(4)) * slowWriteTime })
 				for range 20 {
 					c.changeVoters(r)
 					c.propose()
@@ -77,20 +77,23 @@ type commitNode struct {
 	cluster *commitCluster
 	server  raft.Server
 	store   *raft.InmemStore
+	log     *slowLog
 
 	// These fields change only while commitCluster.mu is locked.
 	raft        *raft.Raft
 	port        *commitPort
 	applied     int // number of commands that were applied since the start
 	hasDiverged bool
+	losesWrite  bool // whether its next write of commands fails, if it still leads
 }
 
-func newCommitCluster(t *testing.T, voters, maxEntries int) *commitCluster {
+func newCommitCluster(t *testing.T, voters, maxEntries int, writeTime func() time.Duration) *commitCluster {
 	t.Helper()
 	c := &commitCluster{t: t, maxEntries: maxEntries, blocked: map[link]chan struct{}{}}
 	var first raft.Configuration
 	for i, name := range []string{"a", "b", "c", "d", "e"} {
 		n := &commitNode{cluster: c, server: raft.Server{ID: raft.ServerID(name), Address: raft.ServerAddress(name)}, store: raft.NewInmemStore()}
+		n.log = &slowLog{LogStore: n.store, writeTime: writeTime(), fault: n.takeWriteFault}
 		c.nodes = append(c.nodes, n)
 		if i < voters {
 			first.Servers = append(first.Servers, n.server)
@@ -119,10 +122,20 @@ func (n *commitNode) start() {
 	cfg.LocalID, cfg.Logger, cfg.ShutdownOnRemove, cfg.MaxAppendEntries = n.server.ID, hclog.NewNullLogger(), false, c.maxEntries
 	cfg.HeartbeatTimeout, cfg.ElectionTimeout, cfg.LeaderLeaseTimeout = 300*time.Millisecond, 300*time.Millisecond, 300*time.Millisecond
 	var err error
-	if n.raft, err = raft.NewRaft(cfg, n, n.store, n.store, raft.NewInmemSnapshotStore(), transport); err != nil {
+	if n.raft, err = raft.NewRaft(cfg, n, transport.WatchLog(n.log), n.store, raft.NewInmemSnapshotStore(), transport); err != nil {
 		c.t.Fatal(err)
 	}
 	transport.SetNode(n.raft)
+}
+
+func (n *commitNode) takeWriteFault(entries []*raft.Log) error {
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
+	if !n.losesWrite || n.raft.State() != raft.Leader || entries[0].Type != raft.LogCommand {
+		return nil
+	}
+	n.losesWrite = false
+	return errors.New("the write was lost")
 }
 
 // stop stops Raft, which also closes the transport.
@@ -212,6 +225,11 @@ func (c *commitCluster) causeFault(r *rand.Rand) {
 		victim.stop()
 		victim.port.closeConnections()
 		victim.start()
+	case 6: // the leader loses an entry that it may have sent ahead, while one node can't answer
+		c.blockLinks(func(l link) bool { return l.from == friend })
+		c.mu.Lock()
+		victim.losesWrite = true
+		c.mu.Unlock()
 	}
 }
 

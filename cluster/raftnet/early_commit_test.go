@@ -60,7 +60,7 @@ func TestFollowerCommitsOnlyWhatAMajorityHasStored(t *testing.T) {
 		{"an entry of an earlier term", "leader follower c", "", raft.Log{Index: index, Term: term - 1, Type: raft.LogCommand}, term, committed},
 		{"a change of the voters", "leader follower c", "", raft.Log{Index: index, Term: term, Type: raft.LogConfiguration}, term, committed},
 		{"the servers of a later leader", "leader follower c", "", command, term + 1, committed},
-		{"a follower that is catching up", "leader follower c", "", raft.Log{Index: committed - 1, Term: term, Type: raft.LogCommand}, term, committed},
+		{"a follower that is catching up", "leader follower c", "", raft.Log{Index: committed - 1, Term: term, Type: raft.LogCommand}, term, committed - 1},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			p, end := newTestPair(answerAsFollower)

@@ -50,8 +50,11 @@ func NewIdleGate(heartbeatTimeout time.Duration) *IdleGate {
 	return &IdleGate{lateAfter: heartbeatTimeout / 4, lastHeartbeats: map[raft.ServerID]time.Time{}, waiting: map[*waitingSender]struct{}{}}
 }
 
-// EntryStored records the index of the newest entry in this node's log, and releases all senders.
-func (g *IdleGate) EntryStored(index uint64) {
+// entryStored records the index of the newest entry in this node's log, and releases all senders.
+func (g *IdleGate) entryStored(index uint64) {
+	if g == nil {
+		return
+	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.lastStored = index

@@ -31,7 +31,7 @@ func TestIdleGateDelaysOnlyRepetitions(t *testing.T) {
 		"idle":                   {5, repetition, func(p *testPair) { beat(p, "b", 7) }, time.Second, true},
 		"only another answers":   {5, repetition, func(p *testPair) { beat(p, "c", 7) }, 75 * ms, true},
 		"leadership has ended":   {5, repetition, func(p *testPair) { beat(p, "b", 6) }, 50 * ms, true},
-		"entry during the delay": {5, repetition, func(p *testPair) { p.cfg.Idle.EntryStored(6) }, 50 * ms, false},
+		"entry during the delay": {5, repetition, func(p *testPair) { p.cfg.Idle.entryStored(6) }, 50 * ms, false},
 		"entry before the delay": {6, repetition, nil, 0, true},
 		duringTransfer:           {5, repetition, nil, 0, true},
 		"new commit":             {6, newCommit, nil, 0, true},
@@ -42,7 +42,7 @@ func TestIdleGateDelaysOnlyRepetitions(t *testing.T) {
 				p, end := newTestPair(answerAsFollower)
 				defer end()
 				p.cfg.Idle = NewIdleGate(300 * ms)
-				p.cfg.Idle.EntryStored(c.stored)
+				p.cfg.Idle.entryStored(c.stored)
 				pipe, err := p.AppendEntriesPipeline("b", "b:1")
 				if err != nil {
 					t.Fatal(err)

@@ -29,10 +29,12 @@ func countEntriesThatFit(entries []*raft.Log) (count int) {
 }
 
 // subRequest returns a request for the entries args.Entries[from:to]. A follower commits all entries in its log up to
-// the leader's commit index, even outdated ones that a later request would replace. So in all requests except the last
-// one, the commit index isn't higher than the last entry.
+// the leader's commit index, even outdated ones that a later request would replace. So the commit index isn't higher
+// than the request's last entry. That also holds for whole requests: a former leader can send one late, with the commit index
+// of its successor, to a follower that has an entry that was only sent ahead.
 func subRequest(args *raft.AppendEntriesRequest, from, to int) *raft.AppendEntriesRequest {
-	if from == 0 && to == len(args.Entries) {
+	lastIndex := args.PrevLogEntry + uint64(to)
+	if from == 0 && to == len(args.Entries) && args.LeaderCommitIndex <= lastIndex {
 		return args
 	}
 	p := *args
@@ -41,9 +43,7 @@ func subRequest(args *raft.AppendEntriesRequest, from, to int) *raft.AppendEntri
 		before := args.Entries[from-1]
 		p.PrevLogEntry, p.PrevLogTerm = before.Index, before.Term
 	}
-	if to < len(args.Entries) {
-		p.LeaderCommitIndex = min(p.LeaderCommitIndex, args.Entries[to-1].Index)
-	}
+	p.LeaderCommitIndex = min(p.LeaderCommitIndex, lastIndex)
 	return &p
 }
 

@@ -43,9 +43,9 @@ func TestMessagesAreLimitedInBytes(t *testing.T) {
 		commit      uint64
 		want        []requestSummary
 	}{
-		{"small entries", 64, 1000, 200, []requestSummary{{100, 6, 101, 164, 200}}},
+		{"small entries", 64, 1000, 200, []requestSummary{{100, 6, 101, 164, 164}}},
 		{"entries of a quarter", 10, mib / 4, 105, []requestSummary{{100, 6, 101, 104, 104}, {104, 7, 105, 108, 105}, {108, 7, 109, 110, 105}}},
-		{"entries that fill a message", 3, mib, 200, []requestSummary{{100, 6, 101, 101, 101}, {101, 7, 102, 102, 102}, {102, 7, 103, 103, 200}}},
+		{"entries that fill a message", 3, mib, 200, []requestSummary{{100, 6, 101, 101, 101}, {101, 7, 102, 102, 102}, {102, 7, 103, 103, 103}}},
 		{"entries longer than a message", 2, 4 * mib, 50, []requestSummary{{100, 6, 101, 101, 50}, {101, 7, 102, 102, 50}}},
 	} {
 		for _, way := range []string{"call", "pipeline"} {

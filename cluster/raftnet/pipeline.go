@@ -11,15 +11,20 @@ import (
 // follower would get no more entries from this leader, and Raft could not be shut down.
 type pipeline struct {
 	raft.AppendPipeline
-	prepare   func(*raft.AppendEntriesRequest) *raft.AppendEntriesRequest // returns the request to send for each message
-	onSuccess func(raft.AppendFuture)                                     // receives each successful answer before Raft does
-	answers   chan raft.AppendFuture
-	done      chan struct{}
-	once      sync.Once
+	pipelineHooks
+	answers chan raft.AppendFuture
+	done    chan struct{}
+	once    sync.Once
 }
 
-func newPipeline(inner raft.AppendPipeline, prepare func(*raft.AppendEntriesRequest) *raft.AppendEntriesRequest, onSuccess func(raft.AppendFuture)) *pipeline {
-	p := &pipeline{AppendPipeline: inner, prepare: prepare, onSuccess: onSuccess, answers: make(chan raft.AppendFuture), done: make(chan struct{})}
+type pipelineHooks struct {
+	prepare   func(*raft.AppendEntriesRequest) *raft.AppendEntriesRequest // returns the request to send for each message
+	receive   func(raft.AppendFuture) raft.AppendFuture                   // returns the answer that Raft gets, or nil for none
+	onSuccess func(raft.AppendFuture)                                     // receives each successful answer before Raft does
+}
+
+func newPipeline(inner raft.AppendPipeline, hooks pipelineHooks) *pipeline {
+	p := &pipeline{AppendPipeline: inner, pipelineHooks: hooks, answers: make(chan raft.AppendFuture), done: make(chan struct{})}
 	go p.forwardAnswers()
 	return p
 }
@@ -29,6 +34,9 @@ func (p *pipeline) forwardAnswers() {
 	for {
 		select {
 		case f := <-p.AppendPipeline.Consumer():
+			if f = p.receive(f); f == nil {
+				continue
+			}
 			bad := f.Error() != nil || !f.Response().Success || f.Response().Term > f.Request().Term
 			if !bad {
 				p.onSuccess(f)

@@ -52,7 +52,11 @@ func TestFailedPipelineDoesNotBlockSenders(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			inner := &stuckPipeline{answers: make(chan raft.AppendFuture, 1), closed: make(chan struct{})}
 			var noted atomic.Int32
-			p := newPipeline(inner, func(r *raft.AppendEntriesRequest) *raft.AppendEntriesRequest { return r }, func(raft.AppendFuture) { noted.Add(1) })
+			p := newPipeline(inner, pipelineHooks{
+				prepare:   func(r *raft.AppendEntriesRequest) *raft.AppendEntriesRequest { return r },
+				receive:   func(f raft.AppendFuture) raft.AppendFuture { return f },
+				onSuccess: func(raft.AppendFuture) { noted.Add(1) },
+			})
 			sent := make(chan error, 1)
 			go func() {
 				_, err := p.AppendEntries(&raft.AppendEntriesRequest{}, &raft.AppendEntriesResponse{})

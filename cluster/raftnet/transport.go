@@ -49,8 +49,9 @@ type Config struct {
 type Transport struct {
 	*raft.NetworkTransport
 
-	cfg     Config
-	matches *logMatches
+	cfg       Config
+	matches   *logMatches
+	pipelines sync.Map // has each open *aheadPipeline as a key
 
 	snapshotInstalled func(EntryID) error // may be nil
 	snapshotEnd       atomic.Pointer[EntryID]
@@ -241,16 +242,26 @@ func (t *Transport) appendEntries(id raft.ServerID, target raft.ServerAddress, a
 
 // AppendEntriesPipeline implements raft.Transport.
 func (t *Transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAddress) (raft.AppendPipeline, error) {
-	p, err := t.NetworkTransport.AppendEntriesPipeline(id, t.cfg.Target(id, target))
+	inner, err := t.NetworkTransport.AppendEntriesPipeline(id, t.cfg.Target(id, target))
 	if err != nil {
 		return nil, err
 	}
-	prepare := func(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest { return t.withEarlyCommit(id, req) }
-	idle := &idlePipeline{AppendPipeline: p, gate: t.cfg.Idle, follower: id}
-	return newPipeline(idle, prepare, func(f raft.AppendFuture) {
-		t.matches.record(id, f.Request(), f.Response())
-		idle.lastConfirmed.Store(&confirmation{f.Request(), time.Now()})
-	}), nil
+	ahead := newAheadPipeline(inner)
+	idle := &idlePipeline{AppendPipeline: ahead, gate: t.cfg.Idle, follower: id}
+	p := newPipeline(idle, pipelineHooks{
+		prepare: func(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest { return t.withEarlyCommit(id, req) },
+		receive: ahead.answerForRaft,
+		onSuccess: func(f raft.AppendFuture) {
+			t.matches.record(id, f.Request(), f.Response())
+			idle.lastConfirmed.Store(&confirmation{f.Request(), time.Now()})
+		},
+	})
+	t.pipelines.Store(ahead, nil)
+	go func() {
+		defer t.pipelines.Delete(ahead)
+		ahead.run(p.done)
+	}()
+	return p, nil
 }
 
 // leadsIn reports whether this node is the leader of a term.

@@ -1,0 +1,152 @@
+package raftnet
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// slowLog is a log store whose writes take some time, and then return the result of fault.
+type slowLog struct {
+	raft.LogStore
+	writeTime time.Duration
+	fault     func([]*raft.Log) error // may be nil
+}
+
+func (l *slowLog) StoreLogs(entries []*raft.Log) error {
+	time.Sleep(l.writeTime)
+	if l.fault != nil {
+		if err := l.fault(entries); err != nil {
+			return err
+		}
+	}
+	return l.LogStore.StoreLogs(entries)
+}
+
+func TestWhatALeaderSendsDuringItsWrite(t *testing.T) {
+	const slow = 5 * time.Millisecond
+	const ahead = "0s: 1 entries after 100, commit 0"
+	type setup struct {
+		earlierWrites []time.Duration
+		entries       []*raft.Log
+		writeError    error
+		refuses       bool // whether the follower refuses all messages
+	}
+	for name, c := range map[string]struct {
+		change func(*setup)
+		want   []string
+	}{
+		"slow disk":      {func(*setup) {}, []string{ahead, "5ms: 0 entries after 101, commit 100", "5ms: Raft counts 101"}},
+		"one slow write": {func(s *setup) { s.earlierWrites[0] = 0 }, []string{"5ms: 1 entries after 100, commit 100", "5ms: Raft counts 101"}},
+		"fast again": {
+			func(s *setup) { s.earlierWrites = append(s.earlierWrites, slowWriteTime-1) },
+			[]string{"5ms: 1 entries after 100, commit 100", "5ms: Raft counts 101"},
+		},
+		"failed write":     {func(s *setup) { s.writeError = errors.New("no space") }, []string{ahead}},
+		"follower refuses": {func(s *setup) { s.refuses = true }, []string{ahead, "5ms: 0 entries after 101, commit 100", "5ms: Raft gets a refusal"}},
+		"change of voters": {
+			func(s *setup) { s.entries[0].Type = raft.LogConfiguration }, []string{"5ms: 1 entries after 100, commit 100", "5ms: Raft counts 101"},
+		},
+		"another leader's entry": {func(s *setup) { s.entries[0].Term = 8 }, []string{"5ms: 1 entries after 100, commit 100", "5ms: Raft counts 101"}},
+		"follower is behind":     {func(s *setup) { s.entries[0].Index = 102 }, []string{"5ms: 1 entries after 101, commit 100", "5ms: Raft counts 102"}},
+		"more than one message": {
+			func(s *setup) { s.entries = newEntries(101, 2, maxMessageBytes) },
+			[]string{ahead, "5ms: 0 entries after 101, commit 100", "5ms: 1 entries after 101, commit 100", "5ms: Raft counts 101", "5ms: Raft counts 102"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := setup{earlierWrites: []time.Duration{slowWriteTime, slowWriteTime}, entries: newEntries(101, 1, 10)}
+				c.change(&s)
+				began, events := time.Now().Add(time.Second), make(chan string, 10)
+				record := func(format string, args ...any) {
+					if since := time.Since(began); since >= 0 {
+						events <- since.String() + ": " + fmt.Sprintf(format, args...)
+					}
+				}
+				p, end := newTestPair(func(call raft.RPC) any {
+					req, _ := call.Command.(*raft.AppendEntriesRequest)
+					record("%d entries after %d, commit %d", len(req.Entries), req.PrevLogEntry, req.LeaderCommitIndex)
+					return &raft.AppendEntriesResponse{Term: 7, Success: !s.refuses || req.PrevLogEntry < 100}
+				})
+				defer end()
+				disk := &slowLog{LogStore: raft.NewInmemStore()}
+				log := p.WatchLog(disk)
+				for _, disk.writeTime = range s.earlierWrites {
+					_ = log.StoreLogs(newEntries(100, 1, 10))
+				}
+				pipe, err := p.AppendEntriesPipeline("n2", "b:1")
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer func() { _ = pipe.Close() }()
+				go func() { // the steps of Raft
+					_, _ = pipe.AppendEntries(newAppendRequest(newEntries(100, 1, 10), 99), new(raft.AppendEntriesResponse))
+					time.Sleep(time.Until(began))
+					disk.writeTime, disk.fault = slow, func([]*raft.Log) error { return s.writeError }
+					if log.StoreLogs(s.entries) == nil {
+						_, _ = pipe.AppendEntries(newAppendRequest(s.entries, 100), new(raft.AppendEntriesResponse))
+					}
+				}()
+				var got []string
+				for isQuiet := false; !isQuiet; {
+					select {
+					case answer := <-pipe.Consumer():
+						if entries := answer.Request().Entries; answer.Response().Success {
+							record("Raft counts %d", entries[len(entries)-1].Index)
+						} else {
+							record("Raft gets a refusal")
+						}
+					case event := <-events:
+						got = append(got, event)
+					case <-time.After(2 * time.Second):
+						isQuiet = true
+					}
+				}
+				if slices.Sort(got); !slices.Equal(got, c.want) {
+					t.Errorf("got %q, want %q", got, c.want)
+				}
+			})
+		})
+	}
+}
+
+// Each message of the cluster takes 1 ms.
+func TestACommitWaitsForOneSlowWrite(t *testing.T) {
+	const writeTime, roundTrip = 20 * time.Millisecond, 2 * time.Millisecond
+	for voters, want := range map[int]time.Duration{1: writeTime, 2: writeTime + roundTrip, 3: writeTime + roundTrip, 5: writeTime + roundTrip} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCommitCluster(t, voters, 64, func() time.Duration { return writeTime })
+			defer c.stop()
+			leader := c.leaders()[0].raft
+			for i := range 10 {
+				began := time.Now()
+				err := leader.Apply([]byte("command"), 0).Error()
+				// The first writes show that the disk is slow. A link carries one message at a time, so another can delay ours.
+				if took := time.Since(began); err != nil || i >= 2 && (took < want || took > want+roundTrip) {
+					t.Errorf("%d voters: commit %d took %v with error %v, want %v", voters, i, took, err, want)
+				}
+			}
+		})
+	}
+}
+
+// A former leader's sender can wake up late, and read the commit index that its node has learned from the next leader.
+func TestARequestWithoutEntriesCommitsNoLaterEntry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, end := newTestPair(answerAsFollower)
+		defer end()
+		late := &raft.AppendEntriesRequest{Term: 7, PrevLogEntry: 100, PrevLogTerm: 7, LeaderCommitIndex: 101}
+		if err := p.AppendEntries("n2", "b:1", late, new(raft.AppendEntriesResponse)); err != nil {
+			t.Fatal(err)
+		}
+		if got, _ := (<-p.received).Command.(*raft.AppendEntriesRequest); got.LeaderCommitIndex != 100 {
+			t.Errorf("got commit index %d, want 100", got.LeaderCommitIndex)
+		}
+	})
+}
