@@ -23,6 +23,7 @@ type options struct {
 	paths            []path // only with the selected systems, keys and loads
 	rounds           int
 	warmup, duration time.Duration
+	syncDelay        time.Duration
 }
 
 // parseOptions reads the command line. After an unknown flag, it writes all flags to usage. For -help, it then returns
@@ -41,6 +42,7 @@ func parseOptions(args []string, usage io.Writer) (*options, error) {
 	// After a shorter warm-up, Limpet's finished runs would still be in memory, and it would not pay for its history.
 	flags.DurationVar(&o.warmup, "warmup", 30*time.Second, "minimum duration of the warm-up after each start; it also lasts until each key was called")
 	flags.DurationVar(&o.duration, "duration", 4*time.Second, "duration of each measurement")
+	flags.DurationVar(&o.syncDelay, "sync-delay", 0, "time to add to each sync of each system, as on a slower disk")
 	keys := flags.Int("keys", 0, "number of keys (default 10000, and 1000 for stored classes and steps)")
 	pathList := flags.String("paths", strings.Join(pathNames, ","), "comma-separated paths to measure")
 	systemList := flags.String("systems", strings.Join(systemNames, ","), "comma-separated systems to measure")
@@ -85,6 +87,8 @@ func (o *options) check() error {
 		return &bench.OptionError{Option: "warmup", Got: o.warmup.String(), Want: "at least 0s"}
 	case o.duration <= 0:
 		return &bench.OptionError{Option: "duration", Got: o.duration.String(), Want: "more than 0s"}
+	case o.syncDelay < 0:
+		return &bench.OptionError{Option: "sync-delay", Got: o.syncDelay.String(), Want: "at least 0s"}
 	}
 	return nil
 }

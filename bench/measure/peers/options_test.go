@@ -18,6 +18,7 @@ func TestBadFlagsAreRefused(t *testing.T) {
 		{"-keys 1000001", "keys", "1000001"},
 		{"-warmup -1s", "warmup", "-1s"},
 		{"-duration 0s", "duration", "0s"},
+		{"-sync-delay -1ms", "sync-delay", "-1ms"},
 		{"-paths go,ruby", "paths", "go,ruby"},
 		{"-systems=", "systems", ""},
 		{"-loads 1,x", "loads", "1,x"},

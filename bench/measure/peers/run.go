@@ -35,6 +35,12 @@ func Run(ctx context.Context, args []string, sdks SDKs, out, log io.Writer) erro
 	if err != nil {
 		return err
 	}
+	if o.syncDelay > 0 {
+		if err = testbed.DelaySyncs(o.syncDelay); err != nil {
+			return err
+		}
+		setting += fmt.Sprintf(" Each sync to disk is delayed by %v.", o.syncDelay)
+	}
 	began := time.Now()
 	measured := results{}
 	err = measureRounds(ctx, o, sdks, measured, log)
