@@ -46,32 +46,37 @@ func measureStored(ctx context.Context, args []string) error {
 	counters := &counterTrial{storedTrial: t}
 	program := []string{testbed.Python, testbed.Workers + "stored_cases.py"}
 	flags := newFlags()
-	parts := choiceFlag(flags, "parts", "calls", "release", "timers", "size", "idle", "burst", "lists")
+	parts := choiceFlag(flags, "parts", "calls", "release", "timers", "size", "idle", "burst", "lists", "sustained")
 	*parts = []string{"calls", "release", "timers", "size"} // the other parts take long
 	flags.Lookup("parts").Usage += " (default " + strings.Join(*parts, ",") + ")"
 	worker := flags.String("worker", strings.Join(program, " ")+" worker", "shell command of a worker with the classes of stored_cases.py")
 	flags.IntVar(&t.turns, "turns", 30, "number of turns in the parts calls and lists")
 	flags.IntVar(&t.items, "items", 1_000_000, "length of the long list in the part lists")
 	flags.IntVar(&t.timers, "timers", 100_000, "number of timers that are due at once in the part timers")
-	flags.IntVar(&t.keys, "keys", 200_000, "number of keys: of 20 kB in the part size, and small ones in the parts idle and burst")
-	flags.StringVar(&t.memoryLimit, "memory-limit", "", "memory of each node (default 1GiB in the parts size and lists, and 2GiB in idle and burst)")
+	flags.IntVar(&t.keys, "keys", 200_000, "number of keys: of 20 kB in the parts size and sustained, and small ones in the parts idle and burst")
+	flags.StringVar(&t.memoryLimit, "memory-limit", "", "memory of each node (default 1GiB in the parts size, lists and sustained, and 2GiB in idle and burst)")
 	flags.IntVar(&counters.importRate, "import-rate", 15_000, "expected keys per second of the import, which sets the timers' date in the part burst")
 	flags.BoolVar(&counters.isWarm, "warm", false, "create the keys of the part burst with calls, so that they are on the worker")
-	flags.UintVar(&counters.maxKeys, "max-keys", 0, "option MaxKeys of the worker in the parts idle and burst (default: as in the library)")
-	flags.DurationVar(&counters.rest, "rest", 30*time.Second, "pause between the import and the figures at rest in the part idle")
+	flags.UintVar(&counters.maxKeys, "max-keys", 0, "option MaxKeys of the worker in the parts idle and burst (default: no limit), and sustained (default 5000)")
+	flags.DurationVar(&counters.rest, "rest", 30*time.Second, "pause between the import and the figures at rest in the parts idle and sustained")
+	flags.DurationVar(&counters.duration, "duration", 30*time.Minute, "duration of the load in the part sustained")
 	flags.StringVar(&t.release, "release", "0.2.0", "release or commit to compare with in the part release")
 	if err := parse(flags, args, "turns", "timers", "keys", "items", "import-rate"); err != nil {
 		return err
 	}
+	if counters.duration <= 0 {
+		return fmt.Errorf("-duration is %v: must be more than 0s", counters.duration)
+	}
 	t.program, t.workerCommand = program, []string{"sh", "-c", "exec " + *worker}
 	steps := map[string][]func(context.Context) error{
-		"calls":   {t.compareCounters, t.appendToStates},
-		"timers":  {t.fireSingleTimers, t.fireTimersAtOnce},
-		"release": {t.compareWithRelease},
-		"size":    {t.importLargeStates, t.callIdleKeys, t.startLoad, t.awaitSnapshot, t.loseNodes, t.saveAndRestore, t.erase, t.fillQuota},
-		"lists":   {t.compareLists, t.moveLongList},
-		"idle":    {counters.measureIdleKeys},
-		"burst":   {counters.fireBurst, counters.verifyCounters},
+		"calls":     {t.compareCounters, t.appendToStates},
+		"timers":    {t.fireSingleTimers, t.fireTimersAtOnce},
+		"release":   {t.compareWithRelease},
+		"size":      {t.importLargeStates, t.callIdleKeys, t.startLoad, t.awaitSnapshot, t.loseNodes, t.saveAndRestore, t.erase, t.fillQuota},
+		"lists":     {t.compareLists, t.moveLongList},
+		"idle":      {counters.measureIdleKeys},
+		"burst":     {counters.fireBurst, counters.verifyCounters},
+		"sustained": {counters.importDocuments, counters.sustainLoad},
 	}
 	t.table = testbed.NewTable(os.Stdout, "Figure", "Value")
 	for _, part := range *parts {
@@ -82,6 +87,8 @@ func measureStored(ctx context.Context, args []string) error {
 			fallthrough
 		case "size":
 			options.Settings = []string{"LIMPET_MEMORY_LIMIT=" + cmp.Or(t.memoryLimit, "1GiB")}
+		case "sustained":
+			options.Balanced, options.Settings, start = false, []string{"LIMPET_MEMORY_LIMIT=" + cmp.Or(t.memoryLimit, "1GiB")}, counters.start
 		case "idle", "burst":
 			options, start = &devcluster.Cluster{Settings: []string{"LIMPET_MEMORY_LIMIT=" + cmp.Or(t.memoryLimit, "2GiB")}}, counters.start
 		}
@@ -245,13 +252,12 @@ func (t *storedTrial) importKeys(ctx context.Context, prefix string, keys, lines
 	if err != nil {
 		return err
 	}
-	out, random := bufio.NewWriter(file), make([]byte, 750)
+	out := bufio.NewWriter(file)
 	timers := []object{{"name": "wake", "method": "wake", "argument": float64(due.UnixMicro()) / 1e6, "due": due.UTC().Truncate(time.Microsecond)}}
 	for key := range keys {
 		state := map[string][]string{}
 		for range lines {
-			_, _ = rand.Read(random) // compression can hardly shorten it
-			state["lines"] = append(state["lines"], base64.StdEncoding.EncodeToString(random))
+			state["lines"] = append(state["lines"], randomText(1000))
 		}
 		_ = json.NewEncoder(out).Encode(object{"class": "kept", "key": prefix + keyName(key), "state": state, "timers": timers})
 	}
@@ -260,6 +266,13 @@ func (t *storedTrial) importKeys(ctx context.Context, prefix string, keys, lines
 	}
 	defer func() { _ = os.Remove(file.Name()) }()
 	return t.timed("import", func(ctx context.Context) error { _, err := t.Command(ctx, "key", "import", file.Name()); return err })(ctx)
+}
+
+// randomText returns text that compression can hardly shorten. length must be a multiple of 4.
+func randomText(length int) string {
+	random := make([]byte, length/4*3)
+	_, _ = rand.Read(random)
+	return base64.StdEncoding.EncodeToString(random)
 }
 
 // keyName returns the name of an imported key. Successive keys are far apart, like random IDs, which is the slowest order for

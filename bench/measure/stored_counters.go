@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -26,7 +27,8 @@ import (
 	limpet "github.com/limpet-dev/limpet/client"
 )
 
-// This file has the worker, the import and the reports of the parts "idle" and "burst" of the measurement "stored".
+// This file has the worker, the import and the reports of the parts "idle", "burst" and "sustained" of the
+// measurement "stored".
 
 const (
 	counterClass = "counter"
@@ -70,7 +72,7 @@ func declareCounter(client *limpet.Client, name string, maxKeys int) (*limpet.Cl
 	return class, counterMethods{add, limpet.NewMethod(class, "set_timer", setTimer)}
 }
 
-// runCounterWorker serves both classes. It has its own process, so that its garbage collector doesn't delay the callers.
+// runCounterWorker serves all classes. It has its own process, so that its garbage collector doesn't delay the callers.
 func runCounterWorker(ctx context.Context, maxKeys string) error {
 	const slots = 1000
 	limit, err := strconv.Atoi(maxKeys)
@@ -83,14 +85,15 @@ func runCounterWorker(ctx context.Context, maxKeys string) error {
 	}
 	counters, _ := declareCounter(client, counterClass, limit)
 	others, _ := declareCounter(client, otherClass, limit)
-	worker, err := limpet.NewWorker(client, "counters", limpet.WithClasses(counters, others), limpet.WithSlots(slots))
+	documents, _ := declareDocument(client, cmp.Or(limit, documentsOnWorker))
+	worker, err := limpet.NewWorker(client, "counters", limpet.WithClasses(counters, others, documents), limpet.WithSlots(slots))
 	if err != nil {
 		return err
 	}
 	return worker.Run(ctx)
 }
 
-// counterTrial measures many small keys, with a worker and callers in Go.
+// counterTrial measures many keys, with a worker and callers in Go.
 type counterTrial struct {
 	*storedTrial
 	counterMethods
@@ -98,14 +101,16 @@ type counterTrial struct {
 	importRate int // keys per second
 	maxKeys    uint
 	rest       time.Duration
+	duration   time.Duration
 
 	// isWarm is true if calls create the keys of the part burst, which are then on the worker.
 	isWarm bool
 
-	other counterMethods
+	other        counterMethods
+	editDocument *limpet.Method[bool, int]
 }
 
-// start starts the worker, and loads the warm key of each class.
+// start starts the worker, and loads the warm key of each counter class.
 func (t *counterTrial) start(ctx context.Context) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -121,6 +126,7 @@ func (t *counterTrial) start(ctx context.Context) error {
 	}
 	_, t.counterMethods = declareCounter(client, counterClass, 0)
 	_, t.other = declareCounter(client, otherClass, 0)
+	_, t.editDocument = declareDocument(client, 0)
 	t.countElections(ctx)
 	if err = callCounter(ctx, t.other.add, warmKey); err != nil {
 		return err
@@ -169,8 +175,9 @@ func (t *counterTrial) dialLeader(ctx context.Context) (*grpc.ClientConn, error)
 	return conn, err
 }
 
-// importCounters imports the keys with the numbers from first to end-1. It repeats a failed call for up to a minute.
-func (t *counterTrial) importCounters(ctx context.Context, first, end int, due time.Time) error {
+// importBatches imports the keys with the numbers from first to end-1, batchKeys in each call. It repeats a failed call for up
+// to a minute.
+func (t *counterTrial) importBatches(ctx context.Context, first, end, batchKeys int, keyOf func(number int) *limpetv1.ImportedKey) error {
 	conn, err := t.dialLeader(ctx)
 	if err != nil {
 		return err
@@ -180,8 +187,11 @@ func (t *counterTrial) importCounters(ctx context.Context, first, end int, due t
 	calls.SetLimit(2)
 	var failures atomic.Int64
 	began, showProgress := time.Now(), t.newProgress("keys imported", end-first)
-	for next := first; next < end && callCtx.Err() == nil; next += keysPerCall {
-		request := &limpetv1.ImportStoredKeysRequest{Keys: newCounters(next, min(next+keysPerCall, end), due), Operation: operation}
+	for next := first; next < end && callCtx.Err() == nil; next += batchKeys {
+		request := &limpetv1.ImportStoredKeysRequest{Operation: operation}
+		for number := next; number < min(next+batchKeys, end); number++ {
+			request.Keys = append(request.Keys, keyOf(number))
+		}
 		calls.Go(func() error {
 			return testbed.Retry(callCtx, time.Minute, func() error {
 				_, err := admin.ImportStoredKeys(callCtx, request)
@@ -203,16 +213,15 @@ func (t *counterTrial) importCounters(ctx context.Context, first, end int, due t
 	return ctx.Err()
 }
 
-// newCounters returns the keys with the numbers from first to end-1. Each has the count 0, and a timer that adds 1.
-func newCounters(first, end int, due time.Time) (keys []*limpetv1.ImportedKey) {
+// importCounters imports the keys with the numbers from first to end-1. Each has the count 0, and a timer that adds 1.
+func (t *counterTrial) importCounters(ctx context.Context, first, end int, due time.Time) error {
 	commit := &limpetv1.Commit{
 		Changes: []*limpetv1.FieldChange{{Name: "Count", Operation: limpetv1.FieldChange_SET, Value: "0"}},
 		Timers:  []*limpetv1.TimerSetting{{Name: "add", Method: "add", AtUnixMs: due.UnixMilli()}},
 	}
-	for number := first; number < end; number++ {
-		keys = append(keys, &limpetv1.ImportedKey{Space: counterClass, Key: importedKey(number), Commit: commit})
-	}
-	return keys
+	return t.importBatches(ctx, first, end, keysPerCall, func(number int) *limpetv1.ImportedKey {
+		return &limpetv1.ImportedKey{Space: counterClass, Key: importedKey(number), Commit: commit}
+	})
 }
 
 // newProgress returns a function that prints a line to the standard error, at most once in progressInterval.

@@ -31,6 +31,10 @@ func (t *storedTrial) importLargeStates(ctx context.Context) error {
 		return err
 	}
 	testbed.Sleep(ctx, 30*time.Second) // compactions end
+	return t.reportStore(ctx)
+}
+
+func (t *storedTrial) reportStore(ctx context.Context) error {
 	t.row("stored", "%.0f MiB, %.0f elections", t.metrics(ctx, "limpet_stored_bytes")[0]/(1<<20), t.countElections(ctx))
 	return t.reportResources(ctx)
 }
@@ -204,18 +208,32 @@ func (t *storedTrial) fillQuota(ctx context.Context) error {
 
 // reportResources reports the memory and the disk space of each node.
 func (t *storedTrial) reportResources(ctx context.Context) error {
-	var resident, peak, disk []string
+	disk, err := t.directorySizes(ctx)
+	if err != nil {
+		return err
+	}
+	var resident, peak []string
 	for n := range testbed.Nodes {
 		resident = append(resident, testbed.Number(testbed.ProcessFigure(t.PID(n), "status", "VmRSS")/1024, 0))
 		peak = append(peak, testbed.Number(testbed.ProcessFigure(t.PID(n), "status", "VmHWM")/1024, 0))
-		// du counts a file with several links once. It fails if a file vanishes meanwhile, but still prints the sum.
-		out, err := testbed.Output(exec.CommandContext(ctx, "sh", "-c", `du -sm "$0" 2>/dev/null | cut -f 1`, t.Path(t.Name(n))))
-		if err != nil {
-			return err
-		}
-		disk = append(disk, out)
 	}
 	t.row("resident memory of the nodes", "%s MiB; at most %s MiB", strings.Join(resident, ", "), strings.Join(peak, ", "))
-	t.row("data directories", "%s MiB", strings.Join(disk, ", "))
+	t.row("data directories", "%s MiB", listInUnit(disk, 1))
 	return nil
+}
+
+// directorySizes returns the size of each node's data directory in MiB.
+func (t *storedTrial) directorySizes(ctx context.Context) ([]float64, error) {
+	sizes := make([]float64, testbed.Nodes)
+	for n := range sizes {
+		// du counts a file with several links once. It fails if a file vanishes meanwhile, but still prints the sum.
+		out, err := testbed.Output(exec.CommandContext(ctx, "sh", "-c", `du -sm "$0" 2>/dev/null | cut -f 1`, t.Path(t.Name(n))))
+		if err == nil {
+			_, err = fmt.Sscan(out, &sizes[n])
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return sizes, nil
 }

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/limpet-dev/limpet/bench"
+	"github.com/limpet-dev/limpet/bench/measure/testbed"
 )
 
 const (
@@ -22,8 +23,6 @@ const (
 	// pauseAfterFailure keeps a caller from using a whole core while calls fail at once.
 	pauseAfterFailure = 10 * time.Millisecond
 )
-
-var errWrongAnswer = errors.New("wrong answer")
 
 // sample is the result of one measurement.
 type sample struct {
@@ -55,17 +54,14 @@ func (s sample) perStep() sample {
 type callers struct {
 	call      Call
 	isCounter bool
-	keys      []keyCalls
+	keys      []testbed.CounterCheck
 
 	mu       sync.Mutex
 	failures failures // since the previous sample, so the first sample includes the warm-up
 }
 
-// keyCalls counts the calls of a key.
-type keyCalls struct{ started, answered atomic.Int64 }
-
 func newCallers(call Call, keys int, isCounter bool) *callers {
-	return &callers{call: call, isCounter: isCounter, keys: make([]keyCalls, keys)}
+	return &callers{call: call, isCounter: isCounter, keys: make([]testbed.CounterCheck, keys)}
 }
 
 // warmUp calls each key once, and then random keys until duration has passed since its start. So no system loads a key
@@ -119,7 +115,7 @@ func (c *callers) drive(ctx context.Context, inFlight int, nextKey func() (int, 
 				switch err := c.callAndCheck(ctx, caller, key); {
 				case err == nil:
 					onSuccess(started)
-				case errors.Is(err, errWrongAnswer):
+				case errors.Is(err, testbed.ErrWrongAnswer):
 					return err
 				default:
 					c.countFailure(err)
@@ -132,26 +128,13 @@ func (c *callers) drive(ctx context.Context, inFlight int, nextKey func() (int, 
 	return group.Wait()
 }
 
-// callAndCheck makes one call. A counter must have counted this call and all calls that were answered before its start.
-// It must not have counted more calls than were started.
+// callAndCheck makes one call, and checks its answer.
 func (c *callers) callAndCheck(ctx context.Context, caller, key int) error {
-	name := "k" + strconv.Itoa(key)
-	calls := &c.keys[key]
-	answeredBefore := calls.answered.Load()
-	calls.started.Add(1)
-	answer, err := callWithTimeout(ctx, c.call, caller, name)
-	if err != nil {
-		return err
+	name, check := "k"+strconv.Itoa(key), &c.keys[key]
+	if !c.isCounter {
+		check = &testbed.CounterCheck{} // the answer must be 1, as from a new counter
 	}
-	calls.answered.Add(1)
-	low, high := 1, 1
-	if c.isCounter {
-		low, high = int(answeredBefore)+1, int(calls.started.Load())
-	}
-	if answer < low || answer > high {
-		return fmt.Errorf("%w: the key %s returned %d: must be from %d to %d", errWrongAnswer, name, answer, low, high)
-	}
-	return nil
+	return check.Call(name, func() (int, error) { return callWithTimeout(ctx, c.call, caller, name) })
 }
 
 func (c *callers) countFailure(err error) {

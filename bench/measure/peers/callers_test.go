@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/limpet-dev/limpet/bench/measure/testbed"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
@@ -70,7 +71,7 @@ func TestWrongAnswersEndTheLoad(t *testing.T) {
 	} {
 		testkit.Within(t, 3*fakeLatency, func(t *testing.T) {
 			_, err := newCallers(newFakeSystem(c.answer).call, 1, c.isCounter).measure(t.Context(), 1, time.Hour)
-			if !errors.Is(err, errWrongAnswer) {
+			if !errors.Is(err, testbed.ErrWrongAnswer) {
 				t.Errorf("%s: got %v, want a wrong answer", name, err)
 			}
 		})

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"strings"
 	"sync/atomic"
+
+	"github.com/limpet-dev/limpet/bench/measure/testbed"
 )
 
 // NewHTTPClient returns a client that keeps a connection for each caller, and uses no proxy. The connections are closed
@@ -31,7 +33,7 @@ func newHTTPCall(ctx context.Context, urls []string, prefix, token string, decod
 		}
 		answer, err := decode(body)
 		if err != nil {
-			return 0, fmt.Errorf("%w: the key %s returned %q: %w", errWrongAnswer, key, body, err)
+			return 0, fmt.Errorf("%w: the key %s returned %q: %w", testbed.ErrWrongAnswer, key, body, err)
 		}
 		return answer, nil
 	}

@@ -77,7 +77,7 @@ func installSyncFilter() (listener *os.File, err error) {
 }
 
 // init runs the supervisor instead of main, so that any program can call DelaySyncs.
-func init() {
+func init() { //nolint:gochecknoinits // see above
 	if len(os.Args) != 2 || os.Args[0] != supervisorName {
 		return
 	}
