@@ -198,31 +198,43 @@ _scope: ContextVar[Scope | None] = ContextVar("limpet_scope", default=None)
 current_scope = _scope.get
 
 
-@contextlib.contextmanager
-def open_scope(
-    cls: Class,
-    key: str,
-    task: Task | None,
-    *,
-    is_hook: bool,
-    is_shared: bool,
-    view: StateView | None,
-    state: KeyState | None,
-) -> Iterator[Scope]:
-    # The cluster recognizes a child run by its number, and only some attempts run a hook. With shared numbers, the
-    # method would get the children of load in the next attempt.
-    first_index = random.SystemRandom().randrange(2**20, 2**30) if is_hook else 0
-    scope = Scope(cls, key, task, is_hook, itertools.count(first_index).__next__, is_shared, view, state)
-    scope.sole_task = asyncio.current_task() if state else None
-    token = _scope.set(scope)
-    try:
-        if task:
-            task.enter(scope)
-        yield scope
-    finally:
-        scope._pid = scope.steps = scope.sole_task = None
-        with contextlib.suppress(ValueError):  # the garbage collector ends an abandoned method in another context
-            _scope.reset(token)
+class ScopeBlock:
+    """Keeps the scope of a method or hook open during a `with` block. A generator would be slower."""
+
+    def __init__(
+        self,
+        cls: Class,
+        key: str,
+        task: Task | None,
+        *,
+        is_hook: bool,
+        is_shared: bool = False,
+        view: StateView | None = None,
+        state: KeyState | None = None,
+    ) -> None:
+        # The cluster recognizes a child run by its number, and only some attempts run a hook. With shared numbers, the
+        # method would get the children of load in the next attempt.
+        first_index = random.SystemRandom().randrange(2**20, 2**30) if is_hook else 0
+        self._scope = Scope(cls, key, task, is_hook, itertools.count(first_index).__next__, is_shared, view, state)
+
+    def __enter__(self) -> Scope:
+        scope = self._scope
+        scope.sole_task = asyncio.current_task() if scope.state else None
+        self._token = _scope.set(scope)
+        try:
+            if scope.task:
+                scope.task.enter(scope)
+        except BaseException as error:
+            self.__exit__(type(error), error, None)
+            raise
+        return scope
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self._scope._pid = self._scope.steps = self._scope.sole_task = None
+        try:
+            _scope.reset(self._token)
+        except ValueError:  # the garbage collector ends an abandoned method in another context
+            return
 
 
 @contextlib.contextmanager
@@ -234,7 +246,7 @@ def enter_step(scope: StepScope) -> Iterator[None]:
         yield
     finally:
         scope._pid = None
-        with contextlib.suppress(ValueError):  # as in open_scope
+        with contextlib.suppress(ValueError):  # as in ScopeBlock
             _scope.reset(token)
             scope.task.enter(scope.method)
 

@@ -164,6 +164,7 @@ async def test_only_slow_and_failed_attempts_report_their_start(node: Node, sett
     link = await connect(settings)
     starts = DelayedStarts(link)
     quick, slow, failed = (Assignment(link, starts, action(name)) for name in ("quick", "slow", "failed"))
+    slow.begin()
     quick.finish(COMPLETED)
     failed.finish(FAILED)
     await asyncio.sleep(assignment._START_DELAY_SECONDS / 2)
@@ -181,6 +182,42 @@ async def test_only_slow_and_failed_attempts_report_their_start(node: Node, sett
         "later": [STARTED],
         "last": [STARTED],
     }
+    link.nodes.close()
+
+
+async def test_wait_for_the_users_loop_has_a_longer_delay(monkeypatch: pytest.MonkeyPatch) -> None:
+    now, started = 0.0, []
+    monkeypatch.setattr(assignment, "time", SimpleNamespace(monotonic=lambda: now))
+    link = SimpleNamespace(post=asyncio.get_running_loop().call_soon, send_report=lambda name, _: started.append(name))
+    starts = DelayedStarts(link)
+    _, late, running = (Assignment(link, starts, name) for name in ("blocked", "late", "running"))
+    running.begin()
+    now = 0.1
+    late.begin()
+    for expected in "running", "late", "blocked":
+        await wait_until(lambda: started)
+        assert started == [expected]
+        started.clear()
+        now += 0.06
+    await wait_until(lambda: not starts._is_check_planned)  # an idle worker has no timer
+
+
+@pytest.mark.parametrize("kind", [COMPLETED, FAILED])
+async def test_cancelled_waiter_leaves_the_report_to_the_next_one(node: Node, settings: Settings, kind: int) -> None:
+    link = await connect(settings)
+    link.loop = asyncio.get_running_loop()
+    node.may_answer.clear()
+    ended = Assignment(link, DelayedStarts(link), action("a"))
+    wait = ended.report_waiter()
+    ended.finish(kind, "{}", {"version": "1"})
+    first, second = asyncio.create_task(wait()), asyncio.create_task(wait())
+    await wait_until(lambda: node.reports)
+    first.cancel()
+    await asyncio.sleep(0.01)
+    assert not second.done()
+    node.may_answer.set()
+    await second
+    assert node.reports[-1] == ("a", "commit" if kind == COMPLETED else FAILED)
     link.nodes.close()
 
 

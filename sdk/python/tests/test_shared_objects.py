@@ -8,6 +8,7 @@ from typing import Any
 
 import limpet
 import pytest
+from limpet._state._constants import find_constants
 from limpet.testing import FakeCluster
 from pydantic import BaseModel, Field
 from scripted import keys_of
@@ -245,3 +246,13 @@ async def test_global_that_the_program_has_changed_during_a_call_can_be_taken_ag
         await keys.refusal("self.state.lines = self.OFFERS; self.state.groups = {}; self.OFFERS.append('jam')")
         await keys.do("self.state.lines = self.OFFERS", "bob")
         assert keys.stored("bob")["lines"] == ["tea", "jam"]
+
+
+def test_declaration_of_a_class_has_no_constants() -> None:
+    """Any constant makes each use of `self.state` search the state."""
+
+    @limpet.App().stateful
+    class Plain(limpet.Stored[dict[str, int]]):
+        async def run(self) -> None: ...
+
+    assert not find_constants(Plain, (), ())

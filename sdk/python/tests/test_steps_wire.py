@@ -14,7 +14,7 @@ import pytest
 from limpet._base._settings import Settings
 from limpet._cluster._executor import Attempt, Executor
 from limpet._instances import _steps
-from limpet._task import StepStatus, current_scope, open_scope
+from limpet._task import ScopeBlock, StepStatus, current_scope
 from limpet._wire import generated, steps, thread
 from limpet._wire.call_stream import Kind
 from limpet._wire.connection import Code
@@ -104,7 +104,7 @@ async def in_method(*script: Code | dict[str, Any], max_message: int = 2**22) ->
             patch.setattr(_steps, "time", SimpleNamespace(monotonic=lambda: node.now))
             patch.setattr(steps, "_FIRST_PAUSE_SECONDS", 0.001)
             patch.setattr(attempt, "enter", lambda scope: None)
-            with open_scope(None, "key", attempt, is_hook=False, is_shared=False, view=None, state=None):
+            with ScopeBlock(None, "key", attempt, is_hook=False):
                 yield node
     finally:
         link.post(link.nodes.close)

@@ -34,7 +34,7 @@ from enum import Enum
 from typing import Any, NamedTuple
 
 from pydantic import BaseModel, TypeAdapter, ValidationError
-from pydantic_core import to_jsonable_python
+from pydantic_core import from_json, to_jsonable_python
 
 from limpet._base._schema import Route, SchemaFacts
 from limpet._base._set_order import in_fixed_order
@@ -43,7 +43,7 @@ Hints = dict[str, Any]
 Warn = Callable[[str], object]
 
 BYTES_MEMBER = "$limpet.bytes"
-_SCALARS = (str, int, bool, type(None))
+_SCALARS = frozenset([str, int, bool, type(None)])
 _SEQUENCES = (list, tuple, deque)
 _CONTAINERS = (Mapping, *_SEQUENCES, set, frozenset)
 _UNKNOWN: Any = object()  # stands for the arrival of a value that only the receiver can judge
@@ -134,7 +134,7 @@ class Codec:
         elif hints.get("plain"):
             value = self._adapter.validate_python(json.loads(text), strict=False)
         else:
-            value = self._adapter.validate_json(text)
+            value = self._adapter.validator.validate_json(text)
         if paths := hints.get("base64"):
             decoded = {text.encode(): base64.b64decode(text) for text in (_find(data, path) for path in paths)}
             value = _map_bytes(value, lambda found: decoded.get(bytes(found), found))
@@ -236,6 +236,14 @@ def _check_unicode(text: str) -> str:
     return text
 
 
+def load_quickly(text: str) -> Any:
+    """Like `json.loads`, but about three times as fast for short texts."""
+    try:
+        return from_json(text)
+    except ValueError:  # it refuses lone surrogates and deep nesting
+        return json.loads(text)
+
+
 def decode_streamed(text: str) -> Any:
     return json.loads(text, object_hook=_read_bytes)
 
@@ -289,10 +297,15 @@ class _Comparison:
     def compare(self, sent: Any, got: Any, route: Route, *, is_validated: bool) -> None:
         """If the value isn't validated yet, the receiver's annotation may convert it."""
         must_match = is_validated and got is not _UNKNOWN
-        is_finite_float = type(sent) is float and math.isfinite(sent)
-        if type(sent) in _SCALARS or is_finite_float:
+        kind: Any = type(sent)
+        is_finite_float = kind is float and math.isfinite(sent)
+        if kind in _SCALARS or is_finite_float:
             if must_match and got != sent:
                 self._note_difference(route, sent, got)
+        elif _is_ordinary_model(kind) and type(got) is kind:  # skips the slow checks below
+            self._compare_fields(sent, _fields(sent) or {}, got, route)
+        elif type(got) is kind and _have_equal_scalars(sent, got):
+            pass
         elif isinstance(sent, float) and not math.isfinite(sent):
             if str(got) != str(float(sent)):
                 self.note(route, "is not a finite number, and would arrive as null", is_not_finite=True)
@@ -336,9 +349,12 @@ class _Comparison:
             self.unset[_path_of(route)] = sorted(unset)
         model: type = type(sent)
         for name, item in fields.items():  # pydantic validates neither defaults nor assignments
+            other = (arrived or {}).get(name, _UNKNOWN)
+            if type(item) in _SCALARS and type(other) is type(item) and other == item:
+                continue
             adapter, known = functools.partial(_field_adapter, model, name), len(self.changes)
             inner = (*route, (sent, name))
-            self.compare_typed(item, (arrived or {}).get(name, _UNKNOWN), inner, adapter)
+            self.compare_typed(item, other, inner, adapter)
             if len(self.changes) > known and _gets_default(sent, got, name):
                 # The field's own serializer can change the field, but can't leave it out.
                 is_excluded = self._codec.facts.describe_part(inner, item).is_excluded
@@ -419,6 +435,17 @@ def _field_adapter(model: Any, name: str) -> TypeAdapter[Any]:
     return TypeAdapter(field.annotation if field else Any)
 
 
+@functools.lru_cache(maxsize=1000)  # pydantic's classes are slow to inspect
+def _is_ordinary_model(kind: Any) -> bool:
+    return issubclass(kind, BaseModel) and not issubclass(kind, _CONTAINERS) and not hasattr(kind, "get_secret_value")
+
+
+def _have_equal_scalars(sent: Any, got: Any) -> bool:
+    """Reports whether a list or a dict contains only scalars, and has arrived unchanged."""
+    items = sent.values() if type(sent) is dict and BYTES_MEMBER not in sent else sent if type(sent) is list else None
+    return items is not None and _SCALARS.issuperset(map(type, items)) and sent == got
+
+
 def _has_named_class(value: Any) -> bool:
     return isinstance(value, BaseModel | Enum) or dataclasses.is_dataclass(value) or hasattr(value, "_asdict")
 
@@ -488,7 +515,8 @@ def _map_parts(value: Any, kinds: tuple[type, ...], change: Callable[[Any], Any]
     if type(value) in _SCALARS or type(value) is float:
         return value
     parts = _parts(value)
-    if changed := {name: new for name, item in parts if (new := _map_parts(item, kinds, change)) is not item}:
+    inner = [part for part in parts if type(part[1]) not in _SCALARS]
+    if changed := {name: new for name, item in inner if (new := _map_parts(item, kinds, change)) is not item}:
         value = _with_parts(value, parts, changed)
     return change(value) if isinstance(value, kinds) else value
 

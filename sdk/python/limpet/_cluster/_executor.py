@@ -3,15 +3,15 @@
     node --> listener's thread --> Executor.receive --> mailbox --> Executor._execute --> Instances
     node <-- Assignment <-- mailbox <--------------------------------'
 
-`receive` and `Assignment` belong to the thread of the connections, so the cluster learns of a start even while a method
-blocks the user's loop.
+`receive` runs in the listener's thread, and `Assignment` reports from the thread of the connections. So the cluster
+learns of a start even while a method blocks the user's loop.
 """
 
 import asyncio
 import contextlib
 import contextvars
 import functools
-import json
+import threading
 import weakref
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 from limpet._adapter import _sdk
 from limpet._base import _log, _tracing
 from limpet._base._stack import stack_of
-from limpet._base._values import dump_compactly
+from limpet._base._values import dump_compactly, load_quickly
 from limpet._declare import Method
 from limpet._errors import (
     BAD_STATE,
@@ -223,13 +223,18 @@ class Executor:
         self._starts = DelayedStarts(link)
         self._loop = asyncio.get_running_loop()
         self._mailbox = thread.Mailbox(self._loop)
-        self._latest: dict[str, Attempt] = {}  # by task run; it belongs to the thread of the connections
+        self._lock = threading.Lock()  # for the next two fields
+        self._latest: dict[str, Attempt] = {}  # by task run
         self._has_stopped = False
         self._context = contextvars.copy_context()  # what the program and its lifespan have set
         _worker_loops.add(asyncio.get_running_loop())
 
     def receive(self, action: Message) -> None:
-        """Handles an action, in the thread of the connections."""
+        """Handles an action. It can be called from any thread."""
+        with self._lock:
+            self._receive(action)
+
+    def _receive(self, action: Message) -> None:
         earlier = self._latest.get(action.task_run_external_id)
         is_cancellation = action.action_type == CANCEL
         if earlier and not is_cancellation:
@@ -242,7 +247,7 @@ class Executor:
             return
         if handler is None:
             if action.action_type == START:
-                self.link.send_later(self.link.report(action, STARTED))
+                self.link.post(lambda: self.link.send_later(self.link.report(action, STARTED)))
             self._mailbox.post(self._context.copy().run, lambda: self.bridge().execute(action))
             return
         attempt = Attempt(self, Assignment(self.link, self._starts, action), handler)
@@ -264,10 +269,12 @@ class Executor:
 
     async def cancel_ended_attempts(self) -> None:
         """Asks about the running attempts, because a node doesn't repeat a cancellation that was lost."""
-        running = {task_run_id: attempt for task_run_id, attempt in self._latest.items() if not attempt.is_cancelled}
+        with self._lock:
+            running = {task_run_id: one for task_run_id, one in self._latest.items() if not one.is_cancelled}
         with contextlib.suppress(ClusterError):
             for task_run_id in await self.link.find_stale_attempts([one.assignment.action for one in running.values()]):
-                self._cancel(running[task_run_id], _TAKEN_BACK)
+                with self._lock:
+                    self._cancel(running[task_run_id], _TAKEN_BACK)
 
     async def check_attempts_regularly(self) -> None:
         """The worker can't rely on a new stream for its checks, because an agent hides the breaks of a stream."""
@@ -277,9 +284,10 @@ class Executor:
 
     async def cancel_all(self) -> None:
         """Cancels all attempts, and accepts no more. It runs in the thread of the connections."""
-        self._has_stopped = True
-        for attempt in self._latest.values():
-            self._cancel(attempt, "the worker is stopping")
+        with self._lock:
+            self._has_stopped = True
+            for attempt in self._latest.values():
+                self._cancel(attempt, "the worker is stopping")
 
     def find_log_sink(self) -> _log.Sink | None:
         if scope := current_scope():
@@ -295,18 +303,15 @@ class Executor:
             attempt.assignment.is_cancelled = True
             self._mailbox.post(attempt.interrupt, reason)
 
-    def _forget(self, attempt: Attempt) -> None:
-        if self._latest.get(attempt.task_run_id) is attempt:
-            del self._latest[attempt.task_run_id]
-
     def _start(self, attempt: Attempt) -> None:
-        attempt.task = asyncio.get_running_loop().create_task(self._execute(attempt), context=self._context.copy())
         method = attempt.handler.method
         tasks = self.shared_tasks if method and method.options.shared else self.tasks
+        attempt.task = self._loop.create_task(self._execute(attempt, tasks), context=self._context.copy())
         tasks.add(attempt.task)
         attempt.task.add_done_callback(tasks.discard)
 
-    async def _execute(self, attempt: Attempt) -> None:
+    async def _execute(self, attempt: Attempt, tasks: set[asyncio.Task[None]]) -> None:
+        attempt.assignment.begin()
         try:
             output = await self._run(attempt)
             attempt.assignment.finish(None if attempt.has_discarded_text else COMPLETED, output, attempt.commit)
@@ -317,16 +322,21 @@ class Executor:
                 attempt.assignment.finish(None)
             else:
                 self._report_failure(attempt, error)
+        if attempt.task:  # saves a turn of the loop; the callback is for tasks that are eager or never start
+            attempt.task.remove_done_callback(tasks.discard)
+            tasks.discard(attempt.task)
         attempt.has_ended, attempt.task, attempt.commit = True, None, None
-        self.link.post(self._forget, attempt)
+        with self._lock:
+            if self._latest.get(attempt.task_run_id) is attempt:
+                del self._latest[attempt.task_run_id]
 
     async def _run(self, attempt: Attempt) -> str:
         action, handler = attempt.assignment.action, attempt.handler
         try:
-            run_input = json.loads(action.action_payload)["input"]
+            run_input = load_quickly(action.action_payload)["input"]
         except (ValueError, RecursionError) as error:
             raise BadArgumentError(f"can't read the input of {handler.workflow}: {error}") from None
-        metadata = json.loads(action.additional_metadata or "{}")
+        metadata = load_quickly(action.additional_metadata or "{}")
         if not handler.method and not _is_free_run(action, run_input, handler.space):
             raise NonRetryableError(f"only the cluster can start {handler.workflow}: use `limpet key release` instead")
         key, fence = (

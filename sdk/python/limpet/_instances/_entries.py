@@ -1,8 +1,7 @@
 """The table of a class's keys in one worker, with the lock of each key."""
 
 import asyncio
-import contextlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -37,20 +36,8 @@ class Entries(dict[str, Entry]):
     def __init__(self, clock: Callable[[], float]) -> None:
         self.clock = clock
 
-    @contextlib.asynccontextmanager
-    async def lock(self, key: str, task: Task | None = None) -> AsyncIterator[Entry]:
-        entry = self.enter(key)
-        entry.users += 1
-        if task:
-            entry.attempts.append(task)
-        try:
-            async with entry.lock:
-                yield entry
-        finally:
-            entry.users -= 1
-            entry.attempts = [other for other in entry.attempts if other is not task]
-            entry.shared.notify()
-            self.leave(key, entry)
+    def lock(self, key: str, task: Task | None = None) -> "_KeyLock":
+        return _KeyLock(self, key, task)
 
     def enter(self, key: str) -> Entry:
         """Returns the entry of a key. The caller must mark it as used at once, and call `leave` afterwards."""
@@ -60,3 +47,33 @@ class Entries(dict[str, Entry]):
         entry.last_used = self.clock()
         if entry.instance is None and not entry.is_in_use and self.get(key) is entry:
             del self[key]
+
+
+class _KeyLock:
+    """Holds the lock of a key during an `async with` block. A generator would be slower."""
+
+    def __init__(self, entries: Entries, key: str, task: Task | None) -> None:
+        self._entries, self._key, self._task = entries, key, task
+
+    async def __aenter__(self) -> Entry:
+        entry = self._entry = self._entries.enter(self._key)
+        entry.users += 1
+        if self._task:
+            entry.attempts.append(self._task)
+        try:
+            await entry.lock.acquire()
+        except BaseException:
+            self._leave()
+            raise
+        return entry
+
+    async def __aexit__(self, *error: object) -> None:
+        self._entry.lock.release()
+        self._leave()
+
+    def _leave(self) -> None:
+        entry = self._entry
+        entry.users -= 1
+        entry.attempts = [other for other in entry.attempts if other is not self._task]
+        entry.shared.notify()
+        self._entries.leave(self._key, entry)

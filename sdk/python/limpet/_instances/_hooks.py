@@ -5,7 +5,7 @@ The caller must hold the lock of the key, except for shared methods, reports of 
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from limpet._base import _log
@@ -17,9 +17,9 @@ from limpet._instances._entries import Entry
 from limpet._instances._fences import Fences
 from limpet._instances._shared_calls import GRACE_SECONDS
 from limpet._instances._steps import Steps
-from limpet._state._key_state import KeyState, StateView
+from limpet._state._key_state import KeyState
 from limpet._stateful import Stateful
-from limpet._task import Scope, Task, open_scope
+from limpet._task import ScopeBlock, Task
 from limpet._threads import finish
 
 # How long a load can go on after its call has ended, so that the next call finds the instance.
@@ -27,6 +27,19 @@ _LATE_LOAD_SECONDS = 10 * 60
 
 # Calls a method of the given instance with the argument of the call.
 Invoke = Callable[[object], Awaitable[Any]]
+
+
+class UserCode(ScopeBlock):
+    """Opens the scope of a method or hook, and turns exceptions that would end the worker into ordinary errors."""
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        super().__exit__(kind, error, traceback)
+        if error is None or isinstance(error, Exception):
+            return
+        if isinstance(error, SystemExit | BaseExceptionGroup):
+            raise RuntimeError(f"the code has tried to end the process: {_failure.reason_of(error)}") from error
+        if isinstance(error, asyncio.CancelledError) and not ((task := asyncio.current_task()) and task.cancelling()):
+            raise RuntimeError("an awaited task or future was cancelled; catch its asyncio.CancelledError") from error
 
 
 class Hooks:
@@ -98,7 +111,7 @@ class Hooks:
         steps = None
         entry.has_changes, entry.needs_rescue, entry.latest_call = True, False, None
         try:
-            with task.times.method, self.user_code(task.key, task, is_hook=False, state=entry.state) as scope:
+            with task.times.method, UserCode(self._class, task.key, task, is_hook=False, state=entry.state) as scope:
                 try:
                     result = await invoke(entry.instance)
                 except (Exception, asyncio.CancelledError):  # an awaited task can be cancelled without the attempt
@@ -147,7 +160,7 @@ class Hooks:
             if state:
                 state.is_closed = True
             try:
-                with self._time_hook("close", task), self.user_code(instance.key, task, is_hook=True):
+                with self._time_hook("close", task), UserCode(self._class, instance.key, task, is_hook=True):
                     await instance.close()
             except Exception as error:
                 reason = _failure.reason_of(error)
@@ -182,7 +195,7 @@ class Hooks:
 
     async def run_hook(self, name: str, hook: Callable[[], Awaitable[None]], key: str, task: Task | None) -> None:
         try:
-            with self.user_code(key, task, is_hook=True):
+            with UserCode(self._class, key, task, is_hook=True):
                 await hook()
         except AppError:
             raise
@@ -190,33 +203,6 @@ class Hooks:
             message = f"{name} of {self.title(key)} failed: {_failure.reason_of(error)}"
             _log.error(message)
             raise (NonRetryableError if _failure.describe(error).is_final else HookError)(message) from error
-
-    @contextlib.contextmanager
-    def user_code(
-        self,
-        key: str,
-        task: Task | None,
-        *,
-        is_hook: bool,
-        is_shared: bool = False,
-        view: StateView | None = None,
-        state: KeyState | None = None,
-    ) -> Iterator[Scope]:
-        """Opens the scope of a method or hook, and turns exceptions that would end the worker into ordinary errors."""
-        try:
-            with open_scope(
-                self._class, key, task, is_hook=is_hook, is_shared=is_shared, view=view, state=state
-            ) as scope:
-                yield scope
-        except asyncio.CancelledError as error:
-            current = asyncio.current_task()
-            if current and current.cancelling():
-                raise
-            raise RuntimeError("an awaited task or future was cancelled; catch its asyncio.CancelledError") from error
-        except (SystemExit, BaseExceptionGroup) as error:
-            if isinstance(error, Exception):
-                raise
-            raise RuntimeError(f"the code has tried to end the process: {_failure.reason_of(error)}") from error
 
     def _time_hook(self, name: str, task: Task | None) -> contextlib.AbstractContextManager[None]:
         """Counts `save` or `close` in the times of a task, if the class defines this hook."""

@@ -44,7 +44,7 @@ from limpet._errors import NonRetryableError
 from limpet._instances import _failure
 from limpet._instances._entries import Entries, Entry
 from limpet._instances._fences import Fences
-from limpet._instances._hooks import Hooks, Invoke, raise_if_cancelled
+from limpet._instances._hooks import Hooks, Invoke, UserCode, raise_if_cancelled
 from limpet._instances._leftovers import FindStale, Leftovers
 from limpet._instances._shared_calls import run_or_abandon
 from limpet._instances._stored_calls import IsReloadDue, StoredCalls, view_committed
@@ -206,7 +206,7 @@ class Instances:
 
     async def _call_shared(self, task: Task, method: Method, invoke: Invoke) -> dict[str, Any]:
         async def run(instance: Any, view: StateView | None) -> dict[str, Any]:
-            with self._hooks.user_code(task.key, task, is_hook=False, is_shared=True, view=view):
+            with UserCode(self._class, task.key, task, is_hook=False, is_shared=True, view=view):
                 return method.encode_result(await invoke(instance))
 
         entry = self._entries.enter(task.key)

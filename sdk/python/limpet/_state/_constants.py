@@ -12,7 +12,7 @@ from limpet._state._objects import PLAIN_TYPES, shape_of
 
 _MAX_VISITS = 20_000
 _MAX_ITEMS = 1000  # the search follows only the first items of a container
-_INTERNAL_NAMES = ("__", "model_config", "model_fields")
+_INTERNAL_NAMES = ("__", "model_config", "model_fields", "_limpet_declaration")
 _WRAPPERS = (types.CellType, types.MethodType, types.MappingProxyType, staticmethod, classmethod, property)
 
 

@@ -12,7 +12,6 @@ do other new objects that something outside of the state refers to. A call that 
 library never writes to a constant.
 """
 
-import contextlib
 import inspect
 import itertools
 import operator
@@ -100,7 +99,7 @@ class Constants:
 
     def check(self) -> None:
         """Blames the running calls for the changed constants in their states. Other changed objects are variables."""
-        if _are_equal(self._containers, self._copies):
+        if not self._containers or _are_equal(self._containers, self._copies):
             return
         changed = {id(record.value): record for record in self._watched if record.has_changed}
         for ownership in list(_running) if changed else ():
@@ -185,7 +184,7 @@ class Ownership:
         self._changed: set[int] = set()  # the constants that this call has changed
         self._attributes: dict[str, Any] = {}  # of the instance, before the call
         self._problem = ""
-        self._lookout: Lookout | None = None  # set during a call
+        self._lookout: Lookout | None = None  # set during a call, if the class has constants
         weakref.finalize(self, _owned.difference_update, self._objects)
         self.claim()
 
@@ -195,7 +194,7 @@ class Ownership:
             self._constants.check()
             _running.add(self)
         self._taken, self._changed, self._problem = dict(self._still_referenced), set(), ""
-        self._lookout = Lookout(self._constants)
+        self._lookout = Lookout(self._constants) if self._constants.records else None
 
     def copy_constants_early(self, instance: Any) -> None:
         """Replaces the constants that a method has just assigned, before it can change them through `self.state`."""
@@ -214,18 +213,19 @@ class Ownership:
             places = self._find_places()
             self._refuse_disputed(places)
             new = places.keys() - self.places.keys()
-            if foreign := self._with_parts(places, filter(self._is_foreign, new)):
+            if new and (foreign := self._with_parts(places, filter(self._is_foreign, new))):
                 self._rebind(instance, foreign, self._copy(foreign))
                 places = self._find_places()
                 new = places.keys() - self.places.keys()
             self._attributes = {}
             if self._problem:
                 raise StateError(self._problem)
-            shared = [key for key in new if is_referenced_elsewhere(places[key])]
-            for key, place in self._with_parts(places, shared).items():
-                if key not in _adopted:
-                    _adopted[key] = _Record(place[0], self._title)
-            _prune_records(2 * len(new) + 2)
+            if new and (shared := [key for key in new if is_referenced_elsewhere(places[key])]):
+                for key, place in self._with_parts(places, shared).items():
+                    if key not in _adopted:
+                        _adopted[key] = _Record(place[0], self._title)
+            if _adopted:
+                _prune_records(2 * len(new) + 2)
             self.claim(places)
 
     def claim(self, places: Places | None = None) -> None:
@@ -297,7 +297,7 @@ class Ownership:
 
     def _refuse_disputed(self, places: Places) -> None:
         """Fails the call if it has changed a constant that another running call may have changed too."""
-        if changed := self._changed & places.keys():
+        if self._changed and (changed := self._changed & places.keys()):
             for other in list(_running):
                 for key in changed & other._find_places().keys():
                     self._refuse(places[key])
@@ -414,6 +414,7 @@ def _container_of(value: Any) -> Any:
 
 
 def _are_equal(first: list[Any], second: list[Any]) -> bool:
-    with contextlib.suppress(Exception):  # for example, == of arrays returns no bool
+    try:
         return first == second
-    return False
+    except Exception:  # for example, == of arrays returns no bool
+        return False

@@ -83,7 +83,7 @@ class StateType:
                 try:
                     if BYTES_MEMBER.encode() in text:
                         return self._codec.decode(json.loads(text), {})
-                    return self._adapter.validate_json(text)
+                    return self._adapter.validator.validate_json(text)
                 except ValidationError as error:
                     text = _without_forbidden(text, error)
         except ValidationError as error:
@@ -94,7 +94,8 @@ class StateType:
     def encode(self, state: Any) -> Fields:
         try:
             try:
-                plain = self._adapter.dump_python(state, mode="json", by_alias=True, round_trip=True, warnings=False)
+                dump = self._adapter.serializer.to_python  # `dump_python` would pass a dozen more options
+                plain = dump(state, mode="json", by_alias=True, round_trip=True, warnings=False)
                 return self._encode_members(plain)
             except ValueError:
                 return self._encode_members(self._codec.encode(state, must_be_valid=True).json)

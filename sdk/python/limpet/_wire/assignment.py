@@ -1,6 +1,7 @@
 """Everything that a worker sends about one attempt of a method: its start, its text and its end."""
 
 import asyncio
+import functools
 import itertools
 import math
 import time
@@ -18,6 +19,9 @@ from limpet._wire.thread import spawn
 
 # Nodes accept a completion without a start, so most attempts need only one report.
 _START_DELAY_SECONDS = 0.02
+# In a busy worker, short attempts wait for the user's loop. Reports of their starts would only add to the load.
+_QUEUED_START_DELAY_SECONDS = 0.2
+_MIN_TIMER_SECONDS = 0.005  # starts that are due at nearly the same time share a message
 _BATCH_BYTES = 12_000
 _CHUNK_BYTES = 14  # without the text
 _BATCH_CHUNKS = 1000
@@ -28,35 +32,44 @@ class DelayedStarts:
 
     def __init__(self, link: Link) -> None:
         self._link = link
-        self._due: dict[Assignment, float] = {}  # the earliest first
-        self._has_timer = False
+        self._unreported: dict[Assignment, None] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_check_planned = False
+        self._has_new = False  # since the latest check
 
     def add(self, assignment: "Assignment") -> None:
-        self._due[assignment] = time.monotonic() + _START_DELAY_SECONDS
-        if not self._has_timer:
-            self._has_timer = True
-            asyncio.get_running_loop().call_later(_START_DELAY_SECONDS, self._report_due)
+        """Unlike the other methods, it can be called from any thread."""
+        self._unreported[assignment], self._has_new = None, True
+        if not self._is_check_planned:
+            self._is_check_planned = True
+            self._link.post(self._report_due)
 
     def discard(self, assignment: "Assignment") -> None:
-        self._due.pop(assignment, None)
+        self._unreported.pop(assignment, None)
 
     def report_now(self, assignment: "Assignment") -> None:
         """Does nothing if the start was reported or discarded before."""
-        if self._due.pop(assignment, None) is not None:
+        if assignment in self._unreported:
+            del self._unreported[assignment]
             self._link.send_report(assignment.action, STARTED)
 
     def _report_due(self) -> None:
-        now = time.monotonic()
-        for assignment, due in list(self._due.items()):
-            if due > now:
-                asyncio.get_running_loop().call_later(due - now, self._report_due)
-                return
-            self.report_now(assignment)
-        self._has_timer = False
+        if self._timer:
+            self._timer.cancel()
+        self._is_check_planned = False
+        now, delay = time.monotonic(), _START_DELAY_SECONDS  # a queued attempt can begin at any moment
+        for assignment in self._unreported.copy():
+            if assignment.start_due <= now:
+                self.report_now(assignment)
+            else:
+                delay = min(delay, assignment.start_due - now)
+        if self._unreported or self._has_new:  # a timer costs less than a wake-up by the next `add`
+            self._is_check_planned, self._has_new = True, False
+            self._timer = asyncio.get_running_loop().call_later(max(delay, _MIN_TIMER_SECONDS), self._report_due)
 
 
 class Assignment:
-    """The thread of the connections creates it. `add_text` and `finish` are for the thread of the method."""
+    """Any thread can create it. `flush` is for the thread of the connections, and the rest for the user's loop."""
 
     def __init__(self, link: Link, starts: DelayedStarts, action: Message) -> None:
         self.action = action
@@ -64,13 +77,18 @@ class Assignment:
         self.text_error = ""  # why the cluster has refused text
         self.next_index = itertools.count().__next__
         self.times = CallTimes()
+        self.start_due = time.monotonic() + _QUEUED_START_DELAY_SECONDS  # the time for the report of the start
         self._link = link
         self._starts = starts
         self._unsent: deque[tuple[int, str, bool]] = deque()
         self._sender: asyncio.Task[None] | None = None
-        self._has_reported: asyncio.Event | None = None  # only commits need it
+        self._reported: asyncio.Future[None] | None = None  # only commits need it
         self._has_batches = True  # nodes of release 0.1.0 accept only single chunks
         starts.add(self)
+
+    def begin(self) -> None:
+        """Notes that the user's loop has begun to execute the attempt."""
+        self.start_due = min(self.start_due, time.monotonic() + _START_DELAY_SECONDS)
 
     def add_text(self, text: str, is_json: bool) -> None:
         self._unsent.append((self.next_index(), text, is_json))
@@ -84,6 +102,7 @@ class Assignment:
 
     def finish(self, kind: int | None, payload: str = "", commit: dict[str, Any] | None = None, **fields: Any) -> None:
         """Reports the end after all text. Without a kind, the attempt has been cancelled, and needs no report."""
+        self.start_due = math.inf
         self._link.post(self._end, kind, payload, commit, fields)
 
     def report_waiter(self) -> Callable[[], Coroutine[Any, Any, Any]]:
@@ -91,19 +110,19 @@ class Assignment:
 
         The function keeps no input alive.
         """
-        self._has_reported = self._has_reported or asyncio.Event()
-        return self._has_reported.wait
+        self._reported = self._reported or asyncio.Future(loop=self._link.loop)
+        return functools.partial(asyncio.wait, (self._reported,))
 
     def _end(self, kind: int | None, payload: str, commit: dict[str, Any] | None, fields: dict[str, Any]) -> None:
         if kind == FAILED:
             self._starts.report_now(self)
         self._starts.discard(self)
         if kind == COMPLETED and not (self._unsent or self._sender or self.text_error):
-            sent = self._link.send_report(self.action, kind, payload, self.times.as_header(), commit)
-        else:
-            sent = self._link.send_later(self._report_after_text(kind, payload, commit, fields))
-        if has_reported := self._has_reported:
-            sent.add_done_callback(lambda _: has_reported.set())
+            self._link.send_report(self.action, kind, payload, self.times.as_header(), commit, self._reported)
+            return
+        sending = self._link.send_later(self._report_after_text(kind, payload, commit, fields))
+        if reported := self._reported:
+            sending.add_done_callback(lambda _: reported.set_result(None))
 
     async def _report_after_text(
         self, kind: int | None, payload: str, commit: dict[str, Any] | None, fields: dict[str, Any]

@@ -87,12 +87,16 @@ class CallStream:
         if self._frame_bytes + len(request) > _MAX_FRAME_BYTES:
             self._send_frame()
         if not self._frame_bytes:
-            asyncio.get_running_loop().call_soon(self._send_frame)
+            self._connection.call_before_write(self._send_frame)
         times = times if self._accepts_text else ""  # older nodes would log a warning about the unknown field
         number = next(self._ids)
         self._frame.calls.add(id=number, kind=kind, request=request, incarnation=incarnation, call_times=times)
         self._frame_bytes += len(request) + len(times) + _ENVELOPE_BYTES
         self._open_calls[number] = time.monotonic(), on_outcome
+
+    def _deliver_frame(self, frame: bytes) -> None:
+        for answer in rpc("StreamCalls").response.FromString(frame).answers:
+            self._deliver(answer)
 
     def _deliver(self, answer: Message) -> None:
         if (call := self._open_calls.pop(answer.id, None)) is None:
@@ -102,7 +106,7 @@ class CallStream:
             status = message_type("Status").FromString(answer.status)
             on_outcome(RpcError(status.code, status.message))
             return
-        for warning in answer.warnings:  # an exception in the program's log handler must not end `_run`
+        for warning in answer.warnings:  # an exception in the program's log handler must not end the connection
             asyncio.get_running_loop().call_soon(_log.warn_once, warning)
         on_outcome(answer)
 
@@ -117,9 +121,9 @@ class CallStream:
             stream = await self._connection.start(method.path)
             self._accepts_text = method.response.FromString(await stream.receive()).accepts_text
             self._stream = stream
-            while True:
-                for answer in method.response.FromString(await stream.receive()).answers:
-                    self._deliver(answer)
+            stream.on_message = self._deliver_frame
+            while True:  # reads the messages that have arrived before, and then waits for the end
+                self._deliver_frame(await stream.receive())
         except RpcError as error:
             self._open_at = time.monotonic() + (60 if error.code == Code.UNIMPLEMENTED else 1)
             self._stream, calls, self._open_calls = None, self._open_calls, {}

@@ -89,6 +89,7 @@ class Stream:
         self.has_large_message = False
         self.warnings: list[str] = []
         self.on_open: Callable[[], object] | None = None  # called when the node has accepted the call
+        self.on_message: Callable[[bytes], object] | None = None  # if set, it gets new messages instead of `receive`
         self.is_paced = False  # if true, unread messages use up the stream's window, which then stops the node
         self.withheld_bytes = 0  # of that window
         self._connection = connection
@@ -135,10 +136,11 @@ class Stream:
             self._connection.progress_at = now
         buffer += data
         while len(buffer) >= (end := _PREFIX_BYTES + int.from_bytes(buffer[1:_PREFIX_BYTES], "big")):
-            self._messages.append(bytes(buffer[_PREFIX_BYTES:end]))
+            (self.on_message or self._messages.append)(bytes(buffer[_PREFIX_BYTES:end]))
             del buffer[:end]
             self._incomplete_since = now
-        self._changed.set()
+        if not self.on_message:
+            self._changed.set()
 
     def add_headers(self, headers: Sequence[tuple[bytes, bytes]]) -> None:
         self.warnings += [value.decode(errors="replace") for name, value in headers if name == b"limpet-warning"]
@@ -198,6 +200,7 @@ class Connection(asyncio.Protocol):
         self._is_greeted = False
         self._changed = asyncio.Event()  # set when the node greets, and when a stream or the connection ends
         self._is_write_planned = False
+        self._before_write: list[Callable[[], object]] = []
 
     @classmethod
     async def open(cls, endpoint: Endpoint, token: str, tls: ssl.SSLContext | None, server_name: str) -> "Connection":
@@ -247,6 +250,11 @@ class Connection(asyncio.Protocol):
         if stream not in self._blocked:
             self._senders[stream] = None
             self._plan_write()
+
+    def call_before_write(self, function: Callable[[], object]) -> None:
+        """Like `call_soon`, but the messages that the function sends need no further turn of the loop."""
+        self._before_write.append(function)
+        self._plan_write()
 
     def return_window(self, stream: Stream) -> None:
         """Lets the node send as many bytes as were withheld from a paced stream."""
@@ -315,7 +323,8 @@ class Connection(asyncio.Protocol):
             self._blocked.clear()
         except h2.exceptions.ProtocolError as error:
             self.close(f"the connection has ended: {error}")
-        self._plan_write()
+        if not self._is_write_planned:
+            self._write()
 
     def _handle(self, event: Any) -> None:
         stream = self._streams.get(getattr(event, "stream_id", 0))
@@ -367,6 +376,8 @@ class Connection(asyncio.Protocol):
             asyncio.get_running_loop().call_soon(self._write)
 
     def _write(self) -> None:
+        while self._before_write:
+            self._before_write.pop()()
         self._is_write_planned = False
         if self.closed.is_set():
             return

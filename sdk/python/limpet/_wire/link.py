@@ -5,6 +5,7 @@ import base64
 import contextlib
 import math
 import platform
+import threading
 import time
 import uuid
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
@@ -81,7 +82,8 @@ class Link:
         self.companion = Companion(settings, self.incarnation)
         self.is_listening = False
         self.drain_answered_at = 0.0  # by time.monotonic
-        self.post = Mailbox(wire_loop()).post
+        self.loop = wire_loop()
+        self.post = Mailbox(self.loop).post
         self.waits = Waits(lambda waits: self.call("ReportWaits", 0, waits=waits))
         self._settings = settings
         self._definitions: Sequence[Registration] = ()
@@ -114,15 +116,20 @@ class Link:
             raise RpcError(error.code, f"classes with {features} need newer nodes: {error.detail}") from None
 
     async def serve(self, offer: Offer, on_open: Callable[[], object], on_action: Callable[[Message], object]) -> None:
-        """Registers the worker, and receives its assignments. It returns only by raising the cluster's refusal."""
+        """Registers the worker, and receives its assignments. It returns only by raising the cluster's refusal.
+
+        `on_action` runs in the listener's thread, for one action at a time.
+        """
+        receiving = threading.Lock()  # the thread of an earlier stream may still be running
 
         def opened() -> None:
             self.is_listening = True
             on_open()
 
         def received(action: Message) -> None:
-            if action.action_type == CANCEL or self._is_new(action):
-                on_action(action)
+            with receiving:
+                if action.action_type == CANCEL or self._is_new(action):
+                    on_action(action)
 
         async def listen_at(connection: Connection) -> None:
             try:
@@ -150,9 +157,15 @@ class Link:
         return task
 
     def send_report(
-        self, action: Message, kind: int, payload: str = "", times: str = "", commit: dict[str, Any] | None = None
+        self,
+        action: Message,
+        kind: int,
+        payload: str = "",
+        times: str = "",
+        commit: dict[str, Any] | None = None,
+        future: asyncio.Future[None] | None = None,
     ) -> asyncio.Future[None]:
-        """Reports a start or a completion. The future ends when a node has accepted or refused the report.
+        """Reports a start or a completion. The given or a new future ends when a node has accepted or refused it.
 
         Only a report whose first try fails gets a task, which repeats it and handles a refusal.
         """
@@ -162,7 +175,7 @@ class Link:
             call_kind, request = Kind.COMMIT, _encode_commit(action, payload, commit)
         if len(request) > _SLOW_REPORT_BYTES:
             self.send_report(action, STARTED)
-        self._unsent.add(sent := asyncio.get_running_loop().create_future())
+        self._unsent.add(sent := future or asyncio.get_running_loop().create_future())
 
         def finish(_: object = None) -> None:
             self._unsent.discard(sent)

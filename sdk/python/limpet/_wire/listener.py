@@ -52,7 +52,7 @@ async def listen(
 ) -> None:
     """Receives the assignments of a worker, given as its ID and its incarnation, at the node of a connection.
 
-    It always raises `RpcError`, when the stream or that connection has ended.
+    It always raises `RpcError`, when the stream or that connection has ended. `on_action` can run in another thread.
     """
     listening = asyncio.create_task(_Listener(connection, settings, worker, on_open, on_action).run())
     closed = asyncio.create_task(connection.closed.wait())
@@ -105,7 +105,7 @@ class _Listener:
                 stream.initial_metadata()  # grpcio also returns from it just before it reports a refusal
                 mailbox.post(loop.call_later, _REFUSAL_SECONDS, lambda: failure.done() or self._on_open())
                 for data in stream:
-                    mailbox.post(self._on_action, method.response.FromString(data))
+                    self._on_action(method.response.FromString(data))
             except grpc.RpcError:
                 code = stream.code().value[0]
                 is_reset = code in (Code.INTERNAL, Code.UNKNOWN)  # gRPC's codes for a stream that a proxy has ended
