@@ -18,6 +18,10 @@ import type {
   PutStepResponse,
 } from './wire/generated.js';
 
+export function throwIfAborted(task: Task): void {
+  if (task.isAborted !== false) task.signal.throwIfAborted();
+}
+
 /** FencedKey is a key with the fence of one stay at a worker. */
 export interface FencedKey {
   readonly key: string;
@@ -30,6 +34,8 @@ export interface Task extends FencedKey {
   /** Only the call of a timer has it. It is the same in all tries of the timer. */
   readonly callId?: string | undefined;
   readonly signal: AbortSignal;
+  /** Like `signal.aborted`. A real worker creates the signal only at its first use, because that is slow in Node.js 20. */
+  readonly isAborted?: boolean;
   /** The user in the ticket that has started the call. */
   readonly user?: string | undefined;
   /** The SDK's context. It is missing in tests without a cluster, and in a save without a free run. */

@@ -49,10 +49,9 @@ export class Attempt implements Task {
   store: TaskStore | undefined;
   freedVersion: string | undefined;
   readonly runId: string;
-  readonly controller = new AbortController();
-  readonly signal = this.controller.signal;
   readonly assignment: Assignment;
   #context: Context<unknown> | undefined;
+  #controller: AbortController | undefined;
   #unconfirmed = 0;
 
   constructor(
@@ -61,7 +60,20 @@ export class Attempt implements Task {
     readonly handler: Handler,
   ) {
     this.runId = action.workflowRunId;
-    this.assignment = new Assignment(executor.link, action, this.signal);
+    this.assignment = new Assignment(executor.link, action, this);
+  }
+
+  get controller(): AbortController {
+    this.#controller ??= new AbortController();
+    return this.#controller;
+  }
+
+  get signal(): AbortSignal {
+    return this.controller.signal;
+  }
+
+  get isAborted(): boolean {
+    return this.#controller?.signal.aborted ?? false;
   }
 
   get context(): Context<unknown> {
@@ -222,7 +234,7 @@ export class Executor {
     this.running++;
     try {
       const eventPayload = attempt.encodeOutput(await this.#run(attempt));
-      assignment.finish(attempt.signal.aborted ? undefined : { eventType: reportTypes.completed, eventPayload });
+      assignment.finish(attempt.isAborted ? undefined : { eventType: reportTypes.completed, eventPayload });
     } catch (error) {
       if (attempt.signal.aborted) assignment.finish();
       else this.reportFailure(attempt, cancellations.has(error as object) ? new Error(staleCancellation) : error);
@@ -249,8 +261,8 @@ export class Executor {
     const version = metadata['limpet.pin.version'];
     if (!method) attempt.freedVersion = version;
     else if (version !== undefined) {
-      const { signal, assignment } = attempt;
-      const load = () => untilAborted(this.link.loadState(action.taskRunExternalId, signal), [signal]);
+      const { assignment } = attempt;
+      const load = () => untilAborted(this.link.loadState(action.taskRunExternalId, attempt.signal), [attempt.signal]);
       const cursor = metadata['limpet.pin.cursor'] ?? '';
       attempt.store = { version, cursor, load, attach: (commit) => assignment.attach(commit) };
     }

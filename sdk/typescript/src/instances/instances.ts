@@ -2,7 +2,7 @@ import { type Log, warnOnce } from '../base/log.js';
 import type { Envelope } from '../base/values.js';
 import { untilAborted } from '../base/waiting.js';
 import { type Definition, type Method, titleOf } from '../definition.js';
-import type { Task } from '../scope.js';
+import { type Task, throwIfAborted } from '../scope.js';
 import { type Stateful, withText } from '../stateful.js';
 import { parseArgument } from '../validation.js';
 import { Entries, type Entry } from './entries.js';
@@ -99,11 +99,11 @@ export class Instances {
 
   #callInTurn(method: Method, input: Envelope, task: Task): Promise<Envelope> {
     return this.#entries.inTurn(task, 'call', async () => {
-      task.signal.throwIfAborted();
+      throwIfAborted(task);
       const argument = await parseArgument(method, input);
       const entry = await this.#prepareEntry(task, method);
       const instance = entry.instance ?? (await this.#hooks.load(entry, task));
-      task.signal.throwIfAborted();
+      throwIfAborted(task);
       if (entry.state && this.isReloadDue?.(instance, ++entry.calls)) await this.#stored.reloadState(entry, task);
       if (entry.state) return { output: await this.#stored.callAndCommit(entry, entry.state, task, method, argument) };
       const invoke = () => this.#hooks.runMethod(entry, task, method, argument);
@@ -123,7 +123,7 @@ export class Instances {
         if (recorded) return recorded;
         const output = await invoke();
         await task.checkCompletion?.(output);
-        task.signal.throwIfAborted();
+        throwIfAborted(task);
         instance.lastCall = JSON.stringify({ run_id: task.runId, output });
         await this.#hooks.save(entry, task);
         return { output };
@@ -207,7 +207,7 @@ export class Instances {
       this.#shared.interrupt(task.key, (call) => this.#fences.ofTask(call.task) <= this.#fences.ofTask(task));
     if (!task.signal.aborted) interruptShared();
     return this.#entries.inTurn(task, 'free', async () => {
-      task.signal.throwIfAborted();
+      throwIfAborted(task);
       const [entry, fence] = [this.#entries.get(task.key), this.#fences.ofTask(task)];
       if (entry && entry.fence > fence) return;
       const leave = async (why: string) => {

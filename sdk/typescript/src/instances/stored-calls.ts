@@ -4,7 +4,7 @@ import { timed } from '../base/times.js';
 import { untilAborted } from '../base/waiting.js';
 import { type Definition, type Method, titleOf } from '../definition.js';
 import { messageOf } from '../errors.js';
-import { storeOf, type Task } from '../scope.js';
+import { storeOf, type Task, throwIfAborted } from '../scope.js';
 import { KeyState, type LoadedState } from '../state/key-state.js';
 import type { StateType } from '../state/state-type.js';
 import type { Stateful } from '../stateful.js';
@@ -86,7 +86,7 @@ export class StoredCalls {
             throw new TypeError(`the timer ${show(name)} can't make its call: ${messageOf(error)}`);
           }));
       }
-      task.signal.throwIfAborted();
+      throwIfAborted(task);
       const commit = timed(task.times, 'save', () => state.endCall((this.definition.keepSeconds ?? 0) * 1000));
       state.reported = storeOf(task, this.definition).attach(commit);
       return output;

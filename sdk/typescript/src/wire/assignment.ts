@@ -33,8 +33,12 @@ export class Assignment {
   constructor(
     private readonly link: Link,
     readonly action: AssignedAction,
-    readonly signal: AbortSignal,
+    private readonly attempt: { readonly signal: AbortSignal },
   ) {}
+
+  get signal(): AbortSignal {
+    return this.attempt.signal;
+  }
 
   takeIndex(): number {
     return this.#nextIndex++;
