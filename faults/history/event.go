@@ -96,9 +96,11 @@ const (
 	NodeStop Kind = "node.stop"
 	// Leader records that Node was elected for Term.
 	Leader Kind = "node.leader"
-	// Proposed records that Node was the first node to write the log entry with Index and Term. So it is the leader
-	// that created the entry.
+	// Proposed records that Node has created the log entry with Index and Term.
 	Proposed Kind = "node.proposed"
+	// WriteInterrupted records that the fault Cause hits the leader Node while it writes the entry with Index and Term. A
+	// follower has stored the entry already.
+	WriteInterrupted Kind = "node.write-interrupted"
 	// Restored records that Node replaced its state with a snapshot.
 	Restored Kind = "node.restored"
 	// Hash records the hash of Node's state after the log entry Index, or at the sequence number Seq.

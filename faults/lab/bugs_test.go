@@ -31,6 +31,8 @@ var (
 var scenariosByBug = map[string][]string{
 	"ack-before-commit":            {"leaders-deposed", "disk-stalls"},
 	"assign-uncommitted":           {"leaders-deposed", "disk-stalls"},
+	"commit-sent-ahead":            {"writes-interrupted"},
+	"leader-counts-before-sync":    {"writes-interrupted"},
 	"restore-forgets-pins":         {"snapshot-install"},
 	"restore-resets-epochs":        {"worker-and-leader-die"},
 	"wall-clock":                   {"clock-jumps"},

@@ -59,6 +59,7 @@ func Scenarios() []Scenario {
 		{Name: "frozen-while-rolling", Workers: 20, run: freezeWorkersDuringRestarts, About: "Freezes workers while the nodes restart. Each new leader gives their leases the full time."},
 		{Name: "disk-forgotten", Workers: 20, run: forgetDiskInOutage, About: "Restarts a node with an empty disk beside a node that is behind. They wait for the node that has all runs."},
 		{Name: "disk-stalls", Workers: 20, run: blockLeaderDisk, About: "Blocks writes to the leader's disk. Another node becomes the leader."},
+		{Name: "writes-interrupted", Workers: 10, needsNetwork: true, withoutClients: true, run: interruptWrites, About: "Interrupts the leader's write of an entry that a follower has stored: by power losses, a disk error, a hand-over and an election."},
 
 		{Name: "kill", Times: 50, measure: loseKilledWorkers, About: "Measures how fast another worker starts the task of a killed worker."},
 		{Name: "freeze", Times: 50, measure: loseFrozenWorkers, About: "Measures how fast another worker starts the task of a frozen worker."},

@@ -55,7 +55,13 @@ func (j journaledLog) StoreLogs(logs []*raft.Log) error {
 	for _, l := range logs {
 		j.disk.onWrite(l)
 	}
-	return j.Store.StoreLogs(logs)
+	err := j.Store.StoreLogs(logs)
+	if err == nil || j.disk.isClosed() {
+		for _, l := range logs {
+			j.disk.onWriteEnd(l, err == nil)
+		}
+	}
+	return err
 }
 
 // journalFile is a file in memory. After a crash, it contains only data that was synced.

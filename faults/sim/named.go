@@ -276,6 +276,12 @@ func diskPlans() []Named {
 			{At: 20 * s, For: s, Operation: ForgetDisk, Targets: []string{"n1"}},
 			{At: 20500 * time.Millisecond, For: s, Operation: NewAddresses, Targets: []string{"n1"}},
 		}},
+		{"leader-loses-entries-sent-ahead", []Step{
+			interruption(ByDiskError, 2*s, 7*s), interruption(ByWriteDeadline, 15*s, 7*s), interruption(ByPowerLoss, 30*s, 7*s),
+		}},
+		{"leader-changes-during-its-write", []Step{
+			interruption(ByHandOver, 2*s, s), interruption(ByElection, 8*s, 4*s), interruption(ByPowerLossOfAll, 20*s, 7*s),
+		}},
 		{"disks-fickle", []Step{
 			{At: 3 * s, For: 11 * s, Operation: FlakyDisk, Targets: []string{"n1"}, Amount: 1},
 			{At: 5 * s, For: 1500 * time.Millisecond, Operation: IsolateLeader},
@@ -340,6 +346,9 @@ func (n Named) Plan(seed uint64) *Plan {
 		}
 		if s.Operation == Upgrade { // it comes after the step that uses the class
 			p.OldLevel, p.Steps, p.Length = feature.ValuesOnDisk.Level()-1, slices.Clone(n.Steps), 0
+		}
+		if s.Operation == InterruptWrite { // its time For begins after the write
+			p.DiskDelay, p.Length = 2*time.Millisecond, max(p.Length, s.At+s.For+4*time.Second)
 		}
 		if s.Operation == UseBranches { // only workers with an SDK execute them
 			p.Workers[0].SDK, p.Workers[1].SDK = "python", "typescript"

@@ -39,9 +39,11 @@ type observer struct {
 
 	mu         sync.Mutex
 	clocks     map[string]clockError
-	wallReads  map[wallKey]time.Duration // time at which a node read its wall clock
-	proposers  map[[2]uint64]string      // {index, term} -> node that wrote the entry first
-	termStarts map[uint64]time.Duration  // term -> time of its first entry
+	wallReads  map[wallKey]time.Duration  // time at which a node read its wall clock
+	proposers  map[[2]uint64]string       // {index, term} -> node that created the entry
+	writes     map[[2]uint64]*entryWrites // by {index, term}
+	lastStored map[string][2]uint64       // node -> {index, term} of the entry that it stored last
+	termStarts map[uint64]time.Duration   // term -> time of its first entry
 	// dutiesStart is the time at which a leader last wrote a barrier, the log entry with which it begins its duties,
 	// such as ending leases.
 	dutiesStart time.Duration
@@ -77,7 +79,7 @@ func newObserver(rec *history.Recorder, lease cluster.LeaseConfig, fail func(for
 		rec: rec, clocks: map[string]clockError{}, wallReads: map[wallKey]time.Duration{}, proposers: map[[2]uint64]string{},
 		termStarts: map[uint64]time.Duration{}, indexes: map[string]uint64{}, leaseHistory: newLeaseHistory(), leaseChanges: map[string]time.Duration{}, timesByInstant: map[state.Instant]time.Duration{},
 		lossCauses: map[state.WorkerID]cause.Lease{}, lastSeen: newLastSeen(), commands: map[string]int{}, unchecked: map[string]bool{}, fail: fail, lease: lease,
-		drainsAtGrace: map[state.KeyID]state.Instant{},
+		drainsAtGrace: map[state.KeyID]state.Instant{}, writes: map[[2]uint64]*entryWrites{}, lastStored: map[string][2]uint64{},
 	}
 }
 
@@ -89,16 +91,28 @@ func (t *observer) markSlowDisks() {
 	t.slowUntil = t.rec.Since(time.Now())
 }
 
-// recordWrite records that a node begins to write an entry to its disk. The first node that writes an entry is the
+// recordWrite records that a node begins to write an entry to its disk. The first node that writes an entry is usually the
 // leader that proposed it.
 func (t *observer) recordWrite(node string, l *raft.Log) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	key := [2]uint64{l.Index, l.Term}
-	if t.proposers[key] != "" {
-		return
+	if t.proposers[key] == "" {
+		proposer := node
+		// A follower is first if a command was sent ahead while the leader's disk was busy. The entry isn't new then.
+		if previous := t.proposers[[2]uint64{l.Index - 1, l.Term}]; previous != "" && l.Type == raft.LogCommand && time.Since(l.AppendedAt) > 0 {
+			proposer = previous
+		}
+		t.proposers[key], t.writes[key] = proposer, &entryWrites{}
+		t.recordProposal(proposer, l)
 	}
-	t.proposers[key] = node
+	if writes := t.writes[key]; node != t.proposers[key] && len(writes.storedBy) == 0 {
+		writes.isSentAhead = true
+	}
+}
+
+// recordProposal records that a leader has created an entry. The caller must hold mu.
+func (t *observer) recordProposal(node string, l *raft.Log) {
 	if l.Type == raft.LogBarrier {
 		t.dutiesStart = t.rec.Since(time.Now())
 		t.ledAt = t.dutiesStart

@@ -29,6 +29,8 @@ type Plan struct {
 	// SDKClients maps the host of a client to the name of the published SDK that the client uses. Other clients use no
 	// SDK.
 	SDKClients map[string]string
+	// DiskDelay is the shortest time of a write to any disk. It doesn't count as a fault.
+	DiskDelay time.Duration
 	// Length is the time from the start of the script until all faults end.
 	Length time.Duration
 	// OnApplied is called once for each log entry, in order, with the state after it. It can be nil.
@@ -156,6 +158,7 @@ const (
 	SlowDisk       Operation = "slow-disk"       // delay the writes of Targets[0]
 	FullDisk       Operation = "full-disk"       // fail the writes of Targets[0]
 	FlakyDisk      Operation = "flaky-disk"      // fail a third of the writes of Targets[0], half of them after writing the data; Amount is the random seed
+	InterruptWrite Operation = "interrupt-write" // interrupt a write of the leader by Targets[0], such as ByPowerLoss; needs a DiskDelay
 	SlowApply      Operation = "slow-apply"      // Targets[0] needs the time Amount to apply an entry
 	ClockJump      Operation = "clock-jump"      // set the wall clock of Targets[0] wrong by Amount
 	ClockDrift     Operation = "clock-drift"     // the wall clock of Targets[0] gains Amount in each second
@@ -198,6 +201,9 @@ func (p *Plan) String() string {
 	for _, host := range slices.Sorted(maps.Keys(p.SDKClients)) {
 		b.WriteString(" " + host + ":" + p.SDKClients[host])
 	}
+	if p.DiskDelay > 0 {
+		fmt.Fprintf(&b, ", writes take %v", p.DiskDelay)
+	}
 	b.WriteByte('\n')
 	for _, s := range p.Steps {
 		b.WriteString(s.String())
@@ -225,6 +231,7 @@ func NewPlan(seed uint64) *Plan {
 	randomizer{rand.New(rand.NewPCG(seed, 11))}.addErasure(p)     //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 12))}.addParking(p)     //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 13))}.addStoredLists(p) //nolint:gosec // repeatable on purpose
+	randomizer{rand.New(rand.NewPCG(seed, 14))}.addSlowDisks(p)   //nolint:gosec // repeatable on purpose
 	p.Sort()
 	return p
 }

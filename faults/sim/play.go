@@ -203,6 +203,8 @@ func (w *world) fault(s Step) (begin, end func()) {
 		return crash(w.otherNodes()...)
 	case CrashLeader:
 		return withLeader(func(l string) (func(), func()) { return crash(l) })
+	case InterruptWrite:
+		return withLeader(func(l string) (func(), func()) { return w.interruptWrite(l, s.Targets[0]) })
 	case ForgetDisk:
 		return func() { w.forgetDisk(s.Targets[0]) }, func() { w.startNode(s.Targets[0]) }
 	case Restart:
@@ -217,13 +219,7 @@ func (w *world) fault(s Step) (begin, end func()) {
 // nodeFault returns functions that begin and end a fault of a single running node.
 func (w *world) nodeFault(s Step) (begin, end func()) {
 	setFault := func(t diskFault) func() {
-		return func() {
-			w.observer.markSlowDisks()
-			w.mu.Lock()
-			d := w.disks[s.Targets[0]]
-			w.mu.Unlock()
-			d.setFault(t)
-		}
+		return func() { w.setDiskFault(s.Targets[0], t) }
 	}
 	repair := setFault(diskFault{})
 	repairAndStart := func() {
@@ -261,6 +257,14 @@ func (w *world) nodeFault(s Step) (begin, end func()) {
 		w.fail("the script has an unknown step %q", s.Operation)
 		return nil, nil
 	}
+}
+
+func (w *world) setDiskFault(node string, fault diskFault) {
+	w.observer.markSlowDisks()
+	w.mu.Lock()
+	d := w.disks[node]
+	w.mu.Unlock()
+	d.setFault(fault)
 }
 
 // otherHosts returns all hosts that are not nodes.

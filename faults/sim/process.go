@@ -127,6 +127,8 @@ func (w *world) startNodeProcess(name string) error {
 	p.ctx, p.cancel = context.WithCancel(w.ctx)
 	w.observer.recordStart(name)
 	p.disk = d.open(func(l *raft.Log) { w.observer.recordWrite(name, l) })
+	p.disk.onWriteEnd = func(l *raft.Log, isStored bool) { w.observer.recordWriteEnd(name, l, isStored) }
+	p.disk.minDelay = w.plan.DiskDelay
 	p.disk.crashSeed = w.plan.Seed + uint64(w.recorder.Since(time.Now()).Milliseconds())
 	sink := &hubSink{ready: make(chan struct{}), restored: func() { w.observer.recordRestore(name) }}
 	cfg := w.nodeConfig(p)

@@ -30,6 +30,9 @@ type Outcome struct {
 	History    history.History
 	// Commands counts the commands in the log by kind.
 	Commands map[string]int
+	// SentAhead counts the entries that a follower began to write before the leader had stored them. LostByLeader counts
+	// how many of these entries the leader lost in a crash.
+	SentAhead, LostByLeader int
 	// VirtualDuration is the duration of the scenario in virtual time.
 	VirtualDuration time.Duration
 }
@@ -45,6 +48,7 @@ func Play(p *Plan, log io.Writer) *Outcome {
 	w.runPlan()
 	h := w.recorder.History()
 	o := &Outcome{History: h, Commands: w.observer.commands, VirtualDuration: time.Since(begin), Violations: check.Run(h)}
+	o.SentAhead, o.LostByLeader = w.observer.countSentAhead()
 	if o.Violations == nil {
 		o.Violations = check.Late(check.MaxDelayInSimulation)(h)
 	}

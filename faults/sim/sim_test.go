@@ -120,6 +120,7 @@ func TestNamedScenarios(t *testing.T) {
 				if out.Failed() {
 					reportOutcome(t, p, out)
 				}
+				checkInterruptedWrites(t, n.Steps, out.History)
 				finals := 0
 				for _, e := range out.History {
 					if e.Kind == history.RunFinal {
@@ -221,6 +222,8 @@ func (c *eventCounts) count(out *sim.Outcome) {
 	for kind, n := range out.Commands {
 		c.commands[kind] += n
 	}
+	c.counts["entries sent ahead"] += out.SentAhead
+	c.counts["entries sent ahead, and lost in a crash of the leader"] += out.LostByLeader
 	for what, n := range storedCases(out.History) {
 		c.counts["stored class: "+what] += n
 	}
@@ -233,6 +236,10 @@ func (c *eventCounts) count(out *sim.Outcome) {
 			c.counts["fault "+e.Cause]++
 		case e.Kind == history.Lease && e.Status == history.LeaseLost:
 			c.counts["leases lost"]++
+		case e.Kind == history.WriteInterrupted:
+			c.counts["write interrupted by "+e.Cause]++
+		case e.Kind == history.Proposed:
+			c.counts["entries"]++
 		case e.Kind == history.Pinned:
 			c.counts["pin "+e.Cause]++
 		case e.Kind == history.KeyUnbound:

@@ -34,7 +34,7 @@ type disk struct {
 // diskFault describes the current fault of a disk.
 type diskFault struct {
 	delay time.Duration // time that each write takes
-	full  bool          // every write fails
+	full  bool          // every write fails, including the current one
 	// flaky, if not nil, decides randomly whether a write fails. In half of these cases, the data is written although
 	// the write fails. This happens on real disks if only the last sync of a write fails.
 	flaky *rand.Rand
@@ -50,7 +50,7 @@ func (d *disk) open(onWrite func(*raft.Log)) *openDisk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.accessEnded = make(chan struct{})
-	return &openDisk{disk: d, values: d.values, accessEnded: d.accessEnded, onWrite: onWrite}
+	return &openDisk{disk: d, values: d.values, accessEnded: d.accessEnded, onWrite: onWrite, onWriteEnd: func(*raft.Log, bool) {}}
 }
 
 // endAccess ends the access of the process to the disk, so that nothing is stored that the process writes later. If
@@ -83,8 +83,10 @@ type openDisk struct {
 	values            *valueFiles // after endAccess, they no longer belong to the disk
 	crashSeed         uint64      // determines which unsynced values endAccess keeps
 	accessEnded       chan struct{}
-	onWrite           func(*raft.Log) // called when the write of an entry begins
-	closed            bool            // guarded by disk.mu
+	onWrite           func(*raft.Log)                  // called when the write of an entry begins
+	onWriteEnd        func(l *raft.Log, isStored bool) // called when an entry is stored, or lost in a crash
+	minDelay          time.Duration                    // shortest time of a write
+	closed            bool                             // guarded by disk.mu
 	keepsCurrentWrite bool
 }
 
@@ -155,7 +157,7 @@ func (o *openDisk) write(do func() error, logs ...*raft.Log) error {
 	for _, l := range logs {
 		o.onWrite(l)
 	}
-	if delay > 0 {
+	if delay = max(delay, o.minDelay); delay > 0 {
 		timer := time.NewTimer(delay)
 		defer timer.Stop()
 		select {
@@ -166,7 +168,7 @@ func (o *openDisk) write(do func() error, logs ...*raft.Log) error {
 	// Hold the lock during the write, so that the next process reads all of its data or none.
 	o.disk.mu.Lock()
 	defer o.disk.mu.Unlock()
-	if o.closed && !o.keepsCurrentWrite {
+	if isLost := o.closed && !o.keepsCurrentWrite; isLost || o.disk.fault.full {
 		return errDiskFull
 	}
 	if err := do(); err != nil || !after {
