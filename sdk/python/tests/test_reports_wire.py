@@ -185,21 +185,25 @@ async def test_only_slow_and_failed_attempts_report_their_start(node: Node, sett
     link.nodes.close()
 
 
-async def test_wait_for_the_users_loop_has_a_longer_delay(monkeypatch: pytest.MonkeyPatch) -> None:
-    now, started = 0.0, []
-    monkeypatch.setattr(assignment, "time", SimpleNamespace(monotonic=lambda: now))
-    link = SimpleNamespace(post=asyncio.get_running_loop().call_soon, send_report=lambda name, _: started.append(name))
+@pytest.mark.parametrize(
+    ("begins_at", "others_begin_until", "reported_at"), [(0, 500, 21), (90, 500, 111), (None, 500, 201), (None, 0, 21)]
+)
+async def test_start_waits_only_while_the_users_loop_works_off_a_queue(
+    monkeypatch: pytest.MonkeyPatch, begins_at: int | None, others_begin_until: int, reported_at: int
+) -> None:
+    ms, started = 0, {}
+    monkeypatch.setattr(assignment, "time", SimpleNamespace(monotonic=lambda: ms / 1000))
+    link = SimpleNamespace(post=lambda *_: None, send_report=lambda name, _: started.update({name: ms}))
     starts = DelayedStarts(link)
-    _, late, running = (Assignment(link, starts, name) for name in ("blocked", "late", "running"))
-    running.begin()
-    now = 0.1
-    late.begin()
-    for expected in "running", "late", "blocked":
-        await wait_until(lambda: started)
-        assert started == [expected]
-        started.clear()
-        now += 0.06
-    await wait_until(lambda: not starts._is_check_planned)  # an idle worker has no timer
+    watched = Assignment(link, starts, "watched")
+    for ms in range(0, 600, 3):
+        if ms == begins_at:
+            watched.begin()
+        if ms < others_begin_until:
+            Assignment(link, starts, "other").begin()
+        starts._report_due()
+    assert started["watched"] == reported_at
+    assert not starts._is_check_planned  # an idle worker has no timer
 
 
 @pytest.mark.parametrize("kind", [COMPLETED, FAILED])

@@ -3,7 +3,7 @@
     node --> listener's thread --> Executor.receive --> mailbox --> Executor._execute --> Instances
     node <-- Assignment <-- mailbox <--------------------------------'
 
-`receive` runs in the listener's thread, and `Assignment` reports from the thread of the connections. So the cluster
+`receive` needs no event loop, and `Assignment` reports from the thread of the connections. So the cluster
 learns of a start even while a method blocks the user's loop.
 """
 

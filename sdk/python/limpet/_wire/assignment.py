@@ -20,6 +20,7 @@ from limpet._wire.thread import spawn
 # Nodes accept a completion without a start, so most attempts need only one report.
 _START_DELAY_SECONDS = 0.02
 # In a busy worker, short attempts wait for the user's loop. Reports of their starts would only add to the load.
+# This delay applies only while the loop keeps beginning attempts. Otherwise, the whole process may soon block.
 _QUEUED_START_DELAY_SECONDS = 0.2
 _MIN_TIMER_SECONDS = 0.005  # starts that are due at nearly the same time share a message
 _BATCH_BYTES = 12_000
@@ -36,6 +37,7 @@ class DelayedStarts:
         self._timer: asyncio.TimerHandle | None = None
         self._is_check_planned = False
         self._has_new = False  # since the latest check
+        self.latest_begin = 0.0  # when the user's loop has last begun an attempt
 
     def add(self, assignment: "Assignment") -> None:
         """Unlike the other methods, it can be called from any thread."""
@@ -59,10 +61,13 @@ class DelayedStarts:
         self._is_check_planned = False
         now, delay = time.monotonic(), _START_DELAY_SECONDS  # a queued attempt can begin at any moment
         for assignment in self._unreported.copy():
-            if assignment.start_due <= now:
+            due = assignment.start_due
+            if due != math.inf:
+                due = min(due, max(assignment.arrived_at, self.latest_begin) + _START_DELAY_SECONDS)
+            if due <= now:
                 self.report_now(assignment)
             else:
-                delay = min(delay, assignment.start_due - now)
+                delay = min(delay, due - now)
         if self._unreported or self._has_new:  # a timer costs less than a wake-up by the next `add`
             self._is_check_planned, self._has_new = True, False
             self._timer = asyncio.get_running_loop().call_later(max(delay, _MIN_TIMER_SECONDS), self._report_due)
@@ -77,7 +82,8 @@ class Assignment:
         self.text_error = ""  # why the cluster has refused text
         self.next_index = itertools.count().__next__
         self.times = CallTimes()
-        self.start_due = time.monotonic() + _QUEUED_START_DELAY_SECONDS  # the time for the report of the start
+        self.arrived_at = time.monotonic()
+        self.start_due = self.arrived_at + _QUEUED_START_DELAY_SECONDS  # the latest time for the report of the start
         self._link = link
         self._starts = starts
         self._unsent: deque[tuple[int, str, bool]] = deque()
@@ -88,7 +94,8 @@ class Assignment:
 
     def begin(self) -> None:
         """Notes that the user's loop has begun to execute the attempt."""
-        self.start_due = min(self.start_due, time.monotonic() + _START_DELAY_SECONDS)
+        now = self._starts.latest_begin = time.monotonic()
+        self.start_due = min(self.start_due, now + _START_DELAY_SECONDS)
 
     def add_text(self, text: str, is_json: bool) -> None:
         self._unsent.append((self.next_index(), text, is_json))

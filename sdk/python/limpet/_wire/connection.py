@@ -136,11 +136,15 @@ class Stream:
             self._connection.progress_at = now
         buffer += data
         while len(buffer) >= (end := _PREFIX_BYTES + int.from_bytes(buffer[1:_PREFIX_BYTES], "big")):
-            (self.on_message or self._messages.append)(bytes(buffer[_PREFIX_BYTES:end]))
+            self._messages.append(bytes(buffer[_PREFIX_BYTES:end]))
             del buffer[:end]
             self._incomplete_since = now
         if not self.on_message:
             self._changed.set()
+
+    def deliver_messages(self) -> None:
+        while self.on_message and self._messages:
+            self.on_message(self._messages.popleft())
 
     def add_headers(self, headers: Sequence[tuple[bytes, bytes]]) -> None:
         self.warnings += [value.decode(errors="replace") for name, value in headers if name == b"limpet-warning"]
@@ -315,19 +319,21 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self.last_read = time.monotonic()
+        streams: list[Stream | None] = []
         try:
-            events = self._h2.receive_data(data)
-            for event in events:
-                self._handle(event)
+            for event in self._h2.receive_data(data):
+                streams.append(self._streams.get(getattr(event, "stream_id", 0)))
+                self._handle(event, streams[-1])
             self._senders |= self._blocked
             self._blocked.clear()
         except h2.exceptions.ProtocolError as error:
             self.close(f"the connection has ended: {error}")
+        for stream in filter(None, streams):  # only now, because an answer can close the connection
+            stream.deliver_messages()
         if not self._is_write_planned:
             self._write()
 
-    def _handle(self, event: Any) -> None:
-        stream = self._streams.get(getattr(event, "stream_id", 0))
+    def _handle(self, event: Any, stream: Stream | None) -> None:
         if isinstance(event, h2.events.DataReceived):
             size = event.flow_controlled_length
             if stream and stream.is_paced and stream.has_unread and size:
@@ -376,9 +382,11 @@ class Connection(asyncio.Protocol):
             asyncio.get_running_loop().call_soon(self._write)
 
     def _write(self) -> None:
-        while self._before_write:
-            self._before_write.pop()()
-        self._is_write_planned = False
+        try:
+            while self._before_write:
+                self._before_write.pop()()
+        finally:
+            self._is_write_planned = False
         if self.closed.is_set():
             return
         size = 0

@@ -118,7 +118,7 @@ class Link:
     async def serve(self, offer: Offer, on_open: Callable[[], object], on_action: Callable[[Message], object]) -> None:
         """Registers the worker, and receives its assignments. It returns only by raising the cluster's refusal.
 
-        `on_action` runs in the listener's thread, for one action at a time.
+        `on_action` gets one action at a time. It can run in any thread, and must not block.
         """
         receiving = threading.Lock()  # the thread of an earlier stream may still be running
 
@@ -165,8 +165,9 @@ class Link:
         commit: dict[str, Any] | None = None,
         future: asyncio.Future[None] | None = None,
     ) -> asyncio.Future[None]:
-        """Reports a start or a completion. The given or a new future ends when a node has accepted or refused it.
+        """Reports a start or a completion.
 
+        Returns `future`, or a new future, which ends when a node has accepted or refused the report.
         Only a report whose first try fails gets a task, which repeats it and handles a refusal.
         """
         if commit is None:
