@@ -175,6 +175,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 	}
 	n.transport = raftnet.New(raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: n.peerPort, MaxPool: 3, Timeout: 10 * time.Second, Logger: n.log.Named("raft"), MsgpackUseNewTimeFormat: true,
+		MaxRPCsInFlight: raftnet.MessagesInFlight,
 	}), raftnet.Config{
 		Acks: &n.quorumAcks, Dead: n.storage.Abandoned(), WhyDead: ErrDisk, Handover: n.cfg.Raft.Election, LimitStalls: n.peerPort.LimitStalls,
 		Gate: n.voter, Idle: raftnet.NewIdleGate(n.cfg.Raft.Heartbeat), Target: n.raftTarget, SendValues: n.sendValuesOfSnapshot,

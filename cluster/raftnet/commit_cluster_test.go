@@ -34,7 +34,7 @@ func TestEarlyCommitsAreNeverReplaced(t *testing.T) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := rand.New(rand.NewPCG(seed, 0))
-				c := newCommitCluster(t, 2+int(seed%4), 1+r.IntN(6), func() time.Duration { return time.Duration(r.IntN(4)) * slowWriteTime })
+				c := newCommitCluster(t, 2+int(seed%4), 1+r.IntN(6), time.Millisecond, func() time.Duration { return time.Duration(r.IntN(4)) * slowWriteTime })
 				for range 20 {
 					c.changeVoters(r)
 					c.propose()
@@ -60,6 +60,7 @@ type commitCluster struct {
 	maxEntries int // entries in a message; small messages end before and after changes of the voters and the term
 	nodes      []*commitNode
 	proposed   int
+	linkDelay  time.Duration
 
 	mu           sync.Mutex
 	blocked      map[link]chan struct{} // the channel is closed when the link is released
@@ -87,9 +88,9 @@ type commitNode struct {
 	losesWrite  bool // whether its next write of commands fails, if it still leads
 }
 
-func newCommitCluster(t *testing.T, voters, maxEntries int, writeTime func() time.Duration) *commitCluster {
+func newCommitCluster(t *testing.T, voters, maxEntries int, linkDelay time.Duration, writeTime func() time.Duration) *commitCluster {
 	t.Helper()
-	c := &commitCluster{t: t, maxEntries: maxEntries, blocked: map[link]chan struct{}{}}
+	c := &commitCluster{t: t, maxEntries: maxEntries, linkDelay: linkDelay, blocked: map[link]chan struct{}{}}
 	var first raft.Configuration
 	for i, name := range []string{"a", "b", "c", "d", "e"} {
 		n := &commitNode{cluster: c, server: raft.Server{ID: raft.ServerID(name), Address: raft.ServerAddress(name)}, store: raft.NewInmemStore()}
@@ -114,7 +115,9 @@ func (n *commitNode) start() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	n.port, n.applied = &commitPort{memoryNetwork: newNetwork(), node: n}, 0
-	transport := New(raft.NewNetworkTransportWithLogger(n.port, 3, 10*time.Second, hclog.NewNullLogger()), Config{
+	transport := New(raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream: n.port, MaxPool: 3, MaxRPCsInFlight: MessagesInFlight, Timeout: 10 * time.Second, Logger: hclog.NewNullLogger(),
+	}), Config{
 		Acks: &quorum.Acks{}, Handover: 300 * time.Millisecond,
 		Target: func(_ raft.ServerID, at raft.ServerAddress) raft.ServerAddress { return at },
 	})
@@ -259,20 +262,35 @@ func (c *commitCluster) releaseLinks() {
 // sender has given up.
 func (c *commitCluster) carry(l link, from io.Reader, to io.WriteCloser) {
 	defer func() { _ = to.Close() }()
-	data := make([]byte, 4096)
-	for {
-		size, err := from.Read(data)
-		if err != nil {
-			return
+	type packet struct {
+		data    []byte
+		arrival time.Time
+	}
+	packets, ended := make(chan packet, 16), make(chan struct{})
+	defer close(ended)
+	go func() {
+		defer close(packets)
+		for data := make([]byte, 4096); ; {
+			size, err := from.Read(data)
+			if err != nil {
+				return
+			}
+			select {
+			case packets <- packet{slices.Clone(data[:size]), time.Now().Add(c.linkDelay)}:
+			case <-ended:
+				return
+			}
 		}
-		time.Sleep(time.Millisecond)
+	}()
+	for p := range packets {
+		time.Sleep(time.Until(p.arrival))
 		c.mu.Lock()
 		released, isBlocked := c.blocked[l]
 		c.mu.Unlock()
 		if isBlocked {
 			<-released
 		}
-		if _, err := to.Write(data[:size]); err != nil {
+		if _, err := to.Write(p.data); err != nil {
 			return
 		}
 	}

@@ -17,15 +17,19 @@ import (
 //	StoreLogs returns -- Raft's message ---------> finds the entry in its log, and may commit it
 //	                  <- answer, which Raft counts
 //
-// Raft knows nothing of the first message, and still waits in StoreLogs. So it never counts, applies or votes with an entry
-// that isn't on its own disk. Its own message travels without the entries that the connection has carried already.
+// Raft knows nothing of the first message, and still waits in StoreLogs. So the leader never counts, applies or votes with an
+// entry that isn't on its own disk. Raft's message travels without the entries that the connection has carried already.
 //
 // If the leader's write fails or is lost, a follower has an uncommitted entry that the leader lacks. The next leader keeps or
 // replaces it like any other. No second entry gets the same index and term, because a leader steps down after a failed
 // write, and needs a new term to lead again.
 
 // slowWriteTime is the duration of a write from which sending ahead saves more time than the second message costs.
-const slowWriteTime = time.Millisecond
+const slowWriteTime = 500 * time.Microsecond
+
+// MessagesInFlight is the value for MaxRPCsInFlight of Raft's transport. It is twice the default, because an entry can need
+// two messages. Otherwise, the second would often wait for a whole round trip.
+const MessagesInFlight = 4
 
 // WatchLog returns the log store that Raft must use. It tells the transport when a write begins and ends.
 func (t *Transport) WatchLog(store raft.LogStore) raft.LogStore {

@@ -116,20 +116,29 @@ func TestWhatALeaderSendsDuringItsWrite(t *testing.T) {
 	}
 }
 
-// Each message of the cluster takes 1 ms.
 func TestACommitWaitsForOneSlowWrite(t *testing.T) {
-	const writeTime, roundTrip = 20 * time.Millisecond, 2 * time.Millisecond
-	for voters, want := range map[int]time.Duration{1: writeTime, 2: writeTime + roundTrip, 3: writeTime + roundTrip, 5: writeTime + roundTrip} {
+	const ms = time.Millisecond
+	for _, x := range []struct {
+		voters                     int
+		writeTime, roundTrip, want time.Duration
+	}{
+		{1, 20 * ms, 2 * ms, 20 * ms},
+		{2, 20 * ms, 2 * ms, 22 * ms},
+		{3, 20 * ms, 2 * ms, 22 * ms},
+		{5, 20 * ms, 2 * ms, 22 * ms},
+		{2, 2 * ms, 40 * ms, 42 * ms},
+	} {
 		synctest.Test(t, func(t *testing.T) {
-			c := newCommitCluster(t, voters, 64, func() time.Duration { return writeTime })
+			c := newCommitCluster(t, x.voters, 64, x.roundTrip/2, func() time.Duration { return x.writeTime })
 			defer c.stop()
+			time.Sleep(3 * time.Second)
 			leader := c.leaders()[0].raft
-			for i := range 10 {
+			for i := range 20 {
+				time.Sleep(time.Duration(i) * 4 * ms) // Raft's repetition of the commit index may be in flight
 				began := time.Now()
 				err := leader.Apply([]byte("command"), 0).Error()
-				// The first writes show that the disk is slow. A link carries one message at a time, so another can delay ours.
-				if took := time.Since(began); err != nil || i >= 2 && (took < want || took > want+roundTrip) {
-					t.Errorf("%d voters: commit %d took %v with error %v, want %v", voters, i, took, err, want)
+				if took, knowsDisk := time.Since(began), i >= 2; err != nil || knowsDisk && took != x.want {
+					t.Errorf("%v: commit %d took %v with error %v, want %v", x, i, took, err, x.want)
 				}
 			}
 		})

@@ -4,7 +4,7 @@ import "github.com/hashicorp/raft"
 
 // This file lets a follower continue after a received snapshot, whatever its log contains.
 //
-// A former leader can have uncommitted entries at the index of the snapshot. Raft keeps them, and compares the leader's next
+// A follower can have uncommitted entries at the index of the snapshot. Raft keeps them, and compares the leader's next
 // request with them instead of with the snapshot. So it would refuse that request, and get the snapshot again and again.
 
 // EntryID identifies an entry of the log.
