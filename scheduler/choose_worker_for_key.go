@@ -1,8 +1,6 @@
 package scheduler
 
 import (
-	"slices"
-
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -133,39 +131,68 @@ func (d *decider) makeRoomForKey(run *state.Run, t *state.TaskRun) bool {
 		if !w.Class(space).NeverEvicts {
 			full = append(full, w.ID)
 		}
-		// If the max was lowered, the first keys that close make no room.
-		leaving := w.KeyOptions(space).Max - d.view.CountKeysOn(w.ID, space)
-		for phase := state.BindingDue; phase <= state.BindingFreeing; phase++ {
-			leaving += d.view.CountInPhase(w.ID, phase, space)
-		}
-		closing += max(0, leaving)
+		closing += d.roomAfterClosing(w, space)
 	}
-	if closing >= maxEvictionsAtOnce || !d.hasMoreWaitingKeys(t, closing) {
-		return false
-	}
-	victim := d.longestIdleKey(full, space)
-	if victim == nil || !d.tryCommand(fsm.NewEviction(t, victim.ID)) {
-		return false
-	}
-	d.incomplete = true // more keys may wait, and the free run needs a visit to its worker
-	_, isStillBound := d.view.Binding(victim.ID)
-	return !isStillBound
+	return d.evictForCohort(t, full, closing)
 }
 
-// hasMoreWaitingKeys reports whether the task runs in the cohort of t have more than n different keys.
-func (d *decider) hasMoreWaitingKeys(t *state.TaskRun, n int) bool {
-	var keys []state.KeyID
-	looked := 0
-	for waiter := range d.view.Waiters(d.view.CohortOf(t)) {
-		d.spend(1)
-		if id := d.view.MustRun(waiter.Run).Sticky.ID; !slices.Contains(keys, id) {
-			keys = append(keys, id)
+// evictForCohort makes the evictions of makeRoomForKey on the workers full. closing is the room that closing keys will leave.
+func (d *decider) evictForCohort(t *state.TaskRun, full []state.WorkerID, closing int) (isKeyGone bool) {
+	space, waiting := d.view.MustRun(t.Run).Sticky.ID.Space(), 0
+	for evicted := 0; max(closing, evicted) < maxEvictionsAtOnce && !d.reachedMaxAssignments(); evicted++ {
+		victim := d.longestIdleKey(full, space)
+		if victim == nil {
+			break
 		}
-		if looked++; len(keys) > n || looked == 4*maxEvictionsAtOnce {
+		if waiting <= closing { // a long queue is counted in growing steps, because the first eviction may be the only one
+			if waiting = d.countWaitingKeys(t, 2*closing+1); waiting <= closing {
+				break
+			}
+		}
+		w, _ := d.view.Worker(victim.Worker)
+		closing -= d.roomAfterClosing(w, space)
+		if !d.tryCommand(fsm.NewEviction(t, victim.ID)) {
+			break
+		}
+		d.incomplete = true // the free run may need a visit to its worker
+		b, isStillBound := d.view.Binding(victim.ID)
+		if !isStillBound {
+			return true
+		}
+		closing += d.roomAfterClosing(w, space)
+		// Free runs get slots before new keys do. If they queued up, the first new key would wait for all of them.
+		if b.FreeRun == "" {
+			break
+		}
+		d.assignParked(w.ID, true, 0) // the free run needn't wait for the next log entry
+		if d.spend(len(full)); d.isExhausted() {
 			break
 		}
 	}
-	return len(keys) > n
+	return false
+}
+
+// roomAfterClosing returns how many keys of a space a worker can take when its closing keys are gone. If the max was lowered,
+// the first keys that close make no room.
+func (d *decider) roomAfterClosing(w *state.Worker, space string) int {
+	room := w.KeyOptions(space).Max - d.view.CountKeysOn(w.ID, space)
+	for phase := state.BindingDue; phase <= state.BindingFreeing; phase++ {
+		room += d.view.CountInPhase(w.ID, phase, space)
+	}
+	return max(0, room)
+}
+
+// countWaitingKeys counts the different keys of the task runs in the cohort of t, up to limit.
+func (d *decider) countWaitingKeys(t *state.TaskRun, limit int) int {
+	keys, looked := map[state.KeyID]bool{}, 0
+	for waiter := range d.view.Waiters(d.view.CohortOf(t)) {
+		d.spend(1)
+		keys[d.view.MustRun(waiter.Run).Sticky.ID] = true
+		if looked++; len(keys) == limit || looked == 4*maxEvictionsAtOnce {
+			break
+		}
+	}
+	return len(keys)
 }
 
 // longestIdleKey returns the binding of a space that has been idle longest on one of the workers, or nil.
