@@ -13,6 +13,15 @@ import (
 // about 1000, without reporting an error, and they nest a payload in objects of their own.
 const MaxDepth = 500
 
+// CompactJSON is like [JSON], and also removes the white space between the tokens.
+func CompactJSON(field string, text []byte) ([]byte, error) {
+	var out bytes.Buffer
+	if json.Compact(&out, bytes.TrimSpace(text)) == nil && utf8.Valid(text) && !exceedsDepth(text, MaxDepth) {
+		return out.Bytes(), nil
+	}
+	return JSON(field, text) // only an empty or invalid text is parsed twice
+}
+
 // JSON validates a JSON text, and removes white space around it. It returns {} for an empty text.
 func JSON(field string, text []byte) ([]byte, error) {
 	text = bytes.TrimSpace(text)

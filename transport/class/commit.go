@@ -1,10 +1,8 @@
 package class
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"regexp"
 	"slices"
@@ -24,9 +22,9 @@ import (
 
 const (
 	maxStoredMillis = limpetv1.MaxStoredDays * int64(24*time.Hour/time.Millisecond)
-	// maxListLength limits the work for one commit, in which all old fields can give way to new ones. The state machine checks
+	// maxCommitEntries limits the work for one commit, in which all old fields can give way to new ones. The state machine checks
 	// the limits for a key.
-	maxListLength = 2 * limpetv1.MaxStoredFields
+	maxCommitEntries = 2 * limpetv1.MaxStoredFields
 )
 
 var (
@@ -110,9 +108,9 @@ func checkEventLimits(events []string) error {
 
 func checkContents(c *limpetv1.Commit) error {
 	err := cmp.Or(
-		input.Range("commit.changes", len(c.GetChanges()), 0, maxListLength+limpetv1.MaxKeyLists),
-		input.Range("commit.timers", len(c.GetTimers()), 0, maxListLength),
-		input.Range("commit.cancelled_timers", len(c.GetCancelledTimers()), 0, maxListLength),
+		input.Range("commit.changes", len(c.GetChanges()), 0, maxCommitEntries+limpetv1.MaxKeyLists),
+		input.Range("commit.timers", len(c.GetTimers()), 0, maxCommitEntries),
+		input.Range("commit.cancelled_timers", len(c.GetCancelledTimers()), 0, maxCommitEntries),
 		input.Range("commit.keep_ms", c.GetKeepMs(), 0, maxStoredMillis),
 	)
 	if err != nil {
@@ -151,7 +149,7 @@ func CheckImportedKey(x *limpetv1.ImportedKey) error {
 		return input.Invalid("commit", x.GetKey(), "must set fields or timers, and have no versions, destroy, cancelled_timers or events", "")
 	}
 	if x.GetUpload() != nil {
-		if err := cmp.Or(checkUploadPart("upload.", x.GetUpload()), input.Range("commit.changes", len(c.GetChanges()), 1, maxListLength)); err != nil {
+		if err := cmp.Or(checkUploadPart("upload.", x.GetUpload()), input.Range("commit.changes", len(c.GetChanges()), 1, maxCommitEntries)); err != nil {
 			return err
 		}
 	}
@@ -277,11 +275,6 @@ func compactJSON(field, text string) (string, error) {
 	if strings.TrimSpace(text) == "" {
 		return "", nil
 	}
-	checked, err := input.JSON(field, []byte(text))
-	if err != nil {
-		return "", err
-	}
-	var out bytes.Buffer
-	err = json.Compact(&out, checked)
-	return out.String(), err
+	compact, err := input.CompactJSON(field, []byte(text))
+	return string(compact), err
 }
