@@ -21,7 +21,7 @@ import (
 	limpet "github.com/limpet-dev/limpet/client"
 )
 
-// This file has the part "sustained" of the measurement "stored": a long, full load on a store that is larger than the memory.
+// This file has the part "sustained" of the measurement "stored": a long, full load on a store above the nodes' memory limit.
 
 const (
 	documentClass = "document"
@@ -162,7 +162,7 @@ func (t *counterTrial) sustainLoad(ctx context.Context) error {
 			inMs(calls.latencies.Quantile(0.5)), inMs(calls.latencies.Quantile(0.99)), inMs(calls.latencies.Max()), calls.failed.Load(),
 			testbed.Number(mean, 0)+" / "+testbed.Number(highest, 0), testbed.Number(slices.Max(sizes), 0),
 			testbed.Number((after.writtenBytes-before.writtenBytes)/(1<<20), 0),
-			strconv.FormatFloat(milliseconds(after.processor-before.processor)/succeeded, 'f', 2, 64), t.countElections(ctx))
+			strconv.FormatFloat(milliseconds(after.processor-before.processor)/max(1, succeeded), 'f', 2, 64), t.countElections(ctx))
 		before = after
 	}
 	fmt.Fprintln(os.Stdout)
@@ -197,7 +197,7 @@ func (t *storedTrial) sampleMemory(ctx context.Context, end time.Time) (mean, hi
 		for n := range testbed.Nodes {
 			resident := testbed.ProcessFigure(t.PID(n), "status", "VmRSS") / 1024
 			if resident == 0 {
-				return 0, 0, fmt.Errorf("%s has ended", t.Name(n))
+				return 0, 0, fmt.Errorf("%s has ended, or this system has no /proc", t.Name(n))
 			}
 			sum, samples, highest = sum+resident, samples+1, max(highest, resident)
 		}
