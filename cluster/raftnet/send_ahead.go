@@ -74,7 +74,7 @@ func (t *Transport) sendAhead(entries []*raft.Log) {
 	entries = entries[:countEntriesThatFit(entries)]
 	for p := range t.pipelines.Range {
 		select {
-		case p.(*aheadPipeline).unsynced <- entries:
+		case p.(*aheadPipeline).unsynced <- entries: //nolint:forcetypeassert // the only type of keys
 		default: // the follower is behind, and gets the entries from Raft
 		}
 	}

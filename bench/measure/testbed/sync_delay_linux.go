@@ -29,13 +29,13 @@ func DelaySyncs(delay time.Duration) error {
 	if err != nil {
 		return fmt.Errorf("install the seccomp filter that delays syncs (needs Linux 5.19): %w", err)
 	}
-	defer listener.Close()
+	defer func() { _ = listener.Close() }()
 	self, err := unix.PidfdOpen(os.Getpid(), 0)
 	if err != nil {
 		return os.NewSyscallError("pidfd_open", err)
 	}
 	parent := os.NewFile(uintptr(self), "pidfd")
-	defer parent.Close()
+	defer func() { _ = parent.Close() }()
 	supervisor := exec.Cmd{
 		Path: "/proc/self/exe", Args: []string{supervisorName, delay.String()},
 		Stderr: os.Stderr, ExtraFiles: []*os.File{listener, parent},
@@ -77,6 +77,8 @@ func installSyncFilter() (listener *os.File, err error) {
 }
 
 // init runs the supervisor instead of main, so that any program can call DelaySyncs.
+//
+//nolint:forbidigo // this is the main function of the supervisor
 func init() { //nolint:gochecknoinits // see above
 	if len(os.Args) != 2 || os.Args[0] != supervisorName {
 		return
