@@ -27,8 +27,8 @@ import (
 // slowWriteTime is the duration of a write from which sending ahead saves more time than the second message costs.
 const slowWriteTime = 500 * time.Microsecond
 
-// MessagesInFlight is the value for MaxRPCsInFlight of Raft's transport. It is twice the default, because an entry can need
-// two messages. Otherwise, the second would often wait for a whole round trip.
+// MessagesInFlight is the value for MaxRPCsInFlight of Raft's transport. It is twice the default, so that messages that
+// are sent ahead never make Raft's own wait for a round trip. [aheadPipeline] still allows Raft only two.
 const MessagesInFlight = 4
 
 // WatchLog returns the log store that Raft must use. It tells the transport when a write begins and ends.
@@ -86,22 +86,36 @@ type aheadPipeline struct {
 	unsynced chan []*raft.Log // capacity 1
 	// originals has Raft's request for each unanswered message that was shortened, and nil for each that was sent ahead.
 	originals sync.Map
+	// unanswered has capacity 1, and blocks Raft's sender after its second unanswered message. A slow follower then gets many
+	// entries in the next message, instead of falling behind by a write for each.
+	unanswered chan struct{}
+	closed     chan struct{}
+	closeOnce  sync.Once
 
 	sendLock chan struct{}             // capacity 1; allows one sender at a time, and protects next
 	next     raft.AppendEntriesRequest // a request that continues after all sent entries; it has no entries and no commit index
 }
 
 func newAheadPipeline(inner raft.AppendPipeline) *aheadPipeline {
-	return &aheadPipeline{AppendPipeline: inner, unsynced: make(chan []*raft.Log, 1), sendLock: make(chan struct{}, 1)}
+	return &aheadPipeline{
+		AppendPipeline: inner, unsynced: make(chan []*raft.Log, 1), unanswered: make(chan struct{}, 1),
+		closed: make(chan struct{}), sendLock: make(chan struct{}, 1),
+	}
 }
 
-// run sends the offered entries until done is closed.
-func (p *aheadPipeline) run(done <-chan struct{}) {
+// Close implements raft.AppendPipeline.
+func (p *aheadPipeline) Close() error {
+	p.closeOnce.Do(func() { close(p.closed) })
+	return p.AppendPipeline.Close()
+}
+
+// run sends the offered entries until the pipeline is closed.
+func (p *aheadPipeline) run() {
 	for {
 		select {
 		case entries := <-p.unsynced:
 			p.sendUnsynced(entries)
-		case <-done:
+		case <-p.closed:
 			return
 		}
 	}
@@ -110,8 +124,12 @@ func (p *aheadPipeline) run(done <-chan struct{}) {
 // sendUnsynced sends entries if they are the next ones for this follower. The message commits nothing, because the follower
 // may store the only copy.
 func (p *aheadPipeline) sendUnsynced(entries []*raft.Log) {
-	p.sendLock <- struct{}{}
-	defer func() { <-p.sendLock }()
+	select {
+	case p.sendLock <- struct{}{}:
+		defer func() { <-p.sendLock }()
+	default: // Raft's sender waits for this follower
+		return
+	}
 	if entries[0].Term != p.next.Term || entries[0].Index != p.next.PrevLogEntry+1 {
 		return
 	}
@@ -130,12 +148,21 @@ func (p *aheadPipeline) AppendEntries(req *raft.AppendEntriesRequest, resp *raft
 	for sent < len(req.Entries) && req.Entries[sent].Index <= p.next.PrevLogEntry {
 		sent++
 	}
-	if sent == 0 {
-		return p.send(req, resp)
+	message := req
+	if sent > 0 {
+		message = subRequest(req, sent, len(req.Entries))
+		p.originals.Store(message, req)
 	}
-	shortened := subRequest(req, sent, len(req.Entries))
-	p.originals.Store(shortened, req)
-	return p.send(shortened, resp)
+	future, err := p.send(message, resp)
+	if err != nil {
+		return nil, err
+	}
+	select {
+	case p.unanswered <- struct{}{}:
+		return future, nil
+	case <-p.closed:
+		return nil, raft.ErrPipelineShutdown
+	}
 }
 
 // send sends a message, and records where its entries end. The caller must hold sendLock.
@@ -152,14 +179,18 @@ func (p *aheadPipeline) send(req *raft.AppendEntriesRequest, resp *raft.AppendEn
 
 // answerForRaft returns an answer with the request that Raft has made, or nil if the message was sent ahead.
 func (p *aheadPipeline) answerForRaft(answer raft.AppendFuture) raft.AppendFuture {
-	original, isChanged := p.originals.LoadAndDelete(answer.Request())
-	if !isChanged {
-		return answer
+	if original, isChanged := p.originals.LoadAndDelete(answer.Request()); isChanged {
+		req, isFromRaft := original.(*raft.AppendEntriesRequest)
+		if !isFromRaft {
+			return nil
+		}
+		answer = answerTo{answer, req}
 	}
-	if req, isFromRaft := original.(*raft.AppendEntriesRequest); isFromRaft {
-		return answerTo{answer, req}
+	select {
+	case <-p.unanswered:
+	case <-p.closed:
 	}
-	return nil
+	return answer
 }
 
 // answerTo is the answer to a shortened message. Raft counts the entries of its request as stored.

@@ -145,6 +145,30 @@ func TestACommitWaitsForOneSlowWrite(t *testing.T) {
 	}
 }
 
+// An entry waits for the follower's two unanswered messages, and then for its own write.
+func TestASlowFollowerIsAtMostThreeWritesBehind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const fast, slow = 2 * time.Millisecond, 100 * time.Millisecond
+		c := newCommitCluster(t, 1, 64, time.Millisecond, func() time.Duration { return fast })
+		defer c.stop()
+		leader, follower := c.nodes[0].raft, c.nodes[1]
+		follower.log.writeTime = slow
+		if err := leader.AddNonvoter(follower.server.ID, follower.server.Address, 0, 0).Error(); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		const interval = 10 * time.Millisecond
+		for i := range 200 {
+			c.propose()
+			time.Sleep(interval)
+			lag := time.Duration(leader.LastIndex()-follower.raft.LastIndex()) * interval
+			if isSteady := i > 100; isSteady && lag > 3*slow+interval {
+				t.Fatalf("the follower is %v behind, want at most %v", lag, 3*slow+interval)
+			}
+		}
+	})
+}
+
 // A former leader's sender can wake up late, and read the commit index that its node has learned from the next leader.
 func TestARequestWithoutEntriesCommitsNoLaterEntry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -259,7 +259,7 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAd
 	t.pipelines.Store(ahead, nil)
 	go func() {
 		defer t.pipelines.Delete(ahead)
-		ahead.run(p.done)
+		ahead.run()
 	}()
 	return p, nil
 }
