@@ -136,7 +136,7 @@ func (d *decider) makeRoomForKey(run *state.Run, t *state.TaskRun) bool {
 	return d.evictForCohort(t, full, closing)
 }
 
-// evictForCohort makes the evictions of makeRoomForKey on the workers full. closing is the room that closing keys will leave.
+// evictForCohort makes the evictions of makeRoomForKey on the workers in full. closing is the room that closing keys will leave.
 func (d *decider) evictForCohort(t *state.TaskRun, full []state.WorkerID, closing int) (isKeyGone bool) {
 	space, waiting := d.view.MustRun(t.Run).Sticky.ID.Space(), 0
 	for evicted := 0; max(closing, evicted) < maxEvictionsAtOnce && !d.reachedMaxAssignments(); evicted++ {
@@ -160,11 +160,11 @@ func (d *decider) evictForCohort(t *state.TaskRun, full []state.WorkerID, closin
 			return true
 		}
 		closing += d.roomAfterClosing(w, space)
-		// Free runs get slots before new keys do. If they queued up, the first new key would wait for all of them.
-		if b.FreeRun == "" {
+		// Free runs get slots before new keys do. So a pass queues only one, or the first new key would wait for them all.
+		d.assignParked(w.ID, true, 0)
+		if free, ok := d.view.Run(b.FreeRun); !ok || !d.view.MustTaskRun(free.Tasks[0]).Status.Held() {
 			break
 		}
-		d.assignParked(w.ID, true, 0) // the free run needn't wait for the next log entry
 		if d.spend(len(full)); d.isExhausted() {
 			break
 		}

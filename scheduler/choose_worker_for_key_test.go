@@ -13,15 +13,16 @@ import (
 // A pass is one log entry. With one eviction in each, full workers could load only a few hundred keys per second.
 func TestOnePassMakesRoomForAllWaitingKeys(t *testing.T) {
 	for name, c := range map[string]struct {
-		workers, slots, maxKeys, newKeys, runsPerKey int
-		wantEvictions, wantFreeRuns                  int
+		workers, slots, busySlots, maxKeys, newKeys, runsPerKey int
+		wantEvictions, wantFreeRuns                             int
 	}{
-		"one worker":               {1, 300, 20, 10, 1, 10, 10},
-		"two workers":              {2, 300, 20, 10, 1, 10, 10},
-		"few slots":                {1, 4, 20, 10, 1, 5, 4},
-		"few idle keys":            {1, 300, 6, 10, 1, 6, 6},
-		"several runs of each key": {1, 300, 20, 10, 3, 10, 10},
-		"more than the limit":      {1, 300, 300, 300, 1, 256, 256},
+		"one worker":               {1, 300, 0, 20, 10, 1, 10, 10},
+		"two workers":              {2, 300, 0, 20, 10, 1, 10, 10},
+		"few slots":                {1, 4, 0, 20, 10, 1, 5, 4},
+		"busy slots":               {1, 300, 298, 20, 10, 1, 3, 2},
+		"few idle keys":            {1, 300, 0, 6, 10, 1, 6, 6},
+		"several runs of each key": {1, 300, 0, 20, 10, 3, 10, 10},
+		"more than the limit":      {1, 300, 0, 300, 300, 1, 256, 256},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := schedulertest.NewMachine(t)
@@ -42,6 +43,10 @@ func TestOnePassMakesRoomForAllWaitingKeys(t *testing.T) {
 				m.AssignAll()
 				m.Apply(&limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{TenantId: schedulertest.Tenant, TaskRunId: run}}})
 			}
+			for range c.busySlots {
+				m.Trigger("say")
+			}
+			m.AssignAll()
 			for i := range c.newKeys * c.runsPerKey {
 				call(fmt.Sprint("new", i/c.runsPerKey))
 			}
@@ -54,7 +59,7 @@ func TestOnePassMakesRoomForAllWaitingKeys(t *testing.T) {
 					evictions++
 				}
 			}
-			if held := draft.View().Counts().Held; evictions != c.wantEvictions || held != c.wantFreeRuns {
+			if held := draft.View().Counts().Held - c.busySlots; evictions != c.wantEvictions || held != c.wantFreeRuns {
 				t.Errorf("got %d evictions and %d assigned free runs, want %d and %d", evictions, held, c.wantEvictions, c.wantFreeRuns)
 			}
 		})
