@@ -177,7 +177,7 @@ func (w *interruptedWrite) handOver(ctx context.Context) error {
 	if _, err := w.leader.admin().TransferLeadership(w.lab.asAdmin(ctx), &limpetv1.TransferLeadershipRequest{}); err != nil {
 		return fmt.Errorf("transfer the leadership: %w", err)
 	}
-	return w.lab.awaitOtherLeader(ctx, w.leader)
+	return w.awaitNextLeaderWithEntry(ctx)
 }
 
 // cutOffLeader makes the followers elect a leader during the write. They must keep the entry.
@@ -186,6 +186,10 @@ func (w *interruptedWrite) cutOffLeader(ctx context.Context) error {
 		return err
 	}
 	defer w.isolate(w.leader)()
+	return w.awaitNextLeaderWithEntry(ctx)
+}
+
+func (w *interruptedWrite) awaitNextLeaderWithEntry(ctx context.Context) error {
 	if err := w.lab.awaitOtherLeader(ctx, w.leader); err != nil {
 		return err
 	}

@@ -99,7 +99,7 @@ func (t *observer) recordWrite(node string, l *raft.Log) {
 	key := [2]uint64{l.Index, l.Term}
 	if t.proposers[key] == "" {
 		proposer := node
-		// A follower is first if a command was sent ahead while the leader's disk was busy. The entry isn't new then.
+		// A follower is first if a command was sent ahead while the leader's disk was busy. Time has then passed since AppendedAt.
 		if previous := t.proposers[[2]uint64{l.Index - 1, l.Term}]; previous != "" && l.Type == raft.LogCommand && time.Since(l.AppendedAt) > 0 {
 			proposer = previous
 		}

@@ -57,13 +57,23 @@ func (w *world) interruptWrite(leader, cause string) (begin, end func()) {
 		cuts = nettest.LinksBetween([]string{node}, w.otherNodes(node))
 		w.net.Cut(cuts)
 	}
+	slowed, crashed := []string{leader}, []string(nil) // other faults of other nodes must go on
+	crash := func(node string) {
+		w.mu.Lock()
+		if w.processes[node] != nil {
+			crashed = append(crashed, node)
+		}
+		w.mu.Unlock()
+		w.crashNode(node, false)
+	}
 	begin = func() {
 		for _, node := range others {
 			switch cause {
 			case ByPowerLoss, ByDiskError, ByWriteDeadline:
-				w.crashNode(node, false) // a cut link would deliver the entry later
+				crash(node) // a cut link would deliver the entry later
 			case ByPowerLossOfAll:
 				w.setDiskFault(node, diskFault{delay: delay})
+				slowed = append(slowed, node)
 			}
 		}
 		w.setDiskFault(leader, diskFault{delay: delay})
@@ -74,12 +84,12 @@ func (w *world) interruptWrite(leader, cause string) (begin, end func()) {
 		switch cause {
 		case ByPowerLoss:
 			isolate(receiver)
-			w.crashNode(leader, false)
+			crash(leader)
 		case ByDiskError, ByWriteDeadline:
 			isolate(receiver)
 		case ByPowerLossOfAll:
 			for _, node := range w.otherNodes() {
-				w.crashNode(node, false)
+				crash(node)
 			}
 		case ByHandOver:
 			w.runStep(Step{Operation: TransferLeader})
@@ -87,8 +97,10 @@ func (w *world) interruptWrite(leader, cause string) (begin, end func()) {
 			isolate(leader)
 		}
 		_ = sleep(w.ctx, delay)
-		for _, node := range w.otherNodes() {
+		for _, node := range slowed {
 			w.setDiskFault(node, diskFault{})
+		}
+		for _, node := range crashed {
 			w.startNode(node)
 		}
 	}
