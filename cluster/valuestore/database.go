@@ -127,8 +127,8 @@ func (d *database) newOptions() *pebble.Options {
 			DataCorruption:  func(info pebble.DataCorruptionInfo) { d.fail(info.Details) },
 		},
 	}
-	// With smaller files, a checkpoint needs more links, and reads need more descriptors. pebble counts only the levels
-	// in use, so most rows of a store with some GiB get the fourth size.
+	// With smaller files, a checkpoint needs more links, and reads need more descriptors. The sizes are for level 0,
+	// the first other level in use, and the levels below that.
 	o.TargetFileSizes = [...]int64{16 << 20, 16 << 20, 32 << 20, 64 << 20, 64 << 20, 64 << 20, 64 << 20}
 	if d.role == asSource || d.role == asProbe {
 		o.ReadOnly, o.DisableTableStats, o.CacheSize = true, true, 1<<20

@@ -20,7 +20,7 @@ from limpet._wire.thread import spawn
 # Nodes accept a completion without a start, so most attempts need only one report.
 _START_DELAY_SECONDS = 0.02
 # In a busy worker, short attempts wait for the user's loop. Reports of their starts would only add to the load.
-# This delay applies only while the loop keeps beginning attempts. Otherwise, the whole process may soon block.
+# This delay applies only while the loop keeps beginning attempts. A blocked loop may soon block this thread too.
 _QUEUED_START_DELAY_SECONDS = 0.2
 _MIN_TIMER_SECONDS = 0.005  # starts that are due at nearly the same time share a message
 _BATCH_BYTES = 12_000
