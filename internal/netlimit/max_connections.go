@@ -204,8 +204,8 @@ func (p *Pool) reservePlace(c *Conn) (left time.Duration) {
 // for most connections. So the accepted ones have hardly waited. The pool closes the others after maxWait, and their
 // callers can try again.
 func (p *Pool) admitWaiting() {
+	var admitted []*Conn
 	p.mu.Lock()
-	defer p.unlock()
 	for len(p.waiting) > 0 && time.Since(p.waiting[0].acceptedAt) >= maxWait {
 		p.closeLongestWaiting()
 	}
@@ -213,10 +213,14 @@ func (p *Pool) admitWaiting() {
 		c := p.waiting[last]
 		if left := p.reservePlace(c); left > 0 {
 			p.admitTimer.Reset(left)
-			return
+			break
 		}
 		p.waiting[last] = nil
 		p.waiting = p.waiting[:last]
+		admitted = append(admitted, c)
+	}
+	p.unlock() // closes the displaced connections before the servers get the new ones
+	for _, c := range admitted {
 		go c.port.deliver(c)
 	}
 }

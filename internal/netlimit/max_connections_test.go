@@ -46,10 +46,17 @@ type testConn struct {
 	net.Conn
 	from   addr
 	closed atomic.Bool
+
+	closeTime time.Duration
 }
 
 func (e *testConn) RemoteAddr() net.Addr { return e.from }
-func (e *testConn) Close() error         { e.closed.Store(true); return nil }
+
+func (e *testConn) Close() error {
+	time.Sleep(e.closeTime)
+	e.closed.Store(true)
+	return nil
+}
 
 // dial adds a connection to the queue of the port.
 func (p *testListener) dial(from string) *testConn {
@@ -131,6 +138,23 @@ func TestGracePeriod(t *testing.T) {
 		accept(t, l)
 		if waited := time.Since(start); waited != time.Millisecond {
 			t.Errorf("third connection was accepted after %s, want 1ms", waited)
+		}
+	})
+}
+
+func TestWaitingConnectionIsAcceptedAfterTheDisplacedOneHasClosed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		grpc := newTestListener("grpc")
+		l := New(Config{Connections: 100, Unauthenticated: 1}).Listener(grpc)
+		defer func() { _ = l.Close() }()
+		first := &testConn{from: "10.0.0.9:1", closeTime: time.Millisecond}
+		grpc.conns <- first
+		accept(t, l)
+		start := time.Now()
+		grpc.dial("10.0.0.9:2")
+		accept(t, l)
+		if waited, want := time.Since(start), tokenGracePeriod+first.closeTime; waited != want || !first.closed.Load() {
+			t.Errorf("accepted after %s, first connection closed = %v, want %s and true", waited, first.closed.Load(), want)
 		}
 	})
 }
