@@ -103,6 +103,9 @@ func (w *world) interruptWrite(leader, cause string) (begin, end func()) {
 		for _, node := range crashed {
 			w.startNode(node)
 		}
+		if cause == ByDiskError {
+			w.startNode(leader) // the process may have ended because of the disk
+		}
 	}
 	return begin, func() { w.net.Restore(cuts) }
 }
