@@ -1,6 +1,7 @@
 """A value arrives equal or converted, or its sender gets an error that names the field."""
 
 import enum
+import json
 import math
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
@@ -11,6 +12,7 @@ from uuid import UUID
 
 import limpet
 import pytest
+from limpet._base._values import load_quickly
 from limpet.testing import FakeCluster
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, PlainSerializer, SecretStr
 
@@ -235,3 +237,22 @@ async def test_secret_in_an_argument_is_refused():
             await echo.key("k").take(Login(password="hunter2"))
     assert "hunter2" not in str(refusal.value)
     assert received == []
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        r'{"input":"Jos\u00e9","\u20ac":"\ud83d\ude00"}',
+        r'{"input":"José\n","€\t":"\"😀\\"}',
+        r'"\ud800"',
+        '"\ud800"',
+        "[" * 300 + "]" * 300,
+        f"[{2**63},{-(10**40)}]",
+        "[0.1,1.0,-0.0,1E2,5e-324,1.7976931348623157e308]",
+    ],
+    ids=["escapes", "non-ASCII", "escaped surrogate", "raw surrogate", "deep nesting", "large integers", "floats"],
+)
+def test_load_quickly_agrees_with_json_loads(text):
+    got, expected = load_quickly(text), json.loads(text)
+    assert got == expected
+    assert repr(got) == repr(expected)  # 1 equals 1.0, and 0.0 equals -0.0

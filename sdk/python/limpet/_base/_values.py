@@ -238,9 +238,11 @@ def _check_unicode(text: str) -> str:
 
 def load_quickly(text: str) -> Any:
     """Like `json.loads`, but about three times as fast for short texts."""
+    if "\\u" in text:  # pydantic 2.7.0 to 2.7.2 turn these escapes into malformed strings, without an error
+        return json.loads(text)
     try:
         return from_json(text)
-    except ValueError:  # it refuses lone surrogates and deep nesting
+    except (TypeError, ValueError):  # it refuses lone surrogates and deep nesting
         return json.loads(text)
 
 
