@@ -80,6 +80,27 @@ async def test_accepted_call_finishes_while_others_use_a_new_connection(end: str
         await asyncio.gather(first, second, old.closed.wait())
 
 
+async def test_answer_that_closes_the_connection_loses_no_other_answer_of_the_same_read() -> None:
+    async with connect() as (nodes, requests):
+        calling = call(nodes)
+        (await requests.get()).answer()
+        await calling
+        connection, answers = nodes._current, []
+        closing, other = await connection.start("/Heartbeat"), await connection.start("/Heartbeat")
+        closing.on_message = lambda message: (answers.append(message), connection.close("the answer is an error"))
+        other.on_message = answers.append
+        peer = (await requests.get()).peer
+        await requests.get()
+        for stream in closing, other:
+            peer.send_headers(stream.id, [(":status", "200")])
+        for stream, message in (closing, b"a"), (other, b"b"), (closing, b"c"):
+            peer.send_data(stream.id, b"\0\0\0\0\1" + message)
+        peer.send_headers(other.id, [("grpc-status", "0")], end_stream=True)
+        connection.data_received(peer.data_to_send())  # a socket could split the frames into several reads
+        assert connection.closed.is_set()
+        assert sorted(answers) == [b"a", b"b", b"c"]
+
+
 async def test_node_that_freezes_after_a_goaway_is_left_without_a_pong(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("limpet._wire.nodes._DEAD_AFTER_SECONDS", 1000)
     async with connect() as (nodes, requests):

@@ -12,12 +12,12 @@ import grpc
 import pytest
 from limpet import RetryAfterError
 from limpet._base._settings import Settings
-from limpet._cluster._executor import Attempt, Executor
-from limpet._wire import assignment, generated
+from limpet._cluster._executor import Attempt, Executor, Handler
+from limpet._wire import assignment, generated, thread
 from limpet._wire.assignment import Assignment, DelayedStarts
 from limpet._wire.call_stream import Kind
 from limpet._wire.connection import Code, RpcError
-from limpet._wire.link import COMPLETED, FAILED, STARTED, Link
+from limpet._wire.link import CANCEL, COMPLETED, FAILED, START, STARTED, Link
 from limpet._wire.listener import listen
 from limpet._wire.messages import Message, message_type, rpc
 
@@ -238,6 +238,24 @@ async def test_listener_thread_ends_with_the_connection(settings: Settings, is_o
     with pytest.raises(RpcError, match="the client has stopped"):
         await listening
     await wait_until(lambda: not reader.is_alive())
+
+
+async def test_cancellation_directly_after_the_start_ends_the_attempt(node: Node, settings: Settings) -> None:
+    link = await connect(settings)
+    link.post = thread.Mailbox(asyncio.get_running_loop()).post
+    instances = SimpleNamespace(is_recorded=True, call=lambda *_: asyncio.Event().wait())
+    method = SimpleNamespace(name="hang", options=SimpleNamespace(retries=0, shared=False))
+    executor = Executor(link, {"hang": Handler("room", instances, method)}, object)
+    metadata = '{"limpet.pin.key":"k","limpet.pin.fence":"1"}'
+    fields = {"action_id": "hang", "action_payload": '{"input":{}}', "additional_metadata": metadata}
+    actions = [rpc("Listen").response(task_run_external_id="a", action_type=kind, **fields) for kind in (START, CANCEL)]
+    with ThreadPoolExecutor(1) as listener:  # blocks the user's loop until both actions have arrived
+        list(listener.map(executor.receive, actions))
+    await wait_until(lambda: not executor._latest)
+    assert not executor.tasks
+    await link.leave(is_reachable=True)
+    assert set(node.reports) <= {("a", STARTED)}
+    link.nodes.close()
 
 
 async def test_question_about_many_keys_is_split(settings: Settings, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,12 +1,12 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { test } from 'node:test';
-import { currentCallId, Stateful } from 'limpet';
+import { currentCallId, Stateful, Stored } from 'limpet';
 import { nextChildKey } from '../dist/caller.js';
 import { Executor } from '../dist/cluster/executor.js';
 import { define } from '../dist/declare.js';
 import { Instances } from '../dist/instances/instances.js';
-import { actionTypes } from '../dist/wire/link.js';
+import { actionTypes, reportTypes } from '../dist/wire/link.js';
 import { fail, type Loose, scripted } from './scripted.mjs';
 import { Gate, waitFor } from './support.mjs';
 
@@ -82,3 +82,67 @@ for (const [cause, takeBack] of Object.entries<(executor: Executor) => unknown>(
     executor.cancelAll();
   });
 }
+
+/** workerOf returns an executor for the first method of a class, and the ends that the executor has reported. */
+function workerOf(definition: Loose) {
+  const ends: string[][] = [];
+  const record = (call: string) => async (report: Loose) => {
+    if (report.eventType !== reportTypes.started) ends.push([call, report.taskRunExternalId, report.eventPayload]);
+  };
+  const link: Loose = {
+    nodes: { maxMessage: 1000 },
+    sendLater() {},
+    report: record('report'),
+    commit: record('commit'),
+  };
+  const log = { info: fail, warn() {}, error: fail };
+  const handler = {
+    space: 's',
+    instances: new Instances(definition, log, async () => []),
+    method: definition.methods[0],
+  };
+  return { executor: new Executor(link, new Map([['hang', handler]]), log, fail, () => false), ends };
+}
+
+test('a method that first reads its signal after the cancellation sees it aborted, and reports no end', async () => {
+  const [started, cancelled] = [new Gate(), new Gate()];
+  let isAborted = false;
+  class Slow extends Stateful {
+    async hang() {
+      started.open();
+      await cancelled.opened;
+      isAborted = this.signal.aborted;
+    }
+  }
+  const { executor, ends } = workerOf(define(Slow, {}));
+  executor.receive(actionOf('first', 1));
+  await started.opened;
+  executor.cancelAll(); // unlike a cancellation by the cluster, it doesn't read the signal first
+  cancelled.open();
+  await waitFor('the end of the attempt', () => executor.running === 0);
+  assert.deepEqual([isAborted, ends], [true, []]);
+});
+
+test('a cancelled method that never reads its signal commits nothing, and its change is undone', async () => {
+  const [started, cancelled] = [new Gate(), new Gate()];
+  class Counter extends Stored<{ count: number }> {
+    async hang() {
+      started.open();
+      await cancelled.opened;
+      return ++this.state.count;
+    }
+  }
+  const { executor, ends } = workerOf(define(Counter, { state: { count: 0 } }));
+  const additionalMetadata = JSON.stringify({
+    'limpet.pin.key': 'k',
+    'limpet.pin.fence': '1',
+    'limpet.pin.version': '',
+  });
+  executor.receive(actionOf('first', 1, { additionalMetadata }));
+  await started.opened;
+  executor.receive(actionOf('first', 1, { actionType: actionTypes.cancel }));
+  cancelled.open();
+  executor.receive(actionOf('second', 1, { additionalMetadata }));
+  await waitFor('the end of both attempts', () => executor.running === 0);
+  assert.deepEqual(ends, [['commit', 'second', '{"output":1}']]);
+});
