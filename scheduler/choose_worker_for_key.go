@@ -160,7 +160,7 @@ func (d *decider) evictForCohort(t *state.TaskRun, full []state.WorkerID, closin
 			return true
 		}
 		closing += d.roomAfterClosing(w, space)
-		// Free runs get slots before new keys do. So a pass queues only one, or the first new key would wait for them all.
+		// Stop at the first free run that gets no slot: queued free runs get slots before new keys, which would wait for them all.
 		d.assignParked(w.ID, true, 0)
 		if free, ok := d.view.Run(b.FreeRun); !ok || !d.view.MustTaskRun(free.Tasks[0]).Status.Held() {
 			break

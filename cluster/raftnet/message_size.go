@@ -30,8 +30,10 @@ func countEntriesThatFit(entries []*raft.Log) (count int) {
 
 // subRequest returns a request for the entries args.Entries[from:to]. A follower commits all entries in its log up to
 // the leader's commit index, even outdated ones that a later request would replace. So the commit index isn't higher
-// than the request's last entry. That also holds for whole requests: a former leader can send one late, with the commit index
-// of its successor, to a follower that has an entry that was only sent ahead.
+// than the request's last entry.
+//
+// Whole requests need this limit too. After a leader has stepped down, its sender can still build a request with the next
+// leader's commit index, and the follower must not commit an entry that was only sent ahead.
 func subRequest(args *raft.AppendEntriesRequest, from, to int) *raft.AppendEntriesRequest {
 	lastIndex := args.PrevLogEntry + uint64(to)
 	if from == 0 && to == len(args.Entries) && args.LeaderCommitIndex <= lastIndex {

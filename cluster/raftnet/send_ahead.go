@@ -51,7 +51,7 @@ func (w *watchedLog) StoreLogs(entries []*raft.Log) error {
 	if len(entries) == 0 {
 		return nil
 	}
-	if w.slowWrites >= 2 { // a fast disk has single slow writes too
+	if w.slowWrites >= 2 { // two in a row, because a fast disk has occasional slow writes
 		w.transport.sendAhead(entries)
 	}
 	began := time.Now()

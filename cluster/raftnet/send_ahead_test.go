@@ -36,6 +36,7 @@ func TestWhatALeaderSendsDuringItsWrite(t *testing.T) {
 		entries       []*raft.Log
 		writeError    error
 		refuses       bool // whether the follower refuses all messages
+		voters        string
 	}
 	for name, c := range map[string]struct {
 		change func(*setup)
@@ -46,6 +47,9 @@ func TestWhatALeaderSendsDuringItsWrite(t *testing.T) {
 		"fast again": {
 			func(s *setup) { s.earlierWrites = append(s.earlierWrites, slowWriteTime-1) },
 			[]string{"5ms: 1 entries after 100, commit 100", "5ms: Raft counts 101"},
+		},
+		"three voters": { // only the message after the leader's write commits early
+			func(s *setup) { s.voters = "n1 n2 n3" }, []string{ahead, "5ms: 0 entries after 101, commit 101", "5ms: Raft counts 101"},
 		},
 		"failed write":     {func(s *setup) { s.writeError = errors.New("no space") }, []string{ahead}},
 		"follower refuses": {func(s *setup) { s.refuses = true }, []string{ahead, "5ms: 0 entries after 101, commit 100", "5ms: Raft gets a refusal"}},
@@ -61,7 +65,7 @@ func TestWhatALeaderSendsDuringItsWrite(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := setup{earlierWrites: []time.Duration{slowWriteTime, slowWriteTime}, entries: newEntries(101, 1, 10)}
+				s := setup{earlierWrites: []time.Duration{slowWriteTime, slowWriteTime}, entries: newEntries(101, 1, 10), voters: "n1 n2 n3 n4 n5"}
 				c.change(&s)
 				began, events := time.Now().Add(time.Second), make(chan string, 10)
 				record := func(format string, args ...any) {
@@ -75,6 +79,7 @@ func TestWhatALeaderSendsDuringItsWrite(t *testing.T) {
 					return &raft.AppendEntriesResponse{Term: 7, Success: !s.refuses || req.PrevLogEntry < 100}
 				})
 				defer end()
+				p.SetNode(&fixedNode{state: raft.Leader, term: 7, fixedServers: serversOf(s.voters, "")})
 				disk := &slowLog{LogStore: raft.NewInmemStore()}
 				log := p.WatchLog(disk)
 				for _, disk.writeTime = range s.earlierWrites {
@@ -90,7 +95,9 @@ func TestWhatALeaderSendsDuringItsWrite(t *testing.T) {
 					time.Sleep(time.Until(began))
 					disk.writeTime, disk.fault = slow, func([]*raft.Log) error { return s.writeError }
 					if log.StoreLogs(s.entries) == nil {
-						_, _ = pipe.AppendEntries(newAppendRequest(s.entries, 100), new(raft.AppendEntriesResponse))
+						req := newAppendRequest(s.entries, 100)
+						req.ID = []byte("n1")
+						_, _ = pipe.AppendEntries(req, new(raft.AppendEntriesResponse))
 					}
 				}()
 				var got []string
@@ -180,6 +187,81 @@ func TestARequestWithoutEntriesCommitsNoLaterEntry(t *testing.T) {
 		}
 		if got, _ := (<-p.received).Command.(*raft.AppendEntriesRequest); got.LeaderCommitIndex != 100 {
 			t.Errorf("got commit index %d, want 100", got.LeaderCommitIndex)
+		}
+	})
+}
+
+// openPipelineWithEntryAhead returns a pipeline that has carried Raft's entry 100, and then entry 101 ahead.
+func openPipelineWithEntryAhead(t *testing.T, p *testPair) raft.AppendPipeline {
+	t.Helper()
+	pipe, err := p.AppendEntriesPipeline("n2", "b:1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := pipe.AppendEntries(newAppendRequest(newEntries(100, 1, 10), 99), new(raft.AppendEntriesResponse)); err != nil {
+		t.Fatal(err)
+	}
+	<-pipe.Consumer()
+	<-p.received
+	p.sendAhead(newEntries(101, 1, 10))
+	synctest.Wait()
+	return pipe
+}
+
+// The leader of term 7 has lost its entry 101, and the leader of term 8 has replaced and committed it. A late request of the
+// former leader must not make the follower commit the lost entry.
+func TestALateRequestCommitsNoEntryThatWasOnlySentAhead(t *testing.T) {
+	for name, c := range map[string]struct {
+		entries []*raft.Log
+		want    string
+	}{
+		"without entries":              {nil, "0 entries after 100 of term 7, commit 100"},
+		"with the next leader's entry": {[]*raft.Log{{Index: 101, Term: 8}}, "0 entries after 101 of term 8, commit 101"}, // the follower refuses it
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p, end := newTestPair(answerAsFollower)
+				defer end()
+				pipe := openPipelineWithEntryAhead(t, p)
+				defer func() { _ = pipe.Close() }()
+				<-p.received
+				late := &raft.AppendEntriesRequest{Term: 7, PrevLogEntry: 100, PrevLogTerm: 7, Entries: c.entries, LeaderCommitIndex: 101}
+				if _, err := pipe.AppendEntries(late, new(raft.AppendEntriesResponse)); err != nil {
+					t.Fatal(err)
+				}
+				req, _ := (<-p.received).Command.(*raft.AppendEntriesRequest)
+				got := fmt.Sprintf("%d entries after %d of term %d, commit %d", len(req.Entries), req.PrevLogEntry, req.PrevLogTerm, req.LeaderCommitIndex)
+				if got != c.want {
+					t.Errorf("got %q, want %q", got, c.want)
+				}
+			})
+		})
+	}
+}
+
+func TestAFollowerThatHangsAtAnEntrySentAheadEndsItsPipeline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		released := make(chan struct{})
+		p, end := newTestPair(func(call raft.RPC) any {
+			if req, _ := call.Command.(*raft.AppendEntriesRequest); req.PrevLogEntry >= 100 {
+				<-released
+			}
+			return answerAsFollower(call)
+		})
+		defer end()
+		defer close(released)
+		pipe, began := openPipelineWithEntryAhead(t, p), time.Now()
+		var err error
+		for index := uint64(101); err == nil; index++ {
+			_, err = pipe.AppendEntries(newAppendRequest(newEntries(index, 1, 10), 100), new(raft.AppendEntriesResponse))
+		}
+		if took := time.Since(began); took != time.Minute {
+			t.Errorf("Raft's sender got %q after %v, want an error at the connection's timeout of a minute", err, took)
+		}
+		_ = pipe.Close() // as Raft does after an error
+		synctest.Wait()
+		for range p.pipelines.Range {
+			t.Error("the closed pipeline still gets entries")
 		}
 	})
 }
