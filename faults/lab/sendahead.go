@@ -152,8 +152,18 @@ func (w *interruptedWrite) killLeader(context.Context) error {
 	return nil
 }
 
+// failWrite lets the stalled write fail, and waits until the leader has noticed that.
 func (w *interruptedWrite) failWrite(ctx context.Context) error {
-	return errors.Join(writeFile(w.leader.diskFile(), diskError), sleep(ctx, reactionTime))
+	const patience = 20 * time.Second
+	if err := writeFile(w.leader.diskFile(), diskError); err != nil {
+		return err
+	}
+	return waitUntil(ctx, patience, "the write of "+w.leader.name+" to fail", func() bool {
+		one, cancel := context.WithTimeout(w.lab.asAdmin(ctx), 2*time.Second)
+		defer cancel()
+		status, _ := w.leader.admin().GetClusterStatus(one, &limpetv1.GetClusterStatusRequest{WithoutHashes: true}) // nil after an error
+		return !w.leader.isRunning() || slices.ContainsFunc(status.GetNodes(), (*limpetv1.NodeInfo).GetDiskFails)
+	})
 }
 
 func (w *interruptedWrite) killAllNodes(ctx context.Context) error {

@@ -43,7 +43,8 @@ func interruption(cause string, at, length time.Duration) Step {
 }
 
 // interruptWrite returns functions that begin and end the operation InterruptWrite. If another fault keeps the leader from
-// sending an entry ahead, the history gets no event WriteInterrupted.
+// sending an entry ahead, the history gets no event WriteInterrupted. Other faults of the nodes that it slows down or
+// restarts can end early.
 func (w *world) interruptWrite(leader, cause string) (begin, end func()) {
 	followers := w.otherNodes(leader)
 	w.shuffle(followers)
@@ -57,7 +58,7 @@ func (w *world) interruptWrite(leader, cause string) (begin, end func()) {
 		cuts = nettest.LinksBetween([]string{node}, w.otherNodes(node))
 		w.net.Cut(cuts)
 	}
-	slowed, crashed := []string{leader}, []string(nil) // other faults of other nodes must go on
+	slowed, crashed := []string{leader}, []string(nil)
 	crash := func(node string) {
 		w.mu.Lock()
 		if w.processes[node] != nil {
@@ -77,7 +78,7 @@ func (w *world) interruptWrite(leader, cause string) (begin, end func()) {
 			}
 		}
 		w.setDiskFault(leader, diskFault{delay: delay})
-		if entry, ok := w.triggerUntilSentAhead(leader, receiver); ok {
+		if entry, ok := w.triggerUntilSentAhead(leader, followers); ok {
 			w.recorder.Add(history.Event{Kind: history.WriteInterrupted, Node: leader, Index: entry[0], Term: entry[1], Cause: cause})
 		}
 		w.setDiskFault(leader, diskFault{full: cause == ByDiskError}) // the current write keeps its delay
@@ -110,17 +111,19 @@ func (w *world) interruptWrite(leader, cause string) (begin, end func()) {
 	return begin, func() { w.net.Restore(cuts) }
 }
 
-// triggerUntilSentAhead starts runs until the follower has stored an entry that the leader is still writing, for at most a
+// triggerUntilSentAhead starts runs until a follower has stored an entry that the leader is still writing, for at most a
 // second. It returns the index and the term of the entry.
-func (w *world) triggerUntilSentAhead(leader, follower string) (entry [2]uint64, ok bool) {
+func (w *world) triggerUntilSentAhead(leader string, followers []string) (entry [2]uint64, ok bool) {
 	for range 10 {
 		w.background.Go(func() { w.runStep(Step{Operation: Trigger, Targets: []string{"plain"}}) })
 		_ = sleep(w.ctx, 100*time.Millisecond)
-		if entry, ok = w.observer.entryAhead(leader, follower); ok {
-			break
+		for _, follower := range followers { // a follower that is behind gets no entry ahead
+			if entry, ok = w.observer.entryAhead(leader, follower); ok {
+				return entry, true
+			}
 		}
 	}
-	return entry, ok
+	return entry, false
 }
 
 // entryWrites contains the observer's facts about the writes of a log entry.
