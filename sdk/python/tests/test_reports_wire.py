@@ -240,7 +240,10 @@ async def test_listener_thread_ends_with_the_connection(settings: Settings, is_o
     await wait_until(lambda: not reader.is_alive())
 
 
-async def test_cancellation_directly_after_the_start_ends_the_attempt(node: Node, settings: Settings) -> None:
+async def test_cancellation_directly_after_the_start_ends_the_attempt(
+    node: Node, settings: Settings, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("limpet._base._log.info", (lines := []).append)
     link = await connect(settings)
     link.post = thread.Mailbox(asyncio.get_running_loop()).post
     instances = SimpleNamespace(is_recorded=True, call=lambda *_: asyncio.Event().wait())
@@ -253,6 +256,7 @@ async def test_cancellation_directly_after_the_start_ends_the_attempt(node: Node
         list(listener.map(executor.receive, actions))
     await wait_until(lambda: not executor._latest)
     assert not executor.tasks
+    assert [line for line in lines if "is cancelled before its start" in line]
     await link.leave(is_reachable=True)
     assert set(node.reports) <= {("a", STARTED)}
     link.nodes.close()

@@ -192,7 +192,8 @@ class Attempt:
 
     def interrupt(self, reason: str) -> None:
         if self.task:
-            _log.info(f"{self.handler.workflow} is cancelled for the key {self.key!r}, in run {self.run_id}: {reason}")
+            detail = f"for the key {self.key!r}" if self.key else "before its start"  # the task reads the key
+            _log.info(f"{self.handler.workflow} is cancelled {detail}, in run {self.run_id}: {reason}")
         if self.task and self.sdk_context is not None:
             self.executor.bridge().mark_cancelled(self.sdk_context)
             asyncio.get_running_loop().call_later(_SDK_GRACE_SECONDS, self.task.cancel)
