@@ -70,12 +70,12 @@ movable_run() { # pinned to gpu-1, which is paused, so no task of it is running
 }
 `
 
-// TestCommands runs the commands of all documents in order. Each shell block has its own shell. After a command that
+// TestCommands runs the commands of all documents in order, except for the recipes. Each shell block has its own shell. After a command that
 // starts a cluster, the rest of the page uses this cluster. Before that, it uses plainCluster, or demoCluster in
 // docs/fault-lab.md.
 func TestCommands(t *testing.T) {
 	c := newCheckout(t)
-	for _, page := range userDocuments(t) {
+	for _, page := range slices.DeleteFunc(userDocuments(t), isRecipe) {
 		t.Run(strings.ReplaceAll(page, "/", "-"), func(t *testing.T) {
 			cluster := plainCluster
 			if page == "docs/fault-lab.md" {

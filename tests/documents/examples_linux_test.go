@@ -85,7 +85,9 @@ func runExamples(t *testing.T, others bool) {
 				var afterwards, wantAfterwards []string
 				if e.program == "order" && l.name == "python" {
 					for _, block := range shellBlocks(readPage(t, "docs/call.md")) {
-						afterwards = append(afterwards, block[len(block)-1].text)
+						if curl := block[len(block)-1].text; !chatCall.MatchString(curl) {
+							afterwards = append(afterwards, curl)
+						}
 					}
 					wantAfterwards = []string{
 						`"status":"COMPLETED","output":{"charge":{"paid":40},"reserve":{"shelf":"A7 (lamp)"},"ship":{"parcel":"P-1001"}}`,

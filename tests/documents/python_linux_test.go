@@ -36,13 +36,14 @@ type pythonProgram struct {
 
 // pythonPrograms lists the Python blocks that TestExamples doesn't run. The slowest come first.
 var pythonPrograms = []pythonProgram{
-	{page: "docs/testing.md", chatPage: "docs/classes.md", usesChat: true, want: "3 passed", use: `
+	{page: "docs/test-workflows.md", isForRelease: true, want: "2 passed", use: `
 		cp $REPOSITORY/examples/python/order.py .
 		echo 'def test_leader(limpet_cluster):
 			limpet_cluster.run("lab", "kill", "leader")
 			test_an_order_survives_a_failed_payment(limpet_cluster)' >> program.py
 		python -m pytest -p pytest_limpet --limpet-nodes 3 program.py`},
-	{page: "docs/quickstart.md", block: 1, want: " PINNED ", use: `
+	{page: "docs/testing.md", chatPage: "docs/classes.md", want: "2 passed", use: `python -m pytest -p pytest_limpet program.py`},
+	{page: "docs/quickstart-workflows.md", want: " PINNED ", use: `
 		limpet run trigger translate --wait | grep bonjour > /dev/null
 		limpet run get $(await_run --workflow look-up)`},
 	// The worker in Go continues the conversation of the killed worker in Python, also after the death of the leader.
@@ -155,7 +156,7 @@ func TestEveryPythonBlockIsTested(t *testing.T) {
 			isListed := slices.ContainsFunc(pythonPrograms, func(p pythonProgram) bool {
 				return p.page == page && (p.block == i || p.continuation == i && i > 0)
 			})
-			if !isListed && !hasExample[page] {
+			if !isListed && !hasExample[page] && !isRecipe(page) {
 				t.Errorf("no test runs the Python block %d of %s: add it to pythonPrograms", i, page)
 			}
 		}
@@ -174,23 +175,7 @@ func TestPythonPrograms_Release(t *testing.T) { runPythonPrograms(t, true) }
 // runPythonPrograms runs the programs whose field isForRelease has the given value.
 func runPythonPrograms(t *testing.T, isForRelease bool) {
 	t.Helper()
-	venv, err := filepath.Abs(filepath.Join(root, ".cache/venv/bin"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := os.Stat(venv); err != nil {
-		t.Skip("needs the SDK that `scripts/sdk-test.sh --set-up` installs")
-	}
-	program, err := testkit.BuildProgram(t.Context(), t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	bin := t.TempDir()
-	if err := os.Symlink(program, filepath.Join(bin, "limpet")); err != nil {
-		t.Fatal(err)
-	}
-	env := append(environmentWithoutSettings(), "PATH="+bin+":"+venv+":"+os.Getenv("PATH"), "STRIPE_SECRET=s3cret", "REPOSITORY="+filepath.Join(venv, "../../.."),
-		"PYTHONPATH="+filepath.Join(venv, "../../../sdk/python")+":"+filepath.Join(venv, "../../pytest"))
+	env := scriptEnvironment(t)
 
 	// The programs mostly wait, so more of them run at a time than t.Parallel would allow.
 	slots := make(chan struct{}, 4)
@@ -208,6 +193,28 @@ func runPythonPrograms(t *testing.T, isForRelease bool) {
 		})
 	}
 	wg.Wait()
+}
+
+// scriptEnvironment returns the environment for scripts that use limpet and the Python library.
+func scriptEnvironment(t *testing.T) []string {
+	t.Helper()
+	venv, err := filepath.Abs(filepath.Join(root, ".cache/venv/bin"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := os.Stat(venv); err != nil {
+		t.Skip("needs the SDK that `scripts/sdk-test.sh --set-up` installs")
+	}
+	program, err := testkit.BuildProgram(t.Context(), t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	bin := t.TempDir()
+	if err := os.Symlink(program, filepath.Join(bin, "limpet")); err != nil {
+		t.Fatal(err)
+	}
+	return append(environmentWithoutSettings(), "PATH="+bin+":"+venv+":"+os.Getenv("PATH"), "STRIPE_SECRET=s3cret", "REPOSITORY="+filepath.Join(venv, "../../.."),
+		"PYTHONPATH="+filepath.Join(venv, "../../../sdk/python")+":"+filepath.Join(venv, "../../pytest"))
 }
 
 // run starts a node and the program in dir, and uses the program.
@@ -242,7 +249,7 @@ func (p pythonProgram) run(dir scriptDir) {
 	if p.usesChat {
 		worker = "chat.py"
 	}
-	if strings.Contains(files[worker], ".worker(") {
+	if strings.Contains(files[worker], ".worker(") && !strings.Contains(files[worker], "def test_") {
 		dir.start("worker", syscall.SIGKILL, pythonShell+`python `+worker+` worker-1 & echo $! > worker.pid; wait; touch exited`)
 		dir.await(`[ -e exited ] || [ -n "$(limpet worker list --lease live --no-headers)" ]`)
 		dir.run(`[ ! -e exited ]`)

@@ -64,6 +64,13 @@ func TestManualIsShort(t *testing.T) {
 	}
 }
 
+func TestReadmeIsShort(t *testing.T) {
+	text, err := os.ReadFile(filepath.Join(root, "README.md"))
+	if words := len(strings.Fields(string(text))); err != nil || words > 900 {
+		t.Errorf("the README has %d words, want at most 900 (%v)", words, err)
+	}
+}
+
 // testLink matches a link from docs/guarantees.md to a test. It captures the test's name and its file.
 var testLink = regexp.MustCompile("\\[`([\\w-]+)`\\]\\((\\.\\./[^)]+)\\)")
 
@@ -93,27 +100,36 @@ func TestEachGuaranteeNamesItsTest(t *testing.T) {
 	}
 }
 
-// People who use only classes needn't know how workflows keep their workers. The pages are the first two groups of the index.
-func TestPagesOnClassesAvoidTheTermsOfOperators(t *testing.T) {
+// A reader of one part of the manual needn't know the terms of another part. Each part is some groups of the index.
+func TestPartsAvoidTheTermsOfOtherParts(t *testing.T) {
 	index, err := os.ReadFile(filepath.Join(root, "docs/index.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	groups, _, found := strings.Cut(string(index), "\n## Workflows\n")
-	if !found {
-		t.Fatal("docs/index.md has no group Workflows")
-	}
-	pages := []string{"README.md"}
-	for _, link := range linkMarks[0].FindAllStringSubmatch(groups, -1) {
-		pages = append(pages, "docs/"+link[1])
-	}
 	hidden := regexp.MustCompile(`\]\([^)]*\)|<a id="[^"]*">`)
-	term := regexp.MustCompile(`(?i)\b(pins?|pinned|leases?|free runs?)\b`)
-	for _, page := range pages {
+	check := func(page, terms string) {
+		term := regexp.MustCompile(`\b(` + terms + `)\b`)
 		for i, line := range proseLines(os.DirFS(root), page) {
 			if word := term.FindString(hidden.ReplaceAllString(line, "")); word != "" {
 				t.Errorf("%s:%d: say it without %q", page, i+1, word)
 			}
+		}
+	}
+	const operatorTerms = `(?i:pins?|pinned|leases?|free runs?)`
+	for _, page := range []string{"README.md", "docs/concepts.md", "docs/guarantees.md", "docs/comparison.md"} {
+		check(page, operatorTerms)
+	}
+	for _, part := range []struct{ firstGroup, nextGroup, terms string }{
+		{"Classes", "Workflows", operatorTerms + `|(?i:sticky keys?|task runs?|durable tasks?|child runs?)|SOFT|HARD|Raft`},
+		{"Workflows", "Running a cluster", `(?i:stored (class|classes|lists?)|shared methods?|tickets?)|Raft`},
+	} {
+		_, rest, _ := strings.Cut(string(index), "\n## "+part.firstGroup+"\n")
+		groups, _, found := strings.Cut(rest, "\n## "+part.nextGroup+"\n")
+		if !found {
+			t.Fatalf("docs/index.md lacks the group %s or %s", part.firstGroup, part.nextGroup)
+		}
+		for _, link := range linkMarks[0].FindAllStringSubmatch(groups, -1) {
+			check("docs/"+link[1], part.terms)
 		}
 	}
 }
