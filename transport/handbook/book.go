@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/yuin/goldmark"
 	"github.com/yuin/goldmark/ast"
@@ -24,7 +25,8 @@ type book struct {
 	pages    map[string]renderedPage
 	contents []linkGroup
 	sections []section
-	movedTo  map[string]string // new addresses of pages that have moved, by their old names
+	index    func() *searchIndex // built at the first search
+	movedTo  map[string]string   // new addresses of pages that have moved, by their old names
 }
 
 // renderedPage is a page of the handbook as HTML.
@@ -60,6 +62,7 @@ func readBook(files fs.FS) *book {
 	if source, err := fs.ReadFile(files, indexPage+".md"); err == nil {
 		b.contents = parseIndex(string(source))
 	}
+	b.index = sync.OnceValue(func() *searchIndex { return newSearchIndex(b.sections) })
 	return b
 }
 
@@ -91,7 +94,9 @@ func (b *book) add(name string, source []byte) {
 	if len(sections) > 0 {
 		title = sections[0].Page
 	}
-	b.sections = append(b.sections, sections...)
+	if name != indexPage { // its links would be hits for every title
+		b.sections = append(b.sections, sections...)
+	}
 	b.pages[name] = renderedPage{title, out.String()}
 }
 

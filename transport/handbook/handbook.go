@@ -57,7 +57,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	status := http.StatusOK
 	switch found, ok := h.book.pages[name]; {
 	case v.query != "":
-		v.title, v.searchHits = "Search", h.book.search(v.query)
+		v.title, v.searchHits = "Search", h.book.index().search(v.query)
 	case ok:
 		v.title, v.body = found.title, found.body
 	default:

@@ -32,7 +32,7 @@ const (
 </body>
 </html>
 `
-	nothingFoundText = "<p>No page contains all of these words. Try fewer words, or only the beginning of a word.</p>\n"
+	nothingFoundText = "<p>No page contains any of these words. Try other words, or only the beginning of a word.</p>\n"
 	noSuchPageText   = "<p>The manual of this version has no such page. <a href=\"/docs/\">All pages</a></p>\n"
 )
 

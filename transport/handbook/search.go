@@ -2,173 +2,198 @@ package handbook
 
 import (
 	"cmp"
+	"math"
+	"regexp"
 	"slices"
 	"strings"
-	"unicode"
 
-	"github.com/yuin/goldmark/ast"
-	"github.com/yuin/goldmark/parser"
+	"github.com/kljensen/snowball/english"
 )
 
 const (
 	maxHits = 20
 	// maxTerms limits the number of words in a search. Further words are ignored.
-	maxTerms = 8
+	maxTerms = 24
 	// excerptLength is the length of the text on each side of the found word in an excerpt, in bytes.
 	excerptLength = 120
 )
 
-// section is a heading with the text up to the next heading.
-type section struct {
-	Page       string // the title of its page
-	Heading    string
-	Link       string
-	text       string
-	wordCounts map[string]int // how often each word occurs in the text
-	titleWords map[string]bool
+// The weights of the ranking. A word of the query that stands once in a section's text has the weight 1.
+const (
+	headingWeight   = 4.0
+	pageTitleWeight = 2.0
+	codeWeight      = 0.2 // programs repeat their names
+	synonymWeight   = 0.7
+	prefixWeight    = 0.4
+	stopWordWeight  = 0.15
+	// referenceWeight puts the page that explains a subject before its special cases.
+	referenceWeight = 0.7
+	// samePageWeight applies once for each better section of the same page, so that the first hits name several pages.
+	samePageWeight = 0.6
+	// saturation and lengthEffect are the parameters k1 and b of the ranking function BM25.
+	saturation, lengthEffect = 1.6, 0.6
+)
+
+// searchIndex finds the sections that answer a question. It compares the stems of words, so "deleting" finds "delete", and
+// ranks with BM25, in which a rare word counts more than a common one. A section needn't have all words of the question.
+type searchIndex struct {
+	sections []section
+	stems    map[string]string // by each word of the sections
+	// scores has the score of each stem in the sections that contain it, by their positions.
+	scores map[string]map[int]float64
 }
 
 // searchHit is a section that a search has found.
 type searchHit struct {
 	section
 	Before, Match, After string
-	score                int
 }
 
-// splitSections returns the sections of a page. It also gives each heading the ID that links refer to.
-func splitSections(name string, doc ast.Node, source []byte, ids parser.IDs) (out []section) {
-	var body strings.Builder
-	end := func() {
-		if len(out) > 0 {
-			s := &out[len(out)-1]
-			s.text = strings.Join(strings.Fields(body.String()), " ")
-			s.wordCounts = map[string]int{}
-			for _, w := range words(s.text) {
-				s.wordCounts[w]++
-			}
+var wordPattern = regexp.MustCompile(`[\p{L}\p{N}]+(?:[_-][\p{L}\p{N}]+)*`)
+
+// words returns the words of a text in lower case. A name such as "max_keys" is followed by its parts.
+func words(text string) (out []string) {
+	for _, word := range wordPattern.FindAllString(strings.ToLower(text), -1) {
+		out = append(out, word)
+		if parts := strings.FieldsFunc(word, func(r rune) bool { return r == '_' || r == '-' }); len(parts) > 1 {
+			out = append(out, parts...)
 		}
-		body.Reset()
 	}
-	for n := doc.FirstChild(); n != nil; n = n.NextSibling() {
-		h, ok := n.(*ast.Heading)
-		if !ok {
-			appendText(&body, n, source)
-			continue
-		}
-		end()
-		var title strings.Builder
-		appendText(&title, h, source)
-		text := strings.TrimSpace(title.String())
-		anchor := ids.Generate([]byte(text), ast.KindHeading)
-		h.SetAttributeString("id", anchor)
-		s := section{Page: text, Heading: text, Link: Prefix + name, titleWords: map[string]bool{}}
-		if len(out) > 0 {
-			s.Page, s.Link = out[0].Page, s.Link+"#"+string(anchor)
-		}
-		for _, w := range words(text) {
-			s.titleWords[w] = true
-		}
-		out = append(out, s)
-	}
-	end()
 	return out
 }
 
-// appendText appends the text of a node, with spaces between its blocks.
-func appendText(out *strings.Builder, n ast.Node, source []byte) {
-	_ = ast.Walk(n, func(n ast.Node, entering bool) (ast.WalkStatus, error) {
-		switch n := n.(type) {
-		case *ast.Text:
-			if entering {
-				out.Write(n.Segment.Value(source))
-				if n.SoftLineBreak() {
-					out.WriteByte(' ')
-				}
-			}
-		case *ast.FencedCodeBlock, *ast.CodeBlock:
-			if entering {
-				for i := range n.Lines().Len() {
-					line := n.Lines().At(i)
-					out.Write(line.Value(source))
-				}
-			}
-		default:
-			if !entering && n.Type() == ast.TypeBlock {
-				out.WriteByte(' ')
-			}
+func stemOf(word string) string { return english.Stem(word, true) }
+
+// isStopWord reports whether a word says little about the subject of a question. Some usual stop words matter here, as in
+// "pay once" or "the same worker".
+func isStopWord(word string) bool {
+	return english.IsStopWord(word) && !slices.Contains([]string{"down", "once", "own", "same"}, word)
+}
+
+func newSearchIndex(sections []section) *searchIndex {
+	x := &searchIndex{sections: sections, stems: map[string]string{}, scores: map[string]map[int]float64{}}
+	meanLength := 1.0
+	for _, s := range sections {
+		meanLength += float64(len(s.text)) / float64(len(sections))
+	}
+	for i, s := range sections {
+		x.count(i, s.text, 1/(1-lengthEffect+lengthEffect*float64(len(s.text))/meanLength))
+		x.count(i, s.code, codeWeight)
+		x.count(i, s.Heading, headingWeight)
+		x.count(i, s.Page, pageTitleWeight)
+	}
+	for _, counts := range x.scores {
+		found := float64(len(counts))
+		rarity := math.Log(1 + (float64(len(sections))-found+0.5)/(found+0.5))
+		for i, count := range counts {
+			counts[i] = rarity * count / (count + saturation)
 		}
-		return ast.WalkContinue, nil
-	})
+	}
+	return x
 }
 
-func words(text string) []string {
-	return strings.FieldsFunc(strings.ToLower(text), func(r rune) bool {
-		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && r != '_' && r != '-'
-	})
+// count adds the weight to a section's count of each word in the text.
+func (x *searchIndex) count(section int, text string, weight float64) {
+	for _, word := range words(text) {
+		stem, isKnown := x.stems[word]
+		if !isKnown {
+			stem = stemOf(word)
+			x.stems[word] = stem
+		}
+		if x.scores[stem] == nil {
+			x.scores[stem] = map[int]float64{}
+		}
+		x.scores[stem][section] += weight
+	}
 }
 
-// search returns the sections that contain all words of the query, best matches first. The beginning of a word is
-// enough.
-func (b *book) search(query string) (out []searchHit) {
+// stemsFor returns the stems that a word of a query finds, with their weights: its own stem, those of its synonyms, and
+// those of the words that begin with it.
+func (x *searchIndex) stemsFor(term string) map[string]float64 {
+	weights := map[string]float64{}
+	for word, stem := range x.stems {
+		if strings.HasPrefix(word, term) {
+			weights[stem] = prefixWeight
+		}
+	}
+	stem := stemOf(term)
+	for _, synonym := range synonymsByStem()[stem] {
+		weights[synonym] = synonymWeight
+	}
+	weights[stem] = 1
+	return weights
+}
+
+// search returns the best sections for a query. Words such as "how" and "the" affect only the order, unless the query has
+// no others.
+func (x *searchIndex) search(query string) (hits []searchHit) {
 	terms := words(query)
-	if len(terms) == 0 {
-		return nil
-	}
 	terms = terms[:min(len(terms), maxTerms)]
-	for _, s := range b.sections {
-		if score := s.score(terms); score > 0 {
-			h := searchHit{section: s, score: score}
-			h.Before, h.Match, h.After = s.excerpt(terms)
-			out = append(out, h)
-		}
+	keywords := slices.DeleteFunc(slices.Clone(terms), isStopWord)
+	if len(keywords) == 0 {
+		keywords = terms
 	}
-	slices.SortStableFunc(out, func(a, b searchHit) int { return cmp.Compare(b.score, a.score) })
-	return out[:min(len(out), maxHits)]
-}
-
-// score returns how well the section matches the terms, or 0 if it lacks one of them. Matches in the heading count more
-// than matches in the text, and whole words count more than beginnings of words.
-func (s *section) score(terms []string) (sum int) {
-	for _, term := range terms {
-		of := 0
-		for w := range s.titleWords {
-			if strings.HasPrefix(w, term) {
-				of += 10
+	scores, matchingStems := map[int]float64{}, map[string]bool{}
+	for _, keyword := range keywords {
+		best := map[int]float64{}
+		for stem, weight := range x.stemsFor(keyword) {
+			matchingStems[stem] = true
+			for i, score := range x.scores[stem] {
+				best[i] = max(best[i], weight*score)
 			}
 		}
-		for w, times := range s.wordCounts {
-			switch {
-			case w == term:
-				of += 2 * min(times, 5)
-			case strings.HasPrefix(w, term):
-				of += min(times, 5)
+		for i, score := range best {
+			scores[i] += score
+		}
+	}
+	for _, term := range terms {
+		if isStopWord(term) {
+			stopWordScores := x.scores[stemOf(term)]
+			for i := range scores {
+				scores[i] += stopWordWeight * stopWordScores[i]
 			}
 		}
-		if of == 0 {
-			return 0
-		}
-		sum += of
 	}
-	return sum
+	for _, i := range x.rank(scores) {
+		hit := searchHit{section: x.sections[i]}
+		hit.Before, hit.Match, hit.After = x.excerpt(strings.TrimSpace(hit.text+" "+hit.code), matchingStems)
+		hits = append(hits, hit)
+	}
+	return hits
 }
 
-// excerpt returns the first term in the text, and the text around it. If the text contains no term, after is the
-// beginning of the text.
-func (s *section) excerpt(terms []string) (before, match, after string) {
-	lower := strings.ToLower(s.text)
-	if len(lower) != len(s.text) { // in lower case, some letters have another length, so the positions in lower would be wrong for the text
-		lower = s.text
+// rank returns the positions of up to maxHits sections, the best first. It changes the scores.
+func (x *searchIndex) rank(scores map[int]float64) (order []int) {
+	for i := range scores {
+		order = append(order, i)
 	}
-	at, length := -1, 0
-	for _, term := range terms {
-		if i := strings.Index(lower, term); i >= 0 && (at < 0 || i < at) {
-			at, length = i, len(term)
+	byScore := func(a, b int) int { return cmp.Or(cmp.Compare(scores[b], scores[a]), cmp.Compare(a, b)) }
+	slices.SortFunc(order, byScore)
+	betterSections := map[string]float64{} // by page
+	for _, i := range order {
+		page := x.sections[i].pageName
+		scores[i] *= math.Pow(samePageWeight, betterSections[page])
+		betterSections[page]++
+		if strings.HasPrefix(page, "reference/") {
+			scores[i] *= referenceWeight
 		}
 	}
-	if at < 0 {
-		return textBefore(s.text, 0), "", textAfter(s.text, 0)
+	slices.SortFunc(order, byScore)
+	return order[:min(len(order), maxHits)]
+}
+
+// excerpt returns the rarest word of the text that has one of the stems, and the text around it. If there is no such word,
+// after is the beginning of the text.
+func (x *searchIndex) excerpt(text string, stems map[string]bool) (before, match, after string) {
+	start, end, fewestSections := 0, 0, math.MaxInt
+	for _, at := range wordPattern.FindAllStringIndex(text, -1) {
+		for _, word := range words(text[at[0]:at[1]]) {
+			if stem := x.stems[word]; stems[stem] && len(x.scores[stem]) < fewestSections {
+				start, end, fewestSections = at[0], at[1], len(x.scores[stem])
+			}
+		}
 	}
-	return textBefore(s.text, at), s.text[at : at+length], textAfter(s.text, at+length)
+	return textBefore(text, start), text[start:end], textAfter(text, end)
 }
 
 // textBefore returns the text before position at, beginning with a whole word.

@@ -1,0 +1,52 @@
+package handbook
+
+import (
+	"strings"
+	"sync"
+)
+
+// synonyms has a line for each group of words that people use for one thing. The manual keeps to one word of a group.
+const synonyms = `
+crash die dead kill
+delete remove erase purge wipe
+cancel abort interrupt stop
+pay payment charge bill
+twice duplicate double repeat deduplicate dedupe
+approval approve confirm
+conversation chat
+timer alarm reminder delay
+schedule cron recurring periodic
+store persist save
+big large size
+limit maximum max
+error exception failure
+deploy rollout redeploy
+browser frontend
+login authentication auth
+tls ssl https certificate
+throttle rate
+typescript javascript nodejs
+go golang
+kubernetes k8s helm
+container docker
+setting config configuration configure
+performance latency throughput fast slow speed
+memory ram
+stuck hang wait
+class actor
+`
+
+// synonymsByStem returns the stems of each group, by each stem in the group.
+var synonymsByStem = sync.OnceValue(func() map[string][]string {
+	groups := map[string][]string{}
+	for line := range strings.Lines(synonyms) {
+		var group []string
+		for word := range strings.FieldsSeq(line) {
+			group = append(group, stemOf(word))
+		}
+		for _, stem := range group {
+			groups[stem] = group
+		}
+	}
+	return groups
+})
