@@ -2,6 +2,7 @@ package documents
 
 import (
 	"fmt"
+	"os"
 	"path"
 	"regexp"
 	"slices"
@@ -48,6 +49,9 @@ var promptedCommand = regexp.MustCompile("(?m)^\\$ (.*)\n((?:[^$`].*\n)*)")
 func TestRecipes(t *testing.T) {
 	t.Parallel()
 	env, pages := append(scriptEnvironment(t), "LIMPET_COMPANION=false"), recipePages(t)
+	if _, err := os.Stat(path.Join(root, "sdk/typescript/dist")); err != nil {
+		t.Skip("needs the library that `make deps NAME=typescript` builds")
+	}
 	const classes = 9 // the outbox has two
 	withoutSpaces := func(text string) string { return strings.Join(strings.Fields(text), "") }
 	for language, worker := range recipeWorkers {
