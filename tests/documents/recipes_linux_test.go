@@ -49,14 +49,14 @@ var promptedCommand = regexp.MustCompile("(?m)^\\$ (.*)\n((?:[^$`].*\n)*)")
 func TestRecipes(t *testing.T) {
 	t.Parallel()
 	env, pages := append(scriptEnvironment(t), "LIMPET_COMPANION=false"), recipePages(t)
-	if _, err := os.Stat(path.Join(root, "sdk/typescript/dist")); err != nil {
-		t.Skip("needs the library that `make deps NAME=typescript` builds")
-	}
 	const classes = 9 // the outbox has two
 	withoutSpaces := func(text string) string { return strings.Join(strings.Fields(text), "") }
 	for language, worker := range recipeWorkers {
 		t.Run(language, func(t *testing.T) {
 			t.Parallel()
+			if _, err := os.Stat(path.Join(root, "sdk/typescript/dist")); err != nil && language == "typescript" {
+				t.Skip("needs the library that `make deps NAME=typescript` builds")
+			}
 			dir := scriptDir{t: t, path: t.TempDir(), env: env}
 			dir.start("cluster", syscall.SIGINT, fmt.Sprint("exec limpet dev --nodes 1 --base-port ", testkit.FreePorts(t)))
 			dir.await(`[ -s .limpet-dev/env ] && limpet cluster status`)
@@ -73,7 +73,7 @@ func TestRecipes(t *testing.T) {
 					}
 					// A person is slower than the timers that are due at once.
 					if name := path.Base(page); name == "pay-once.md" || name == "outbox.md" {
-						dir.await(`keys=$(limpet key export order; limpet key export customer); [[ $keys != *'"timers"'* ]]`)
+						dir.await(`keys=$(limpet key export order && limpet key export customer) && [[ $keys != *'"timers"'* ]]`)
 					}
 				}
 			}

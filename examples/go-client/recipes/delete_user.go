@@ -25,7 +25,7 @@ func (d *Diary) Write(ctx limpet.Context, text string) (int, error) {
 // Forget deletes the key.
 func (d *Diary) Forget(ctx limpet.Context, _ none) (none, error) { return none{}, d.Destroy(ctx) }
 
-// DeleteUser deletes all keys of a user, and returns the time by which the cluster's copies are gone too.
+// DeleteUser deletes all diaries of a user, and returns the time by which the cluster's copies are gone too.
 func DeleteUser(ctx context.Context, client *limpet.Client, user string) (time.Time, error) {
 	forget := limpet.NewCaller[none, none](client, "diary", "forget")
 	for {

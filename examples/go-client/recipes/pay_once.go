@@ -42,6 +42,9 @@ func (o *Order) Pay(ctx limpet.Context, cents int) (string, error) {
 
 // Charge is the method of the timer. It runs when the status "paying" is stored.
 func (o *Order) Charge(ctx limpet.Context, cents int) (none, error) {
+	if o.State.Status != "paying" { // anybody with a token can call this method too
+		return none{}, nil
+	}
 	_, err := limpet.Step(ctx, "bank", func(ctx context.Context) (none, error) {
 		return none{}, o.bank(ctx, o.Key, cents)
 	}, limpet.AtMostOnce())

@@ -73,6 +73,7 @@ func TestOrderIsChargedOnce(t *testing.T) {
 				equal(t, call[string](s, "order/17/pay", 4000), "paying")
 				s.Advance(time.Hour)
 				equal(t, call[string](s, "order/17/pay", 4000), c.status)
+				call[none](s, "order/17/charge", 4000)
 				s.Advance(time.Hour)
 				equal(t, charges, []string{"17: 4000"})
 				equal(t, len(s.Timers("order", "17")), 0)
@@ -105,6 +106,18 @@ func TestWishesArriveOnceAndInOrder(t *testing.T) {
 		s.Advance(0)
 		equal(t, call[[]string](s, "warehouse/main/show", none{}), []string{"lamp", "rug", "lamp"})
 		equal(t, len(s.Timers("customer", "ada")), 0)
+	})
+}
+
+func TestWishWaitsForItsReceiver(t *testing.T) {
+	withRecipes(t, func(t *testing.T, s shop) {
+		s.SetState("warehouse", "main", map[string]string{"items": "unreadable"})
+		call[int](s, "customer/ada/buy", "lamp")
+		s.Advance(time.Second)
+		equal(t, s.Timers("customer", "ada")[0].Failures, 1)
+		s.DeleteState("warehouse", "main")
+		s.Advance(time.Second)
+		equal(t, call[[]string](s, "warehouse/main/show", none{}), []string{"lamp"})
 	})
 }
 

@@ -18,7 +18,7 @@ class Diary(limpet.Stored[dict[str, str]]):
 
 
 async def delete_user(user: str) -> datetime:
-    """Deletes all keys of a user, and returns the time by which the cluster's copies are gone too."""
+    """Deletes all diaries of a user, and returns the time by which the cluster's copies are gone too."""
     while keys := await limpet.list_keys(Diary, prefix=f"{user}:"):
         for key in keys:
             await Diary.key(key).forget()

@@ -21,6 +21,8 @@ class Order(limpet.Stored[Payment]):
         return self.state.status
 
     async def charge(self, cents: int) -> None:
+        if self.state.status != "paying":  # anybody with a token can call this method too
+            return
         try:
             await limpet.step("bank", ask_bank, self.key, cents, at_most_once=True)
             self.state.status = "paid"

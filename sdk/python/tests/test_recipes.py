@@ -38,6 +38,7 @@ async def test_order_is_charged_once(fault, status):
         assert await order.pay(4000) == "paying"
         await cluster.advance("1h")
         assert await order.pay(4000) == status
+        await order.charge(4000)
         await cluster.advance("1h")
         assert charges == [("17", 4000)]
         assert cluster.timers(recipe.Order, "17") == {}

@@ -37,6 +37,7 @@ for (const [fault, status] of Object.entries(statusesByFault)) {
     assert.equal(await order.pay(4000), 'paying');
     await cluster.advance('1h');
     assert.equal(await order.pay(4000), status);
+    await order.charge(4000);
     await cluster.advance('1h');
     assert.deepEqual(charges, ['charging 4000 cents for 17']);
     assert.deepEqual(cluster.timers(payment.orders, '17'), {});

@@ -14,6 +14,7 @@ class Order extends Stored<{ status: string }> {
   }
 
   async charge(cents: number) {
+    if (this.state.status !== 'paying') return;
     try {
       await step('bank', () => askBank(this.key, cents), { atMostOnce: true });
       this.state.status = 'paid';
