@@ -1997,7 +1997,7 @@ components:
         stickyKeys: {type: integer, minimum: 0, description: Sticky keys that a worker holds or that have unfinished runs}
         topicBytes: {type: integer, minimum: 0, description: Size of all topics}
         topicSeconds: {type: integer, minimum: 0, maximum: 31536000, description: How long messages of topics are stored; 0 for one day}
-        storedBytes: {type: integer, minimum: 0, description: Size of the state and the timers of stored classes}
+        storedBytes: {type: integer, minimum: 0, description: "Size of the state, the lists and the timers of stored classes"}
     PutTenant:
       type: object
       properties:

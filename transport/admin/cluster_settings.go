@@ -81,7 +81,7 @@ var sharedSettings = []sharedSetting{ //nolint:gochecknoglobals // a table that 
 		},
 	},
 	{
-		"max-stored-bytes", "max_stored_bytes", "maximum size in bytes of all stored keys; auto is a third of the smallest disk",
+		"max-stored-bytes", "max_stored_bytes", "maximum size in bytes of all stored state, lists and timers; auto is a third of the smallest disk",
 		func(s *settings.Settings) string { return strconv.Itoa(s.StoredBytes()) },
 		func(text string, to *limpetv1.Settings) string {
 			if text == automaticValue {

@@ -109,7 +109,7 @@ type GetClusterStatusResponse struct {
 	Problems []*WorkflowProblem `protobuf:"bytes,15,rep,name=problems,proto3" json:"problems,omitempty"`
 	// True if more workflows have a problem.
 	MoreProblems bool `protobuf:"varint,16,opt,name=more_problems,json=moreProblems,proto3" json:"more_problems,omitempty"`
-	// Keys of stored classes that have state or timers.
+	// Keys of stored classes that have state, lists or timers.
 	StoredKeys int64 `protobuf:"varint,17,opt,name=stored_keys,json=storedKeys,proto3" json:"stored_keys,omitempty"`
 	// Time of the latest backup in a node's backup-dir or in the audit log; 0 if there is none. Only with with_problems.
 	BackupMs int64 `protobuf:"varint,18,opt,name=backup_ms,json=backupMs,proto3" json:"backup_ms,omitempty"`
@@ -10796,7 +10796,7 @@ type TenantInfo struct {
 	StickyKeys int64 `protobuf:"varint,11,opt,name=sticky_keys,json=stickyKeys,proto3" json:"sticky_keys,omitempty"`
 	// Size of all topics, in bytes.
 	TopicBytes int64 `protobuf:"varint,12,opt,name=topic_bytes,json=topicBytes,proto3" json:"topic_bytes,omitempty"`
-	// Keys of stored classes that have state or timers, and their size in memory, in bytes.
+	// Keys of stored classes that have state, lists or timers, and their size in bytes.
 	StoredKeys    int64 `protobuf:"varint,13,opt,name=stored_keys,json=storedKeys,proto3" json:"stored_keys,omitempty"`
 	StoredBytes   int64 `protobuf:"varint,14,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields

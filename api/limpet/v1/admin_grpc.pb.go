@@ -174,7 +174,7 @@ type AdminClient interface {
 	ListClasses(ctx context.Context, in *ListClassesRequest, opts ...grpc.CallOption) (*ListClassesResponse, error)
 	// Returns a class with its methods, and its busiest, slowest, largest and failing keys.
 	GetClass(ctx context.Context, in *GetClassRequest, opts ...grpc.CallOption) (*GetClassResponse, error)
-	// Stores the state and the timers of keys of stored classes: all of them, or none. Member.ListStates reads them.
+	// Stores the state, the lists and the timers of keys of stored classes: all of them, or none. Member.ListStates reads them.
 	ImportStoredKeys(ctx context.Context, in *ImportStoredKeysRequest, opts ...grpc.CallOption) (*ImportStoredKeysResponse, error)
 	// Like Member.ReadList, for the dashboard.
 	ReadList(ctx context.Context, in *ReadListRequest, opts ...grpc.CallOption) (*ReadListResponse, error)
@@ -1092,7 +1092,7 @@ type AdminServer interface {
 	ListClasses(context.Context, *ListClassesRequest) (*ListClassesResponse, error)
 	// Returns a class with its methods, and its busiest, slowest, largest and failing keys.
 	GetClass(context.Context, *GetClassRequest) (*GetClassResponse, error)
-	// Stores the state and the timers of keys of stored classes: all of them, or none. Member.ListStates reads them.
+	// Stores the state, the lists and the timers of keys of stored classes: all of them, or none. Member.ListStates reads them.
 	ImportStoredKeys(context.Context, *ImportStoredKeysRequest) (*ImportStoredKeysResponse, error)
 	// Like Member.ReadList, for the dashboard.
 	ReadList(context.Context, *ReadListRequest) (*ReadListResponse, error)

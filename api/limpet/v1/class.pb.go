@@ -144,7 +144,7 @@ type ClassInfo struct {
 	// The values of the option version at the workers that have a lease, the highest first.
 	Versions []int32  `protobuf:"varint,5,rep,packed,name=versions,proto3" json:"versions,omitempty"`
 	Room     *KeyRoom `protobuf:"bytes,6,opt,name=room,proto3" json:"room,omitempty"`
-	// Number and total size of the keys with stored state or timers.
+	// Number and total size of the keys with stored state, lists or timers.
 	StoredKeys  int64 `protobuf:"varint,7,opt,name=stored_keys,json=storedKeys,proto3" json:"stored_keys,omitempty"`
 	StoredBytes int64 `protobuf:"varint,8,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
 	// The calls of all methods.

@@ -2457,7 +2457,7 @@ type TenantLimits struct {
 	TopicBytes *int64 `protobuf:"varint,5,opt,name=topic_bytes,json=topicBytes,proto3,oneof" json:"topic_bytes,omitempty"`
 	// How long messages of topics are stored, in seconds. 0 means one day. Since level 7.
 	TopicSeconds *int64 `protobuf:"varint,6,opt,name=topic_seconds,json=topicSeconds,proto3,oneof" json:"topic_seconds,omitempty"`
-	// Maximum size of the state and the timers of all stored keys, in bytes. Since level 8.
+	// Maximum size of the state, the lists and the timers of all stored keys, in bytes. Since level 8.
 	StoredBytes   *int64 `protobuf:"varint,7,opt,name=stored_bytes,json=storedBytes,proto3,oneof" json:"stored_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -84,7 +84,7 @@ export interface GetClusterStatusResponse {
   problems: WorkflowProblem[];
   /** True if more workflows have a problem. */
   moreProblems: boolean;
-  /** Keys of stored classes that have state or timers. */
+  /** Keys of stored classes that have state, lists or timers. */
   storedKeys: string;
   /** Time of the latest backup in a node's backup-dir or in the audit log; 0 if there is none. Only with with_problems. */
   backupMs: string;
@@ -1753,7 +1753,7 @@ export interface TenantInfo {
   stickyKeys: string;
   /** Size of all topics, in bytes. */
   topicBytes: string;
-  /** Keys of stored classes that have state or timers, and their size in memory, in bytes. */
+  /** Keys of stored classes that have state, lists or timers, and their size in bytes. */
   storedKeys: string;
   storedBytes: string;
 }
@@ -1914,7 +1914,7 @@ export interface Admin {
   ListClasses(request: ListClassesRequest): Promise<ListClassesResponse>;
   /** Returns a class with its methods, and its busiest, slowest, largest and failing keys. */
   GetClass(request: GetClassRequest): Promise<GetClassResponse>;
-  /** Stores the state and the timers of keys of stored classes: all of them, or none. Member.ListStates reads them. */
+  /** Stores the state, the lists and the timers of keys of stored classes: all of them, or none. Member.ListStates reads them. */
   ImportStoredKeys(request: ImportStoredKeysRequest): Promise<ImportStoredKeysResponse>;
   /** Like Member.ReadList, for the dashboard. */
   ReadList(request: ReadListRequest): Promise<ReadListResponse>;

@@ -33,7 +33,7 @@ export interface ClassInfo {
   room?:
     | KeyRoom
     | undefined;
-  /** Number and total size of the keys with stored state or timers. */
+  /** Number and total size of the keys with stored state, lists or timers. */
   storedKeys: string;
   storedBytes: string;
   /** The calls of all methods. */

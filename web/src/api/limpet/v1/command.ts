@@ -459,7 +459,7 @@ export interface TenantLimits {
   topicSeconds?:
     | string
     | undefined;
-  /** Maximum size of the state and the timers of all stored keys, in bytes. Since level 8. */
+  /** Maximum size of the state, the lists and the timers of all stored keys, in bytes. Since level 8. */
   storedBytes?: string | undefined;
 }
 
