@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"regexp"
 	"strings"
 	"testing"
@@ -76,6 +77,50 @@ func TestTablesOfCallsFitTerminalsAndKeepTheirColumnsInPipes(t *testing.T) {
 			if c.width > 0 && len(line) > int(c.width) && !strings.HasPrefix(line, "for the key's log") {
 				t.Errorf("%s: the line %q is too long", name, line)
 			}
+		}
+	}
+}
+
+func TestKeyOfAClassHasItsOwnPageOnlyOnATerminal(t *testing.T) {
+	t.Setenv("NO_COLOR", "1")
+	type (
+		described = limpetv1.DescribeKeyResponse
+		info      = limpetv1.StickyKeyInfo
+	)
+	methods := []string{"say"}
+	call := []*limpetv1.RunInfo{{Id: "r", Status: "RUNNING", Call: &limpetv1.CallInfo{Method: "say"}}}
+	using := func(k *info, runs ...*limpetv1.RunInfo) *limpetv1.GetStickyKeyResponse {
+		return &limpetv1.GetStickyKeyResponse{Key: k, Runs: runs, FreeWorkflow: "chat-free"}
+	}
+	busy := using(&info{State: "busy", Worker: "w", WorkerName: "one", WorkerStatus: "live", Warm: true, Fence: 7}, call...)
+	stored := &limpetv1.StoredKeyInfo{
+		Fields: []*limpetv1.StateField{{Name: "n", Value: "1"}}, Lists: []*limpetv1.ListInfo{{Name: "lines"}},
+		Timers: []*limpetv1.TimerInfo{{Name: "remind", RunId: "r", IsRunning: true}},
+	}
+	const released = `^key .*\nstate +busy, warm\nworker +one \(w, lease live\).*\nfence +7\nleaves .* without runs\nsaved `
+	wordsOfWorkflows := regexp.MustCompile(`(?i)\b(runs?|tasks?|warm|cold|lease|unbound|sticky|pin)\b`)
+	for name, c := range map[string]struct {
+		key  *described
+		want string // on a terminal; "" for the released page
+	}{
+		"stored": {
+			&described{Methods: methods, IsStoredClass: true, InUse: busy, Stored: stored},
+			`^key .*\nworker +one .*\ninstance +in memory, busy\nleaves [^\n]*\ncalls .*\nFIELD .*\nLIST .*\nTIMER .*\nCALL `,
+		},
+		"own store":   {&described{Methods: methods, InUse: busy}, `hook save\nfence +7\n`},
+		"leaving":     {&described{Methods: methods, InUse: using(&info{Worker: "w", ClosingReason: "idle", FreeRun: "f"})}, `leaving memory \(idle\)\nsaved`},
+		"worker away": {&described{Methods: methods, InUse: using(&info{Worker: "w", WorkerLost: true})}, `away\nleaves .* a call can't wait`},
+		"no worker":   {&described{Methods: methods, InUse: using(&info{State: "unbound"}, call...)}, `waiting for a worker\ncalls `},
+		"imported":    {&described{Stored: stored}, `not in memory.*\nFIELD `},
+		"workflow":    {&described{InUse: busy}, ""},
+	} {
+		show := func(cli *client) error { return cli.showKeyPage(&keyPage{name: "chat/1", DescribeKeyResponse: c.key}) }
+		got := printAtWidth(t, 100, show)
+		if want := cmp.Or(c.want, released); !regexp.MustCompile("(?s)"+want).MatchString(got) || (c.want != "" && wordsOfWorkflows.MatchString(got)) {
+			t.Errorf("%s: want %s, and no words of workflows for a class, got:\n%s", name, want, got)
+		}
+		if piped := printAtWidth(t, 0, show); c.key.GetInUse() == busy && !regexp.MustCompile(released).MatchString(piped) {
+			t.Errorf("%s: want the released lines in a pipe, got:\n%s", name, piped)
 		}
 	}
 }

@@ -28,10 +28,11 @@ func newGetKey(c *client) *cobra.Command {
 	var items itemPage
 	cmd := c.addWatchFlag(&cobra.Command{
 		Use: "get SPACE/KEY", Short: "Show a key: its worker or why it left, its stored data, and its waiting and latest calls", Args: cobra.ExactArgs(1),
-		Long: `Show a key: its worker, or when and why it left its worker, and its unfinished and latest runs.
+		Long: `Show a key of a class: its worker, or when and why it left memory, its state, lists and timers, and its unfinished and latest
+calls. SPACE is the class. Each finished call shows how long it waited, and its times in load, in the method and in save. The
+state, the lists and the timers need a token of the role client or operate. -o wide adds details, such as the key's fence.
 
-For a key of a class, SPACE is the class. Each finished call shows how long it waited, and its times in load, in the method and
-in save. The state, the lists and the timers of a stored class need a token of the role client or operate.
+For a sticky key of a workflow, the command shows its worker and its runs.
 
 The exit code is 3 if the key has no worker, no unfinished run and no stored data. The command then still prints the key's
 history, but not in the formats for programs.`,

@@ -10,9 +10,13 @@ import (
 )
 
 // This file prints the page of `limpet key get` for people. Scripts read the lines and the table of earlier releases, so these
-// come first, and keep the word "run" in a pipe. All other texts speak of calls if the key belongs to a class.
+// come first, and keep the word "run". All other texts speak of calls if the key belongs to a class. On a terminal, such a key
+// has a page of its own: see key_class_page.go.
 
 func (c *client) showKeyPage(p *keyPage) error {
+	if c.speaksOfCalls(p) {
+		return c.showClassKeyPage(p)
+	}
 	c.printField("key", output.Key(p.usage().GetKey().GetName()))
 	switch k := p.GetInUse().GetKey(); {
 	case k.GetWorker() != "":
@@ -25,6 +29,22 @@ func (c *client) showKeyPage(p *keyPage) error {
 		c.printField("state", "unbound; no worker holds it, and it has no unfinished run")
 	}
 	c.showDeparture(p.GetLeft())
+	c.showClassFields(p)
+	c.printField("runs", countUnfinishedRuns(p))
+	if err := c.showUnfinishedRuns(p); err != nil {
+		return err
+	}
+	if err := c.showStoredKey(p); err != nil {
+		return err
+	}
+	if err := c.showFinishedRuns(p); err != nil {
+		return err
+	}
+	return c.showKeyEvents(p.GetLatestEvents())
+}
+
+// showClassFields prints the lines that only the key of a class has.
+func (c *client) showClassFields(p *keyPage) {
 	c.printField("methods", strings.Join(p.GetMethods(), ", "))
 	if p.GetEvents() > 0 {
 		c.printField("events", fmt.Sprint(p.GetEvents(), " kept for watchers"))
@@ -33,18 +53,6 @@ func (c *client) showKeyPage(p *keyPage) error {
 	for _, u := range p.GetNearLimits() {
 		c.printField("warning", "the key "+describeKeyLimit(u)+"; "+keyLimitAdvice)
 	}
-	if err := c.showUnfinishedRuns(p); err != nil {
-		return err
-	}
-	if p.GetStored() != nil {
-		if err := c.showStoredKey(p.GetStored()); err != nil {
-			return err
-		}
-	}
-	if err := c.showFinishedRuns(p); err != nil {
-		return err
-	}
-	return c.showKeyEvents(p.GetLatestEvents())
 }
 
 // describeWatchers returns "" if no node has reported a watcher.
@@ -69,30 +77,37 @@ func (c *client) showKeyEvents(events []*limpetv1.KeyEventInfo) error {
 func (c *client) showBoundKey(p *keyPage) {
 	k := p.GetInUse().GetKey()
 	c.printField("state", describeKeyState(k))
-	status := k.GetWorkerStatus()
-	if !c.speaksOfCalls(p) {
-		status = "lease " + status
-	}
-	c.printField("worker", fmt.Sprintf("%s (%s, %s), for %s", orDash(k.GetWorkerName()), k.GetWorker(), status, formatAge(k.GetSinceMs())))
+	c.printField("worker", fmt.Sprintf("%s (%s, lease %s), for %s", orDash(k.GetWorkerName()), k.GetWorker(), k.GetWorkerStatus(), formatAge(k.GetSinceMs())))
 	c.printField("fence", fmt.Sprint(k.GetFence()))
+	c.printField("leaves", describeLeaving(k, c.nounForRun(p)))
+	c.printField("saved", describeSaving(p))
+	c.printField("free run", k.GetFreeRun())
+}
+
+// describeLeaving returns when a key leaves its worker, or "" if it is leaving already. noun is "run" or "call".
+func describeLeaving(k *limpetv1.StickyKeyInfo, noun string) string {
 	switch limit := formatTimeLimit(k.GetIdleLimitSeconds()); {
 	case k.GetClosingReason() != "":
+		return ""
 	case k.GetWorkerLost():
-		c.printField("leaves", "when the worker has been away for "+limit+", or earlier if a run can't wait for the worker")
+		return "when the worker has been away for " + limit + ", or earlier if a " + noun + " can't wait for the worker"
 	default:
-		c.printField("leaves", "after "+limit+" without "+c.nounForRuns(p))
+		return "after " + limit + " without " + noun + "s"
 	}
+}
+
+// describeSaving returns how the state of a key that a worker holds is saved.
+func describeSaving(p *keyPage) string {
 	switch res := p.GetInUse(); {
 	case p.GetIsStoredClass():
-		c.printField("saved", "in the cluster, by each call that completes")
+		return "in the cluster, by each call that completes"
 	case res.GetNotSaved() != "":
-		c.printField("saved", "no, because "+res.GetNotSaved())
+		return "no, because " + res.GetNotSaved()
 	case p.isOfClass(): // only the worker knows the hooks of a class
-		c.printField("saved", "before it leaves, if the class has the hook save")
+		return "before it leaves, if the class has the hook save"
 	default:
-		c.printField("saved", "by a run of "+res.GetFreeWorkflow())
+		return "by a run of " + res.GetFreeWorkflow()
 	}
-	c.printField("free run", k.GetFreeRun())
 }
 
 // describeKeyState returns the state of a key that a worker holds, as in "idle for 3m, warm".
@@ -129,28 +144,41 @@ func (c *client) showDeparture(left *limpetv1.KeyDeparture) {
 	}
 }
 
+// countUnfinishedRuns returns "" if the key has no unfinished runs.
+func countUnfinishedRuns(p *keyPage) string {
+	res := p.GetInUse()
+	if len(res.GetRuns()) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%d started, %d not started", res.GetKey().GetStartedRuns(), res.GetKey().GetWaitingRuns())
+}
+
 func (c *client) showUnfinishedRuns(p *keyPage) error {
 	res := p.GetInUse()
 	if len(res.GetRuns()) == 0 {
 		return nil
 	}
-	c.printField(c.nounForRuns(p), fmt.Sprintf("%d started, %d not started", res.GetKey().GetStartedRuns(), res.GetKey().GetWaitingRuns()))
 	c.printLine("")
+	if c.speaksOfCalls(p) {
+		c.printLine("running and waiting calls:")
+	}
 	if err := c.printUnfinishedRuns(res.GetRuns()); err != nil || !res.GetMoreRuns() {
 		return err
 	}
-	return c.printNote("... more %s found; to list them, use `%s`", c.nounForRuns(p), commandWithValue("limpet run list --key {}", p.name))
+	return c.printNote("... more %ss found; to list them, use `%s`", c.nounForRun(p), commandWithValue("limpet run list --key {}", p.name))
 }
 
 // speaksOfCalls reports whether the lines that scripts can read use the words of classes: only on a terminal.
-func (c *client) speaksOfCalls(p *keyPage) bool { return p.isOfClass() && c.tableStyle().IsFitted() }
+func (c *client) speaksOfCalls(p *keyPage) bool {
+	return (p.isOfClass() || p.GetStored() != nil) && c.tableStyle().IsFitted() // an imported key may have no methods yet
+}
 
-// nounForRuns returns the word for a key's runs in the lines that scripts can read.
-func (c *client) nounForRuns(p *keyPage) string {
+// nounForRun returns the word for a run of the key in the lines that scripts can read.
+func (c *client) nounForRun(p *keyPage) string {
 	if c.speaksOfCalls(p) {
-		return "calls"
+		return "call"
 	}
-	return "runs"
+	return "run"
 }
 
 func (c *client) printUnfinishedRuns(runs []*limpetv1.RunInfo) error {

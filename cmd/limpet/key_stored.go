@@ -23,7 +23,12 @@ import (
 
 // This file shows, lists and deletes the keys of stored classes. key_items.go shows their lists.
 
-func (c *client) showStoredKey(k *limpetv1.StoredKeyInfo) error {
+// showStoredKey prints the state, the lists and the timers of a key, if it has any.
+func (c *client) showStoredKey(p *keyPage) error {
+	k := p.GetStored()
+	if k == nil {
+		return nil
+	}
 	c.printLine("")
 	c.printField("stored", fmt.Sprintf("%s, changed %s ago", clusterapi.Size(uint64(bytesWithLists(k))), formatAge(k.GetUpdatedUnixMs())))
 	expires := "never"
@@ -42,14 +47,19 @@ func (c *client) showStoredKey(k *limpetv1.StoredKeyInfo) error {
 		return err
 	}
 	c.printLine("")
-	return c.printTable("TIMER METHOD DUE FAILURES RUN +ARGUMENT NOTE", rows(k.GetTimers(), timerRow))
+	noun, header := c.nounForRun(p), "TIMER METHOD DUE FAILURES RUN +ARGUMENT NOTE"
+	if c.speaksOfCalls(p) {
+		header = "TIMER METHOD DUE FAILURES ?CALL +ARGUMENT ?NOTE"
+	}
+	return c.printTable(header, rows(k.GetTimers(), func(t *limpetv1.TimerInfo) []string { return timerRow(t, noun) }))
 }
 
-func timerRow(t *limpetv1.TimerInfo) []string {
+// timerRow returns the cells of a timer. noun is "run" or "call".
+func timerRow(t *limpetv1.TimerInfo, noun string) []string {
 	note := "-"
 	switch {
 	case t.GetIsRunning():
-		note = "its run is unfinished"
+		note = "its " + noun + " is unfinished"
 	case t.GetRetryUnixMs() != 0:
 		note = "next try in " + formatSeconds(max(0, time.Until(time.UnixMilli(t.GetRetryUnixMs())).Seconds()))
 	case t.GetFailures() > 0:
@@ -58,7 +68,7 @@ func timerRow(t *limpetv1.TimerInfo) []string {
 	if t.GetProblem() != "" {
 		note = strings.TrimPrefix(note+"; "+t.GetProblem(), "-; ")
 	} else if t.GetRetryUnixMs() != 0 {
-		note += "; `limpet run get RUN` shows the error"
+		note += "; `limpet run get " + strings.ToUpper(noun) + "` shows the error"
 	}
 	return []string{t.GetName(), t.GetMethod(), utcTime(t.GetDueUnixMs()), fmt.Sprint(t.GetFailures()), orDash(t.GetRunId()), orDash(t.GetArgument()), note}
 }
