@@ -194,7 +194,7 @@ func (s *stream) makeDueCalls(ctx context.Context) error {
 			go s.startCall(ctx, q, q.pendingResult)
 		}
 	}
-	if err := s.sendEvent("node", s.dashboard.nodeStatus()); err != nil {
+	if err := s.sendEvent("node", s.dashboard.nodeStatus(s.claims.Tenant)); err != nil {
 		return err
 	}
 	late := time.NewTimer(maxWaitForSlowCalls)

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -88,13 +89,15 @@ type nodeStatus struct {
 	Alive     int    `json:"alive"`
 	Saturated bool   `json:"saturated"`
 	OldestMS  int64  `json:"oldestWaitMs"`
+
+	OnlyClasses bool `json:"onlyClasses"` // see [hasOnlyClasses]
 }
 
-func (d *Dashboard) nodeStatus() nodeStatus {
+func (d *Dashboard) nodeStatus(tenant state.TenantID) nodeStatus {
 	s, v := d.cfg.Node.Standing(), d.cfg.Node.View()
 	return nodeStatus{
 		Node: string(d.cfg.Node.Name()), Leader: string(s.Leader), Term: s.Term, Seq: uint64(v.Seq()), BehindMS: s.Behind.Milliseconds(),
 		Quorum: s.Quorum, Voters: s.Voters, Alive: s.Alive, Saturated: s.Saturated,
-		OldestMS: d.cfg.OldestWait().Milliseconds(),
+		OldestMS: d.cfg.OldestWait().Milliseconds(), OnlyClasses: hasOnlyClasses(v, tenant),
 	}
 }

@@ -149,13 +149,15 @@ type sessionInfo struct {
 	Dev        bool   `json:"dev"`
 	Version    string `json:"version"`
 	OIDC       bool   `json:"oidc"`
+
+	OnlyClasses bool `json:"onlyClasses"` // see [hasOnlyClasses]
 }
 
 func (d *Dashboard) describeSession(c *auth.Claims) *sessionInfo {
 	v := d.cfg.Node.View()
 	out := &sessionInfo{
 		Role: string(c.Role), Name: c.TokenID, Tenant: string(c.Tenant), Node: string(d.cfg.Node.Name()), Cluster: v.ClusterID(),
-		Dev: d.cfg.Lab != nil, OIDC: d.cfg.OIDC != nil, Version: d.cfg.Version,
+		Dev: d.cfg.Lab != nil, OIDC: d.cfg.OIDC != nil, Version: d.cfg.Version, OnlyClasses: hasOnlyClasses(v, c.Tenant),
 	}
 	if t, ok := v.Token(c.Tenant, c.TokenID); ok && t.Name != "" {
 		out.Name = t.Name

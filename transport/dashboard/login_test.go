@@ -328,7 +328,7 @@ func TestSessionDescribesTheCallerAndTheNode(t *testing.T) {
 				}
 				want := map[string]any{
 					"role": "read", "name": claims.TokenID, "tenant": string(tenant), "tenantName": name, "operates": name == "default",
-					"node": "n2", "cluster": b.cluster.View().ClusterID(), "dev": isDev, "oidc": !isDev, "version": "v1",
+					"node": "n2", "cluster": b.cluster.View().ClusterID(), "dev": isDev, "oidc": !isDev, "version": "v1", "onlyClasses": false,
 				}
 				pasted := `{"token":" ` + token + `\n"}`
 				if got := b.wantJSON(b.do(1, b.request(http.MethodPost, "/ui/login", pasted, nil)), http.StatusOK); !maps.Equal(got, want) {

@@ -59,9 +59,11 @@ function Screen() {
 
 function App() {
   const path = route.value.path.join('/');
+  const place = places().find((p) => p.path === (route.value.path[0] ?? ''));
   useEffect(() => {
-    const place = places.find((p) => p.path === (route.value.path[0] ?? ''));
     document.title = `${place?.title ?? 'Limpet'}${route.value.path[1] ? ` ${route.value.path[1].slice(0, /^(keys|classes)$/.test(route.value.path[0]) ? 40 : 8)}` : ''} · Limpet`;
+  }, [path, place?.title]);
+  useEffect(() => {
     document.querySelector<HTMLElement>('main h1')?.focus({ preventScroll: true });
   }, [path]);
   if (session.value === undefined) return <main class="splash"><Mark size={48} /><p class="muted" role="status">{link.value === 'lost' ? 'This node is not responding.' : refusal.value || 'Connecting…'}</p></main>;

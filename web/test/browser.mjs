@@ -4,7 +4,7 @@ import { mkdir, readFile } from 'node:fs/promises';
 import { createRequire } from 'node:module';
 import { after, before, test } from 'node:test';
 import assert from 'node:assert/strict';
-import { launchChromium, shown } from './chromium.mjs';
+import { launchChromium, menuOf, shown } from './chromium.mjs';
 import { busyKey, failedCall, freeRun, hostile, hostileKey, largeKey, leftKey, refusedCall, slowCall, waitingCall } from './sample-classes.mjs';
 import { durableRun, failedRun, keyedRun, lostKey, lostRun, oddKey, shownRun, workers } from './sample.mjs';
 import { serve } from './server.mjs';
@@ -139,6 +139,48 @@ test('the dashboard can be used with the keyboard', async (t) => {
   await page.keyboard.press('?');
   assert.equal(await page.locator('dialog').count(), 0, 'a single-key shortcut worked although they were turned off');
   assert.deepEqual(faults, []);
+});
+
+const classMenu = 'Overview, Classes, Keys, Calls, Workers, Failures, Queue, Events, Fault lab, Settings, More';
+
+/** Opens a screen of a cluster that has only classes. */
+async function openWithClasses(t, path, change = {}) {
+  const own = await serve();
+  t.after(() => own.close());
+  Object.assign(own.now, { session: { ...own.now.session, onlyClasses: true }, standing: { ...own.now.standing, onlyClasses: true } }, change);
+  return { own, ...(await open(t, { url: own.url, path })) };
+}
+
+test('only classes: the first menu is right without live updates', async (t) => {
+  const { page } = await openWithClasses(t, '#/runs', { crowded: true });
+  await page.locator('nav').waitFor();
+  assert.equal(await menuOf(page), classMenu);
+  await page.getByRole('heading', { name: 'Calls', exact: true }).waitFor();
+});
+
+test('only classes: the screens for workflows are reached by address, More, shortcut and search', async (t) => {
+  const { page, faults } = await openWithClasses(t, '#/pins');
+  const current = (name) => page.locator('nav [aria-current]').getByText(name).waitFor();
+  await current('Pins');
+  assert.equal(await menuOf(page), `${classMenu}, Workflows, Pins, Triggers, Rate limits`);
+  await page.locator('nav').getByText('Keys').click();
+  await current('Keys');
+  assert.equal(await menuOf(page), classMenu);
+  await page.locator('nav').getByText('More').press('Enter');
+  await page.locator('nav').getByText('Triggers').click();
+  await current('Triggers');
+  await page.keyboard.type('gf');
+  await current('Workflows');
+  await page.keyboard.press('/');
+  await page.getByRole('combobox').fill('rate lim');
+  await page.getByRole('option', { name: 'Rate limits' }).click();
+  await current('Rate limits');
+  assert.deepEqual([...(await inspect(page, 'only-classes')), ...faults], []);
+  await page.getByRole('button', { name: 'Menu' }).click();
+  await page.setViewportSize({ width: 390, height: 500 });
+  await page.locator('nav').getByText('Rate limits').scrollIntoViewIfNeeded();
+  await page.screenshot({ path: `${out}/only-classes-menu-390-dark.png` });
+  await page.locator('nav').getByText('Rate limits').click(); // the last entry is reachable in a low window
 });
 
 test('releasing a pin requires a reason and a confirmation', async (t) => {

@@ -6,3 +6,6 @@ export const launchChromium = () => chromium.launch({ executablePath: process.en
 
 /** Waits until the screen has loaded its data. The options are those of Playwright's waitForFunction. */
 export const shown = (page, options) => page.waitForFunction(() => document.querySelector('main h1') && !document.querySelector('main .loading'), null, options);
+
+/** Returns the visible entries of the menu, separated by commas. */
+export const menuOf = async (page) => (await page.locator('nav a, nav summary').filter({ visible: true }).allTextContents()).map((x) => x.trim()).join(', ');

@@ -7,8 +7,8 @@ const dist = new URL('../dist/', import.meta.url);
 const types = { html: 'text/html; charset=utf-8', js: 'text/javascript', css: 'text/css', txt: 'text/plain' };
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; font-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
-export const standing = { node: 'node-2', leader: 'node-1', term: 7, seq: 48211, behindMs: 4, quorum: true, voters: 3, alive: 3, saturated: false, oldestWaitMs: 130_000 };
-export const session = { role: 'admin', name: 'mira', tenant: 't', tenantName: 'default', operates: true, node: 'node-2', cluster: '6d0a9c1e', dev: true, version: 'v0.2.0', oidc: false };
+export const standing = { node: 'node-2', leader: 'node-1', term: 7, seq: 48211, behindMs: 4, quorum: true, voters: 3, alive: 3, saturated: false, oldestWaitMs: 130_000, onlyClasses: false };
+export const session = { role: 'admin', name: 'mira', tenant: 't', tenantName: 'default', operates: true, node: 'node-2', cluster: '6d0a9c1e', dev: true, version: 'v0.2.0', oidc: false, onlyClasses: false };
 
 /** The error of a node that already has the maximum number of event streams. */
 const crowded = { code: 'ResourceExhausted', message: 'stream "one more": this node updates 64 pages at a time; close other tabs', want: 'this node updates 64 pages at a time, and you or your tenant have the most of them', hint: 'close other tabs of the dashboard, or open it at another node' };

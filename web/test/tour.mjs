@@ -2,7 +2,7 @@
 // a screen can't show the answers of a node.
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
-import { launchChromium, shown } from './chromium.mjs';
+import { launchChromium, menuOf, shown } from './chromium.mjs';
 import { startCluster, until } from './cluster.mjs';
 
 let cluster;
@@ -10,6 +10,8 @@ let browser;
 let page;
 let run; // a HARD run that has begun on a worker
 const faults = [];
+
+const fullMenu = 'Overview, Classes, Keys, Runs, Workers, Failures, Queue, Workflows, Pins, Triggers, Rate limits, Events, Fault lab, Settings';
 
 async function open(path) {
   await page.evaluate((hash) => { location.hash = hash; }, path);
@@ -63,6 +65,10 @@ test('the form of a new key calls a method, and the list of keys then has the ke
   assert.deepEqual(faults, []);
 });
 
+test('the menu of a cluster with classes and workflows has all screens', async () => {
+  assert.equal(await menuOf(page), fullMenu);
+});
+
 test('a button cancels a run', async () => {
   await open(`#/runs/${run.id}`);
   await page.getByRole('button', { name: 'Cancel', exact: true }).click();
@@ -70,4 +76,34 @@ test('a button cancels a run', async () => {
   await page.locator('h1').getByText('cancelled').waitFor();
   assert.equal((await cluster.ask('run', 'get', run.id)).run.status, 'CANCELLED');
   assert.deepEqual(faults, []);
+});
+
+test('the menu follows a cluster that is empty, then has only a class, and then also a workflow', async (t) => {
+  const own = await startCluster('bin/limpet');
+  const context = await browser.newContext({ viewport: { width: 1440, height: 900 } });
+  t.after(async () => {
+    await context.close();
+    await own.stop();
+  });
+  await own.logIn(context, own.nodes[0]);
+  const tab = await context.newPage();
+  tab.setDefaultTimeout(120_000);
+  await tab.goto(`${own.nodes[0].http}/ui/#/runs`);
+  await shown(tab);
+  assert.equal(await menuOf(tab), fullMenu);
+
+  own.startNotes();
+  await tab.getByRole('heading', { name: 'Calls', exact: true }).waitFor();
+  assert.equal(await menuOf(tab), 'Overview, Classes, Keys, Calls, Workers, Failures, Queue, Events, Fault lab, Settings, More');
+  for (const path of ['', 'keys', 'runs', 'workers', 'failures', 'queue']) {
+    await tab.goto(`${own.nodes[0].http}/ui/#/${path}`);
+    await tab.reload();
+    await shown(tab);
+    const text = await tab.locator('#app').innerText();
+    assert.doesNotMatch(text.replace(/limpet run \w+/, ''), /\b(pins?|pinned|workflows?|triggers?|sticky|tasks?|runs)\b/i, `#/${path}`);
+  }
+
+  await own.run('bench', 'backlog', ...own.target, '--workers', '1', '--outstanding', '1', '--parked', '1', '--warmup', '0s', '--duration', '1s');
+  await tab.locator('nav').getByText('Runs').waitFor();
+  assert.equal(await menuOf(tab), fullMenu);
 });

@@ -1,6 +1,7 @@
 import { signal } from '@preact/signals';
 import { duration, count } from '../lib/format';
 import { link, node, paused, refusal } from '../lib/live';
+import { nouns } from '../lib/nouns';
 import { Icon, Mark } from '../ui/icons';
 import { keysShown } from './keys';
 import { navOpen } from './nav';
@@ -39,7 +40,7 @@ function Standing() {
       <span class="muted" title="The node that serves this page, and how far its data is behind the leader">
         {n.node === n.leader ? 'connected to the leader' : <><span class="from-medium">connected to {n.node}, </span>{n.behindMs < 1 ? 'up to date' : `${duration(n.behindMs)} behind`}</>}
       </span>
-      <span class={n.oldestWaitMs > 60_000 ? 'status wait' : 'muted'} title="How long the oldest queued task has waited">{n.oldestWaitMs > 0 ? <><span class="from-medium">longest </span>wait {duration(n.oldestWaitMs)}</> : 'no queued tasks'}</span>
+      <span class={n.oldestWaitMs > 60_000 ? 'status wait' : 'muted'} title={`How long the oldest queued ${nouns().task} has waited`}>{n.oldestWaitMs > 0 ? <><span class="from-medium">longest </span>wait {duration(n.oldestWaitMs)}</> : `no queued ${nouns().task}s`}</span>
     </div>
   );
 }

@@ -13,10 +13,13 @@ export interface Session {
   dev: boolean;
   version: string;
   oidc: boolean;
+  onlyClasses: boolean;
 }
 
 /** The session. It is undefined until the node has responded, and null if the user is not logged in. */
 export const session = signal<Session | null | undefined>(undefined);
+/** Whether the tenant has classes, and no other workflows. The session sets it before the first screen, and the stream updates it. */
+export const onlyClasses = signal(false);
 /** How users can log in at this node, and the reason if the latest login was refused. */
 export const doors = signal<{ dev: boolean; oidc: boolean; refused?: string }>({ dev: false, oidc: false });
 
@@ -76,6 +79,7 @@ export async function loadSession(): Promise<void> {
     session.value = null;
   } else if (res.ok) {
     const next = (await res.json()) as Session;
+    onlyClasses.value = next.onlyClasses;
     if (JSON.stringify(next) !== JSON.stringify(session.value)) session.value = next; // assigning a new value reopens the stream
   } else throw await refusal(res);
 }

@@ -2,7 +2,7 @@
 // connections to a host.
 import { effect, signal, type Signal } from '@preact/signals';
 import { useEffect, useState } from 'preact/hooks';
-import { call, CallError, loadSession, sentence, session, whyNoStream, type Fault } from './api';
+import { call, CallError, loadSession, onlyClasses, sentence, session, whyNoStream, type Fault } from './api';
 import type { Method, RequestOf, ResponseOf } from './types';
 
 /** The status that a node sends every second: nodeStatus in transport/dashboard. */
@@ -17,6 +17,7 @@ export interface NodeState {
   alive: number;
   saturated: boolean;
   oldestWaitMs: number;
+  onlyClasses: boolean;
 }
 
 export interface Feed<T> {
@@ -147,6 +148,7 @@ function open(): void {
   stream = source;
   source.addEventListener('node', (e) => {
     node.value = JSON.parse((e as MessageEvent<string>).data) as NodeState;
+    onlyClasses.value = node.value.onlyClasses;
     link.value = 'live';
     failures = 0;
   });

@@ -1,8 +1,9 @@
-import { may } from '../lib/api';
+import { may, onlyClasses } from '../lib/api';
 import { isMethodOf } from '../lib/calls';
 import { cli } from '../lib/cli';
 import { count, num, plural, shortId } from '../lib/format';
 import { useLive } from '../lib/live';
+import { nouns } from '../lib/nouns';
 import { href, route, setQuery } from '../lib/route';
 import { runFilter, sinceFlag } from '../lib/runs';
 import type { FailureGroup } from '../lib/types';
@@ -35,7 +36,7 @@ export function Failures() {
         </>
       ),
     },
-    { title: 'Runs', right: true, cell: (g) => <><a href={runsOf(g)}><b>{count(g.count)}</b></a><small class="muted only-narrow"><Ago ms={num(g.lastMs)} /></small></> },
+    { title: `${nouns().Run}s`, right: true, cell: (g) => <><a href={runsOf(g)}><b>{count(g.count)}</b></a><small class="muted only-narrow"><Ago ms={num(g.lastMs)} /></small></> },
     { title: 'First', from: 'medium', right: true, cell: (g) => <><Ago ms={num(g.firstMs)} /> ago</> },
     { title: 'Last', from: 'medium', right: true, cell: (g) => <><Ago ms={num(g.lastMs)} /> ago</> },
   ];
@@ -57,12 +58,12 @@ export function Failures() {
       </div>
       {error && <Pending error={error} />}
       {!data ? !error && <Pending /> : data.groups.length === 0 ? (
-        <Empty icon="done" title={since || workflow || search ? 'No matching failures' : 'No failed runs'}>
-          {data.more ? 'The node could not check all runs. Choose a shorter time.' : 'Failed runs appear here, grouped by workflow, task and error.'}
+        <Empty icon="done" title={since || workflow || search ? 'No matching failures' : `No failed ${nouns().run}s`}>
+          {data.more ? 'The node could not check all runs. Choose a shorter time.' : onlyClasses.value ? 'Failed calls appear here, grouped by method and error.' : 'Failed runs appear here, grouped by workflow, task and error.'}
         </Empty>
       ) : (
-        <Card class="flush" note={<a href={href(['runs'], query)}>Show all runs</a>} title={
-          `${data.more ? 'At least ' : ''}${plural(num(data.totalRuns), 'failed run')} in ${plural(num(data.totalGroups), 'group')}${num(data.totalGroups) > data.groups.length ? `; the largest ${data.groups.length} are shown` : ''}`
+        <Card class="flush" note={<a href={href(['runs'], query)}>Show all {nouns().run}s</a>} title={
+          `${data.more ? 'At least ' : ''}${plural(num(data.totalRuns), `failed ${nouns().run}`)} in ${plural(num(data.totalGroups), 'group')}${num(data.totalGroups) > data.groups.length ? `; the largest ${data.groups.length} are shown` : ''}`
         }>
           <Table label="Failures" columns={columns} rows={data.groups} id={(g) => g.id} href={runsOf} />
         </Card>

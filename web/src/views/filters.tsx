@@ -1,5 +1,6 @@
 // Filters that the list of runs and the list of failures share. Their values are in the query of the address.
 import { useLive } from '../lib/live';
+import { nouns } from '../lib/nouns';
 import { route, setQuery } from '../lib/route';
 
 /** A text field for the filter with the given name. Spaces around the value are removed, except in a sticky key. */
@@ -23,7 +24,7 @@ export function WorkflowFilter() {
   const workflows = useLive('ListWorkflows', {}).data?.workflows ?? [];
   return (
     <>
-      <TextFilter name="workflow" label="Workflow" list="workflows" />
+      <TextFilter name="workflow" label={nouns().Workflow} list="workflows" />
       <datalist id="workflows">{workflows.map((w) => <option key={w.id} value={w.name} />)}</datalist>
     </>
   );

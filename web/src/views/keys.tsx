@@ -1,7 +1,9 @@
 import { useState } from 'preact/hooks';
+import { onlyClasses } from '../lib/api';
 import { cli } from '../lib/cli';
 import { count, num, plural } from '../lib/format';
 import { useLive } from '../lib/live';
+import { nouns } from '../lib/nouns';
 import { reasonLabel } from '../lib/reasons';
 import { go, href, route, setQuery } from '../lib/route';
 import type { ListStickyKeysResponse, StickyKeyInfo } from '../lib/types';
@@ -10,29 +12,30 @@ import { Ago, Card, Empty, Head, Pending } from '../ui/parts';
 import { Status } from '../ui/status';
 import { Pages, Table, type Column } from '../ui/table';
 
-const columns: Column<StickyKeyInfo>[] = [
+const columns = (): Column<StickyKeyInfo>[] => [
   { title: 'Key', class: 'main', cell: (k) => <KeyName name={k.name} /> },
   { title: 'State', cell: (k) => (k.waitsFor || k.closingReason ? <span class="state"><Status value={k.state} /><small class="muted">{k.closingReason || reasonLabel(k.waitsFor)}</small></span> : <Status value={k.state} />) },
   { title: 'Worker', cell: (k) => <KeyHolder k={k} /> },
   { title: 'Warm', from: 'wide', cell: (k) => (k.warm && !k.workerLost ? 'yes' : k.worker ? 'no' : '–') },
-  { title: 'Unfinished runs', from: 'medium', right: true, cell: (k) => count(num(k.startedRuns) + num(k.waitingRuns)) },
-  { title: 'Held for', from: 'medium', right: true, cell: (k) => <Ago ms={num(k.sinceMs)} /> },
+  { title: `Unfinished ${nouns().run}s`, from: 'medium', right: true, cell: (k) => count(num(k.startedRuns) + num(k.waitingRuns)) },
+  { title: onlyClasses.value ? 'In memory for' : 'Held for', from: 'medium', right: true, cell: (k) => <Ago ms={num(k.sinceMs)} /> },
 ];
 
 export function Keys() {
   const { space, worker, state } = route.value.query;
   const filter = { space, worker, state };
+  const spaceLabel = onlyClasses.value ? 'Class' : 'Class or space';
   const { data, error } = useLive('ListStickyKeys', { ...filter, limit: 100 });
   return (
     <>
-      <Head title="Keys" sub="The keys in the memory of workers, of classes and of sticky workflows." cli={cli('key list', [], filter)} json={data} />
+      <Head title="Keys" sub={`The keys in the memory of workers${onlyClasses.value ? '' : ', of classes and of sticky workflows'}.`} cli={cli('key list', [], filter)} json={data} />
       <div class="filters"><div class="row">
-        <input type="search" placeholder="Class or space" aria-label="Class or space" value={space ?? ''} onChange={(e) => setQuery({ space: e.currentTarget.value.trim() })} />
+        <input type="search" placeholder={spaceLabel} aria-label={spaceLabel} value={space ?? ''} onChange={(e) => setQuery({ space: e.currentTarget.value.trim() })} />
         <input type="search" placeholder="Worker" aria-label="Worker" value={worker ?? ''} onChange={(e) => setQuery({ worker: e.currentTarget.value.trim() })} />
         <select aria-label="State" value={state ?? ''} onChange={(e) => setQuery({ state: e.currentTarget.value })}>
           <option value="">Any state</option>{['idle', 'busy', 'closing'].map((s) => <option key={s}>{s}</option>)}<option value="unbound">no worker</option>
         </select>
-        <input type="search" placeholder="Open a key" aria-label="Open a key" title="Type its space and name, such as chat/17, and press Enter" onKeyDown={(e) => e.key === 'Enter' && go(['keys', e.currentTarget.value])} />
+        <input type="search" placeholder="Open a key" aria-label="Open a key" title="Type its full name, such as chat/17, and press Enter" onKeyDown={(e) => e.key === 'Enter' && go(['keys', e.currentTarget.value])} />
       </div></div>
       {error && <Pending error={error} />}
       {!data ? !error && <Pending /> : (
@@ -79,7 +82,7 @@ function List({ filter }: { filter: { space?: string; worker?: string; state?: s
   if (!data) return <Pending error={error} />;
   return (
     <Card class="flush">
-      <Table label="Keys" columns={columns} rows={data.keys} id={(k) => k.name} href={(k) => href(['keys', k.name])} />
+      <Table label="Keys" columns={columns().filter((c) => !onlyClasses.value || c.title !== 'Warm')} rows={data.keys} id={(k) => k.name} href={(k) => href(['keys', k.name])} />
       <Pages cursors={cursors} next={data.next} onMove={setCursors} shown={`${plural(data.keys.length, 'key')} on this page`} />
     </Card>
   );

@@ -1,6 +1,8 @@
+import { onlyClasses } from '../lib/api';
 import { cli } from '../lib/cli';
 import { brief, count, duration, errorText, num, plural } from '../lib/format';
 import { node as standing, useLive } from '../lib/live';
+import { nouns } from '../lib/nouns';
 import { column } from '../lib/overview';
 import { groupLabel, isPlanned, mergeGroups } from '../lib/reasons';
 import { href } from '../lib/route';
@@ -32,9 +34,9 @@ export function Overview() {
       {num(o.slotsTotal) === 0 && <Card><NoWorkers /></Card>}
       {stats.total ? <RunCharts stats={stats} /> : !stats.error && <Pending />}
       <div class="grid two">
-        <Card class="flush" title="Waiting tasks" note={<a href={href(['queue'])}>Show all</a>}>
+        <Card class="flush" title={`Waiting ${nouns().task}s`} note={<a href={href(['queue'])}>Show all</a>}>
           {waiting.length ? <ul class="rows">{waiting.slice(0, 6).map((g) => <Waits key={g.code + g.detail} g={g} />)}</ul>
-            : <Empty icon="done" title="No waiting tasks">Every task that is ready to run has a worker.</Empty>}
+            : <Empty icon="done" title={`No waiting ${nouns().task}s`}>Every {nouns().task} that is ready to run has a worker.</Empty>}
         </Card>
         <Card class="flush" title="Latest failures" note={<a href={href(['failures'])}>Show all</a>}>
           {o.failures.length ? <ul class="rows">{o.failures.map((r) => <Failure key={r.id} r={r} />)}</ul> : <Empty icon="done" title="No failures in the last hour" />}
@@ -52,13 +54,14 @@ function Figures({ o, stats: { span, points, total, failures } }: { o: GetOvervi
   const now = total ?? o.runSeries.at(-1);
   const p99 = column(o, 'assignP99Ms').at(-1) ?? 0;
   const fullest = o.keyRoom.at(0);
+  const { run, task } = nouns();
   const oldest = standing.value?.oldestWaitMs ?? 0;
   return (
     <div class="figures">
       <Figure label="Running" value={<a href={href(['runs'], { status: 'RUNNING' })}>{brief(now?.running ?? 0)}</a>} note={`${count(o.slotsUsed)} of ${count(o.slotsTotal)} slots in use`}><Spark values={points.map((p) => p.running)} /></Figure>
       {fullest && <RoomFigure label={`Keys in memory: ${fullest.space}${o.keyRoom.length > 1 ? ' (fullest class)' : ''}`} room={fullest} to={href(['classes', fullest.space])} />}
-      <Figure label="Waiting" value={<a href={href(['runs'], { status: 'WAITING' })}>{brief(now?.waiting ?? 0)}</a>} note={oldest ? `oldest queued task: ${duration(oldest)}` : p99 ? `99% of tasks start within ${duration(p99)}` : 'no queued tasks'}><Spark values={points.map((p) => p.waiting)} tone="wait" /></Figure>
-      <Figure label={`Failed in the last ${span}`} value={total ? <a href={failures}>{brief(countFailures(total))}</a> : '–'} note={total && `of ${plural(total.failed + total.completed, 'finished run')}${refusedNote(total)}`}><Spark values={points.map(countFailures)} tone="bad" /></Figure>
+      <Figure label="Waiting" value={<a href={href(['runs'], { status: 'WAITING' })}>{brief(now?.waiting ?? 0)}</a>} note={oldest ? `oldest queued ${task}: ${duration(oldest)}` : p99 ? `99% of ${task}s start within ${duration(p99)}` : `no queued ${task}s`}><Spark values={points.map((p) => p.waiting)} tone="wait" /></Figure>
+      <Figure label={`Failed in the last ${span}`} value={total ? <a href={failures}>{brief(countFailures(total))}</a> : '–'} note={total && `of ${plural(total.failed + total.completed, `finished ${run}`)}${refusedNote(total)}`}><Spark values={points.map(countFailures)} tone="bad" /></Figure>
     </div>
   );
 }
@@ -113,7 +116,7 @@ function Dock({ w }: { w: DockedWorker }) {
   return (
     <li>
       <WorkerName id={w.id} name={w.name} />
-      {state === 'live' ? <span class="muted">{plural(num(w.pins), 'pin')}</span> : <Status value={state} />}
+      {state === 'live' ? <span class="muted">{!onlyClasses.value && plural(num(w.pins), 'pin')}</span> : <Status value={state} />}
       <Slots used={w.used} total={w.total} />
     </li>
   );

@@ -2,6 +2,7 @@ import { isMethodOf } from '../lib/calls';
 import { cli } from '../lib/cli';
 import { count, duration, num, plural } from '../lib/format';
 import { useLive } from '../lib/live';
+import { nouns } from '../lib/nouns';
 import { groupLabel, isPlanned, mergeGroups } from '../lib/reasons';
 import { href, route, setQuery } from '../lib/route';
 import type { WaitingGroup, WaitingTask } from '../lib/types';
@@ -11,9 +12,9 @@ import { Status } from '../ui/status';
 import { Table, type Column } from '../ui/table';
 import { sentence, Why, withCode } from '../ui/why';
 
-const columns: Column<WaitingTask>[] = [
+const columns = (): Column<WaitingTask>[] => [
   {
-    title: 'Task', class: 'main', cell: (t) => (
+    title: nouns().Task, class: 'main', cell: (t) => (
       <>
         <a href={href(['runs', t.runId], { step: t.task })}>{t.task}</a>
         {!isMethodOf(t.workflow, t.stickyKey) && <small class="muted">{t.workflow}</small>}
@@ -34,19 +35,20 @@ export function Queue() {
   const every = useLive('ListWaiting', { code: '', limit: 100 }).data ?? data;
   // Tasks that wait only for their parents are no problem, and there can be many of them.
   const all = mergeGroups(every?.groups.filter((g) => !isPlanned(g.code)) ?? []);
+  const title = `Waiting ${nouns().task}s`;
   const tasks = data?.tasks.filter((t) => !isPlanned(t.code)) ?? [];
   return (
     <>
-      <Head title="Queue" sub="Waiting tasks, grouped by reason." cli={cli('explain', [], { code })} json={data} />
+      <Head title="Queue" sub={`${title}, grouped by reason.`} cli={cli('explain', [], { code })} json={data} />
       {error && <Pending error={error} />}
       {!data ? !error && <Pending /> : all.length === 0 ? (
-        <Empty icon="done" title="No waiting tasks">Every task that is ready to run has a worker.</Empty>
+        <Empty icon="done" title={`No waiting ${nouns().task}s`}>Every {nouns().task} that is ready to run has a worker.</Empty>
       ) : (
         <>
           <div class="reasons">{all.map((g) => <Group key={g.code + g.detail} g={g} picked={code === g.code} />)}</div>
           <div class="split">
-            <Card class="flush" title={all.filter((g) => g.code === code).map(groupLabel).join(', ') || 'Waiting tasks'} note={shownOf(tasks.length, all.filter((g) => !code || g.code === code))}>
-              <Table label="Waiting tasks" columns={columns} rows={tasks} id={(t) => t.taskRunId} current={task} />
+            <Card class="flush" title={all.filter((g) => g.code === code).map(groupLabel).join(', ') || title} note={shownOf(tasks.length, all.filter((g) => !code || g.code === code))}>
+              <Table label={title} columns={columns()} rows={tasks} id={(t) => t.taskRunId} current={task} />
             </Card>
             <Picked tasks={tasks} id={task} />
           </div>
@@ -60,7 +62,7 @@ export function Queue() {
 function shownOf(listed: number, groups: WaitingGroup[]): string {
   const total = groups.reduce((n, g) => n + num(g.count), 0);
   const more = groups.some((g) => g.atLeast);
-  return total > listed || more ? `${count(listed)} of ${count(total)}${more ? '+' : ''} tasks` : plural(listed, 'task');
+  return total > listed || more ? `${count(listed)} of ${count(total)}${more ? '+' : ''} ${nouns().task}s` : plural(listed, nouns().task);
 }
 
 function Group({ g, picked }: { g: WaitingGroup; picked: boolean }) {

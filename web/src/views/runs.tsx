@@ -1,8 +1,9 @@
 import { useEffect, useState } from 'preact/hooks';
-import { call, may } from '../lib/api';
+import { call, may, onlyClasses } from '../lib/api';
 import { cli } from '../lib/cli';
 import { count, num, plural } from '../lib/format';
 import { useLive, useSeldom } from '../lib/live';
+import { nouns } from '../lib/nouns';
 import { savedFilters } from '../lib/prefs';
 import { href, route, setQuery } from '../lib/route';
 import { ages, runFilter, sinceFlag } from '../lib/runs';
@@ -17,7 +18,7 @@ import { startRun } from './start';
 
 const states = ['', 'RUNNING', 'WAITING', 'FAILED', 'REFUSED', 'COMPLETED', 'CANCELLED'];
 const titles: Record<string, string> = { '': 'All', RUNNING: 'Running', WAITING: 'Waiting', FAILED: 'Failed', REFUSED: 'Refused', COMPLETED: 'Completed', CANCELLED: 'Cancelled' };
-const textFilters = { error: 'Search errors', worker: 'Worker', key: 'Key', metadata: 'Metadata k=v', id: 'Run ID' };
+const textFilters = () => ({ error: 'Search errors', worker: 'Worker', key: 'Key', metadata: 'Metadata k=v', id: `${nouns().Run} ID` });
 
 export function Runs() {
   const q = route.value.query;
@@ -49,22 +50,22 @@ export function Runs() {
   useEffect(() => {
     if (searching && (total || countError)) setAfterEmptyPages(searching);
   }, [searching, total, countError]);
-  const onPage = plural(data?.runs.length ?? 0, 'run');
+  const onPage = plural(data?.runs.length ?? 0, nouns().run);
   return (
     <>
-      <Head title="Runs" cli={line} json={data}>
+      <Head title={`${nouns().Run}s`} cli={line} json={data}>
         {may('client') && q.status === 'FAILED' && (
-          <button type="button" disabled={!data?.runs.length} onClick={() => retry({ subject: 'all matching runs', request: { filter } })}><Icon name="retry" size={14} /> Retry all that match</button>
+          <button type="button" disabled={!data?.runs.length} onClick={() => retry({ subject: `all matching ${nouns().run}s`, request: { filter } })}><Icon name="retry" size={14} /> Retry all that match</button>
         )}
-        {may('client') && <button type="button" class="primary" onClick={() => startRun()}><Icon name="play" size={14} /> Start a run</button>}
+        {may('client') && !onlyClasses.value && <button type="button" class="primary" onClick={() => startRun()}><Icon name="play" size={14} /> Start a run</button>}
       </Head>
       <Filters />
       {error && <Pending error={error} />}
       {!data || searching ? !error && <Pending /> : data.runs.length === 0 && !cursors.length ? <NoRuns filtered={Object.keys(q).length > 0} /> : (
         <Card class="flush" note={q.status === 'FAILED' && <a href={href(['failures'], { since: q.since, workflow: q.workflow, error: q.error })}>Group by error</a>}
-          title={!paged ? onPage : total ? `${total.more ? 'At least ' : ''}${plural(num(total.count), 'run')}` : countError ? 'Total unknown' : 'Counting…'}>
+          title={!paged ? onPage : total ? `${total.more ? 'At least ' : ''}${plural(num(total.count), nouns().run)}` : countError ? 'Total unknown' : 'Counting…'}>
           {picked.size > 0 && <Bulk ids={[...picked]} clear={clear} />}
-          <RunTable label="Runs" runs={data.runs} picked={picked} onPick={may('client') ? setPicked : undefined} />
+          <RunTable label={`${nouns().Run}s`} runs={data.runs} picked={picked} onPick={may('client') ? setPicked : undefined} />
           {paged && <Pages cursors={cursors} next={data.next ?? ''} onMove={move} shown={`${onPage} on this page`} />}
         </Card>
       )}
@@ -85,7 +86,7 @@ function Filters() {
       <Tabs label="State" value={q.status ?? ''} onPick={(status) => setQuery({ status })} tabs={states.map((id) => ({ id, title: titles[id] }))} />
       <div class="row">
         <WorkflowFilter />
-        {Object.entries(textFilters).map(([name, label]) => <TextFilter key={name} name={name} label={label} />)}
+        {Object.entries(textFilters()).map(([name, label]) => <TextFilter key={name} name={name} label={label} />)}
       </div>
       <div class="row">
         <select aria-label="Time" value={since} onChange={(e) => setQuery({ since: e.currentTarget.value, from: '', until: '' })}>
@@ -127,9 +128,9 @@ function Bulk({ ids, clear }: { ids: string[]; clear: () => void }) {
     const bad = results.filter((r): r is PromiseRejectedResult => r.status === 'rejected');
     clear();
     if (bad.length) say(`${count(bad.length)} of ${count(results.length)} failed: ${String((bad[0].reason as Error).message)}`, true);
-    else say(`${plural(results.length, 'run')} cancelled.`);
+    else say(`${plural(results.length, nouns().run)} cancelled.`);
   };
-  const n = plural(ids.length, 'run');
+  const n = plural(ids.length, nouns().run);
   return (
     <div class="bulk">
       <b>{n} selected</b>
@@ -142,7 +143,8 @@ function Bulk({ ids, clear }: { ids: string[]; clear: () => void }) {
 }
 
 function NoRuns({ filtered }: { filtered: boolean }) {
-  if (filtered) return <Empty icon="search" title="No matching runs"><a href={href(['runs'])}>Show all runs</a></Empty>;
+  if (filtered) return <Empty icon="search" title={`No matching ${nouns().run}s`}><a href={href(['runs'])}>Show all {nouns().run}s</a></Empty>;
+  if (onlyClasses.value) return <Empty icon="runs" title="No calls yet" commands={['limpet call CLASS/KEY METHOD']}>To make a call:</Empty>;
   return (
     <Empty icon="runs" title="No runs yet" commands={['limpet call CLASS/KEY METHOD', "limpet run trigger WORKFLOW --input '{}'"]}>
       A run starts when a program calls a class or triggers a workflow. To start one yourself:

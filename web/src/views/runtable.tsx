@@ -2,6 +2,7 @@
 import { runTitle, totalTime } from '../lib/calls';
 import { duration, fineDuration, num, shortId } from '../lib/format';
 import { now } from '../lib/live';
+import { nouns } from '../lib/nouns';
 import { isLoss, isPlanned, waitText } from '../lib/reasons';
 import { href } from '../lib/route';
 import { runTime } from '../lib/runs';
@@ -41,9 +42,9 @@ export function RunResult({ r }: { r: RunInfo }) {
   );
 }
 
-const columns: Column<RunInfo>[] = [
+const columns = (): Column<RunInfo>[] => [
   {
-    title: 'Run', class: 'main', cell: (r) => (
+    title: nouns().Run, class: 'main', cell: (r) => (
       <>
         <a href={href(['runs', r.id])}>{runTitle(r)}</a>
         {!r.call && <small class="muted"><code>{shortId(r.id)}</code></small>}
@@ -63,5 +64,5 @@ interface Props { label: string; runs: RunInfo[]; withoutWorker?: boolean; picke
 
 export function RunTable({ runs, withoutWorker, ...rest }: Props) {
   const hidden = [withoutWorker && 'Worker', ...(runs.every((r) => r.call) ? ['Sticky', 'Tasks'] : [])];
-  return <Table {...rest} columns={columns.filter((c) => !hidden.includes(c.title))} rows={runs} id={(r) => r.id} href={(r) => href(['runs', r.id])} />;
+  return <Table {...rest} columns={columns().filter((c) => !hidden.includes(c.title))} rows={runs} id={(r) => r.id} href={(r) => href(['runs', r.id])} />;
 }

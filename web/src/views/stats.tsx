@@ -1,6 +1,7 @@
 // The numbers of runs over an hour, a day or a week, for the overview and the page of a workflow.
 import { duration, num } from '../lib/format';
 import { useLive } from '../lib/live';
+import { nouns } from '../lib/nouns';
 import { href, route, setQuery } from '../lib/route';
 import { countFailures } from '../lib/runs';
 import type { RunPoint } from '../lib/types';
@@ -33,18 +34,19 @@ export function RunCharts({ stats: { points: all, stepMs, workflow } }: { stats:
   const times = points.map((p) => num(p.atMs));
   // Finished runs have their own axis, because they can outnumber the unfinished runs by far.
   const finished = (word: string, tone: string, countOf: (p: RunPoint) => number): Series => ({ label: word, values: points.map(countOf), tone, isRight: true });
+  const { run, Run } = nouns();
   const ended = points.map((p) => p.completed + p.failed > 0);
   return (
     <div class="grid two">
-      <Card title="Runs" note={<a href={href(['runs'], { workflow })}>Show all</a>}>
-        <Chart key={stepMs} label="Running, waiting and finished runs" rightLabel={`finished in ${duration(stepMs)} (dashed)`} times={times} series={[
+      <Card title={`${Run}s`} note={<a href={href(['runs'], { workflow })}>Show all</a>}>
+        <Chart key={stepMs} label={`Running, waiting and finished ${run}s`} rightLabel={`finished in ${duration(stepMs)} (dashed)`} times={times} series={[
           { label: 'running', values: points.map((p) => p.running) }, { label: 'waiting', values: points.map((p) => p.waiting), tone: '--wait' },
           finished('completed', '--ok', (p) => p.completed), finished('failed', '--bad', countFailures),
           ...(points.some((p) => p.refused > 0) ? [finished('refused', '--muted', (p) => p.refused)] : []),
         ]} />
       </Card>
-      <Card title="Duration of finished runs" note="from the first start to the end">
-        <Chart label="Duration of finished runs" times={times} series={[
+      <Card title={`Duration of finished ${run}s`} note="from the first start to the end">
+        <Chart label={`Duration of finished ${run}s`} times={times} series={[
           { label: 'median', values: points.map((p, i) => (ended[i] ? p.medianMs : null)), unit: 'ms', dots: true }, { label: '95% are faster than', values: points.map((p, i) => (ended[i] ? p.p95Ms : null)), tone: '--muted', unit: 'ms', dots: true },
         ]} />
       </Card>

@@ -1,8 +1,9 @@
 import { useEffect, useState } from 'preact/hooks';
-import { call, may } from '../lib/api';
+import { call, may, onlyClasses } from '../lib/api';
 import { cli } from '../lib/cli';
 import { count, duration, num, plural, shortId, words } from '../lib/format';
 import { useLive } from '../lib/live';
+import { nouns } from '../lib/nouns';
 import { href } from '../lib/route';
 import type { DrainInfo, PlanDrainResponse, SetModeRequest, WorkerInfo } from '../lib/types';
 import { ask } from '../ui/dialog';
@@ -40,27 +41,27 @@ export function Worker({ id }: { id: string }) {
         <Card title="Slots">
           {w.slots.map((s) => <div class="slot-row" key={s.type}><span>{s.type || 'default'}</span><Slots used={s.used} total={s.total} wide /></div>)}
           <Facts rows={[
-            ['Running tasks', count(w.running)], ['Pinned runs', count(w.pins)], ['Identity', w.identity || 'none (a restart registers a new worker)'],
-            ['SDK', w.sdk], ['Lease epoch', count(w.epoch)], ['State reason', w.reason],
+            [`Running ${nouns().task}s`, count(w.running)], ['Pinned runs', !onlyClasses.value && count(w.pins)], ['Identity', w.identity || 'none (a restart registers a new worker)'],
+            ['SDK', w.sdk], ['Lease epoch', !onlyClasses.value && count(w.epoch)], ['State reason', w.reason],
             ['Labels', w.labels.length > 0 && <span class="tags">{w.labels.map((l) => <span class="tag" key={l}>{l}</span>)}</span>],
           ]} />
           <details><summary>{plural(w.actions.length, 'action')}</summary><ul class="plain">{w.actions.map((a) => <li key={a}><code>{a}</code></li>)}</ul></details>
         </Card>
-        <Card title="Why tasks wait"><Why id={w.id} kind="worker" /></Card>
+        <Card title={`Why ${nouns().task}s wait`}><Why id={w.id} kind="worker" /></Card>
       </div>
       {w.keySpaces?.length > 0 && (
         <Card title="Keys in memory" note={<a href={href(['keys'], { worker: w.id })}>Show all</a>}>
           {w.keySpaces.slice(0, 20).map((s) => <KeyRoom key={s.space} s={s}><span class="key">{s.space}</span>{s.version > 0 && <span class="muted"> version {s.version}</span>}</KeyRoom>)}
         </Card>
       )}
-      {data.pins.length > 0 && (
+      {data.pins.length > 0 && !onlyClasses.value && (
         <Card class="flush" title="Pinned runs" note={data.morePins ? <a href={href(['pins'], { worker: w.name, view: 'list' })}>Show all</a> : count(data.pins.length)}>
           <Table label="Pinned runs" columns={pinColumns(false, at)} rows={data.pins} id={(p) => p.runId} href={(p) => href(['runs', p.runId], { tab: 'pin' })} />
         </Card>
       )}
       {runs.data && runs.data.runs.length > 0 && (
-        <Card class="flush" title="Latest runs" note={<a href={href(['runs'], { worker: w.name })}>Show all</a>}>
-          <RunTable label="Latest runs" runs={runs.data.runs} withoutWorker />
+        <Card class="flush" title={`Latest ${nouns().run}s`} note={<a href={href(['runs'], { worker: w.name })}>Show all</a>}>
+          <RunTable label={`Latest ${nouns().run}s`} runs={runs.data.runs} withoutWorker />
         </Card>
       )}
     </>

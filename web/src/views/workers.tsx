@@ -1,7 +1,9 @@
 import { useEffect, useState } from 'preact/hooks';
+import { onlyClasses } from '../lib/api';
 import { cli } from '../lib/cli';
 import { count, num, plural } from '../lib/format';
 import { useLive } from '../lib/live';
+import { nouns } from '../lib/nouns';
 import { ofSlots } from '../lib/pins';
 import { href, route, setQuery } from '../lib/route';
 import type { DockedWorker, WorkerInfo } from '../lib/types';
@@ -55,9 +57,9 @@ export function Workers() {
       {error && <Pending error={error} />}
       {!data ? !error && <Pending /> : data.workers.length === 0 ? <NoWorkers filtered={Boolean(name || state)} /> : (
         <Card class="flush">
-          <Table label="Workers" columns={columns} rows={data.workers} id={(w) => w.id} href={(w) => href(['workers', w.id])} />
+          <Table label="Workers" columns={columns.filter((c) => !onlyClasses.value || !['Pinned runs', 'Labels'].includes(c.title))} rows={data.workers} id={(w) => w.id} href={(w) => href(['workers', w.id])} />
           <Pages cursors={cursors} next={data.next ?? ''} onMove={setCursors}
-            shown={`${plural(data.workers.length, 'worker')}${data.more ? ' on this page' : ''}, ${plural(busy, 'running task')}`} />
+            shown={`${plural(data.workers.length, 'worker')}${data.more ? ' on this page' : ''}, ${plural(busy, `running ${nouns().task}`)}`} />
         </Card>
       )}
     </>

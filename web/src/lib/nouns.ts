@@ -1,0 +1,8 @@
+// Words that differ for users of classes, who know calls, but no runs and tasks.
+import { onlyClasses } from './api';
+
+const ofWorkflows = { run: 'run', Run: 'Run', task: 'task', Task: 'Task', Workflow: 'Workflow' };
+const ofClasses: typeof ofWorkflows = { run: 'call', Run: 'Call', task: 'call', Task: 'Call', Workflow: 'Method' };
+
+/** Returns the nouns for the tenant's work. All of them form their plural with an s. */
+export const nouns = (): typeof ofWorkflows => (onlyClasses.value ? ofClasses : ofWorkflows);
