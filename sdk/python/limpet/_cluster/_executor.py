@@ -241,7 +241,7 @@ class Executor:
         if earlier and not is_cancellation:
             self._cancel(earlier, "a later attempt has arrived")
         elif earlier and earlier.assignment.action.retry_count == action.retry_count:
-            self._cancel(earlier, "the cluster has taken the attempt back")
+            self._cancel(earlier, "a cancellation has arrived, usually from its caller or after its timeout")
         handler = self._handlers.get(action.action_id.lower())
         cancels_class_attempt = is_cancellation and (handler or earlier)
         if self._has_stopped or cancels_class_attempt:

@@ -173,7 +173,7 @@ export class Executor {
     const isCancellation = action.actionType === actionTypes.cancel;
     if (earlier && !isCancellation) this.takeBack(earlier, 'the cluster has sent another attempt');
     else if (earlier && earlier.action.retryCount <= action.retryCount) {
-      this.takeBack(earlier, 'the cluster has taken it back');
+      this.takeBack(earlier, 'a cancellation has arrived, usually from its caller or after its timeout', 'info');
     }
     const handler = this.handlers.get(action.actionId.toLowerCase());
     const isOfClass = handler !== undefined || earlier !== undefined;
@@ -214,11 +214,11 @@ export class Executor {
   }
 
   /** takeBack cancels an attempt that the cluster no longer counts. */
-  takeBack(attempt: Attempt, reason: string): void {
+  takeBack(attempt: Attempt, reason: string, level: keyof Log = 'warn'): void {
     const { handler, key, runId, signal } = attempt;
     if (signal.aborted) return;
     const name = workflowName(handler.space, handler.method);
-    this.log.warn(`an attempt of ${name} is cancelled for the key ${show(key)}, in run ${runId}: ${reason}`);
+    this.log[level](`an attempt of ${name} is cancelled for the key ${show(key)}, in run ${runId}: ${reason}`);
     cancel(attempt);
   }
 
