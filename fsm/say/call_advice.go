@@ -19,7 +19,7 @@ const TurnLabel = "Waiting for its turn"
 const (
 	keyOnWorkerText = "its key is on {2}"
 	keyWorkerGone   = "Worker of key gone"
-	addWorkerClears = "you add a worker or raise max_keys, or one of their keys "
+	roomClears      = "a closing key has left memory. If no key is closing, add a worker or raise max_keys, or wait until a key "
 	noWorkerClears  = "a worker of the class starts"
 	renameAdvice    = ". If you have renamed the class, call it by its new name; `limpet check` shows how to move its stored keys"
 
@@ -34,11 +34,11 @@ var callGuides = map[cause.Code]callGuide{ //nolint:gochecknoglobals // a table 
 	cause.WorkerSuspect: {clears: "the worker reconnects, or counts as lost; then the call starts again, unless its method is at_most_once"},
 	cause.WorkersAtMax: {
 		summary: "there is no room for its key: {2 worker has|workers have} reached max_keys of the class {1q}",
-		clears:  addWorkerClears + "has no more calls, and has left memory",
+		clears:  roomClears + "has no more calls",
 	},
 	cause.WorkersKeepKeys: {
 		summary: "there is no room for its key: {2 worker has|workers have} reached max_keys of the class {1q}, which evicts no keys",
-		clears:  addWorkerClears + "reaches its idle time or is released",
+		clears:  roomClears + "reaches its idle time or is released",
 	},
 	cause.NoWorkerRegistered:  {summary: "no worker has this method", clears: "a worker with this method starts" + renameAdvice},
 	cause.NoWorkerAlive:       {summary: "all workers with this method have stopped, or are lost, paused or draining", clears: noWorkerClears + ", reconnects or is resumed" + renameAdvice},
