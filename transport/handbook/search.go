@@ -23,6 +23,7 @@ const (
 	headingWeight   = 4.0
 	pageTitleWeight = 2.0
 	codeWeight      = 0.2 // programs repeat their names
+	pairWeight      = 0.5 // for two words of the query that also follow each other in the text
 	synonymWeight   = 0.7
 	prefixWeight    = 0.4
 	stopWordWeight  = 0.15
@@ -41,6 +42,8 @@ type searchIndex struct {
 	stems    map[string]string // by each word of the sections
 	// scores has the score of each stem in the sections that contain it, by their positions.
 	scores map[string]map[int]float64
+	// keywordTexts has the text of each section as stems, without stop words. Each stem has a space on both sides.
+	keywordTexts []string
 }
 
 // searchHit is a section that a search has found.
@@ -81,15 +84,37 @@ func newSearchIndex(sections []section) *searchIndex {
 		x.count(i, s.code, codeWeight)
 		x.count(i, s.Heading, headingWeight)
 		x.count(i, s.Page, pageTitleWeight)
+		keywords := slices.DeleteFunc(words(s.Heading+" "+s.text), isStopWord)
+		for j, word := range keywords {
+			keywords[j] = x.stems[word]
+		}
+		x.keywordTexts = append(x.keywordTexts, " "+strings.Join(keywords, " ")+" ")
 	}
 	for _, counts := range x.scores {
-		found := float64(len(counts))
-		rarity := math.Log(1 + (float64(len(sections))-found+0.5)/(found+0.5))
-		for i, count := range counts {
-			counts[i] = rarity * count / (count + saturation)
-		}
+		x.turnIntoScores(counts)
 	}
 	return x
+}
+
+// turnIntoScores replaces how often the sections contain a word by the word's score in them.
+func (x *searchIndex) turnIntoScores(counts map[int]float64) {
+	found := float64(len(counts))
+	rarity := math.Log(1 + (float64(len(x.sections))-found+0.5)/(found+0.5))
+	for i, count := range counts {
+		counts[i] = rarity * count / (count + saturation)
+	}
+}
+
+// scorePair returns the scores of the sections in which one word follows the other.
+func (x *searchIndex) scorePair(first, second string) map[int]float64 {
+	pair, scores := " "+stemOf(first)+" "+stemOf(second)+" ", map[int]float64{}
+	for i := range x.scores[stemOf(first)] {
+		if count := strings.Count(x.keywordTexts[i], pair); count > 0 {
+			scores[i] = float64(count)
+		}
+	}
+	x.turnIntoScores(scores)
+	return scores
 }
 
 // count adds the weight to a section's count of each word in the text.
@@ -144,6 +169,11 @@ func (x *searchIndex) search(query string) (hits []searchHit) {
 		}
 		for i, score := range best {
 			scores[i] += score
+		}
+	}
+	for n := 1; n < len(keywords); n++ {
+		for i, score := range x.scorePair(keywords[n-1], keywords[n]) {
+			scores[i] += pairWeight * score
 		}
 	}
 	for _, term := range terms {

@@ -79,6 +79,7 @@ func TestOrderOfHits(t *testing.T) {
 		{"only stop words", "until", map[string]string{"a": "# A\n\nlease", "b": "# B\n\nuntil"}, []string{"b"}},
 		{"stop words break a tie", "pay now", map[string]string{"a": "# A\n\npay one", "b": "# B\n\npay now"}, []string{"b", "a"}},
 		{"more words first", "pin fence", map[string]string{"a": "# A\n\npin lease", "b": "# B\n\npin fence"}, []string{"b", "a"}},
+		{"pairs first", "pin fence", map[string]string{"a": "# A\n\nfence a pin", "b": "# B\n\npin a fence"}, []string{"b", "a"}},
 		{"rare words first", "pin key", map[string]string{"a": "# A\n\npin", "b": "# B\n\npin", "c": "# C\n\nkey"}, []string{"c", "a", "b"}},
 		{"more matches first", "pin", map[string]string{"a": "# A\n\npin key", "b": "# B\n\npin pin"}, []string{"b", "a"}},
 		{"never the end of a word", "lease", map[string]string{"a": "# A\n\nrelease"}, nil},

@@ -33,7 +33,7 @@ setting config configuration configure
 performance latency throughput fast slow speed
 memory ram
 stuck hang wait
-class actor
+class actor object instance
 `
 
 // synonymsByStem returns the stems of each group, by each stem in the group.
