@@ -372,7 +372,7 @@ paths:
     post:
       operationId: drainWorker
       tags: [workers]
-      summary: Gives a worker nothing new and lets it finish; needs a token of role admin.
+      summary: Gives a worker nothing new and lets it finish; needs a token of role operate or admin.
       description: >-
         SOFT pins move at once, HARD ones stay. Called again it may only bring the deadline nearer.
       requestBody:
@@ -425,7 +425,7 @@ paths:
     post:
       operationId: resumeWorker
       tags: [workers]
-      summary: Makes a paused or draining worker active again; needs a token of role admin.
+      summary: Makes a paused or draining worker active again; needs a token of role operate or admin.
       requestBody:
         required: true
         content: {application/json: {schema: {$ref: "#/components/schemas/ResumeWorker"}}}
@@ -1034,7 +1034,7 @@ paths:
     post:
       operationId: releasePin
       tags: [runs]
-      summary: Clears the pin of a run; its next task pins it anew. Needs a token of role admin.
+      summary: Clears the pin of a run; its next task pins it anew. Needs a token of role operate or admin.
       requestBody:
         required: true
         content: {application/json: {schema: {$ref: "#/components/schemas/ReleasePin"}}}
@@ -1049,7 +1049,7 @@ paths:
     post:
       operationId: movePin
       tags: [runs]
-      summary: Gives a run to another worker; needs a token of role admin.
+      summary: Gives a run to another worker; needs a token of role operate or admin.
       description: 409 while a live worker holds a task of the run, or when the other worker cannot serve it.
       requestBody:
         required: true
@@ -1065,7 +1065,7 @@ paths:
     get:
       operationId: listAudit
       tags: [cluster]
-      summary: Tells what operators did, newest first; needs a token of role admin.
+      summary: Tells what operators did, newest first; needs a token of role operate or admin.
       parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/offset"}]
       responses:
         "200":
