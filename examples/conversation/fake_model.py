@@ -1,4 +1,4 @@
-"""Streams simple answers like OpenAI's chat completions, so that the example needs no account."""
+"""Gives simple answers like OpenAI's chat completions, so that the example needs no account."""
 
 import argparse
 import contextlib
@@ -52,6 +52,14 @@ def answer(messages: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
     yield {"delta": {}, "finish_reason": "stop"}
 
 
+def whole_answer(messages: list[dict[str, Any]]) -> dict[str, Any]:
+    """Returns the choice for a request without a stream."""
+    choices = list(answer(messages))
+    text = "".join(choice["delta"].get("content", "") for choice in choices)
+    message = {"role": "assistant", "content": text, **choices[-1]["delta"]}
+    return {"index": 0, "message": message, "finish_reason": choices[-1]["finish_reason"]}
+
+
 class Model(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
@@ -60,6 +68,9 @@ class Model(BaseHTTPRequestHandler):
         chunk = {"id": "fake", "object": "chat.completion.chunk", "created": int(time.time()), "model": "fake"}
         with contextlib.suppress(ConnectionError):  # The answer was stopped, or its worker was killed.
             self.send_response(200)
+            if not request.get("stream"):
+                self.write_json(chunk | {"object": "chat.completion", "choices": [whole_answer(request["messages"])]})
+                return
             self.send_header("Content-Type", "text/event-stream")
             self.send_header("Transfer-Encoding", "chunked")  # so that a client notices a broken answer
             self.end_headers()
@@ -67,6 +78,13 @@ class Model(BaseHTTPRequestHandler):
                 self.write_chunk(f"data: {json.dumps(chunk | {'choices': [{'index': 0, **choice}]})}\n\n".encode())
             self.write_chunk(b"data: [DONE]\n\n")
             self.write_chunk(b"")
+
+    def write_json(self, value: dict[str, Any]) -> None:
+        body = json.dumps(value).encode()
+        self.send_header("Content-Type", "application/json")
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
 
     def write_chunk(self, data: bytes) -> None:
         self.wfile.write(b"%x\r\n%b\r\n" % (len(data), data))

@@ -78,8 +78,8 @@ func TestFirstPagesShowTheSamePrograms(t *testing.T) {
 		{"docs/classes.md", "typescript", 2, typescript + "client.mts", false},
 		{"docs/classes-go.md", "go", 0, "examples/go-client/chat/main.go", false},
 		{"docs/classes-go.md", "go", 1, "examples/go-client/cart/main.go", true},
-		{"docs/conversation.md", "python", 0, "examples/conversation/conversation.py", true},
-		{"docs/conversation.md", "typescript", 0, "examples/conversation/conversation.mts", true},
+		{"docs/conversation.md", "python", 0, "examples/conversation/support.py", false},
+		{"docs/conversation.md", "typescript", 0, "examples/conversation/support.mts", false},
 		{"docs/testing.md", "typescript", 0, typescript + "chat.test.mts", false},
 		{"docs/testing.md", "go", 0, "examples/go-client/cart/main_test.go", true},
 	} {

@@ -1,0 +1,66 @@
+import { openai } from '@ai-sdk/openai';
+import { generateText, type ModelMessage, stepCountIs, type ToolApprovalResponse, tool } from 'ai';
+import { App, AppError, Stored, StoredList, step, stepId } from 'limpet';
+import { z } from 'zod';
+
+async function pay(dollars: number) {
+  const body = JSON.stringify({ dollars, reference: stepId() });
+  const response = await fetch(`${process.env.BANK_URL}`, { method: 'POST', body });
+  if (!response.ok) throw new Error(response.statusText);
+}
+
+const refund = tool({
+  inputSchema: z.object({ dollars: z.int() }),
+  needsApproval: true,
+  execute: ({ dollars }, { toolCallId }) =>
+    step(`pay:${toolCallId}`, () => pay(dollars), { atMostOnce: true }).then(
+      () => `Refunded $${dollars}.`,
+      () => "The outcome is unknown. Don't repeat the refund.",
+    ),
+});
+
+const agent = { model: openai.chat('gpt-4o'), tools: { refund }, stopWhen: stepCountIs(5) };
+const Decision = z.object({ id: z.string(), approved: z.boolean() });
+type Turn = { messages: ModelMessage[]; questions: Record<string, unknown>; answers: ToolApprovalResponse[] };
+const newTurn = (): Turn => ({ messages: [], questions: {}, answers: [] });
+
+class Support extends Stored<Turn> {
+  turns = new StoredList<ModelMessage[]>();
+
+  say(text: string) {
+    if (this.state.messages.length > 0) throw new AppError('waiting', "The previous turn isn't finished.");
+    return this.#run({ role: 'user', content: text });
+  }
+
+  decide({ id, approved }: z.output<typeof Decision>) {
+    if (!Object.hasOwn(this.state.questions, id)) return;
+    delete this.state.questions[id];
+    this.state.answers.push({ type: 'tool-approval-response', approvalId: id, approved });
+    this.timer('resume').resume();
+  }
+
+  async resume() {
+    if (this.state.answers.length === 0 || Object.keys(this.state.questions).length > 0) return;
+    this.publish(await this.#run({ role: 'tool', content: this.state.answers }));
+  }
+
+  async #run(next: ModelMessage) {
+    const messages = [...this.state.messages, next];
+    const recent = (await this.turns.last(20)).flat();
+    const run = await generateText({ ...agent, messages: [...recent, ...messages], abortSignal: this.signal });
+    messages.push(...run.response.messages);
+    const requests = run.content.filter((part) => part.type === 'tool-approval-request');
+    if (requests.length === 0) {
+      this.turns.append(messages);
+      this.state = newTurn();
+      return { text: run.text };
+    }
+    const questions = Object.fromEntries(requests.map((request) => [request.approvalId, request.toolCall.input]));
+    this.state = { messages, questions, answers: [] };
+    return { questions };
+  }
+}
+
+const app = new App();
+app.stateful(Support, { state: newTurn(), methods: { say: { input: z.string() }, decide: { input: Decision } } });
+await app.worker('support').start();

@@ -1,0 +1,73 @@
+import os
+from typing import Any
+
+import aiohttp
+import limpet
+import pydantic_ai as ai
+from pydantic import BaseModel
+
+
+async def pay(dollars: int) -> None:
+    payment = {"dollars": dollars, "reference": limpet.step_id()}
+    async with aiohttp.request("POST", os.environ["BANK_URL"], json=payment, raise_for_status=True):
+        pass
+
+
+async def refund(ctx: ai.RunContext[None], dollars: int) -> str:
+    try:
+        await limpet.step(f"pay:{ctx.tool_call_id}", pay, dollars, at_most_once=True)
+    except Exception:
+        return "The outcome is unknown. Don't repeat the refund."
+    return f"Refunded ${dollars}."
+
+
+app = limpet.App()
+tools = [ai.Tool(refund, requires_approval=True)]
+agent = ai.Agent("openai-chat:gpt-4o", tools=tools, output_type=[str, ai.DeferredToolRequests])
+
+
+class Turn(BaseModel):
+    messages: list[Any] = []
+    questions: dict[str, Any] = {}  # the arguments of each tool that waits
+    answers: dict[str, bool] = {}
+
+
+class Decision(BaseModel):
+    id: str
+    approved: bool
+
+
+@app.stateful()
+class Support(limpet.Stored[Turn]):
+    turns = limpet.StoredList(list[Any])
+
+    async def say(self, text: str) -> dict[str, Any]:
+        if self.state.messages:
+            raise limpet.AppError("waiting", "The previous turn isn't finished.")
+        return await self._run(user_prompt=text)
+
+    async def decide(self, decision: Decision) -> None:
+        if self.state.questions.pop(decision.id, None) is not None:
+            self.state.answers[decision.id] = decision.approved
+            self.timer("resume").resume()
+
+    async def resume(self) -> None:
+        if self.state.answers and not self.state.questions:
+            self.publish(await self._run(deferred_tool_results=ai.DeferredToolResults(approvals=self.state.answers)))
+
+    async def _run(self, **options: Any) -> dict[str, Any]:
+        recent = [message for turn in await self.turns.last(20) for message in turn]
+        history = ai.ModelMessagesTypeAdapter.validate_python(recent + self.state.messages)
+        run = await agent.run(message_history=history, **options)
+        messages = self.state.messages + ai.ModelMessagesTypeAdapter.dump_python(run.new_messages(), mode="json")
+        if isinstance(run.output, str):
+            self.turns.append(messages)
+            self.state = Turn()
+            return {"text": run.output}
+        questions = {call.tool_call_id: call.args_as_dict() for call in run.output.approvals}
+        self.state = Turn(messages=messages, questions=questions)
+        return {"questions": questions}
+
+
+if __name__ == "__main__":
+    app.worker("support").start()
