@@ -132,8 +132,8 @@ func (x *searchIndex) count(section int, text string, weight float64) {
 	}
 }
 
-// stemsFor returns the stems that a word of a query finds, with their weights: its own stem, those of its synonyms, and
-// those of the words that begin with it.
+// stemsFor returns the weight of each stem that matches a word of a query. The word matches its own stem, its synonyms, and
+// longer words that begin with it.
 func (x *searchIndex) stemsFor(term string) map[string]float64 {
 	weights := map[string]float64{}
 	for word, stem := range x.stems {
