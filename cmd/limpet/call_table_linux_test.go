@@ -111,7 +111,9 @@ func TestKeyOfAClassHasItsOwnPageOnlyOnATerminal(t *testing.T) {
 		"leaving":     {&described{Methods: methods, InUse: using(&info{Worker: "w", ClosingReason: "idle", FreeRun: "f"})}, `leaving memory \(idle\)\nsaved`},
 		"worker away": {&described{Methods: methods, InUse: using(&info{Worker: "w", WorkerLost: true})}, `away\nleaves .* a call can't wait`},
 		"no worker":   {&described{Methods: methods, InUse: using(&info{State: "unbound"}, call...)}, `waiting for a worker\ncalls `},
-		"imported":    {&described{Stored: stored}, `not in memory.*\nFIELD `},
+		"cold":        {&described{Methods: methods, InUse: using(&info{State: "busy", Worker: "w"})}, `instance +busy; no call has completed`},
+		"deleted":     {&described{Methods: methods}, `its next call creates it`},
+		"imported":    {&described{Stored: stored}, `next call loads it.*\nFIELD `},
 		"workflow":    {&described{InUse: busy}, ""},
 	} {
 		show := func(cli *client) error { return cli.showKeyPage(&keyPage{name: "chat/1", DescribeKeyResponse: c.key}) }

@@ -22,8 +22,10 @@ func (c *client) showClassKeyPage(p *keyPage) error {
 		}
 	case k != nil:
 		c.printField("instance", "not in memory; waiting for a worker")
-	default:
+	case p.exists():
 		c.printField("instance", "not in memory; its next call loads it")
+	default:
+		c.printField("instance", "not in memory; its next call creates it")
 	}
 	c.showDeparture(p.GetLeft())
 	c.printField("calls", countUnfinishedRuns(p))
@@ -43,6 +45,8 @@ func describeInstance(k *limpetv1.StickyKeyInfo) string {
 		return "leaving memory (" + k.GetClosingReason() + ")"
 	case k.GetWorkerLost():
 		return "its worker is away"
+	case !k.GetWarm():
+		return k.GetState() + "; no call has completed on this worker yet"
 	case k.GetIdleSeconds() > 0:
 		return "in memory, idle for " + formatSeconds(k.GetIdleSeconds())
 	}
