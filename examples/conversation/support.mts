@@ -1,22 +1,28 @@
 import { openai } from '@ai-sdk/openai';
 import { generateText, type ModelMessage, stepCountIs, type ToolApprovalResponse, tool } from 'ai';
-import { App, AppError, Stored, StoredList, step, stepId } from 'limpet';
+import { App, AppError, log, Stored, StoredList, step, stepId } from 'limpet';
 import { z } from 'zod';
+
+const bankUrl = z.url().parse(process.env.BANK_URL);
 
 async function pay(dollars: number) {
   const body = JSON.stringify({ dollars, reference: stepId() });
-  const response = await fetch(`${process.env.BANK_URL}`, { method: 'POST', body });
+  const response = await fetch(bankUrl, { method: 'POST', body });
   if (!response.ok) throw new Error(response.statusText);
 }
 
 const refund = tool({
   inputSchema: z.object({ dollars: z.int() }),
   needsApproval: true,
-  execute: ({ dollars }, { toolCallId }) =>
-    step(`pay:${toolCallId}`, () => pay(dollars), { atMostOnce: true }).then(
-      () => `Refunded $${dollars}.`,
-      () => "The outcome is unknown. Don't repeat the refund.",
-    ),
+  async execute({ dollars }, { toolCallId }) {
+    try {
+      await step(`pay:${toolCallId}`, () => pay(dollars), { atMostOnce: true });
+      return `Refunded $${dollars}.`;
+    } catch (error) {
+      log.error(`ask the bank about this refund: ${error}`);
+      return "The outcome is unknown. Don't repeat the refund.";
+    }
+  },
 });
 
 const agent = { model: openai.chat('gpt-4o'), tools: { refund }, stopWhen: stepCountIs(5) };
@@ -42,6 +48,10 @@ class Support extends Stored<Turn> {
   async resume() {
     if (this.state.answers.length === 0 || Object.keys(this.state.questions).length > 0) return;
     this.publish(await this.#run({ role: 'tool', content: this.state.answers }));
+  }
+
+  abandon() {
+    this.state = newTurn();
   }
 
   async #run(next: ModelMessage) {

@@ -1,3 +1,4 @@
+import logging
 import os
 from typing import Any
 
@@ -6,10 +7,12 @@ import limpet
 import pydantic_ai as ai
 from pydantic import BaseModel
 
+BANK_URL = os.environ["BANK_URL"]
+
 
 async def pay(dollars: int) -> None:
     payment = {"dollars": dollars, "reference": limpet.step_id()}
-    async with aiohttp.request("POST", os.environ["BANK_URL"], json=payment, raise_for_status=True):
+    async with aiohttp.request("POST", BANK_URL, json=payment, raise_for_status=True):
         pass
 
 
@@ -17,6 +20,7 @@ async def refund(ctx: ai.RunContext[None], dollars: int) -> str:
     try:
         await limpet.step(f"pay:{ctx.tool_call_id}", pay, dollars, at_most_once=True)
     except Exception:
+        logging.exception("ask the bank about this refund")
         return "The outcome is unknown. Don't repeat the refund."
     return f"Refunded ${dollars}."
 
@@ -54,6 +58,9 @@ class Support(limpet.Stored[Turn]):
     async def resume(self) -> None:
         if self.state.answers and not self.state.questions:
             self.publish(await self._run(deferred_tool_results=ai.DeferredToolResults(approvals=self.state.answers)))
+
+    async def abandon(self) -> None:
+        self.state = Turn()
 
     async def _run(self, **options: Any) -> dict[str, Any]:
         recent = [message for turn in await self.turns.last(20) for message in turn]

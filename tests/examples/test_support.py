@@ -1,6 +1,7 @@
 """Tests the manual's agent, examples/conversation/support.*, with its real libraries and a fake model and bank."""
 
 import json
+import signal
 import sys
 
 import pytest
@@ -57,6 +58,26 @@ def test_decisions_survive_the_worker_and_count_once(example):
     await_turn(bed, 2)
     assert "message number 3" in bed.call("support/ada/say", "hello")["text"]
     assert [payment["dollars"] for payment in example.payments()] == [dollars]
+
+
+def test_model_that_fails_after_the_payment_does_not_pay_again(example):
+    example.start_bank(delay=0)
+    question, dollars = ask_for_refund(example.bed)
+    example.signal("model", signal.SIGKILL)
+    example.bed.call("support/ada/decide", {"id": question, "approved": True})
+    until("a failed try", PATIENCE, lambda: "support.resume has failed" in example.bed.log("worker").lower(), 0.2)
+    example.start_model(silence=0)
+    assert f"Refunded ${dollars}." in await_turn(example.bed, 1)
+    assert [payment["dollars"] for payment in example.payments()] == [dollars]
+
+
+def test_abandoned_turn_never_pays(example):
+    example.start_bank(delay=0)
+    question, _ = ask_for_refund(example.bed)
+    example.bed.call("support/ada/abandon")
+    example.bed.call("support/ada/decide", {"id": question, "approved": True})
+    assert "message number 1" in example.bed.call("support/ada/say", "hello")["text"]
+    assert example.payments() == []
 
 
 def test_kill_during_the_payment_does_not_pay_again(example):
