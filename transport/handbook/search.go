@@ -40,6 +40,7 @@ const (
 type searchIndex struct {
 	sections []section
 	stems    map[string]string // by each word of the sections
+	synonyms map[string][]string
 	// scores has the score of each stem in the sections that contain it, by their positions.
 	scores map[string]map[int]float64
 	// keywordTexts has the text of each section as stems, without stop words. Each stem has a space on both sides.
@@ -74,7 +75,7 @@ func isStopWord(word string) bool {
 }
 
 func newSearchIndex(sections []section) *searchIndex {
-	x := &searchIndex{sections: sections, stems: map[string]string{}, scores: map[string]map[int]float64{}}
+	x := &searchIndex{sections: sections, stems: map[string]string{}, synonyms: synonymsByStem(), scores: map[string]map[int]float64{}}
 	meanLength := 1.0
 	for _, s := range sections {
 		meanLength += float64(len(s.text)) / float64(len(sections))
@@ -142,7 +143,7 @@ func (x *searchIndex) stemsFor(term string) map[string]float64 {
 		}
 	}
 	stem := stemOf(term)
-	for _, synonym := range synonymsByStem()[stem] {
+	for _, synonym := range x.synonyms[stem] {
 		weights[synonym] = synonymWeight
 	}
 	weights[stem] = 1

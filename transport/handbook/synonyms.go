@@ -1,9 +1,6 @@
 package handbook
 
-import (
-	"strings"
-	"sync"
-)
+import "strings"
 
 // synonyms has a line for each group of words that people use for one thing. The manual keeps to one word of a group.
 const synonyms = `
@@ -37,7 +34,7 @@ class actor object instance
 `
 
 // synonymsByStem returns the stems of each group, by each stem in the group.
-var synonymsByStem = sync.OnceValue(func() map[string][]string {
+func synonymsByStem() map[string][]string {
 	groups := map[string][]string{}
 	for line := range strings.Lines(synonyms) {
 		var group []string
@@ -49,4 +46,4 @@ var synonymsByStem = sync.OnceValue(func() map[string][]string {
 		}
 	}
 	return groups
-})
+}

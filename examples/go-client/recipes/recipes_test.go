@@ -23,13 +23,11 @@ type shop struct {
 	t *testing.T
 }
 
-func withRecipes(t *testing.T, test func(t *testing.T, s shop)) {
+func newShop(t *testing.T) shop {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
-		cluster := limpettest.New(t)
-		cluster.StartWorker(declareAll(cluster.Client()))
-		test(t, shop{cluster, t})
-	})
+	cluster := limpettest.New(t)
+	cluster.StartWorker(declareAll(cluster.Client()))
+	return shop{cluster, t}
 }
 
 // call calls a method. The path is CLASS/KEY/METHOD.
@@ -84,7 +82,8 @@ func TestOrderIsChargedOnce(t *testing.T) {
 
 func TestApprovalSurvivesItsWorkerUntilTheDeadline(t *testing.T) {
 	for delay, status := range map[time.Duration]string{72*time.Hour - time.Second: "approved", 72 * time.Hour: "declined"} {
-		withRecipes(t, func(t *testing.T, s shop) {
+		synctest.Test(t, func(t *testing.T) {
+			s := newShop(t)
 			equal(t, call[string](s, "refund/17/ask", 4000), "waiting")
 			s.KillWorker()
 			s.Advance(delay)
@@ -96,7 +95,8 @@ func TestApprovalSurvivesItsWorkerUntilTheDeadline(t *testing.T) {
 }
 
 func TestWishesArriveOnceAndInOrder(t *testing.T) {
-	withRecipes(t, func(t *testing.T, s shop) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t)
 		// The first wish has arrived, but the worker has died before the customer could remove it from the outbox.
 		first := Wish{Sender: "ada", Number: 1, Item: "lamp"}
 		call[none](s, "warehouse/main/receive", first)
@@ -110,7 +110,8 @@ func TestWishesArriveOnceAndInOrder(t *testing.T) {
 }
 
 func TestWishWaitsForItsReceiver(t *testing.T) {
-	withRecipes(t, func(t *testing.T, s shop) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t)
 		s.SetState("warehouse", "main", map[string]string{"items": "unreadable"})
 		call[int](s, "customer/ada/buy", "lamp")
 		s.Advance(time.Second)
@@ -122,7 +123,8 @@ func TestWishWaitsForItsReceiver(t *testing.T) {
 }
 
 func TestHistoryIsLongerThanAStateAndHasEachMessageOnce(t *testing.T) {
-	withRecipes(t, func(t *testing.T, s shop) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t)
 		s.KillWorkerAfterStep("model")
 		var want []Message
 		for n := range 30 {
@@ -135,7 +137,8 @@ func TestHistoryIsLongerThanAStateAndHasEachMessageOnce(t *testing.T) {
 }
 
 func TestListHasOnlyTheThreadsOfItsUser(t *testing.T) {
-	withRecipes(t, func(t *testing.T, s shop) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t)
 		call[string](s, "thread/adam:1/say", "secret")
 		var all []ListedThread
 		for n := 10; n < 35; n++ {
@@ -152,7 +155,8 @@ func TestListHasOnlyTheThreadsOfItsUser(t *testing.T) {
 }
 
 func TestRenamedFieldKeepsItsValue(t *testing.T) {
-	withRecipes(t, func(t *testing.T, s shop) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t)
 		s.SetState("profile", "ada", map[string]string{"name": "Ada"})
 		equal(t, call[string](s, "profile/ada/greet", none{}), "Hello, Ada")
 		call[none](s, "profile/ada/rename", "")
@@ -162,7 +166,8 @@ func TestRenamedFieldKeepsItsValue(t *testing.T) {
 }
 
 func TestDeletionRemovesAllKeysOfOneUser(t *testing.T) {
-	withRecipes(t, func(t *testing.T, s shop) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t)
 		call[int](s, "diary/adam:1/write", "secret")
 		for n := range 101 {
 			call[int](s, fmt.Sprint("diary/ada:", n, "/write"), "secret")
@@ -177,12 +182,15 @@ func TestDeletionRemovesAllKeysOfOneUser(t *testing.T) {
 }
 
 func TestSilentUserLeavesAtTheSecondSweep(t *testing.T) {
-	withRecipes(t, func(t *testing.T, s shop) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t)
 		updates, err := s.Client().Watch(t.Context(), "lobby", "main", limpet.WatchOptions{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		here := func(user string) []string { return call[[]string](s, "lobby/main/here", none{}, limpettest.AsUser(user)) }
+		here := func(user string) []string {
+			return call[[]string](s, "lobby/main/here", none{}, limpettest.AsUser(user))
+		}
 		here("ada")
 		here("bob")
 		for _, pause := range []time.Duration{20 * time.Second, 20 * time.Second, 19 * time.Second} {
