@@ -3,6 +3,7 @@ package handbook
 import (
 	"cmp"
 	"math"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -27,8 +28,8 @@ const (
 	synonymWeight   = 0.7
 	prefixWeight    = 0.4
 	stopWordWeight  = 0.15
-	// referenceWeight puts the page that explains a subject before its special cases.
-	referenceWeight = 0.7
+	// recipeWeight and referenceWeight put a recipe before the rules that it uses, and these before their special cases.
+	recipeWeight, referenceWeight = 1.2, 0.7
 	// samePageWeight applies once for each better section of the same page, so that the first hits name several pages.
 	samePageWeight = 0.6
 	// saturation and lengthEffect are the parameters k1 and b of the ranking function BM25.
@@ -159,11 +160,11 @@ func (x *searchIndex) search(query string) (hits []searchHit) {
 	if len(keywords) == 0 {
 		keywords = terms
 	}
-	scores, matchingStems := map[int]float64{}, map[string]bool{}
+	scores, matchingStems := map[int]float64{}, map[string]float64{}
 	for _, keyword := range keywords {
 		best := map[int]float64{}
 		for stem, weight := range x.stemsFor(keyword) {
-			matchingStems[stem] = true
+			matchingStems[stem] = max(matchingStems[stem], weight)
 			for i, score := range x.scores[stem] {
 				best[i] = max(best[i], weight*score)
 			}
@@ -205,7 +206,10 @@ func (x *searchIndex) rank(scores map[int]float64) (order []int) {
 		page := x.sections[i].pageName
 		scores[i] *= math.Pow(samePageWeight, betterSections[page])
 		betterSections[page]++
-		if strings.HasPrefix(page, "reference/") {
+		switch path.Dir(page) {
+		case "recipes":
+			scores[i] *= recipeWeight
+		case "reference":
 			scores[i] *= referenceWeight
 		}
 	}
@@ -213,14 +217,16 @@ func (x *searchIndex) rank(scores map[int]float64) (order []int) {
 	return order[:min(len(order), maxHits)]
 }
 
-// excerpt returns the rarest word of the text that has one of the stems, and the text around it. If there is no such word,
-// after is the beginning of the text.
-func (x *searchIndex) excerpt(text string, stems map[string]bool) (before, match, after string) {
-	start, end, fewestSections := 0, 0, math.MaxInt
+// excerpt returns the best match in the text, and the text around it. That is the word whose stem has the highest weight, and
+// of such words the rarest. Without a match, after is the beginning of the text.
+func (x *searchIndex) excerpt(text string, weights map[string]float64) (before, match, after string) {
+	start, end, best := 0, 0, ""
 	for _, at := range wordPattern.FindAllStringIndex(text, -1) {
 		for _, word := range words(text[at[0]:at[1]]) {
-			if stem := x.stems[word]; stems[stem] && len(x.scores[stem]) < fewestSections {
-				start, end, fewestSections = at[0], at[1], len(x.scores[stem])
+			stem := x.stems[word]
+			isRarer := len(x.scores[stem]) < len(x.scores[best])
+			if weights[stem] > weights[best] || (weights[stem] == weights[best] && isRarer) {
+				start, end, best = at[0], at[1], stem
 			}
 		}
 	}

@@ -91,6 +91,7 @@ func TestOrderOfHits(t *testing.T) {
 		},
 		{"code last", "pin", map[string]string{"a": "# A\n\n```\npin pin\n```", "b": "# B\n\npin"}, []string{"b", "a"}},
 		{"the reference last", "pin", map[string]string{"reference/a": "# A\n\npin", "z": "# Z\n\npin"}, []string{"z", "reference/a"}},
+		{"recipes first", "pin", map[string]string{"a": "# A\n\npin", "recipes/z": "# Z\n\npin"}, []string{"recipes/z", "a"}},
 		{"several pages first", "pin", map[string]string{"a": "# A\n\npin\n\n## X\n\npin", "b": "# B\n\npin"}, []string{"a", "b", "a#x"}},
 		{"never the index", "pin", map[string]string{"index": "# Pin"}, nil},
 	} {
@@ -129,6 +130,7 @@ func TestSearchHitShowsTheWordsAroundTheFirstMatch(t *testing.T) {
 		{"Only the heading matches.", "rules", "<mark></mark>Only the heading matches."},
 		{"İİİİ pin", "pin", "İİİİ <mark>pin</mark>"},
 		{"a b c d e f g h", strings.Repeat("b+", 24) + "a", "a <mark>b</mark> c d e f g h"},
+		{"A crash, or a kill.", "kill", "A crash, or a <mark>kill</mark>."},
 		{"Set max_keys higher.", "key", "Set <mark>max_keys</mark> higher."},
 		{filler(20) + "a pin. " + filler(20), "pin", "… " + filler(11) + "a <mark>pin</mark>. " + filler(11) + "…"},
 	} {
