@@ -160,7 +160,7 @@ func (x *searchIndex) search(query string) (hits []searchHit) {
 	if len(keywords) == 0 {
 		keywords = terms
 	}
-	scores, matchingStems := map[int]float64{}, map[string]float64{}
+	scores, matchingStems, matchCounts := map[int]float64{}, map[string]float64{}, map[int]float64{}
 	for _, keyword := range keywords {
 		best := map[int]float64{}
 		for stem, weight := range x.stemsFor(keyword) {
@@ -171,7 +171,11 @@ func (x *searchIndex) search(query string) (hits []searchHit) {
 		}
 		for i, score := range best {
 			scores[i] += score
+			matchCounts[i]++
 		}
+	}
+	for i, count := range matchCounts { // otherwise, one word in a title would beat all words in a text
+		scores[i] *= math.Sqrt(count)
 	}
 	for n := 1; n < len(keywords); n++ {
 		for i, score := range x.scorePair(keywords[n-1], keywords[n]) {

@@ -29,6 +29,9 @@ container docker
 setting config configuration configure
 performance latency throughput fast slow speed
 memory ram
+tenant tenancy multitenant
+broadcast publish notify notification
+parallel concurrent
 stuck hang wait
 class actor object instance
 `
