@@ -30,47 +30,49 @@ const Decision = z.object({ id: z.string(), approved: z.boolean() });
 type Turn = { messages: ModelMessage[]; questions: Record<string, unknown>; answers: ToolApprovalResponse[] };
 const newTurn = (): Turn => ({ messages: [], questions: {}, answers: [] });
 
-class Support extends Stored<Turn> {
+class Support extends Stored<{ turn: Turn }> {
   turns = new StoredList<ModelMessage[]>();
 
   say(text: string) {
-    if (this.state.messages.length > 0) throw new AppError('waiting', "The previous turn isn't finished.");
+    if (this.state.turn.messages.length > 0) throw new AppError('waiting', "The previous turn isn't finished.");
     return this.#run({ role: 'user', content: text });
   }
 
   decide({ id, approved }: z.output<typeof Decision>) {
-    if (!Object.hasOwn(this.state.questions, id)) return;
-    delete this.state.questions[id];
-    this.state.answers.push({ type: 'tool-approval-response', approvalId: id, approved });
+    if (!Object.hasOwn(this.state.turn.questions, id)) return;
+    delete this.state.turn.questions[id];
+    this.state.turn.answers.push({ type: 'tool-approval-response', approvalId: id, approved });
     this.timer('resume').resume();
   }
 
   async resume() {
-    if (this.state.answers.length === 0 || Object.keys(this.state.questions).length > 0) return;
-    this.publish(await this.#run({ role: 'tool', content: this.state.answers }));
+    if (this.state.turn.answers.length === 0 || Object.keys(this.state.turn.questions).length > 0) return;
+    this.publish(await this.#run({ role: 'tool', content: this.state.turn.answers }));
   }
 
   abandon() {
-    this.state = newTurn();
+    this.state.turn = newTurn();
   }
 
   async #run(next: ModelMessage) {
-    const messages = [...this.state.messages, next];
+    const messages = [...this.state.turn.messages, next];
     const recent = (await this.turns.last(20)).flat();
     const run = await generateText({ ...agent, messages: [...recent, ...messages], abortSignal: this.signal });
     messages.push(...run.response.messages);
     const requests = run.content.filter((part) => part.type === 'tool-approval-request');
     if (requests.length === 0) {
       this.turns.append(messages);
-      this.state = newTurn();
+      this.state.turn = newTurn();
       return { text: run.text };
     }
     const questions = Object.fromEntries(requests.map((request) => [request.approvalId, request.toolCall.input]));
-    this.state = { messages, questions, answers: [] };
+    this.state.turn = { messages, questions, answers: [] };
     return { questions };
   }
 }
 
-const app = new App();
-app.stateful(Support, { state: newTurn(), methods: { say: { input: z.string() }, decide: { input: Decision } } });
-await app.worker('support').start();
+export const app = new App();
+export const supports = app.stateful(Support, {
+  state: { turn: newTurn() },
+  methods: { say: { input: z.string() }, decide: { input: Decision } },
+});

@@ -36,43 +36,49 @@ class Turn(BaseModel):
     answers: dict[str, bool] = {}
 
 
+class Memory(BaseModel):
+    turn: Turn = Turn()
+
+
 class Decision(BaseModel):
     id: str
     approved: bool
 
 
 @app.stateful()
-class Support(limpet.Stored[Turn]):
+class Support(limpet.Stored[Memory]):
     turns = limpet.StoredList(list[Any])
 
     async def say(self, text: str) -> dict[str, Any]:
-        if self.state.messages:
+        if self.state.turn.messages:
             raise limpet.AppError("waiting", "The previous turn isn't finished.")
         return await self._run(user_prompt=text)
 
     async def decide(self, decision: Decision) -> None:
-        if self.state.questions.pop(decision.id, None) is not None:
-            self.state.answers[decision.id] = decision.approved
+        if self.state.turn.questions.pop(decision.id, None) is not None:
+            self.state.turn.answers[decision.id] = decision.approved
             self.timer("resume").resume()
 
     async def resume(self) -> None:
-        if self.state.answers and not self.state.questions:
-            self.publish(await self._run(deferred_tool_results=ai.DeferredToolResults(approvals=self.state.answers)))
+        if self.state.turn.answers and not self.state.turn.questions:
+            results = ai.DeferredToolResults(approvals=self.state.turn.answers)
+            self.publish(await self._run(deferred_tool_results=results))
 
     async def abandon(self) -> None:
-        self.state = Turn()
+        self.state.turn = Turn()
 
     async def _run(self, **options: Any) -> dict[str, Any]:
+        earlier = self.state.turn.messages
         recent = [message for turn in await self.turns.last(20) for message in turn]
-        history = ai.ModelMessagesTypeAdapter.validate_python(recent + self.state.messages)
+        history = ai.ModelMessagesTypeAdapter.validate_python(recent + earlier)
         run = await agent.run(message_history=history, **options)
-        messages = self.state.messages + ai.ModelMessagesTypeAdapter.dump_python(run.new_messages(), mode="json")
+        messages = earlier + ai.ModelMessagesTypeAdapter.dump_python(run.new_messages(), mode="json")
         if isinstance(run.output, str):
             self.turns.append(messages)
-            self.state = Turn()
+            self.state.turn = Turn()
             return {"text": run.output}
         questions = {call.tool_call_id: call.args_as_dict() for call in run.output.approvals}
-        self.state = Turn(messages=messages, questions=questions)
+        self.state.turn = Turn(messages=messages, questions=questions)
         return {"questions": questions}
 
 

@@ -10,7 +10,7 @@ from test_conversation import NODE, PATIENCE, Example
 
 pytestmark = pytest.mark.conversation
 
-WORKERS = {"python": [sys.executable, "support.py"], "typescript": [*NODE, "support.mts"]}
+WORKERS = {"python": [sys.executable, "support.py"], "typescript": [*NODE, "support-worker.mts"]}
 
 
 @pytest.fixture(params=WORKERS)

@@ -1,0 +1,3 @@
+import { app } from './support.mjs';
+
+await app.worker('support').start();
