@@ -22,6 +22,7 @@ const (
 // The weights of the ranking. A word of the query that stands once in a section's text has the weight 1.
 const (
 	headingWeight   = 4.0
+	topicWeight     = 3.0
 	pageTitleWeight = 2.0
 	codeWeight      = 0.2 // programs repeat their names
 	pairWeight      = 0.5 // for two words of the query that also follow each other in the text
@@ -77,7 +78,7 @@ func isStopWord(word string) bool {
 
 func newSearchIndex(sections []section) *searchIndex {
 	x := &searchIndex{sections: sections, stems: map[string]string{}, synonyms: synonymsByStem(), scores: map[string]map[int]float64{}}
-	meanLength := 1.0
+	meanLength, topicsOf := 1.0, topicsByLink()
 	for _, s := range sections {
 		meanLength += float64(len(s.text)) / float64(len(sections))
 	}
@@ -86,7 +87,8 @@ func newSearchIndex(sections []section) *searchIndex {
 		x.count(i, s.code, codeWeight)
 		x.count(i, s.Heading, headingWeight)
 		x.count(i, s.Page, pageTitleWeight)
-		keywords := slices.DeleteFunc(words(s.Heading+" "+s.text), isStopWord)
+		x.count(i, topicsOf[s.Link], topicWeight)
+		keywords := slices.DeleteFunc(words(s.Heading+" "+topicsOf[s.Link]+" "+s.text), isStopWord)
 		for j, word := range keywords {
 			keywords[j] = x.stems[word]
 		}

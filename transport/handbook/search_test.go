@@ -53,6 +53,19 @@ func TestSearchAnswersQuestions(t *testing.T) {
 	}
 }
 
+func TestTopicsBelongToSections(t *testing.T) {
+	topics, err := os.ReadFile("topics.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	h := handbook.New(docs.Pages)
+	for line := range strings.Lines(string(topics)) {
+		if link, phrases, _ := strings.Cut(line, ": "); !strings.HasPrefix(line, "#") && !slices.Contains(search(t, h, phrases), link) {
+			t.Errorf("a search for the topics of %q doesn't find it: has its page or heading changed?", link)
+		}
+	}
+}
+
 func TestSearchFindsSection(t *testing.T) {
 	h := handbook.New(docs.Pages)
 	for query, want := range map[string]string{

@@ -1,6 +1,23 @@
 package handbook
 
-import "strings"
+import (
+	_ "embed"
+	"strings"
+)
+
+//go:embed topics.txt
+var topics string
+
+// topicsByLink returns the phrases of topics.txt, by the link of their section.
+func topicsByLink() map[string]string {
+	phrasesByLink := map[string]string{}
+	for line := range strings.Lines(topics) {
+		if link, phrases, found := strings.Cut(line, ": "); found && !strings.HasPrefix(line, "#") {
+			phrasesByLink[Prefix+link] = phrases
+		}
+	}
+	return phrasesByLink
+}
 
 // synonyms has a line for each group of words that people use for one thing. The manual keeps to one word of a group.
 const synonyms = `
