@@ -153,32 +153,57 @@ func (x *searchIndex) stemsFor(term string) map[string]float64 {
 	return weights
 }
 
-// search returns the best sections for a query. Words such as "how" and "the" affect only the order, unless the query has
-// no others.
-func (x *searchIndex) search(query string) (hits []searchHit) {
-	terms := words(query)
-	terms = terms[:min(len(terms), maxTerms)]
-	keywords := slices.DeleteFunc(slices.Clone(terms), isStopWord)
-	if len(keywords) == 0 {
-		keywords = terms
+// termsOf returns the first words of a query. It splits a name such as "logged-in" only if no section has that name, because
+// the name would otherwise count several times.
+func (x *searchIndex) termsOf(query string) (terms []string) {
+	for _, word := range wordPattern.FindAllString(strings.ToLower(query), maxTerms) {
+		if _, isKnown := x.stems[word]; isKnown {
+			terms = append(terms, word)
+		} else {
+			terms = append(terms, words(word)...)
+		}
 	}
-	scores, matchingStems, matchCounts := map[int]float64{}, map[string]float64{}, map[int]float64{}
+	return terms[:min(len(terms), maxTerms)]
+}
+
+// scoreKeywords returns the score of each section that has a keyword, and the weights of the stems that match. A section also
+// gains from the keywords that stand elsewhere on its page.
+func (x *searchIndex) scoreKeywords(keywords []string) (scores map[int]float64, matchingStems map[string]float64) {
+	scores, matchingStems = map[int]float64{}, map[string]float64{}
+	matchCounts, pageScores := map[int]float64{}, map[string]float64{}
 	for _, keyword := range keywords {
-		best := map[int]float64{}
+		best, bestOfPages := map[int]float64{}, map[string]float64{}
 		for stem, weight := range x.stemsFor(keyword) {
 			matchingStems[stem] = max(matchingStems[stem], weight)
 			for i, score := range x.scores[stem] {
-				best[i] = max(best[i], weight*score)
+				page := x.sections[i].pageName
+				best[i], bestOfPages[page] = max(best[i], weight*score), max(bestOfPages[page], weight*score)
 			}
 		}
 		for i, score := range best {
 			scores[i] += score
 			matchCounts[i]++
 		}
+		for page, score := range bestOfPages {
+			pageScores[page] += score
+		}
 	}
-	for i, count := range matchCounts { // otherwise, one word in a title would beat all words in a text
-		scores[i] *= math.Sqrt(count)
+	for i, count := range matchCounts {
+		// Without the count, one word in a title would beat all words in a text.
+		scores[i] = scores[i]*math.Sqrt(count) + pageScores[x.sections[i].pageName]
 	}
+	return scores, matchingStems
+}
+
+// search returns the best sections for a query. Words such as "how" and "the" affect only the order, unless the query has
+// no others.
+func (x *searchIndex) search(query string) (hits []searchHit) {
+	terms := x.termsOf(query)
+	keywords := slices.DeleteFunc(slices.Clone(terms), isStopWord)
+	if len(keywords) == 0 {
+		keywords = terms
+	}
+	scores, matchingStems := x.scoreKeywords(keywords)
 	for n := 1; n < len(keywords); n++ {
 		for i, score := range x.scorePair(keywords[n-1], keywords[n]) {
 			scores[i] += pairWeight * score

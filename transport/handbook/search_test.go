@@ -93,6 +93,13 @@ func TestOrderOfHits(t *testing.T) {
 		{"stop words break a tie", "pay now", map[string]string{"a": "# A\n\npay one", "b": "# B\n\npay now"}, []string{"b", "a"}},
 		{"more words first", "pin fence", map[string]string{"a": "# A\n\npin lease", "b": "# B\n\npin fence"}, []string{"b", "a"}},
 		{"pairs first", "pin fence", map[string]string{"a": "# A\n\nfence a pin", "b": "# B\n\npin a fence"}, []string{"b", "a"}},
+		{"a known name counts once", "warm-up pin", map[string]string{"a": "# Pin", "b": "# B\n\nwarm-up"}, []string{"a", "b"}},
+		{"an unknown name is split", "pin-lease", map[string]string{"a": "# A\n\nlease"}, []string{"a"}},
+		{
+			"pages with more words first", "pin fence",
+			map[string]string{"a": "# A\n\npin", "b": "# B\n\npin\n\n## X\n\nfence", "c": "# C\n\nfence"},
+			[]string{"b", "a", "c", "b#x"},
+		},
 		{"rare words first", "pin key", map[string]string{"a": "# A\n\npin", "b": "# B\n\npin", "c": "# C\n\nkey"}, []string{"c", "a", "b"}},
 		{"more matches first", "pin", map[string]string{"a": "# A\n\npin key", "b": "# B\n\npin pin"}, []string{"b", "a"}},
 		{"never the end of a word", "lease", map[string]string{"a": "# A\n\nrelease"}, nil},
