@@ -64,7 +64,8 @@ for (const [cause, takeBack] of Object.entries<(executor: Executor) => unknown>(
       }
     }
     const definition = define(Slow, {});
-    const log = { info: fail, warn: (line: string) => lines.push(line), error: fail };
+    const level = cause.includes('cancellation') ? 'info' : 'warn'; // a caller may cancel, so that is no fault
+    const log = { info: fail, warn: fail, error: fail, [level]: (line: string) => lines.push(line) };
     const handler = {
       space: 'slow',
       instances: new Instances(definition, log, async () => []),
@@ -95,7 +96,7 @@ function workerOf(definition: Loose) {
     report: record('report'),
     commit: record('commit'),
   };
-  const log = { info: fail, warn() {}, error: fail };
+  const log = { info() {}, warn() {}, error: fail };
   const handler = {
     space: 's',
     instances: new Instances(definition, log, async () => []),
