@@ -197,12 +197,14 @@ func TestTopicReadersNeverSkipSilently(t *testing.T) {
 		current, slow := one.subscribe("").want("a"), two.subscribe("").want("a")
 		c.Nodes[1].Lag()
 		one.publish("b")
+		current.want("b") // before it expires: Advance doesn't wait for readers
 		c.Advance(30 * time.Second)
 		one.publish("c")
+		cursors := current.want("c").cursors
 		c.Advance(31 * time.Second)
 		c.Nodes[1].CatchUp()
 		slow.wantEnd(expiredCursor(cause.CursorTooOld, "1 message"))
-		cursors := current.want("b", "c").cursors
+		current.want()
 		one.subscribe(cursors["a"]).wantEnd(expiredCursor(cause.CursorTooOld))
 		transporttest.WantError(t, one.reset(cursors["a"]), expiredCursor(cause.CursorTooOld))
 		one.subscribe(cursors["b"]).want("c")
