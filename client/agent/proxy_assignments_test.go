@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -192,6 +193,7 @@ func TestStreamWithPingsCausesHeartbeatsOfItsProcess(t *testing.T) {
 		if !slices.Equal(got.Header.Get(limpetv1.HeaderIncarnation), []string{"incarnation-1"}) {
 			t.Errorf("got a heartbeat with %v, want the program's incarnation", got.Header)
 		}
+		synctest.Wait() // for the answer; if the node stopped first, the agent would repeat the heartbeat after the test
 	})
 }
 
