@@ -19,7 +19,7 @@ func topicsByLink() map[string]string {
 	return phrasesByLink
 }
 
-// synonyms has a line for each group of words that people use for one thing. The manual keeps to one word of a group.
+// synonyms has a line for each group of words that people use for one thing. A search for one word finds the others.
 const synonyms = `
 crash die dead kill
 delete remove erase purge wipe
