@@ -79,7 +79,7 @@ func (c *client) showBoundKey(p *keyPage) {
 	c.printField("state", describeKeyState(k))
 	c.printField("worker", fmt.Sprintf("%s (%s, lease %s), for %s", orDash(k.GetWorkerName()), k.GetWorker(), k.GetWorkerStatus(), formatAge(k.GetSinceMs())))
 	c.printField("fence", fmt.Sprint(k.GetFence()))
-	c.printField("leaves", describeLeaving(k, c.nounForRun(p)))
+	c.printField("leaves", describeLeaving(k, "run"))
 	c.printField("saved", describeSaving(p))
 	c.printField("free run", k.GetFreeRun())
 }
