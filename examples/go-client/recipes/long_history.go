@@ -23,7 +23,7 @@ type Assistant struct {
 	Messages limpet.StoredList[Message] `json:"messages"`
 }
 
-// Say gives the model the latest 20 messages, and returns its answer.
+// Say sends the latest 20 messages to the model, and returns its answer.
 func (a *Assistant) Say(ctx limpet.Context, text string) (string, error) {
 	if err := a.Messages.Append(ctx, Message{Role: "user", Text: text}); err != nil {
 		return "", err

@@ -1,4 +1,4 @@
-// Words that differ for users of classes, who know calls, but no runs and tasks.
+// The dashboard says "call" instead of "run" and "task" if a tenant has only classes.
 import { onlyClasses } from './api';
 
 const ofWorkflows = { run: 'run', Run: 'Run', task: 'task', Task: 'Task', Workflow: 'Workflow' };
