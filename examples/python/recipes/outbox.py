@@ -29,7 +29,8 @@ class Customer(limpet.Stored[Account]):
         return self.state.count
 
     async def deliver(self) -> None:
-        await Warehouse.key("main").receive(self.state.outbox.pop(0))
+        if self.state.outbox:
+            await Warehouse.key("main").receive(self.state.outbox.pop(0))
         if self.state.outbox:
             self.timer("deliver").deliver()
 

@@ -78,6 +78,25 @@ async def test_wishes_arrive_once_and_in_order_although_the_answers_are_lost():
         assert cluster.timers(recipe.Customer, "ada") == {}
 
 
+async def test_outbox_timer_ends_if_a_call_has_delivered_the_last_message():
+    recipe, sent = load("outbox"), []
+
+    class FailsOnce:
+        async def receive(self, wish):
+            sent.append(wish.item)
+            if len(sent) == 1:
+                raise ConnectionError
+
+    async with FakeCluster(recipe.app) as cluster:
+        recipe.Warehouse.key = lambda _: FailsOnce()
+        await recipe.Customer.key("ada").buy("lamp")
+        await cluster.advance("1ms")
+        await recipe.Customer.key("ada").deliver()
+        await cluster.advance("1m")
+        assert sent == ["lamp", "lamp"]
+        assert cluster.timers(recipe.Customer, "ada") == {}
+
+
 async def test_history_is_longer_than_a_state_and_has_each_message_once():
     recipe = load("long_history")
     async with FakeCluster(recipe.app) as cluster:
