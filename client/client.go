@@ -65,9 +65,9 @@ type Option func(*config)
 func WithToken(token string) Option { return func(c *config) { c.token = token } }
 
 // WithEndpoints adds addresses of nodes, as host:port. One address is enough: workers learn the
-// others from that node. Clients without a worker only use the given addresses. With several, a
-// client leaves a frozen node after about two seconds. The default is the value of LIMPET_ADDR, then
-// HATCHET_CLIENT_HOST_PORT, then the address in the token.
+// others from that node. Clients without a worker, and programs that call an agent, only use the given
+// addresses. With several, a client leaves a frozen node after about two seconds. The default is the
+// value of LIMPET_ADDR, then HATCHET_CLIENT_HOST_PORT, then the address in the token.
 func WithEndpoints(addrs ...string) Option {
 	return func(c *config) { c.endpoints = append(c.endpoints, addrs...) }
 }

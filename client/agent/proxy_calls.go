@@ -97,6 +97,8 @@ func (p *proxy) forwardUnary(stream grpc.ServerStream, method string) error {
 		p.recordWorker(c)
 	case err == nil && method == methodUnsubscribe:
 		p.recordUnsubscribe(c.request.data)
+	case err == nil && (method == limpetv1.Member_GetNodes_FullMethodName || method == limpetv1.Member_DescribeCluster_FullMethodName):
+		c.reply.data, err = withoutGRPCAddresses(c.reply.data)
 	}
 	if len(c.header) > 0 {
 		_ = stream.SetHeader(c.header)
@@ -106,6 +108,19 @@ func (p *proxy) forwardUnary(stream grpc.ServerStream, method string) error {
 		return err
 	}
 	return stream.SendMsg(&c.reply)
+}
+
+// withoutGRPCAddresses removes the gRPC addresses from a list of nodes. A program that knew them could turn to a node after a
+// late answer. The node would refuse its calls, because the agent has registered the workers with its own incarnation.
+func withoutGRPCAddresses(reply []byte) ([]byte, error) {
+	var r limpetv1.GetNodesResponse
+	if err := proto.Unmarshal(reply, &r); err != nil {
+		return nil, status.Error(codes.Internal, fmt.Sprintf("could not decode the list of nodes: %v", err))
+	}
+	for _, node := range r.GetNodes() {
+		node.Grpc = ""
+	}
+	return proto.Marshal(&r)
 }
 
 // forwardProgress reports transfers to the program until the call of ctx ends, so that the program doesn't repeat the call.

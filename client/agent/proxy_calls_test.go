@@ -166,3 +166,30 @@ func TestUnaryCallKeepsTheRequestIDOfTheProgram(t *testing.T) {
 		}
 	})
 }
+
+func TestProgramLearnsNoAddressOfANode(t *testing.T) {
+	answer := func(grpcAddr string) *limpetv1.GetNodesResponse {
+		return &limpetv1.GetNodesResponse{
+			MaxMessage: 7, AcceptsHints: true,
+			Nodes: []*limpetv1.MemberNode{{Name: "a", Grpc: grpcAddr, Gossip: "a:4"}, {Name: "b", Grpc: grpcAddr, Http: "b:2"}},
+		}
+	}
+	for _, method := range []string{limpetv1.Member_GetNodes_FullMethodName, limpetv1.Member_DescribeCluster_FullMethodName} {
+		t.Run(method, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p := newTestProxy(t, func(_ context.Context, _ string, _, reply any, _ *grpc.ClientConn, _ grpc.UnaryInvoker, _ ...grpc.CallOption) (err error) {
+					reply.(*rawMessage).data, err = proto.Marshal(answer("node:1")) //nolint:forcetypeassert // the proxy receives all messages as this type
+					return err
+				})
+				program := &programCall{ctx: t.Context()}
+				if err := p.forwardUnary(program, method); err != nil {
+					t.Fatal(err)
+				}
+				got := &limpetv1.GetNodesResponse{}
+				if err := proto.Unmarshal(program.reply, got); err != nil || !proto.Equal(got, answer("")) {
+					t.Errorf("got %v and the error %v, want %v", got, err, answer(""))
+				}
+			})
+		})
+	}
+}

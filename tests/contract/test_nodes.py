@@ -6,7 +6,7 @@ import time
 
 import pytest
 from differences import FINDS_NODES, GIVES_UP
-from driver import step, wait_until
+from driver import probe, step, wait_until
 
 pytestmark = pytest.mark.needs_nodes
 
@@ -84,6 +84,20 @@ def test_text_and_result_survive_an_outage_of_the_whole_cluster(new_bed, languag
         bed.cluster.run("lab", "restart", "node-1")
         assert stream.result(45) == [str(number) for number in range(200)]
         assert caller.ask("result", run=run)["lines"] == []
+        assert key.events() == ["load"]
+
+
+@pytest.mark.slow
+def test_worker_stays_with_its_agent_after_a_late_heartbeat(bed, language, one_caller, tmp_path):
+    """The nodes refuse heartbeats that don't come from the agent. So a worker that turns to them loses its lease."""
+    key = bed.key_of(f"late-{language}")
+    agent = [bed.cluster.program, "agent", "--data-dir", str(tmp_path), "--no-gossip", "--"]
+    with bed.worker(language, key.cls, command=[*agent, *probe(language)]) as worker:
+        assert one_caller.lines(key, "run", step("add", "1")) == ["1"]
+        for number, seconds in (signal.SIGSTOP, 6), (signal.SIGCONT, 20):
+            worker.process.send_signal(number)
+            time.sleep(seconds)
+        assert one_caller.lines(key, "run", step("add", "2")) == ["1", "2"]
         assert key.events() == ["load"]
 
 
