@@ -19,26 +19,10 @@ import (
 	"go.uber.org/goleak"
 )
 
-// withMaxFileSize runs do while files can't grow beyond size bytes, as on a full disk. The testing package writes files
-// too, so size must be 1 MiB or more in the process of a test.
-func withMaxFileSize(t *testing.T, size uint64, do func()) {
-	t.Helper()
+// limitFileSize stops all files of the process from growing beyond size bytes, as on a full disk.
+func limitFileSize(size uint64) error {
 	signal.Ignore(syscall.SIGXFSZ)
-	var old syscall.Rlimit
-	if err := syscall.Getrlimit(syscall.RLIMIT_FSIZE, &old); err != nil {
-		t.Fatal(err)
-	}
-	limit := old
-	limit.Cur = size
-	if err := syscall.Setrlimit(syscall.RLIMIT_FSIZE, &limit); err != nil {
-		t.Fatal(err)
-	}
-	defer func() {
-		if err := syscall.Setrlimit(syscall.RLIMIT_FSIZE, &old); err != nil {
-			t.Fatal(err)
-		}
-	}()
-	do()
+	return syscall.Setrlimit(syscall.RLIMIT_FSIZE, &syscall.Rlimit{Cur: size, Max: size})
 }
 
 // firstStartVariable is the environment variable with the arguments of a first start in a process of its own: the
@@ -52,10 +36,9 @@ func TestMain(m *testing.M) {
 		goleak.VerifyTestMain(m)
 		return
 	}
-	signal.Ignore(syscall.SIGXFSZ)
 	n, err := strconv.ParseUint(size, 10, 64)
 	if err == nil {
-		err = syscall.Setrlimit(syscall.RLIMIT_FSIZE, &syscall.Rlimit{Cur: n, Max: n})
+		err = limitFileSize(n)
 	}
 	if err != nil {
 		fmt.Println(err)
@@ -146,16 +129,27 @@ func TestIncompleteFileOfAnEarlierReleaseIsReplaced(t *testing.T) {
 // If its file can't grow, bbolt returns the cause only as text. The log store must restore the error number, so that
 // callers can recognize a full disk.
 func TestErrorOfAFullDiskContainsItsErrno(t *testing.T) {
+	// The test needs its own process, because the limit would also apply to the log that `go test` keeps for its cache.
+	const ownProcessVariable = "LIMPET_TEST_OWN_PROCESS"
+	if os.Getenv(ownProcessVariable) == "" {
+		child := exec.CommandContext(t.Context(), os.Args[0], "-test.v", "-test.run", "^"+t.Name()+"$")
+		child.Env = append(os.Environ(), ownProcessVariable+"=1")
+		if out, err := child.CombinedOutput(); err != nil || !strings.Contains(string(out), "--- PASS: "+t.Name()) {
+			t.Errorf("the test's process ended with %v, and printed:\n%s", err, out)
+		}
+		return
+	}
 	s, err := openChecked(filepath.Join(t.TempDir(), logFile), &bbolt.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = s.Close() }()
-	withMaxFileSize(t, 1<<20, func() {
-		if err := s.StoreLog(&raft.Log{Index: 1, Term: 1, Data: make([]byte, 2<<20)}); !errors.Is(err, syscall.EFBIG) {
-			t.Errorf("errors.Is does not find EFBIG in %v", err)
-		}
-	})
+	if err := limitFileSize(1 << 20); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.StoreLog(&raft.Log{Index: 1, Term: 1, Data: make([]byte, 2<<20)}); !errors.Is(err, syscall.EFBIG) {
+		t.Errorf("errors.Is does not find EFBIG in %v", err)
+	}
 }
 
 // A node doesn't start while another process has the log file open, but it must not report the file as damaged.
