@@ -106,7 +106,7 @@ long-test: build ## run the slow tests that every change must pass
 	part make go-test ARGS="--race --only real-time"
 	results
 
-release-test: build ## run the extra tests of a release (needs root; over 1 h)
+release-test: build ## run the extra tests of a release (needs root; about 2 h)
 	$(NEED) debian libraries package-tools gotestsum
 	$(PARTS)
 	rm -rf $(CACHE)/counts $(CACHE)/skipped
