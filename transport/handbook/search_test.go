@@ -104,6 +104,7 @@ func TestOrderOfHits(t *testing.T) {
 		{"more matches first", "pin", map[string]string{"a": "# A\n\npin key", "b": "# B\n\npin pin"}, []string{"b", "a"}},
 		{"never the end of a word", "lease", map[string]string{"a": "# A\n\nrelease"}, nil},
 		{"headings first", "pin", map[string]string{"a": "# A\n\npin", "b": "# Pin\n\nkey"}, []string{"b", "a"}},
+		{"subheadings first", "pin", map[string]string{"a": "# A\n\npin pin", "b": "# B\n\n## Pin\n\nkey"}, []string{"b#pin", "a"}},
 		{
 			"other forms, synonyms, longer words", "kill",
 			map[string]string{"a": "# A\n\nkilljoy", "b": "# B\n\ncrashed", "c": "# C\n\nkilling"},
