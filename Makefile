@@ -159,15 +159,15 @@ bugs: ## check that the simulator finds each deliberate bug
 # The latest release whose nodes don't support the newest level of the rules.
 UPGRADE_FROM ?= 0.2.0
 
-# $(call commit-of,RELEASE) is the commit of a release in the table of docs/upgrade.md. Other names stay unchanged.
-commit-of = $(or $(shell awk -v release='$(1)' '$$1 == "|" && $$2 == release { gsub(/`/, "", $$4); print $$4 }' docs/upgrade.md),$(1))
+# $(call commit-of,RELEASE) is the commit of a release in the table of docs/cluster/restart-and-upgrade.md. Other names stay unchanged.
+commit-of = $(or $(shell awk -v release='$(1)' '$$1 == "|" && $$2 == release { gsub(/`/, "", $$4); print $$4 }' docs/cluster/restart-and-upgrade.md),$(1))
 
 # $(call has-release,RELEASE) is a command that succeeds if the clone contains the release.
 has-release = git cat-file -e "$(call commit-of,$(1))^{commit}" 2>/dev/null
 
 # A command that ends the recipe unless the clone contains UPGRADE_FROM.
 REQUIRE_RELEASE = $(call has-release,$(UPGRADE_FROM)) || { echo 'UPGRADE_FROM is "$(UPGRADE_FROM)": must be a commit of this clone, \
-	or a release in docs/upgrade.md; a shallow clone needs git fetch --unshallow' >&2; exit 2; }
+	or a release in docs/cluster/restart-and-upgrade.md; a shallow clone needs git fetch --unshallow' >&2; exit 2; }
 
 # A clone without release 0.0.1 has no history: it is shallow, an exported archive, or a copy of the files in a new
 # repository. Only such a clone may skip the upgrade.

@@ -23,7 +23,7 @@ var modelRounds = flag.Int("model-rounds", 1, "rounds of the naive model; each p
 // simple second implementation of the rules. After each command, both must have given the same answer, and must have
 // the same runs, task runs, pins and workers.
 //
-// The model follows docs/reference/rules.md and docs/sdk-compatibility.md, and not the code of the machine. It makes no
+// The model follows docs/reference/rules.md and docs/workflows/sdk-compatibility.md, and not the code of the machine. It makes no
 // assignments, but checks each assignment of the scheduler (model_assignment_test.go). At the end, no task run may wait
 // that a worker could take.
 //

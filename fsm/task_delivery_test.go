@@ -94,7 +94,7 @@ func TestTheMemoryOfDeliveriesIsLimited(t *testing.T) {
 	}
 }
 
-// docs/webhooks.md says how much memory the deliveries of a tenant can need.
+// docs/workflows/webhooks.md says how much memory the deliveries of a tenant can need.
 func TestDeliveriesOfTenantAreLimited(t *testing.T) {
 	b := newTestClusterAt(t, 6)
 	b.skipsInvariantChecks = true

@@ -5,7 +5,7 @@
 #
 #	scripts/older-libraries.sh [--table] [RELEASE...]
 #
-# The releases are in the table of docs/upgrade.md. The default is each release since 0.1.0, the first with libraries.
+# The releases are in the table of docs/cluster/restart-and-upgrade.md. The default is each release since 0.1.0, the first with libraries.
 # --table runs only tests/releases.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -19,7 +19,7 @@ if [ "${1:-}" = --table ]; then
 	shift
 fi
 releases=("$@")
-[ $# -gt 0 ] || mapfile -t releases < <(awk '$1 == "|" && $2 ~ /^[0-9]+\.[0-9]+\./ && $2 !~ /^0\.0\./ { print $2 }' docs/upgrade.md)
+[ $# -gt 0 ] || mapfile -t releases < <(awk '$1 == "|" && $2 ~ /^[0-9]+\.[0-9]+\./ && $2 !~ /^0\.0\./ { print $2 }' docs/cluster/restart-and-upgrade.md)
 
 status=0
 
@@ -34,9 +34,9 @@ run_pytest() {
 # unpack RELEASE: puts the source of a release into its folder, with today's test programs, and builds its libraries.
 unpack() {
 	local older=$folder/$1 commit
-	commit=$(awk -v release="$1" '$1 == "|" && $2 == release { gsub(/`/, "", $4); print $4 }' docs/upgrade.md)
+	commit=$(awk -v release="$1" '$1 == "|" && $2 == release { gsub(/`/, "", $4); print $4 }' docs/cluster/restart-and-upgrade.md)
 	if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
-		echo "the release is \"$1\": must be in docs/upgrade.md, with a commit of this clone; a shallow clone needs git fetch --unshallow" >&2
+		echo "the release is \"$1\": must be in docs/cluster/restart-and-upgrade.md, with a commit of this clone; a shallow clone needs git fetch --unshallow" >&2
 		exit 2
 	fi
 	mkdir -p "$older/tests/releases"

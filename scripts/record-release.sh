@@ -14,7 +14,7 @@ if [[ ! $version =~ ^[0-9]+\.[0-9]+\.[0-9]+$ ]]; then
 	exit 2
 fi
 if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
-	echo "release $version has no commit in this clone: add it to the table in docs/upgrade.md" >&2
+	echo "release $version has no commit in this clone: add it to the table in docs/cluster/restart-and-upgrade.md" >&2
 	exit 2
 fi
 

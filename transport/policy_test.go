@@ -82,10 +82,10 @@ func TestRolesDocumentMatchesPolicy(t *testing.T) {
 		}
 		t.Errorf("the table in %s differs from the policy; update it with `go test ./transport -run RolesDocument -rewrite`, and check the difference", file)
 	}
-	roles, err := os.ReadFile("../docs/roles.md")
+	roles, err := os.ReadFile("../docs/cluster/roles-and-permissions.md")
 	for _, role := range auth.Roles() {
 		if !strings.Contains(string(roles), fmt.Sprintf("\n| `%s` |", role)) {
-			t.Errorf("docs/roles.md doesn't describe the role %s (%v)", role, err)
+			t.Errorf("docs/cluster/roles-and-permissions.md doesn't describe the role %s (%v)", role, err)
 		}
 	}
 }

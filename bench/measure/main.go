@@ -1,6 +1,6 @@
 //go:build unix
 
-// Measure runs the measurements of docs/performance.md that need more than `limpet bench`: `make measure NAME=...`.
+// Measure runs the measurements of docs/cluster/performance.md that need more than `limpet bench`: `make measure NAME=...`.
 // contributing/speed.md describes them.
 //
 //	measure [-install] NAME [FLAG]...

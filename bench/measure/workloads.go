@@ -107,9 +107,9 @@ func measureBesideRelease(ctx context.Context, args []string) error {
 	return showRun(cmd)
 }
 
-// buildRelease returns the program of a commit, a tag, or a release in the table of docs/upgrade.md. It builds each only once.
+// buildRelease returns the program of a commit, a tag, or a release in the table of docs/cluster/restart-and-upgrade.md. It builds each only once.
 func buildRelease(ctx context.Context, release string) (string, error) {
-	page, err := os.ReadFile("docs/upgrade.md")
+	page, err := os.ReadFile("docs/cluster/restart-and-upgrade.md")
 	if err != nil {
 		return "", err
 	}

@@ -40,7 +40,7 @@ func TestCopiesOfListsAreComplete(t *testing.T) {
 		{onLost, openAPI, `onLost:[^\[]*enum: \[(.*?)\]`, word},
 		{onLost, views + "workflows.tsx", `(?s)const policies\b.*?= \{(.*?)\n\};`, `(\w+): \{`},
 		{onLost, "api/limpet/v1/admin.proto", `HARD runs when their worker is lost: (.*)`, word},
-		{onLost, "docs/sticky-workflows.md", onLostTable, firstCell},
+		{onLost, "docs/workflows/sticky-workflows.md", onLostTable, firstCell},
 
 		{roles, views + "settings.tsx", `name: 'role'.*?options: \[(.*?)\]`, quoted},
 		{server.DashboardRoles(), "web/src/lib/api.ts", `const ranks.*= \{(.*)\}`, `(\w+):`},

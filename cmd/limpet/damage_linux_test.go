@@ -79,7 +79,7 @@ func TestDamagedFilesAreReported(t *testing.T) {
 	if len(files) < 8 {
 		t.Fatalf("the data directory contains only %v, want at least 8 files", files)
 	}
-	text, err := os.ReadFile("../../docs/operations.md")
+	text, err := os.ReadFile("../../docs/cluster/troubleshooting.md")
 	if err != nil {
 		t.Fatal(err)
 	}

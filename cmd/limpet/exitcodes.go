@@ -55,7 +55,7 @@ func exitCodeOf(err error) int {
 	return exitFailure
 }
 
-// fault is a reason for which a node stops until an operator solves the problem. The table in docs/operations.md has
+// fault is a reason for which a node stops until an operator solves the problem. The table in docs/cluster/troubleshooting.md has
 // the same rows.
 type fault struct {
 	name     string

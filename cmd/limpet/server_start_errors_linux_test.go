@@ -133,7 +133,7 @@ func (b *testNode) mountDisk(size string) {
 	})
 }
 
-// faultSetups contains a function for each row of the table in docs/operations.md. The function creates the situation
+// faultSetups contains a function for each row of the table in docs/cluster/troubleshooting.md. The function creates the situation
 // that its row describes.
 var faultSetups = map[string]func(b *testNode){
 	"setting":   func(b *testNode) { b.args = []string{"--cluster-key-file", "main.go"} },
@@ -258,10 +258,10 @@ func writeNewerEntry(b *testNode) {
 	}
 }
 
-// The test creates each situation in the table of docs/operations.md. The node must exit with the code from the table.
+// The test creates each situation in the table of docs/cluster/troubleshooting.md. The node must exit with the code from the table.
 func TestStartFaultsMatchDocumentedExitCodes(t *testing.T) {
 	t.Parallel()
-	text, err := os.ReadFile("../../docs/operations.md")
+	text, err := os.ReadFile("../../docs/cluster/troubleshooting.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-# Alerts for a Limpet cluster. docs/operations.md has a section for each alert, which explains how to find and fix the problem.
+# Alerts for a Limpet cluster. docs/cluster/troubleshooting.md has a section for each alert, which explains how to find and fix the problem.
 # All nodes of a cluster must belong to the same Prometheus job. If you have several clusters, use a separate job for each.
 groups:
   - name: limpet-nodes
@@ -10,7 +10,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.instance }} does not serve"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetnodenotready
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetnodenotready
       - alert: LimpetNoLeader
         # The second part finds clusters in which all nodes are down, so that there are no series.
         expr: sum by (job) (limpet_leader) == 0 or (count by (job) (last_over_time(limpet_leader[1d])) unless count by (job) (limpet_leader))
@@ -18,27 +18,27 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The cluster {{ $labels.job }} has no leader: nothing is assigned"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetnoleader
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetnoleader
       - alert: LimpetManyElections
         # A new or returning node catches up with the elections of the others, so the increase at a single node says nothing.
         expr: max by (job) (limpet_elections_total) - max by (job) (max_over_time(limpet_elections_total[5m] offset 15m)) > 5
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanize }} elections in 15 minutes"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetmanyelections
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetmanyelections
       - alert: LimpetNodeBehind
         expr: max by (job) (limpet_fsm_seq) - on (job) group_right () limpet_fsm_seq > 10000
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.instance }} is {{ $value | humanize }} commands behind"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetnodebehind
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetnodebehind
       - alert: LimpetDiskFails
         expr: increase(limpet_disk_write_failures_total[5m]) > 0
         labels: {severity: critical}
         annotations:
           summary: "Writes of the log fail, or come late, at {{ $labels.instance }}"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetdiskfails
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetdiskfails
       - alert: LimpetDiskSlow
         # A slow follower delays no commit while the other nodes are healthy, so LimpetSlowCommits doesn't show it.
         expr: >-
@@ -48,33 +48,33 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "One write of the log in ten takes {{ $value | humanizeDuration }} or more at {{ $labels.instance }}"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetdiskslow
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetdiskslow
       - alert: LimpetDiskLow
         expr: limpet_disk_free_bytes / limpet_disk_size_bytes < 0.2
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free space"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetdisklow
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetdisklow
       - alert: LimpetDiskNearlyFull
         expr: limpet_disk_free_bytes / limpet_disk_size_bytes < 0.05
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free space, and the node stops when it is full"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetdisknearlyfull
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetdisknearlyfull
       - alert: LimpetStoredStateWrong
         expr: limpet_stored_values_wrong == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has stored values that don't match their checksums"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetstoredstatewrong
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetstoredstatewrong
       - alert: LimpetErasureOverdue
         expr: limpet_erasure_overdue == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} may have kept deleted state for longer than erase-within"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpeterasureoverdue
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpeterasureoverdue
       - alert: LimpetSlowCommits
         # The second part is for Prometheus servers that store native histograms.
         expr: >-
@@ -84,45 +84,45 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "One commit in a hundred takes {{ $value | humanizeDuration }} or more"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetslowcommits
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetslowcommits
       - alert: LimpetSaturated
         expr: max by (job) (limpet_saturated) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The leader lets new runs in only as others end"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetsaturated
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetsaturated
       - alert: LimpetInvariantBroken
         expr: increase(limpet_invariant_breaches_total[1h]) > 0
         labels: {severity: critical}
         annotations:
           summary: "The state of {{ $labels.instance }} breaks {{ $labels.invariant }}"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetinvariantbroken
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetinvariantbroken
       - alert: LimpetCertificateEnds
         expr: 0 < limpet_tls_certificate_expiry_seconds < time() + 14 * 86400
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends within two weeks"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetcertificateends
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetcertificateends
       - alert: LimpetBackupOld
         expr: time() - (max by (job) (limpet_backup_timestamp_seconds) > 0) > 2 * 86400
         labels: {severity: warning}
         annotations:
           summary: "The newest backup is {{ $value | humanizeDuration }} old"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetbackupold
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetbackupold
       - alert: LimpetBackupFails
         expr: increase(limpet_backup_failures_total[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: "Backups by {{ $labels.instance }} come to nothing"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetbackupfails
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetbackupfails
       - alert: LimpetTimersFail
         expr: max by (job) (limpet_stored_timers_failing) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} timers of stored classes keep failing"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpettimersfail
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpettimersfail
   - name: limpet-limits
     rules:
       - alert: LimpetLimitNear
@@ -134,7 +134,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the {{ $labels.scope }} limit {{ $labels.limit }} are in use"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetlimitnear
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetlimitnear
       - alert: LimpetLimitCritical
         expr: >-
           max by (job, scope, limit) (limpet_limit_used{scope="cluster"} / limpet_limit_max) >= 0.95
@@ -142,14 +142,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the {{ $labels.scope }} limit {{ $labels.limit }} are in use, and work is refused at 100%"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetlimitcritical
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetlimitcritical
       - alert: LimpetWorkRefused
         expr: sum by (job) (rate(limpet_refusals_total{code="EXHAUSTED"}[2m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanize }} calls per second are refused because of a limit"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetworkrefused
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetworkrefused
   - name: limpet-work
     rules:
       - alert: LimpetPinnedWorkerLost
@@ -158,34 +158,34 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} task runs of {{ $labels.workflow }} wait for a worker that is gone"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetpinnedworkerlost
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetpinnedworkerlost
       - alert: LimpetNobodyCanTakeIt
         expr: max by (job, workflow, reason) (limpet_queue_depth{reason=~"NO_WORKER_.*|AFFINITY_UNMET|SLOT_COST_TOO_BIG|PIN_AFFINITY_CONFLICT"}) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "No worker can take {{ $value }} task runs of {{ $labels.workflow }}: {{ $labels.reason }}"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetnobodycantakeit
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetnobodycantakeit
       - alert: LimpetLongWait
         expr: max by (job, workflow) (limpet_queue_oldest_wait_seconds) > 600
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "A task run of {{ $labels.workflow }} has waited for {{ $value | humanizeDuration }}"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetlongwait
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetlongwait
       - alert: LimpetStrandedSlots
         expr: max by (job) (limpet_stranded_slots) > 0
         for: 10m
         labels: {severity: info}
         annotations:
           summary: "{{ $value }} slots are idle while pinned runs wait for full workers"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetstrandedslots
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetstrandedslots
       - alert: LimpetLeasesLost
         expr: max by (job, cause) (increase(limpet_workers_lost_total[10m])) > 3
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanize }} workers were lost in 10 minutes: {{ $labels.cause }}"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetleaseslost
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetleaseslost
       - alert: LimpetKeysEvictedOften
         # All nodes count the same events, so the share needs no max. The second part ignores spaces with few evictions.
         expr: >-
@@ -196,10 +196,10 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the tasks in the space {{ $labels.space }} evict another sticky key"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetkeysevictedoften
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetkeysevictedoften
       - alert: LimpetFreeRunsFail
         expr: max by (job, space) (increase(limpet_sticky_key_free_failures_total[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "Free runs fail in the space {{ $labels.space }}, so the state of sticky keys may not be saved"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetfreerunsfail
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetfreerunsfail

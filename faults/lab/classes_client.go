@@ -258,7 +258,7 @@ func (g *listClients) record(call history.ListCall) {
 	g.calls = append(g.calls, call)
 }
 
-// callAnswer is the answer of a node; see docs/call.md.
+// callAnswer is the answer of a node; see docs/classes/call-over-http.md.
 type callAnswer struct {
 	RunID  string     `json:"run_id"`
 	Status string     `json:"status"`

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// listStore is the users' database in the scenario "classes". Like the table in docs/classes.md, it has a row for each
+// listStore is the users' database in the scenario "classes". Like the table in docs/classes/classes.md, it has a row for each
 // key. POST /load raises the row's fence and returns the row. POST /save replaces the row if the fences are equal, and
 // answers 409 otherwise. The bodies are a [storedList].
 type listStore struct {

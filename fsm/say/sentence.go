@@ -448,7 +448,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.QueueTTLOutOfRange: {"must be from 0 to 100 years", "for example 24h"},
 	cause.WorkflowServed:     {"worker {1q} is live and has registered tasks of the workflow", "stop its workers first; a worker registers the workflow again only when it starts"},
 	cause.WorkflowNotServed: {
-		"the workflow uses features that this version of Limpet does not support: {1}", "see docs/sdk-compatibility.md",
+		"the workflow uses features that this version of Limpet does not support: {1}", "see docs/workflows/sdk-compatibility.md",
 	},
 	cause.CleanupNotHard:    {"workflow {1q} doesn't have the sticky strategy HARD, so several workers can have state of one run", "declare it HARD"},
 	cause.CleanupUnfit:      {"must be a workflow with one task and the sticky strategy HARD", "declare it HARD, and start its workers again"},

@@ -76,7 +76,7 @@ func (m *referenceExpression) matches(shown time.Time) bool {
 }
 
 // referenceTicks is the reference implementation. It returns the ticks of each expression between two
-// times. It checks every minute, with the rules in docs/schedules.md.
+// times. It checks every minute, with the rules in docs/workflows/schedules.md.
 func referenceTicks(all []referenceExpression, in *time.Location, from, to time.Time) [][]time.Time {
 	out := make([][]time.Time, len(all))
 	shownAt := func(at time.Time) time.Time {

@@ -1,7 +1,7 @@
 // Package input validates and normalizes values from clients and operators: texts, names, JSON,
 // numbers, durations, times, sizes and ids. The gRPC and REST APIs, the command line, the settings
 // file and the Go client all use it, so they accept the same values. The rules are in
-// docs/node-limits.md.
+// docs/cluster/limits-and-input.md.
 //
 // The functions return an [*Error] for an invalid value. Their parameter field is the name of the
 // value in that error.

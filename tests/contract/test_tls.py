@@ -1,4 +1,4 @@
-"""Each library accepts the TLS files and the proxies that docs/tls.md promises."""
+"""Each library accepts the TLS files and the proxies that docs/cluster/tls.md promises."""
 
 import asyncio
 import contextlib

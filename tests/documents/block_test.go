@@ -63,7 +63,7 @@ func userDocuments(t *testing.T) []string {
 	if err != nil {
 		t.Fatalf("git ls-files: %v", err)
 	}
-	first := []string{"README.md", "docs/dashboard.md", "docs/fault-lab.md"}
+	first := []string{"README.md", "docs/cluster/dashboard.md", "docs/fault-lab.md"}
 	rest := slices.DeleteFunc(strings.Fields(string(out)), func(page string) bool {
 		_, err := os.Stat(filepath.Join(root, page))
 		return slices.Contains(first, page) || os.IsNotExist(err) // git lists deleted files until the deletion is staged

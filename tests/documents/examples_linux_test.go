@@ -84,7 +84,7 @@ func runExamples(t *testing.T, others bool) {
 			t.Run(e.program+"/"+l.name, func(t *testing.T) {
 				var afterwards, wantAfterwards []string
 				if e.program == "order" && l.name == "python" {
-					for _, block := range shellBlocks(readPage(t, "docs/call.md")) {
+					for _, block := range shellBlocks(readPage(t, "docs/classes/call-over-http.md")) {
 						if curl := block[len(block)-1].text; !chatCall.MatchString(curl) {
 							afterwards = append(afterwards, curl)
 						}
@@ -105,7 +105,7 @@ func runExamples(t *testing.T, others bool) {
 				}
 				for _, want := range wantAfterwards {
 					if !strings.Contains(string(got), want) {
-						t.Errorf("the commands of docs/call.md don't print %q:\n%s", want, got)
+						t.Errorf("the commands of docs/classes/call-over-http.md don't print %q:\n%s", want, got)
 					}
 				}
 				for _, want := range programBlocks(readPage(t, e.page), "text") {

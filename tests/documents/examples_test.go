@@ -15,11 +15,11 @@ var examples = []struct {
 	whole         []string // files that the page shows in full
 	excerpts      string   // file of which the page shows parts, or ""
 }{
-	{"docs/workflow.md", "order", []string{"python", "typescript"}, []string{"examples/python/order.py", "examples/typescript/src/order.ts"}, ""},
-	{"docs/worker-state.md", "browser", []string{"python", "typescript", "go"}, []string{"examples/python/browser.py"}, "examples/python/fenced.py"},
+	{"docs/workflows/write-a-workflow.md", "order", []string{"python", "typescript"}, []string{"examples/python/order.py", "examples/typescript/src/order.ts"}, ""},
+	{"docs/workflows/sticky-keys.md", "browser", []string{"python", "typescript", "go"}, []string{"examples/python/browser.py"}, "examples/python/fenced.py"},
 	{"examples/go-client/README.md", "cart", []string{"go"}, nil, ""},
-	{"docs/cleanup-runs.md", "model", []string{"python", "typescript"}, []string{"examples/python/model.py"}, ""},
-	{"docs/ai-agent.md", "agent", []string{"python", "typescript"}, []string{"examples/python/agent.py"}, ""},
+	{"docs/workflows/cleanup-runs.md", "model", []string{"python", "typescript"}, []string{"examples/python/model.py"}, ""},
+	{"docs/workflows/wait-for-approval.md", "agent", []string{"python", "typescript"}, []string{"examples/python/agent.py"}, ""},
 }
 
 // programBlock matches the blocks of a document that contain a program or its output.
@@ -67,21 +67,21 @@ func TestFirstPagesShowTheSamePrograms(t *testing.T) {
 	}{
 		{"README.md", "python", 0, chat, true},
 		{"README.md", "python", 1, translate, true},
-		{"docs/quickstart.md", "python", 0, chat, false},
-		{"docs/quickstart-workflows.md", "python", 0, translate, false},
-		{"docs/quickstart-typescript.md", "typescript", 0, typescript + "chat.mts", false},
-		{"docs/quickstart-typescript.md", "typescript", 1, typescript + "worker.mts", false},
-		{"docs/quickstart-workflows.md", "typescript", 0, typescript + "translate.mts", false},
-		{"docs/classes.md", "python", 0, chat, false},
-		{"docs/classes.md", "typescript", 0, typescript + "chat.mts", false},
-		{"docs/classes.md", "typescript", 1, typescript + "worker.mts", false},
-		{"docs/classes.md", "typescript", 2, typescript + "client.mts", false},
-		{"docs/classes-go.md", "go", 0, "examples/go-client/chat/main.go", false},
-		{"docs/classes-go.md", "go", 1, "examples/go-client/cart/main.go", true},
-		{"docs/conversation.md", "python", 0, "examples/conversation/support.py", false},
-		{"docs/conversation.md", "typescript", 0, "examples/conversation/support.mts", false},
-		{"docs/testing.md", "typescript", 0, typescript + "chat.test.mts", false},
-		{"docs/testing.md", "go", 0, "examples/go-client/cart/main_test.go", true},
+		{"docs/classes/quickstart-python.md", "python", 0, chat, false},
+		{"docs/workflows/quickstart.md", "python", 0, translate, false},
+		{"docs/classes/quickstart-typescript.md", "typescript", 0, typescript + "chat.mts", false},
+		{"docs/classes/quickstart-typescript.md", "typescript", 1, typescript + "worker.mts", false},
+		{"docs/workflows/quickstart.md", "typescript", 0, typescript + "translate.mts", false},
+		{"docs/classes/classes.md", "python", 0, chat, false},
+		{"docs/classes/classes.md", "typescript", 0, typescript + "chat.mts", false},
+		{"docs/classes/classes.md", "typescript", 1, typescript + "worker.mts", false},
+		{"docs/classes/classes.md", "typescript", 2, typescript + "client.mts", false},
+		{"docs/classes/classes-in-go.md", "go", 0, "examples/go-client/chat/main.go", false},
+		{"docs/classes/classes-in-go.md", "go", 1, "examples/go-client/cart/main.go", true},
+		{"docs/classes/ai-agent.md", "python", 0, "examples/conversation/support.py", false},
+		{"docs/classes/ai-agent.md", "typescript", 0, "examples/conversation/support.mts", false},
+		{"docs/classes/test.md", "typescript", 0, typescript + "chat.test.mts", false},
+		{"docs/classes/test.md", "go", 0, "examples/go-client/cart/main_test.go", true},
 	} {
 		blocks, file := programBlocks(readPage(t, c.page), c.language), readPage(t, c.file)
 		if c.block >= len(blocks) || !strings.Contains(file, blocks[c.block]) || !c.isExcerpt && blocks[c.block] != file {

@@ -14,7 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
-// TestFrozenWorkerCannotOverwriteTheRow runs the program of docs/worker-state.md that fences a SQL row. A worker is frozen
+// TestFrozenWorkerCannotOverwriteTheRow runs the program of docs/workflows/sticky-keys.md that fences a SQL row. A worker is frozen
 // just before it saves a conversation, and wakes after another worker has continued this conversation.
 func TestFrozenWorkerCannotOverwriteTheRow(t *testing.T) {
 	t.Parallel()

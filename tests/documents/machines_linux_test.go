@@ -37,18 +37,18 @@ for n in 1 2 3; do
 done
 `
 
-// TestThreeMachines follows docs/install.md on three hosts, which are network namespaces with separate disks.
+// TestThreeMachines follows docs/cluster/install.md on three hosts, which are network namespaces with separate disks.
 func TestThreeMachines(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("ip"); err != nil || os.Geteuid() != 0 {
 		t.Skip("needs root and the program ip")
 	}
-	page := readPage(t, "docs/install.md")
+	page := readPage(t, "docs/cluster/install.md")
 	steps := shellBlocks(page)
 	stepWith := func(text string) []command {
 		i := slices.IndexFunc(steps, func(block []command) bool { return strings.Contains(block[0].text, text) })
 		if i < 0 {
-			t.Fatalf("docs/install.md has no step that begins with %q", text)
+			t.Fatalf("docs/cluster/install.md has no step that begins with %q", text)
 		}
 		return steps[i]
 	}

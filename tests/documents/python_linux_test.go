@@ -36,18 +36,18 @@ type pythonProgram struct {
 
 // pythonPrograms lists the Python blocks that TestExamples doesn't run. The slowest come first.
 var pythonPrograms = []pythonProgram{
-	{page: "docs/test-workflows.md", isForRelease: true, want: "2 passed", use: `
+	{page: "docs/workflows/test.md", isForRelease: true, want: "2 passed", use: `
 		cp $REPOSITORY/examples/python/order.py .
 		echo 'def test_leader(limpet_cluster):
 			limpet_cluster.run("lab", "kill", "leader")
 			test_an_order_survives_a_failed_payment(limpet_cluster)' >> program.py
 		python -m pytest -p pytest_limpet --limpet-nodes 3 program.py`},
-	{page: "docs/testing.md", chatPage: "docs/classes.md", want: "2 passed", use: `python -m pytest -p pytest_limpet program.py`},
-	{page: "docs/quickstart-workflows.md", want: " PINNED ", use: `
+	{page: "docs/classes/test.md", chatPage: "docs/classes/classes.md", want: "2 passed", use: `python -m pytest -p pytest_limpet program.py`},
+	{page: "docs/workflows/quickstart.md", want: " PINNED ", use: `
 		limpet run trigger translate --wait | grep bonjour > /dev/null
 		limpet run get $(await_run --workflow look-up)`},
 	// The worker in Go continues the conversation of the killed worker in Python, also after the death of the leader.
-	{page: "docs/quickstart.md", nodes: 3, want: `["hello","again","still there?"]`, use: `
+	{page: "docs/classes/quickstart-python.md", nodes: 3, want: `["hello","again","still there?"]`, use: `
 		go -C $REPOSITORY build -o $PWD/chat ./examples/go-client/chat
 		limpet call chat/conv-17 say hello
 		kill -9 $(cat worker.pid)
@@ -57,25 +57,25 @@ var pythonPrograms = []pythonProgram{
 		limpet lab kill leader
 		limpet call chat/conv-17 say "still there?"
 		limpet key get chat/conv-17`},
-	{page: "docs/durable-tasks.md", isForRelease: true, want: "Limpet 1.0 is here", use: `
+	{page: "docs/workflows/durable-tasks.md", isForRelease: true, want: "Limpet 1.0 is here", use: `
 		run=$(limpet run trigger publish)
 		limpet event push decided --scope $run --payload '{"ok": true}'
 		result $run`},
-	{page: "docs/durable-tasks.md", isForRelease: true, block: 1, want: "hello", use: `
+	{page: "docs/workflows/durable-tasks.md", isForRelease: true, block: 1, want: "hello", use: `
 		run=$(limpet run trigger chat)
 		for text in hello bye; do limpet event push message --scope $run --payload '{"text": "'$text'"}' > /dev/null; done
 		result $run`},
-	{page: "docs/durable-tasks.md", isForRelease: true, block: 2, want: "released", use: `
+	{page: "docs/workflows/durable-tasks.md", isForRelease: true, block: 2, want: "released", use: `
 		paid=$(limpet run trigger payment)
 		limpet event push paid --scope $paid --payload '{"card": "visa"}'
 		result $paid | grep visa
 		run=$(limpet run trigger booking)
 		limpet run cancel $(await_run --workflow payment --status RUNNING)
 		result $run`},
-	{page: "docs/classes.md", continuation: 1, chatPage: "docs/classes.md", want: "['hello']\nI heard: goodbye\n['hello', 'goodbye']", use: `
+	{page: "docs/classes/classes.md", continuation: 1, chatPage: "docs/classes/classes.md", want: "['hello']\nI heard: goodbye\n['hello', 'goodbye']", use: `
 		bash curl.sh | grep -F '"output":["hello"]'
 		python continuation.py`},
-	{page: "docs/stored.md", continuation: 1, want: "['lamp', 'rug'] None", use: `
+	{page: "docs/classes/state-and-timers.md", continuation: 1, want: "['lamp', 'rug'] None", use: `
 		python continuation.py
 		python -c 'if True:
 			import time
@@ -84,7 +84,7 @@ var pythonPrograms = []pythonProgram{
 			for item in "lamp", "rug": call(Cart.key("ann").add, item)
 			while not read_state(Cart, "ann").reminders: time.sleep(0.05)
 			print(call(Cart.key("ann").check_out), read_state(Cart, "ann"))'`},
-	{page: "docs/lists.md", continuation: 1, want: `["old","new","newer"]`, use: `
+	{page: "docs/classes/stored-lists.md", continuation: 1, want: `["old","new","newer"]`, use: `
 		limpet call chat/16 say hello | grep hello
 		(sed '/^class Memory/,$d' program.py; cat continuation.py; echo 'app.worker("newer").start()') > newer.py
 		kill -9 $(cat worker.pid)
@@ -93,8 +93,8 @@ var pythonPrograms = []pythonProgram{
 		echo '{"class":"chat","key":"17","state":{"lines":["old"]}}' | limpet key import
 		for text in new newer; do limpet call chat/17 say $text; done
 		limpet key export chat | grep -F '"lines":[]'`},
-	{page: "docs/steps.md", want: "paid ", use: `limpet call support/ann refund lamp`},
-	{page: "docs/live-sessions.md", want: "{'step': 1} stopped True", use: `
+	{page: "docs/classes/steps.md", want: "paid ", use: `limpet call support/ann refund lamp`},
+	{page: "docs/classes/live-sessions.md", want: "{'step': 1} stopped True", use: `
 		python -c 'if True:
 			from limpet.blocking import call, start
 			from program import Job
@@ -102,8 +102,8 @@ var pythonPrograms = []pythonProgram{
 			first = next(iter(counting))
 			call(Job.key("a").stop)
 			print(first.value, counting.result(), counting.instance().is_new)'`},
-	{page: "docs/watch.md", continuation: 1, want: "event {'line': 'host: hello'}", use: `cp program.py room.py; python continuation.py`},
-	{page: "docs/tickets.md", chatPage: "docs/watch.md", usesChat: true, want: `"lines":["ada: hi"]`, use: `
+	{page: "docs/classes/watch-a-key.md", continuation: 1, want: "event {'line': 'host: hello'}", use: `cp program.py room.py; python continuation.py`},
+	{page: "docs/classes/tickets.md", chatPage: "docs/classes/watch-a-key.md", usesChat: true, want: `"lines":["ada: hi"]`, use: `
 		python -c 'if True:
 			import asyncio, base64, json, program
 			ticket = asyncio.run(program.ticket(None)).text
@@ -111,23 +111,23 @@ var pythonPrograms = []pythonProgram{
 		read ticket url < ticket
 		curl -sf -H "Authorization: Bearer $ticket" -H 'Origin: http://localhost:8000' $url/api/v1/call/room/lobby/say -d '"hi"'
 		curl -sf -H "Authorization: Bearer $ticket" -X POST $url/api/v1/call/room/lobby/show`},
-	{page: "docs/web-backend.md", chatPage: "docs/classes.md", usesChat: true, use: `python $REPOSITORY/tests/documents/testdata/call_backend.py`, want: `{"history": ["hello", "again"]}`},
-	{page: "docs/batch.md", isForRelease: true, use: `limpet run trigger embed --input '{"model": "small", "words": "four"}' --wait`, want: "length"},
-	{page: "docs/concurrency.md", isForRelease: true, use: `limpet run trigger answer --input '{"user_id": "a", "text": "why"}' --wait`, want: "You asked: why"},
-	{page: "docs/events.md", isForRelease: true, want: "minimum", use: `
+	{page: "docs/classes/call-from-a-web-backend.md", chatPage: "docs/classes/classes.md", usesChat: true, use: `python $REPOSITORY/tests/documents/testdata/call_backend.py`, want: `{"history": ["hello", "again"]}`},
+	{page: "docs/workflows/batch-tasks.md", isForRelease: true, use: `limpet run trigger embed --input '{"model": "small", "words": "four"}' --wait`, want: "length"},
+	{page: "docs/workflows/concurrency-limits.md", isForRelease: true, use: `limpet run trigger answer --input '{"user_id": "a", "text": "why"}' --wait`, want: "You asked: why"},
+	{page: "docs/workflows/events-and-filters.md", isForRelease: true, want: "minimum", use: `
 		limpet event push order:placed --payload '{"amount": 250}' --scope eu > /dev/null
 		result $(await_run --workflow invoice)`},
-	{page: "docs/idempotency.md", isForRelease: true, want: "paid", use: `
+	{page: "docs/workflows/idempotency-keys.md", isForRelease: true, want: "paid", use: `
 		result $(python -c 'from program import pay_once; (run,) = {pay_once("17"), pay_once("17")}; print(run)')`},
-	{page: "docs/rate-limits.md", isForRelease: true, continuation: 1, want: "42", use: `
+	{page: "docs/workflows/rate-limits.md", isForRelease: true, continuation: 1, want: "42", use: `
 		limpet run trigger ask --input '{"user_id": "a", "tokens": 1, "paid": false}' --wait
 		python -c "from program import *; $(cat continuation.py)"`},
-	{page: "docs/schedules.md", isForRelease: true, use: `limpet run trigger report --wait`, want: "scheduled_at"},
-	{page: "docs/sdk-compatibility.md", isForRelease: true, want: "the API is busy", use: `
+	{page: "docs/workflows/schedules.md", isForRelease: true, use: `limpet run trigger report --wait`, want: "scheduled_at"},
+	{page: "docs/workflows/sdk-compatibility.md", isForRelease: true, want: "the API is busy", use: `
 		run=$(limpet run trigger sync)
 		until limpet run get $run --events | grep busy; do sleep 0.1; done`},
-	{page: "docs/streams.md", isForRelease: true, use: `python program.py`, want: "first reader: Hello\nsecond reader: How can I help?\nsecond reader: Goodbye"},
-	{page: "docs/webhooks.md", isForRelease: true, use: `limpet webhook list`, want: "STRIPE"},
+	{page: "docs/workflows/topics.md", isForRelease: true, use: `python program.py`, want: "first reader: Hello\nsecond reader: How can I help?\nsecond reader: Goodbye"},
+	{page: "docs/workflows/webhooks.md", isForRelease: true, use: `limpet webhook list`, want: "STRIPE"},
 }
 
 // pythonShell is shell code at the beginning of each script of TestPythonPrograms.
@@ -145,7 +145,7 @@ result() { # RUN: waits for the end of a run, and prints its outputs and errors
 func TestEveryPythonBlockIsTested(t *testing.T) {
 	hasExample := map[string]bool{
 		"examples/chat/alternatives.md": true, // tests/examples checks its programs
-		"docs/conversation.md":          true, // tests/examples runs its programs
+		"docs/classes/ai-agent.md":          true, // tests/examples runs its programs
 		"README.md":                     true, // it has the programs of the quickstart
 	}
 	for _, e := range examples {

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// chatCall matches the commands that call the class in docs/classes.md.
+// chatCall matches the commands that call the class in docs/classes/classes.md.
 var chatCall = regexp.MustCompile(`^curl .*/api/v1/call/chat/conv-17/say$`)
 
 // skippedCommands lists the commands that TestCommands doesn't run. The reason names the test that covers them instead, or says

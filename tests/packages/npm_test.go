@@ -94,7 +94,7 @@ func checkInstallation(t *testing.T, project, source, compiled string, flags ...
 	}
 }
 
-// testNPMInstallation installs the built packages as docs/install.md says, and uses the library from an ES module.
+// testNPMInstallation installs the built packages as docs/cluster/install.md says, and uses the library from an ES module.
 func testNPMInstallation(t *testing.T, b builtPackages) {
 	t.Helper()
 	system := strings.TrimSpace(runIn(t, b.dir, "node", "--print", "process.platform + '-' + process.arch"))

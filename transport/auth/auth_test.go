@@ -231,7 +231,7 @@ func TestAuthorizationHeader(t *testing.T) {
 	}
 }
 
-// docs/roles.md says that some roles include all permissions of others. The roles must agree with that.
+// docs/cluster/roles-and-permissions.md says that some roles include all permissions of others. The roles must agree with that.
 func TestRolesIncludeOthers(t *testing.T) {
 	below := map[auth.Role][]auth.Role{
 		auth.RoleAdmin:   {auth.RoleOperate, auth.RoleClient, auth.RoleRead, auth.RoleSDK, auth.RoleWorker},

@@ -1,5 +1,5 @@
 # Number of nodes: 1, 3 or 5. A cluster of three nodes survives the failure of one node, and a cluster of five the failure of two.
-# Nodes must leave the cluster before you lower this number: see docs/kubernetes.md.
+# Nodes must leave the cluster before you lower this number: see docs/cluster/kubernetes.md.
 replicas: 3
 
 image:

@@ -112,7 +112,7 @@ func TestAlertsUseExportedMetricsAndHaveRunbooks(t *testing.T) {
 	for _, err := range errs {
 		t.Error(err)
 	}
-	doc, err := os.ReadFile("../../../docs/operations.md")
+	doc, err := os.ReadFile("../../../docs/cluster/troubleshooting.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -123,16 +123,16 @@ func TestAlertsUseExportedMetricsAndHaveRunbooks(t *testing.T) {
 			for _, text := range check(known, r.Expr) {
 				t.Errorf("%s: %s", r.Alert, text)
 			}
-			if want := "https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#" + strings.ToLower(r.Alert); r.Annotations["runbook_url"] != want {
+			if want := "https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#" + strings.ToLower(r.Alert); r.Annotations["runbook_url"] != want {
 				t.Errorf("%s: the runbook is %q, want %q", r.Alert, r.Annotations["runbook_url"], want)
 			}
 			if !strings.Contains(string(doc), "\n#### "+r.Alert+"\n") {
-				t.Errorf("docs/operations.md has no section %s", r.Alert)
+				t.Errorf("docs/cluster/troubleshooting.md has no section %s", r.Alert)
 			}
 		}
 	}
 	if sections := len(regexp.MustCompile(`(?m)^#### Limpet\w+$`).FindAllString(string(doc), -1)); alerts == 0 || sections != alerts {
-		t.Errorf("there are %d alerts, but docs/operations.md has %d sections for them", alerts, sections)
+		t.Errorf("there are %d alerts, but docs/cluster/troubleshooting.md has %d sections for them", alerts, sections)
 	}
 }
 

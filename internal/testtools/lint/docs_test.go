@@ -116,7 +116,7 @@ func TestPartsAvoidTheTermsOfOtherParts(t *testing.T) {
 		}
 	}
 	const operatorTerms = `(?i:pins?|pinned|leases?|free runs?)`
-	for _, page := range []string{"README.md", "docs/concepts.md", "docs/guarantees.md", "docs/comparison.md"} {
+	for _, page := range []string{"README.md", "docs/classes-or-workflows.md", "docs/guarantees.md", "docs/alternatives.md"} {
 		check(page, operatorTerms)
 	}
 	for _, part := range []struct{ firstGroup, nextGroup, terms string }{

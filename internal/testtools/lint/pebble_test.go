@@ -42,7 +42,7 @@ func TestBuildsFallBackForExactlyTheReleasesOfGoThatSwissRefuses(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := slices.ContainsFunc(p.GoFiles, func(name string) bool { return strings.HasPrefix(name, "runtime_") }); got != want {
-			t.Errorf("swiss accepts %s: %t; update scripts/toolchain.tmpl and docs/install.md", release, got)
+			t.Errorf("swiss accepts %s: %t; update scripts/toolchain.tmpl and docs/cluster/install.md", release, got)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-"""Starts HAProxy or nginx in front of a cluster, with the configuration from docs/proxy.md."""
+"""Starts HAProxy or nginx in front of a cluster, with the configuration from docs/cluster/proxy.md."""
 
 import os
 import re

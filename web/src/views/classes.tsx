@@ -57,7 +57,7 @@ export function Classes() {
       {error && <Pending error={error} />}
       {!data ? !error && <Pending /> : data.classes.length === 0 ? (
         <Empty icon="classes" title="No classes yet" commands={['python chat.py']}>
-          A worker registers its classes when it starts. Copy <code>chat.py</code> from <a href="/docs/quickstart">the quickstart</a>, and start it:
+          A worker registers its classes when it starts. Copy <code>chat.py</code> from <a href="/docs/classes/quickstart-python">the quickstart</a>, and start it:
         </Empty>
       ) : (
         <Card class="flush stats">

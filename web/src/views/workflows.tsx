@@ -85,7 +85,7 @@ export function Workflows() {
       {error && <Pending error={error} />}
       {classes > 0 && <p class="notice info"><Icon name="classes" /><span>The methods of {plural(classes, 'class', 'classes')} are under <a href={href(['classes'])}>Classes</a>.</span></p>}
       {!data ? !error && <Pending /> : workflows.length === 0 ? !classes && (
-        <Empty icon="workflows" title="No workflows registered" commands={['set -a; . ./.limpet-dev/env; set +a', 'python translate.py']}>A worker registers its workflows when it starts. Copy one from <a href="/docs/quickstart-workflows">the quickstart</a>, and start it:</Empty>
+        <Empty icon="workflows" title="No workflows registered" commands={['set -a; . ./.limpet-dev/env; set +a', 'python translate.py']}>A worker registers its workflows when it starts. Copy one from <a href="/docs/workflows/quickstart">the quickstart</a>, and start it:</Empty>
       ) : <Card class="flush"><Table label="Workflows" columns={columns} rows={workflows.slice(0, 500)} id={(w) => w.id} /></Card>}
     </>
   );

@@ -10,7 +10,7 @@ The chart checks this before an upgrade. The admission policy below also covers 
 {{- $namespace := .Release.Namespace }}
 {{- $guard := include "limpet.upgradeGuard" . }}
 {{- $replicas := int .Values.replicas }}
-{{- $steps := "see \"Change the number of nodes\" in docs/kubernetes.md" }}
+{{- $steps := "see \"Change the number of nodes\" in docs/cluster/kubernetes.md" }}
 {{- $live := lookup "apps/v1" "StatefulSet" $namespace $name }}
 {{- /* The settings still contain the number of nodes while the StatefulSet is scaled to 0. */}}
 {{- $settings := lookup "v1" "ConfigMap" $namespace $name | dig "data" "limpet.yaml" "" | fromYaml }}

@@ -42,7 +42,7 @@ import type { CallTimes, ImportedKey, ListPart, StoredKeyInfo } from "./stored";
 
 /**
  * The operators' API, which the command line and the dashboard use. Every node serves it on its gRPC port.
- * docs/roles.md lists the role that each call needs.
+ * docs/cluster/roles-and-permissions.md lists the role that each call needs.
  */
 
 export interface GetClusterStatusRequest {
