@@ -70,7 +70,7 @@ func (m *machine) planRun(tenant TenantID, spec *limpetv1.RunSpec) (plannedRun, 
 	p.version, _ = s.versions.Get(w.Latest)
 	if len(p.version.Unserved) > 0 {
 		return p, refuse(CodeUnsupported, "name", spec.GetWorkflow(),
-			"the workflow uses what this version of Limpet does not serve: "+strings.Join(p.version.Unserved, ", "), "see docs/workflows/sdk-compatibility.md")
+			"the workflow uses what this version of Limpet does not serve: "+strings.Join(p.version.Unserved, ", "), "see docs/sdk-compatibility.md")
 	}
 	if pr := spec.GetPriority(); pr < 0 || pr > 3 {
 		return p, refuse(CodeInvalid, "priority", itoa(pr), "must be between 1 and 3", "")

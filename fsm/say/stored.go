@@ -40,7 +40,7 @@ var storedSentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a ta
 	"EPOCH_OVER":                          {text: "has no live lease at that epoch"},
 	"EVENT_PENDING":                       {text: "the event {1q}, pushed at {2} UTC or later"},
 	"EXECUTION_TIMEOUT":                   {text: "TIMED_OUT: Task exceeded timeout of {1}"},
-	"FEATURE_NOT_SERVED":                  {"the workflow uses what this version of Limpet does not serve: {1}", "see docs/workflows/sdk-compatibility.md"},
+	"FEATURE_NOT_SERVED":                  {"the workflow uses what this version of Limpet does not serve: {1}", "see docs/sdk-compatibility.md"},
 	"FILTER_IS_DECLARED":                  {"is declared by its workflow, and would come back", "change the workflow's definition"},
 	"FILTER_UNKNOWN":                      {"no such filter", "see `limpet filter list`"},
 	"IDEMPOTENCY_KEY_FAILED":              {"the workflow's idempotency expression gives no key for this input: {1}", "send an input that has what the expression names, or change the workflow"},
