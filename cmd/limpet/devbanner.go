@@ -38,9 +38,9 @@ type quickstart struct{ page, worker string }
 // quickstartFor returns the quickstart in the language of the program's package.
 func quickstartFor(program string) quickstart {
 	if program == npmProgramName {
-		return quickstart{"quickstart-typescript", "node --import tsx worker.mts"}
+		return quickstart{"classes/quickstart-typescript", "node --import tsx worker.mts"}
 	}
-	return quickstart{"quickstart", "python chat.py"}
+	return quickstart{"classes/quickstart-python", "python chat.py"}
 }
 
 // handbookPage returns the URL of a page in the handbook, which each node serves. The parameter url is the HTTP address
@@ -89,7 +89,7 @@ func (d *devCommand) writeProgramSteps(b *strings.Builder, link string) {
 		use = "other terminals need them"
 	}
 	fmt.Fprintf(b, "  Variables  %s   (%s)\n", d.setVariablesCommand(), use)
-	fmt.Fprintf(b, "  Manual     %s\n", handbookPage(d.cluster.URL(), "classes"))
+	fmt.Fprintf(b, "  Manual     %s\n", handbookPage(d.cluster.URL(), "classes/classes"))
 	b.WriteString("Ready. Saving a file restarts the program. Ctrl-C stops it and all nodes.\n")
 }
 

@@ -68,7 +68,7 @@ Commands that delete data ask for confirmation on a terminal. In scripts, they n
 | 7 | the run failed (with ` + "`--wait`" + `) |
 | 8 | the run was cancelled (with ` + "`--wait`" + `) |
 
-` + "`limpet check`" + ` uses the exit codes of Nagios plugins, and ` + "`limpet agent`" + ` those of its program. ` + "`limpet server`" + ` has [additional codes](../operations.md#when-a-node-does-not-start).
+` + "`limpet check`" + ` uses the exit codes of Nagios plugins, and ` + "`limpet agent`" + ` those of its program. ` + "`limpet server`" + ` has [additional codes](../cluster/troubleshooting.md#when-a-node-does-not-start).
 
 ## Connection
 

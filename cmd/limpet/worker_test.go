@@ -34,7 +34,7 @@ func TestReplacedWorkersAreOmitted(t *testing.T) {
 // Users who have installed a package have no example programs, and no README.
 func TestAdviceForFirstWorkerNamesTheQuickstart(t *testing.T) {
 	t.Chdir(t.TempDir())
-	if got := (&client{token: "x"}).noWorkersNote(); !strings.Contains(got, " /docs/quickstart ") {
+	if got := (&client{token: "x"}).noWorkersNote(); !strings.Contains(got, " /docs/classes/quickstart-python ") {
 		t.Errorf("got %q, want the path of the quickstart", got)
 	}
 }

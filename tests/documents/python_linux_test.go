@@ -145,7 +145,7 @@ result() { # RUN: waits for the end of a run, and prints its outputs and errors
 func TestEveryPythonBlockIsTested(t *testing.T) {
 	hasExample := map[string]bool{
 		"examples/chat/alternatives.md": true, // tests/examples checks its programs
-		"docs/classes/ai-agent.md":          true, // tests/examples runs its programs
+		"docs/classes/ai-agent.md":      true, // tests/examples runs its programs
 		"README.md":                     true, // it has the programs of the quickstart
 	}
 	for _, e := range examples {

@@ -13,7 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
-func isRecipe(page string) bool { return path.Dir(page) == "docs/recipes" }
+func isRecipe(page string) bool { return path.Dir(page) == "docs/classes/recipes" }
 
 func recipePages(t *testing.T) []string {
 	t.Helper()

@@ -11,7 +11,7 @@ from processes import end, start, until
 
 from cluster import NODES, Cluster
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "proxy.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "cluster" / "proxy.md"
 PROXIES = ("haproxy", "haproxy-http", "nginx")
 IDLE_TIMEOUT = 20  # seconds; replaces the timeouts of one hour
 
