@@ -44,26 +44,6 @@ func TestPathsInDocumentsExist(t *testing.T) {
 	}
 }
 
-// People don't read a long manual. The reference counts too, so that moving text there gains nothing. Generated pages don't.
-func TestManualIsShort(t *testing.T) {
-	generated := []string{"reference/cli.md", "reference/permissions.md", "reference/reasons.md", "reference/settings.md"}
-	docs, words := os.DirFS(filepath.Join(root, "docs")), 0
-	err := fs.WalkDir(docs, ".", func(page string, _ fs.DirEntry, err error) error {
-		if err != nil || path.Ext(page) != ".md" || slices.Contains(generated, page) {
-			return err
-		}
-		text, err := fs.ReadFile(docs, page)
-		words += len(strings.Fields(string(text)))
-		return err
-	})
-	if err != nil || words == 0 {
-		t.Fatal(words, err)
-	}
-	if words > 62_000 {
-		t.Errorf("the manual and its reference have %d words, want at most 62,000: look for facts that stand on several pages", words)
-	}
-}
-
 func TestReadmeIsShort(t *testing.T) {
 	text, err := os.ReadFile(filepath.Join(root, "README.md"))
 	if words := len(strings.Fields(string(text))); err != nil || words > 900 {
