@@ -5,5 +5,5 @@ import "embed"
 
 // Pages has the Markdown and the pictures. index.md lists the pages, in the order in which they are read.
 //
-//go:embed *.md classes cluster img model/README.md reference workflows
+//go:embed *.md classes cluster img reference workflows
 var Pages embed.FS

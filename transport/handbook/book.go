@@ -17,8 +17,13 @@ import (
 	"github.com/yuin/goldmark/util"
 )
 
-// indexPage is the name of the page that lists all others.
-const indexPage = "index"
+const (
+	// indexPage is the name of the page that lists all others.
+	indexPage = "index"
+	// movedPage is the name of the page with the table of redirects. It is a page, so that people who have an old path
+	// can read it in the repository too.
+	movedPage = "moved-pages"
+)
 
 // book contains the pages of the handbook, and their sections for the search.
 type book struct {
@@ -49,7 +54,7 @@ var indexEntryPattern = regexp.MustCompile(`^(?:\*|\|) \[([^\]]+)\]\(([^)#]+)\.m
 // readBook renders the Markdown files. It skips files that can't be read. This never happens, because the files are
 // part of the program and a test reads all of them.
 func readBook(files fs.FS) *book {
-	b := &book{pages: map[string]renderedPage{}, movedTo: map[string]string{}}
+	b := &book{pages: map[string]renderedPage{}}
 	_ = fs.WalkDir(files, ".", func(name string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() || path.Ext(name) != ".md" {
 			return nil //nolint:nilerr // skip this file and continue with the others
@@ -62,20 +67,31 @@ func readBook(files fs.FS) *book {
 	if source, err := fs.ReadFile(files, indexPage+".md"); err == nil {
 		b.contents = parseIndex(string(source))
 	}
+	if source, err := fs.ReadFile(files, movedPage+".md"); err == nil {
+		b.movedTo = parseMoves(string(source))
+	}
 	b.index = sync.OnceValue(func() *searchIndex { return newSearchIndex(b.sections) })
 	return b
 }
 
-// movedPattern matches a page that only keeps old links working. It captures the link to the new page.
-var movedPattern = regexp.MustCompile(`\A# .*\n\nThis page has moved to \[.*\]\((.*)\)\.\n\z`)
+// movedRowPattern matches a row of the table in movedPage. It captures the old name, and the link to the new page.
+var movedRowPattern = regexp.MustCompile("(?m)^\\| `docs/(.+?)(?:\\.md|/)` \\| \\[.*\\]\\((.+)\\) \\|$")
+
+// parseMoves returns the new address for each old name in the table of movedPage. A page that has left the manual leads
+// to the table itself, which names the page's file in the repository.
+func parseMoves(source string) map[string]string {
+	movedTo := map[string]string{}
+	for _, row := range movedRowPattern.FindAllStringSubmatch(source, -1) {
+		to, isInManual := linkRewriter{"."}.resolve(row[2])
+		if !isInManual {
+			to = Prefix + movedPage
+		}
+		movedTo[row[1]] = to
+	}
+	return movedTo
+}
 
 func (b *book) add(name string, source []byte) {
-	if m := movedPattern.FindSubmatch(source); m != nil {
-		if to, ok := (linkRewriter{path.Dir(name)}).resolve(string(m[1])); ok {
-			b.movedTo[name] = to
-			return
-		}
-	}
 	md := goldmark.New(
 		goldmark.WithExtensions(extension.GFM),
 		goldmark.WithParserOptions(parser.WithASTTransformers(
@@ -94,7 +110,7 @@ func (b *book) add(name string, source []byte) {
 	if len(sections) > 0 {
 		title = sections[0].Page
 	}
-	if name != indexPage { // its links would be hits for every title
+	if name != indexPage && name != movedPage { // their links would be hits for every title
 		b.sections = append(b.sections, sections...)
 	}
 	b.pages[name] = renderedPage{title, out.String()}
@@ -164,8 +180,8 @@ func (l linkRewriter) resolve(to string) (at string, ok bool) {
 	return at, true
 }
 
-// anchorKeeper keeps tags such as <a id="old-heading"></a>, with which links to a removed heading still lead to the
-// right place. The library leaves out all other HTML.
+// anchorKeeper keeps tags such as <a id="old-heading"></a>, with which a link that a released program prints still
+// leads to the right place. The library leaves out all other HTML.
 type anchorKeeper struct{}
 
 var anchorTag = regexp.MustCompile(`^<a id="[a-z0-9_-]+">$`)

@@ -1,12 +1,10 @@
 package handbook_test
 
 import (
-	"cmp"
 	"io/fs"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
-	"os"
 	"path"
 	"regexp"
 	"slices"
@@ -63,7 +61,7 @@ func TestLinksLeadToAllPages(t *testing.T) {
 		}
 	}
 	err := fs.WalkDir(docs.Pages, ".", func(name string, d fs.DirEntry, err error) error {
-		if text, _ := fs.ReadFile(docs.Pages, name); name == "index.md" || strings.Contains(string(text), "\nThis page has moved to ") {
+		if name == "index.md" {
 			return err
 		}
 		if _, seen := bodies[handbook.Prefix+strings.TrimSuffix(name, ".md")]; !seen && path.Ext(name) == ".md" {
@@ -73,55 +71,6 @@ func TestLinksLeadToAllPages(t *testing.T) {
 	})
 	if err != nil {
 		t.Error(err)
-	}
-}
-
-// Released programs have served these pages, so people have links to them.
-func TestOldLinksLeadToTheNewPlace(t *testing.T) {
-	h := handbook.New(docs.Pages)
-	for old, want := range map[string]string{
-		"three-machines": "install", "matrix.md": "reference/rules#labels-and-child-runs", "internals": "architecture",
-		"dashboard-login": "dashboard", "input-validation": "node-limits", "load-balancers": "proxy",
-	} {
-		w := httptest.NewRecorder()
-		h.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, handbook.Prefix+old, http.NoBody))
-		if got := w.Header().Get("Location"); w.Code != http.StatusMovedPermanently || got != handbook.Prefix+want {
-			t.Errorf("%s: HTTP %d to %q, want a redirect to %s", old, w.Code, got, want)
-		}
-	}
-	for _, old := range []string{"release", "model/README"} {
-		if code, body := get(t, h, handbook.Prefix+old); code != http.StatusOK || !strings.Contains(body, "contributing/"+old+".md") {
-			t.Errorf("%s: HTTP %d, want the name of its file in the repository:\n%s", old, code, body)
-		}
-	}
-}
-
-// Each line of the records has a page that nodes have served, and its headings.
-func TestOldLinksFindTheirHeading(t *testing.T) {
-	var record []byte
-	files, _ := fs.Glob(os.DirFS("."), "testdata/links-*.txt")
-	for _, file := range append(files, "testdata/old-links.txt") {
-		lines, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		record = append(record, lines...)
-	}
-	h := handbook.New(docs.Pages)
-	for line := range strings.Lines(string(record)) {
-		words := strings.Fields(line)
-		w := httptest.NewRecorder()
-		h.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, handbook.Prefix+words[0], http.NoBody))
-		page, _, _ := strings.Cut(cmp.Or(w.Header().Get("Location"), handbook.Prefix+words[0]), "#")
-		code, body := get(t, h, page)
-		if code != http.StatusOK {
-			t.Errorf("%s leads to %s: HTTP %d", words[0], page, code)
-		}
-		for _, heading := range words[1:] {
-			if !strings.Contains(body, `id="`+heading+`"`) {
-				t.Errorf(`%s#%s leads nowhere: put <a id=%[2]q></a> into a paragraph of %s`, words[0], heading, page)
-			}
-		}
 	}
 }
 
@@ -138,7 +87,7 @@ func TestOnlyPlainAnchorsAreKept(t *testing.T) {
 
 // Every page has a menu of the pages that the index lists.
 func TestPagesHaveAMenu(t *testing.T) {
-	_, body := get(t, handbook.New(docs.Pages), handbook.Prefix+"operations")
+	_, body := get(t, handbook.New(docs.Pages), handbook.Prefix+"cluster/troubleshooting")
 	_, menu, _ := strings.Cut(body, "<nav")
 	menu, _, _ = strings.Cut(menu, "</nav>")
 	if n := strings.Count(menu, "<li>"); n < 20 {

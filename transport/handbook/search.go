@@ -134,7 +134,7 @@ func (x *searchIndex) rank(scores map[int]float64) (order []int) {
 		scores[i] *= math.Pow(samePageWeight, betterSections[page])
 		betterSections[page]++
 		switch path.Dir(page) {
-		case "recipes":
+		case "classes/recipes":
 			scores[i] *= recipeWeight
 		case "reference":
 			scores[i] *= referenceWeight

@@ -69,11 +69,11 @@ func TestTopicsBelongToSections(t *testing.T) {
 func TestSearchFindsSection(t *testing.T) {
 	h := handbook.New(docs.Pages)
 	for query, want := range map[string]string{
-		"lost quorum":     "nodes#recover-from-a-lost-quorum",
-		"restore backup":  "backup#restore",
-		"on_lost":         "sticky-workflows#when-the-state-is-gone",
+		"lost quorum":     "cluster/add-remove-and-recover-nodes#recover-from-a-lost-quorum",
+		"restore backup":  "cluster/back-up-and-restore#restore",
+		"on_lost":         "workflows/sticky-workflows#when-the-state-is-gone",
 		"soft-patience":   "reference/settings",
-		"ROLLING upgrade": "upgrade#upgrade",
+		"ROLLING upgrade": "cluster/restart-and-upgrade#upgrade",
 	} {
 		if hits := search(t, h, query); !slices.Contains(hits, want) {
 			t.Errorf("%q: got %q, want %s among them", query, hits, want)
@@ -112,8 +112,9 @@ func TestOrderOfHits(t *testing.T) {
 		},
 		{"code last", "pin", map[string]string{"a": "# A\n\n```\npin pin\n```", "b": "# B\n\npin"}, []string{"b", "a"}},
 		{"the reference last", "pin", map[string]string{"reference/a": "# A\n\npin", "z": "# Z\n\npin"}, []string{"z", "reference/a"}},
-		{"recipes first", "pin", map[string]string{"a": "# A\n\npin", "recipes/z": "# Z\n\npin"}, []string{"recipes/z", "a"}},
+		{"recipes first", "pin", map[string]string{"a": "# A\n\npin", "classes/recipes/z": "# Z\n\npin"}, []string{"classes/recipes/z", "a"}},
 		{"several pages first", "pin", map[string]string{"a": "# A\n\npin\n\n## X\n\npin", "b": "# B\n\npin"}, []string{"a", "b", "a#x"}},
+		{"never the moved pages", "pin", map[string]string{"moved-pages": "# Pin"}, nil},
 		{"never the index", "pin", map[string]string{"index": "# Pin"}, nil},
 	} {
 		files := fstest.MapFS{}
