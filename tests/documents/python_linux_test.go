@@ -75,8 +75,7 @@ var pythonPrograms = []pythonProgram{
 	{page: "docs/classes/classes.md", continuation: 1, chatPage: "docs/classes/classes.md", want: "['hello']\nI heard: goodbye\n['hello', 'goodbye']", use: `
 		bash curl.sh | grep -F '"output":["hello"]'
 		python continuation.py`},
-	{page: "docs/classes/state-and-timers.md", continuation: 1, want: "['lamp', 'rug'] None", use: `
-		python continuation.py
+	{page: "docs/classes/state-and-timers.md", want: "['lamp', 'rug'] None", use: `
 		python -c 'if True:
 			import time
 			from limpet.blocking import call, read_state
@@ -84,6 +83,7 @@ var pythonPrograms = []pythonProgram{
 			for item in "lamp", "rug": call(Cart.key("ann").add, item)
 			while not read_state(Cart, "ann").reminders: time.sleep(0.05)
 			print(call(Cart.key("ann").check_out), read_state(Cart, "ann"))'`},
+	{page: "docs/classes/change-the-states-shape.md", want: "{'rug': 1}", use: `python -c 'from program import Basket; print(Basket(items=["rug"]).amounts)'`},
 	{page: "docs/classes/stored-lists.md", continuation: 1, want: `["old","new","newer"]`, use: `
 		limpet call chat/16 say hello | grep hello
 		(sed '/^class Memory/,$d' program.py; cat continuation.py; echo 'app.worker("newer").start()') > newer.py
