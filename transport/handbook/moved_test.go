@@ -84,10 +84,11 @@ func TestOldAddressesLeadToTheirText(t *testing.T) {
 	if len(recorded) < 100 {
 		t.Fatalf("the records %q have only %d pages", files, len(recorded))
 	}
+	headingPattern := regexp.MustCompile(`<h[1-6] id="([^"]+)"`)
 	h, ids := handbook.New(docs.Pages), map[string][]string{}
 	for page := range pageSources(t) {
 		_, body := get(t, h, handbook.Prefix+page)
-		for _, m := range idPattern.FindAllStringSubmatch(body, -1) {
+		for _, m := range headingPattern.FindAllStringSubmatch(body, -1) {
 			ids[page] = append(ids[page], m[1])
 		}
 	}
@@ -95,8 +96,16 @@ func TestOldAddressesLeadToTheirText(t *testing.T) {
 		if pagesOutsideTheManual[old] != "" {
 			continue
 		}
-		countShared := func(page string) int {
-			return len(slices.DeleteFunc(slices.Clone(headings), func(id string) bool { return !slices.Contains(ids[page], id) }))
+		countShared := func(page string) (count int) {
+			for _, id := range headings {
+				if slices.Contains(ids[page], id) {
+					count++
+				}
+			}
+			if ids[page][0] == headings[0] { // the same title counts twice, because it can be a mere heading elsewhere
+				count++
+			}
+			return count
 		}
 		for _, address := range []string{old, old + ".md"} {
 			page, _, _ := follow(t, h, address)
