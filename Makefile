@@ -37,7 +37,7 @@ endif
 # Tests start hundreds of Python processes, which must not all compile their libraries again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run demo build test go-test lint long-test release-test sdk-test conformance sim-test bugs upgrade suite \
+.PHONY: help run demo build test go-test lint long-test release-test slices sdk-test conformance sim-test bugs upgrade suite \
 	trial measure peer-bench fmt web generate golden packages record-release deps clean
 
 help:
@@ -63,21 +63,16 @@ build: ## build bin/limpet, a static program
 		fi
 	done
 
-# The commit selects the samples of make long-test, so each commit tests other deliberate bugs and other races.
-SAMPLE ?= $(shell git rev-parse HEAD 2>/dev/null || date +%F)
-
 # Recipes with the functions of scripts/parts.sh use the program that `make build` has built.
 PARTS := export LIMPET_BIN=$(CURDIR)/bin/limpet && . scripts/parts.sh
 
 # The background parts of `make test` and `make long-test` use the cores while other parts wait for real clusters.
-test: build ## run the quick tests
+test: build ## test the central packages, the Python library and a real cluster
 	$(NEED) gotestsum
 	$(PARTS)
-	in_background() { part make go-test ARGS="--short --only pure"; }
+	in_background() { part make go-test ARGS=--short; }
 	start_background in_background
-	part make go-test ARGS="--short --except pure"
-	part make sdk-test ARGS=--short
-	part make suite NAME=typescript
+	REQUIRE_TOOLS=yes part make sdk-test ARGS=--short
 	await_background
 	results
 
@@ -89,16 +84,13 @@ lint: ## run the linters and type checkers, or a part: NAME=python
 	scripts/lint.sh $(NAME)
 
 # The SDK suites come first, because they install the SDKs that the examples of the pages need.
-long-test: build ## run the slow tests that every change must pass
+long-test: build ## run the other tests that every change must pass
 	$(NEED) debian gotestsum
 	$(PARTS)
-	in_background() {
-		part make go-test ARGS="--long --except real-time"
-		part make go-test ARGS="--race --only virtual-time --sample $(SAMPLE)"
-		part make bugs ARGS="-sample 3 -sample-seed $(SAMPLE)"
-	}
+	in_background() { part make go-test ARGS="--long --except real-time"; }
 	start_background in_background
 	part make sdk-test ARGS=--long
+	part make suite NAME=typescript
 	part make go-test ARGS="--long --only real-time"
 	part make suite NAME=dashboard-tour
 	part make upgrade
@@ -106,31 +98,15 @@ long-test: build ## run the slow tests that every change must pass
 	part make go-test ARGS="--race --only real-time"
 	results
 
-release-test: build ## run the extra tests of a release (needs root; about 2 h)
-	$(NEED) debian libraries package-tools gotestsum
-	$(PARTS)
-	rm -rf $(CACHE)/counts $(CACHE)/skipped
-	# These two kill nodes and have time limits in real time, so nothing runs beside them.
-	part make conformance
-	part make sdk-test ARGS=--release
-	in_background() { part make bugs; }
-	start_background in_background
-	part make go-test ARGS=--release
-	part make go-test ARGS=--race
-	part make suite NAME=dashboard
-	part make suite NAME=examples
-	part make suite NAME=examples ARGS=--model
-	part make suite NAME=tabs
-	part make suite NAME=conversation
-	part make suite NAME=deploy
-	part make suite NAME=older-libraries
-	await_background
-	part scripts/count-tests.sh
-	results
+release-test: ## run the tests of a release (root; about 2 h), or one SLICE=name
+	scripts/slices.sh run $(SLICE)
+
+slices: ## list the slices of make release-test
+	scripts/slices.sh list
 
 # scripts/sdk-test.sh lists the other arguments. For this target and the next, TLS=tls or TLS=mtls connects over TLS.
 sdk-test: ## test the SDKs and libraries, or a part: ARGS=library
-	$(NEED) node python $(if $(filter --short,$(ARGS)),,probes) $(if $(filter --short --long,$(ARGS)),,tc=iproute2 openssl=openssl)
+	$(NEED) python $(if $(filter --short,$(ARGS)),,node probes) $(if $(filter --short --long,$(ARGS)),,tc=iproute2 openssl=openssl)
 	$(TLS:%=LIMPET_DEV_TLS=%) scripts/sdk-test.sh $(ARGS)
 
 conformance: build ## test sticky runs and durable tasks with each SDK, under faults

@@ -3,7 +3,7 @@
 # tasks, with the published SDKs and a cluster of three nodes. Each test runs twice: without
 # faults, and while a node is killed every ten seconds. Usage: scripts/conformance.sh [PART ...].
 # A part selects the steps whose name contains it, for example python, typescript/kills or durable.
-# The Python SDK 2 is called python, and the SDK 1 python-1.
+# The Python SDK 2 is called python, and the SDK 1 python-1. --shard K/N instead of parts selects the Kth of N parts of all steps.
 # The steps with a load balancer run only if a part names it: haproxy or nginx. They don't use TLS.
 #
 # You need Go, Node 20, npm and Python 3.11 with venv. LIMPET_BIN is the program to test (default:

@@ -2,19 +2,20 @@
 # Adds up the results of the test suites, and prints "N passed, N failed, N skipped". It fails if a test has failed, or
 # if a test was skipped that scripts/expected-skips.txt doesn't allow. Such a test counts as failed.
 #
-#	scripts/count-tests.sh [DIRECTORY]
+#	scripts/count-tests.sh [DIRECTORY...]
 #
 # Each suite writes its three numbers to a file in DIRECTORY/counts, and a line for each skipped test to a file with the
 # same name in DIRECTORY/skipped. The default is .cache.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-results=${1:-.cache}
+[ $# -gt 0 ] || set -- .cache
 expected=scripts/expected-skips.txt
 
 patterns=$(grep -vE '^(#|$)' "$expected")
 
 passed=0 failed=0 skipped=0
-for file in "$results"/counts/*; do
+for directory in "$@"; do files+=("$directory"/counts/*); done
+for file in "${files[@]}"; do
 	[ -e "$file" ] || continue
 	suite=${file##*/}
 	if ! grep -qxE '[0-9]+ [0-9]+ [0-9]+' "$file"; then
@@ -23,7 +24,7 @@ for file in "$results"/counts/*; do
 		continue
 	fi
 	read -r p f s <"$file"
-	names=$(cat "$results/skipped/$suite" 2>/dev/null || true)
+	names=$(cat "${file%/counts/*}/skipped/$suite" 2>/dev/null || true)
 	allowed=$(grep -cE "$patterns" <<<"$names" || true)
 	# Some suites only count their skipped tests, and Node.js lists a skipped group of tests without counting it.
 	listed=$(grep -c . <<<"$names" || true)

@@ -4,7 +4,7 @@
 #	scripts/deps.sh [NAME | PROGRAM=PACKAGE]...
 #
 # Tools go into .tools. PROGRAM=PACKAGE installs a Debian package if its program is missing. Without root, the script only
-# lists the missing Debian packages.
+# lists the missing Debian packages, and goes on unless REQUIRE_TOOLS is set.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/names.sh
@@ -32,9 +32,9 @@ install() {
 		libraries) # the TypeScript library and the SDKs, for the fault lab
 			install typescript python ip=iproute2
 			scripts/install-sdks.sh ;;
-		sdks) # the published SDKs, for the workers in tests/sdk
+		sdks) # the published SDKs, for tests/sdk and the examples
 			install node python
-			scripts/install-sdks.sh tests/sdk/typescript ;;
+			scripts/install-sdks.sh examples/typescript tests/sdk/typescript ;;
 		probes) # the workers and callers of tests/contract
 			install typescript
 			go build -o .cache/probe ./tests/contract/probe ;;
@@ -92,6 +92,7 @@ install_debian() {
 	if [ "${#missing[@]}" -eq 0 ]; then return; fi
 	if [ "$(id -u)" -ne 0 ] || ! command -v apt-get >/dev/null; then
 		echo "missing, and to be installed by hand (Debian names): ${missing[*]}" >&2
+		[ -z "${REQUIRE_TOOLS:-}" ] || exit 1
 		return
 	fi
 	[ -n "$has_package_lists" ] || apt-get update -qq

@@ -13,7 +13,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-logs=.cache/examples
+logs=.cache/examples counts=${TEST_RESULTS:-.cache}/counts
 versions=tests/examples/requirements.txt
 part=examples selection="not (model or tabs or conversation)" requirements=(pyproject.toml examples/{browser,interpreter,postgres}/requirements.txt)
 if [ "${1:-}" = --model ] || [ "${1:-}" = --trial ]; then
@@ -47,11 +47,11 @@ case ${1:-} in
 --tabs) part=tabs selection=tabs && shift ;;
 esac
 
-mkdir -p "$logs" .cache/counts
-rm -f ".cache/counts/$part" "$logs/$part.xml"
+mkdir -p "$logs" "$counts"
+rm -f "$counts/$part" "$logs/$part.xml"
 status=0
 "$venv/bin/python" -m pytest -q -rs -p no:cacheprovider --strict-markers -m "$selection" --basetemp "$logs/$part" --junit-xml "$logs/$part.xml" tests/examples "$@" || status=1
-python3 - "$logs/$part.xml" >".cache/counts/$part" <<'PY'
+python3 - "$logs/$part.xml" >"$counts/$part" <<'PY'
 import sys, xml.etree.ElementTree as xml
 suite = xml.parse(sys.argv[1]).find("testsuite")
 tests, failures, errors, skipped = (int(suite.get(name)) for name in ("tests", "failures", "errors", "skipped"))

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Installs the published SDKs that tests use, all at the same time, unless they are up to date.
 #
-#	scripts/install-sdks.sh [DIRECTORY ...]
+#	scripts/install-sdks.sh [--newest] [DIRECTORY ...]
 #
 # The Python SDK 2 goes into .cache/venv, and the Python SDK 1 into .cache/venv-1. pytest goes into .cache/pytest.
-# In each DIRECTORY, the script also installs the npm packages of its lock file.
+# In each DIRECTORY, the script also installs the npm packages of its lock file. --newest leaves out the Python SDK 1.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -54,8 +54,12 @@ trap 'kill "${pids[@]}" 2>/dev/null; exit 130' INT TERM HUP
 	install_pytest
 } &
 pids+=("$!")
-install_python .cache/venv-1 "$requirements/requirements.txt" "$requirements/requirements-1.txt" &
-pids+=("$!")
+if [ "${1:-}" = --newest ]; then
+	shift
+else
+	install_python .cache/venv-1 "$requirements/requirements.txt" "$requirements/requirements-1.txt" &
+	pids+=("$!")
+fi
 for directory in "$@"; do
 	install_node "$directory" &
 	pids+=("$!")

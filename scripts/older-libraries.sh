@@ -3,23 +3,25 @@
 # before their workers. For each release, it runs that release's tests that use a real cluster, and the contract mixes the
 # libraries, nodes and agents of both builds. Then tests/releases compares ordinary programs with all these libraries.
 #
-#	scripts/older-libraries.sh [--table] [RELEASE...]
+#	scripts/older-libraries.sh [--table | --no-table | --list] [RELEASE...]
 #
 # The releases are in the table of docs/cluster/restart-and-upgrade.md. The default is each release since 0.1.0, the first with libraries.
-# --table runs only tests/releases.
+# --table runs only tests/releases, and --no-table all the rest. --list prints the releases.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-root=$PWD folder=$PWD/.cache/older-libraries
+root=$PWD folder=$PWD/.cache/older-libraries counts=${TEST_RESULTS:-$PWD/.cache}/counts
 LIMPET_BIN=$(realpath -m "${LIMPET_BIN:-bin/limpet}")
 export LIMPET_BIN
 
-only_table=false
-if [ "${1:-}" = --table ]; then
-	only_table=true
-	shift
-fi
+option=
+case ${1:-} in --table | --no-table | --list) option=$1 && shift ;; esac
 releases=("$@")
 [ $# -gt 0 ] || mapfile -t releases < <(awk '$1 == "|" && $2 ~ /^[0-9]+\.[0-9]+\./ && $2 !~ /^0\.0\./ { print $2 }' docs/cluster/restart-and-upgrade.md)
+
+if [ "$option" = --list ]; then
+	printf '%s\n' "${releases[@]}"
+	exit
+fi
 
 status=0
 
@@ -28,7 +30,7 @@ run_pytest() {
 	PYTHONPATH=$2:$root/.cache/pytest "$root/.cache/venv/bin/python" -m pytest -q -rA --show-capture no -p no:cacheprovider --rootdir . \
 		"${@:3}" | tee "$folder/$1.log" || status=1
 	awk '/^PASSED / { p++ } /^(FAILED|ERROR) / { f++ } /^SKIPPED / { s++ } END { print p + 0, f + 0, s + 0; exit s || !p }' "$folder/$1.log" \
-		>"$root/.cache/counts/$1" || status=1
+		>"$counts/$1" || status=1
 }
 
 # unpack RELEASE: puts the source of a release into its folder, with today's test programs, and builds its libraries.
@@ -66,12 +68,13 @@ test_release() {
 	LIMPET_RELEASE=$older run_pytest "older-contract-$1" "$root/sdk/python" tests/contract -m last_release -k "not $unfit"
 }
 
-rm -rf "$folder" && mkdir -p "$folder" .cache/counts
+rm -rf "$folder" && mkdir -p "$folder" "$counts"
 scripts/install-sdks.sh
 for release in "${releases[@]}"; do
 	unpack "$release"
-	$only_table || test_release "$release"
+	[ "$option" = --table ] || test_release "$release"
 done
+[ "$option" != --no-table ] || exit "$status"
 
 go build -trimpath -o .cache/values ./tests/releases/program
 LIMPET_RELEASES=${releases[*]} run_pytest older-values "$root/sdk/python" tests/releases

@@ -3,9 +3,10 @@
 # runs while nodes and workers are killed. tests/sdk/driver/steps.py lists the steps and their groups.
 #
 #	scripts/sdk-test.sh             all steps
-#	scripts/sdk-test.sh --short     the steps of `make test`: sticky runs in Python and TypeScript while the leader is killed
+#	scripts/sdk-test.sh --short     the steps of `make test`: the Python library, and one cluster whose leader is killed
 #	scripts/sdk-test.sh --long      the steps of `make long-test`
 #	scripts/sdk-test.sh --release   the other steps, which are slow and rarely fail
+#	scripts/sdk-test.sh --release KIND K/N    the Kth of N parts of these steps of one kind: contract, alone or scenarios
 #	scripts/sdk-test.sh PART ...    the steps whose name contains a part, for example typescript or leader-kill
 #	scripts/sdk-test.sh --set-up    only installs the SDKs and builds the program
 #	scripts/sdk-test.sh --programs FLAG ...    generated durable programs; --help lists the flags
@@ -17,7 +18,9 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-scripts/install-sdks.sh examples/typescript tests/sdk/typescript &
+sdks=(examples/typescript tests/sdk/typescript)
+if [ "${1:-}" = --short ]; then sdks=(--newest); fi # these steps need no Node.js
+scripts/install-sdks.sh "${sdks[@]}" &
 installation=$!
 if [ -z "${LIMPET_BIN:-}" ]; then
 	echo "building bin/limpet"

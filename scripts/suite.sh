@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs one of the suites of `make test`, `make long-test` and `make release-test` that have no target of their own:
+# Runs one of the suites of `make long-test` and `make release-test` that have no target of their own:
 # `make suite NAME=... ARGS=...`. CONTRIBUTING.md and tests/README.md describe the suites and their arguments.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."

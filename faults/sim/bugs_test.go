@@ -1,10 +1,8 @@
 package sim_test
 
 import (
-	"crypto/sha256"
 	"flag"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
@@ -20,8 +18,7 @@ var (
 	seedsPerBug  = flag.Int("tries", 0, "maximum number of seeds for each deliberate bug; needs a build with the overlay of faults/bugs")
 	onlyBug      = flag.String("bug", "", "test only this deliberate bug")
 	bugScenario  = flag.String("scenario", "", "look for the deliberate bugs in this named scenario, and not in the recorded one")
-	sampleSize   = flag.Int("sample", 0, "test only this number of deliberate bugs; 0 for all")
-	sampleSeed   = flag.String("sample-seed", "", "a text that determines the bugs of -sample, such as the hash of a commit")
+	bugShard     = flag.String("shard", "1/1", "K/N: test only the Kth of N parts of the deliberate bugs")
 	rewriteSeeds = flag.Bool("rewrite-seeds", false, "record in "+bugSeedsFile+" which seed has found each deliberate bug")
 )
 
@@ -31,8 +28,6 @@ const (
 	bugSeedsFile = "testdata/bug-seeds.txt"
 	// playsOfRecordedSeed is more than 1, because a seed doesn't determine the order of goroutines.
 	playsOfRecordedSeed = 3
-	// maxSampledSeed keeps rare bugs out of samples. If the recorded seed of such a bug fails, the search takes minutes.
-	maxSampledSeed = 25
 )
 
 // bugRecord identifies the scenario that found a bug. The name of the scenario is empty for a random one.
@@ -51,8 +46,9 @@ func TestEveryBugIsCaught(t *testing.T) {
 	if *onlyBug != "" {
 		selected = slices.DeleteFunc(selected, func(bug bugs.Bug) bool { return bug.Name != *onlyBug })
 	}
-	if *sampleSize > 0 {
-		selected = sampleOf(selected, recorded, *sampleSize, *sampleSeed)
+	selected, err := shardOf(selected, *bugShard)
+	if err != nil {
+		t.Fatal(err)
 	}
 	if len(selected) == 0 {
 		t.Fatalf("no bug is selected: -bug is %q, and must be a name in faults/bugs/bugs.diff", *onlyBug)
@@ -127,36 +123,29 @@ func playInSubtest(t *testing.T, p *sim.Plan) (out *sim.Outcome) {
 	return out
 }
 
-// sampleOf returns up to size bugs that few seeds find. The same seed selects the same bugs.
-func sampleOf(all []bugs.Bug, recorded map[string]bugRecord, size int, seed string) []bugs.Bug {
-	sample := slices.DeleteFunc(slices.Clone(all), func(bug bugs.Bug) bool {
-		return recorded[bug.Name].seed > maxSampledSeed
-	})
-	random := rand.New(rand.NewChaCha8(sha256.Sum256([]byte(seed))))
-	random.Shuffle(len(sample), func(i, j int) { sample[i], sample[j] = sample[j], sample[i] })
-	return sample[:min(size, len(sample))]
+// shardOf returns every Nth bug, beginning with the Kth, for a shard in the form K/N.
+func shardOf(all []bugs.Bug, shard string) (selected []bugs.Bug, err error) {
+	var k, n int
+	if _, err := fmt.Sscanf(shard, "%d/%d", &k, &n); err != nil || k < 1 || k > n {
+		return nil, fmt.Errorf("-shard is %q: must be K/N with K from 1 to N, such as 2/4", shard)
+	}
+	for i := k - 1; i < len(all); i += n {
+		selected = append(selected, all[i])
+	}
+	return selected, nil
 }
 
-func TestSamplesOfManyCommitsCoverTheBugsThatFewSeedsFind(t *testing.T) {
-	all := []bugs.Bug{{Name: "a"}, {Name: "b"}, {Name: "c"}, {Name: "rare"}}
-	recorded := map[string]bugRecord{"a": {seed: 1}, "b": {seed: 1}, "c": {seed: maxSampledSeed}, "rare": {seed: maxSampledSeed + 1}}
-	sample := func(commit int) (names []string) {
-		for _, bug := range sampleOf(all, recorded, 2, fmt.Sprint(commit)) {
-			names = append(names, bug.Name)
+func TestShardsHaveEachBugOnce(t *testing.T) {
+	all := []bugs.Bug{{Name: "a"}, {Name: "b"}, {Name: "c"}, {Name: "d"}}
+	for shard, want := range map[string]string{"1/1": "abcd", "1/3": "ad", "2/3": "b", "3/3": "c", "0/3": "", "4/3": "", "3": ""} {
+		selected, err := shardOf(all, shard)
+		var got strings.Builder
+		for _, bug := range selected {
+			got.WriteString(bug.Name)
 		}
-		return names
-	}
-	var sampled []string
-	for commit := range 20 {
-		first, again := sample(commit), sample(commit)
-		if len(first) != 2 || !slices.Equal(first, again) {
-			t.Errorf("commit %d has selected %v and %v, want the same two bugs", commit, first, again)
+		if got.String() != want || (err != nil) != (want == "") {
+			t.Errorf("the shard %s has the bugs %q and the error %v, want %q", shard, &got, err, want)
 		}
-		sampled = append(sampled, first...)
-	}
-	slices.Sort(sampled)
-	if got, want := slices.Compact(sampled), []string{"a", "b", "c"}; !slices.Equal(got, want) {
-		t.Errorf("the samples contain %v, want %v", got, want)
 	}
 }
 

@@ -11,7 +11,7 @@ import ruby_sdk
 from durable import driver as durable
 from durable.proxies import PROXIES
 from results import Results, Row
-from runner import Report, Step, counts_file, run_steps, select
+from runner import Report, Step, counts_file, run_steps, select, select_shard
 from sdks import CACHE, GO, PYTHON, PYTHON_1, TYPESCRIPT, Sdk
 from table import print_table, write_tsv
 
@@ -64,9 +64,16 @@ def all_steps(proxies: Iterable[str]) -> list[Step]:
     return [*steps, step("ruby-wire/calm", "ruby-wire", "calm", ruby_sdk.WIRE_PROMISES, ruby_sdk.play_wire)]
 
 
-def main(parts: list[str]) -> int:
-    proxies = [proxy for proxy in PROXIES if any(proxy.removesuffix("-http") in part for part in parts)]
-    steps, counts = select(all_steps(proxies), parts), counts_file("conformance")
+def choose(arguments: list[str]) -> list[Step]:
+    """Returns the steps that the arguments of the script select."""
+    if arguments[:1] == ["--shard"]:
+        return select_shard(all_steps([]), " ".join(arguments[1:]))
+    proxies = [proxy for proxy in PROXIES if any(proxy.removesuffix("-http") in part for part in arguments)]
+    return select(all_steps(proxies), arguments)
+
+
+def main(arguments: list[str]) -> int:
+    steps, counts = choose(arguments), counts_file("conformance")
     # One of these steps can fill a core. With more steps than cores, runs miss their time limits without any fault.
     reports, rows = run_steps(steps, CACHE / "conformance", steps_per_core=1), []
     for name in (step.name for step in steps):
@@ -78,8 +85,8 @@ def main(parts: list[str]) -> int:
     print_table(rows)
     write_tsv(rows, CACHE / "conformance.tsv")
     skips = [f"{row.sdk}/{row.mode} {row.promise}: n/a as expected\n" for row in rows if row.is_expected_skip]
-    (CACHE / "skipped").mkdir(exist_ok=True)
-    (CACHE / "skipped" / counts.name).write_text("".join(skips))
+    (skipped_folder := counts.parent.with_name("skipped")).mkdir(exist_ok=True)
+    (skipped_folder / counts.name).write_text("".join(skips))
     failed, skipped = sum(row.has_failed for row in rows), len(skips)
     print(f"\nconformance: {len(rows) - failed - skipped} kept, {failed} failed, {skipped} n/a as expected")
     counts.write_text(f"{len(rows) - failed - skipped} {failed} {skipped}\n")

@@ -1,2 +1,3 @@
-// Package scripts tests which tests scripts/go-test.sh selects. A mistake in that script can leave out tests without a failure.
+// Package scripts tests which tests the Makefile and the scripts select. A mistake there can leave out tests without a
+// failure. It also tests the targets that earlier releases named.
 package scripts

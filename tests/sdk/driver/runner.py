@@ -65,6 +65,15 @@ def select(steps: Sequence[Step], parts: Sequence[str]) -> list[Step]:
     return [step for step in steps if not parts or any(part in step.name for part in parts)]
 
 
+def select_shard(steps: Sequence[Step], shard: str) -> list[Step]:
+    """Returns every Nth step, beginning with the Kth, for a shard in the form K/N."""
+    match = re.fullmatch(r"(\d+)/(\d+)", shard)
+    if not match or not 1 <= int(match[1]) <= int(match[2]) <= len(steps):
+        print(f"the shard is {shard!r}: must be K/N with K from 1 to N, and N up to {len(steps)}", file=sys.stderr)
+        sys.exit(2)
+    return list(steps[int(match[1]) - 1 :: int(match[2])])
+
+
 def run_steps(steps: Sequence[Step], logs: Path, steps_per_core: int = STEPS_PER_CORE) -> dict[str, Report]:
     """Starts the steps in their order, prints the result of each, and returns a report for each."""
     waiting, reports = list(steps), {}
@@ -141,8 +150,9 @@ def _print(step: Step, report: Report, times: str, logs: Path) -> None:
 
 def counts_file(suite: str) -> Path:
     """Returns the file for the numbers of passed, failed and skipped tests, and deletes its old content."""
-    (CACHE / "counts").mkdir(parents=True, exist_ok=True)
-    (file := CACHE / "counts" / suite).unlink(missing_ok=True)
+    file = Path(os.environ.get("TEST_RESULTS") or CACHE) / "counts" / suite
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.unlink(missing_ok=True)
     return file
 
 

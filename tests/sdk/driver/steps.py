@@ -5,20 +5,23 @@ from functools import partial
 
 import commands
 import conformance
+import first_cluster
 import pins
 import storms
-from runner import Step, counts_file, run_steps, select
+from runner import Step, counts_file, run_steps, select, select_shard
 from sdks import CACHE, GO, PYTHON, PYTHON_1, TYPESCRIPT
 
 # The steps of --short and --long, the longest first. All other steps belong to --release.
-SHORT = ["python/leader-kill", "typescript/leader-kill", "failover/python-1"]
+SHORT = ["library/python", "first-cluster"]
 LONG = [
     "contract/typescript",
     "contract/python",
     "contract/fakes",
     "conformance/typescript",
     "conformance/python",
-    "library/python",
+    "python/leader-kill",
+    "typescript/leader-kill",
+    "failover/python-1",
     "keys/python",
     "check/typescript",
     "check/examples",
@@ -66,6 +69,7 @@ def all_steps() -> list[Step]:
     steps += [conformance.keys_step(f"keys/{sdk.name}", sdk, "calm") for sdk in sdks]
     return [
         *steps,
+        Step("first-cluster", first_cluster.play),
         Step("features/contracts", commands.contracts),
         Step("features/topics", commands.topics),
         Step("library/python", partial(commands.pytest, ["sdk/python/tests"])),
@@ -96,17 +100,33 @@ def all_steps() -> list[Step]:
     ]
 
 
-def main(arguments: list[str]) -> int:
-    by_name = {step.name: step for step in all_steps()}
-    groups = {"--short": SHORT, "--long": LONG, "--release": [name for name in by_name if name not in SHORT + LONG]}
-    if len(arguments) == 1 and arguments[0] in groups:
-        suite, steps = f"sdk{arguments[0][1:]}", [by_name[name] for name in groups[arguments[0]]]
-    elif any(argument.startswith("-") for argument in arguments):
-        print("use one of --short, --long, --release, --set-up and --programs, or parts of names", file=sys.stderr)
-        return 2
-    else:
-        suite, steps = "sdk", select(list(by_name.values()), arguments)
+def kind_of(step: Step) -> str:
+    """Returns the kind of a step. A slice has steps of one kind, so that its steps take about equally long."""
+    return "alone" if step.is_alone else "contract" if step.name.startswith("contract/") else "scenarios"
 
+
+def choose(arguments: list[str]) -> tuple[str, list[Step]]:
+    """Returns the name of the suite, and the steps that the arguments of the script select."""
+    by_name = {step.name: step for step in all_steps()}
+    release = [step for name, step in by_name.items() if name not in SHORT + LONG]
+    match arguments:
+        case ["--short"]:
+            return "sdk-short", [by_name[name] for name in SHORT]
+        case ["--long"]:
+            return "sdk-long", [by_name[name] for name in LONG]
+        case ["--release"]:
+            return "sdk-release", release
+        case ["--release", "contract" | "alone" | "scenarios" as kind, shard]:
+            return "sdk-release", select_shard([step for step in release if kind_of(step) == kind], shard)
+    if any(argument.startswith("-") for argument in arguments):
+        groups = "--short, --long, --release, --release contract|alone|scenarios K/N, --set-up and --programs"
+        print(f"use one of {groups}, or parts of names", file=sys.stderr)
+        sys.exit(2)
+    return "sdk", select(list(by_name.values()), arguments)
+
+
+def main(arguments: list[str]) -> int:
+    suite, steps = choose(arguments)
     counts, reports = counts_file(suite), run_steps(steps, CACHE / "sdk")
     passed = failed = 0
     for step in steps:
