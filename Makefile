@@ -202,3 +202,5 @@ deps: ## install Debian packages for tests (as root), or tools by NAME
 
 clean: ## delete what was built, except for the tools
 	rm -rf bin .cache
+
+include scripts/former-targets.mk
