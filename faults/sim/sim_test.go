@@ -35,7 +35,7 @@ var (
 	showNodeLogs      = flag.Bool("nodes", false, "show the logs of the nodes")
 )
 
-// quickSeeds is the number of random scenarios in `make test`.
+// quickSeeds is the number of random scenarios in `make long-test`.
 const quickSeeds = 24
 
 // playScenario runs a scenario in its own synctest bubble.
