@@ -133,7 +133,7 @@ bugs: ## check that the simulator finds each deliberate bug
 	$(CACHE)/bugs.test -test.run TestEveryBugIsCaught -test.timeout 3h -tries 1000 $(ARGS) -test.v 2>&1 | grep -v -e '^ *--- PASS: .*/' -e '^=== '
 
 # The latest release whose nodes don't support the newest level of the rules.
-UPGRADE_FROM ?= 0.2.0
+UPGRADE_FROM ?= 0.3.0
 
 # $(call commit-of,RELEASE) is the commit of a release in the table of docs/cluster/restart-and-upgrade.md. Other names stay unchanged.
 commit-of = $(or $(shell awk -v release='$(1)' '$$1 == "|" && $$2 == release { gsub(/`/, "", $$4); print $$4 }' docs/cluster/restart-and-upgrade.md),$(1))

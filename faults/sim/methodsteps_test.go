@@ -6,7 +6,7 @@ import (
 
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/faults/sim"
-	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/fsm/feature"
 )
 
 func TestMethodStepsReachAllCases_Release(t *testing.T) {
@@ -17,7 +17,7 @@ func TestMethodStepsReachAllCases_Release(t *testing.T) {
 		}
 		p := inMemory(seed)
 		if seed%2 == 0 { // the nodes refuse steps until the last upgrade
-			p.OldLevel = state.NewestLevel - 1
+			p.OldLevel = feature.MethodSteps.Level() - 1
 			for i, node := range []string{"n1", "n2", "n3"} {
 				p.Steps = append(p.Steps, sim.Step{At: time.Duration(2+3*i) * time.Second, For: time.Second / 5, Operation: sim.Upgrade, Targets: []string{node}})
 			}

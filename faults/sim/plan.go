@@ -11,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -267,11 +268,11 @@ func (d randomizer) addUpgrades(p *Plan) {
 	if !d.chance(0.25) {
 		return
 	}
-	// From the first level, all rules change at once. From the level of the latest release, they change while the
-	// features of that release are in use.
+	// From the first level, all rules change at once. From the level before the latest features, they change while
+	// stored classes are in use. An upgrade to a level without features would test nothing.
 	p.OldLevel = state.FirstLevel
 	if p.Seed/4%2 == 1 {
-		p.OldLevel = state.NewestLevel - 1
+		p.OldLevel = feature.ValuesOnDisk.Level() - 1
 	}
 	last := d.randomDuration(p.Length/2, p.Length-3*time.Second)
 	if d.chance(0.3) {

@@ -6,7 +6,7 @@
 //
 //	if s.Has(feature.Cleanup) { ... }
 //
-// Clusters are at level 2, 5, 6, 7, 8 or 9. No release knew level 3 or 4.
+// Clusters are at level 2, 5, 6, 7, 8, 9 or 10. No release knew level 3 or 4.
 package feature
 
 import (
@@ -235,7 +235,7 @@ var (
 	// ImpliedClaims stores no claim for a run that is alone at the limit of its sticky key.
 	ImpliedClaims = Feature{8, "implied claims"}
 
-	// Level 9. No release has it, so new rows belong here.
+	// Level 9. Release 0.3.0 supports no later level.
 
 	// SoftRunsInRestarts keeps a started SOFT run from taking its key away, unsaved, from a worker that restarts with its keys.
 	SoftRunsInRestarts = Feature{9, "keys that stay during a restart despite SOFT runs"}
@@ -282,6 +282,9 @@ var (
 	TimerBacklogs = Feature{9, "backlogs of timers"}
 	// StoredLists are lists beside the state of a key. They grow on the disks, and are read in pages.
 	StoredLists = Feature{9, "stored lists"}
+
+	// Level 10. No release has it, so new rows belong here. With the first row, let addUpgrades in faults/sim also begin
+	// scenarios at level 9.
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

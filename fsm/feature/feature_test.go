@@ -40,6 +40,12 @@ func TestReleasedFeaturesKeepTheirLevel(t *testing.T) {
 			CallsAtMostOnce, RemovedMethods, StreamedValues, KeyEvents, Tickets, CallTimes, CallTimeoutReasons,
 			ImpliedClaims,
 		},
+		9: {
+			SoftRunsInRestarts, RestoredSuspects, ClassesLeaveLostWorkers, FirstCallCursors, Companions,
+			ContinuedLeaseClocks, RestoredIdentities, SlowDeliveries, SpentCalls, TimerCallIDs, TimerFailures,
+			YieldedTurns, SharedCallLimits, UnrecordedWaitingCalls, UnrecordedWorkers, InterruptedCalls, MethodSteps,
+			ValuesOnDisk, ParkedKeys, TimerBacklogs, StoredLists,
+		},
 	} {
 		if rows := strings.Count(string(table), fmt.Sprintf("= Feature{%d,", level)); rows != len(features) {
 			t.Errorf("level %d has %d features, but was released with %d: add new features to the newest level", level, rows, len(features))
