@@ -30,11 +30,6 @@ fuzz) # each fuzz test for FUZZ_TIME=10m, or FUZZ=./PACKAGE:FuzzX
 		go test -run '^$' -fuzz "^${target#*:}\$" -fuzztime "${FUZZ_TIME:-10m}" -fuzzminimizetime 5s "${target%:*}"
 	done
 	;;
-mutate) # small changes of the code that no test notices
-	# Each package is tested by its own tests. MUTATE=./fsm/state ARGS="-by fsm" uses the tests of another package.
-	# shellcheck disable=SC2086 # a list of packages
-	go run ./internal/testtools/mutate "$@" ${MUTATE:-./scheduler ./scheduler/explain ./fsm/...}
-	;;
 model) # the formal model of pins and leases (2 min)
 	need spin=spin gcc=gcc
 	scripts/model.sh "$@"
