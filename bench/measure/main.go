@@ -45,7 +45,6 @@ func measurements() []measurement {
 		{"reload", "the time from a save to the new code in limpet dev (30 s)", "libraries", measureReload},
 		{"lost-workers", "the wait of a key whose worker is killed or frozen (35 min)", "libraries probes", measureLostWorkers},
 		{"liveness", "the scenarios of the fault lab that measure delays (1 h)", "debian libraries sdks", measureLiveness},
-		{"retry", "retries of 10,000 failed runs among a million (12 min)", "", measureRetries},
 	}
 }
 

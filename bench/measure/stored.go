@@ -30,9 +30,9 @@ import (
 type storedTrial struct {
 	*testbed.Cluster
 
-	turns, timers, keys, items int
-	memoryLimit, release       string
-	program, workerCommand     []string
+	turns, keys, items     int
+	memoryLimit            string
+	program, workerCommand []string
 
 	table  testbed.Table
 	caller *testbed.Caller
@@ -46,13 +46,12 @@ func measureStored(ctx context.Context, args []string) error {
 	counters := &counterTrial{storedTrial: t}
 	program := []string{testbed.Python, testbed.Workers + "stored_cases.py"}
 	flags := newFlags()
-	parts := choiceFlag(flags, "parts", "calls", "release", "timers", "size", "idle", "burst", "lists", "sustained")
-	*parts = []string{"calls", "release", "timers", "size"} // the other parts take long
+	parts := choiceFlag(flags, "parts", "calls", "timers", "size", "idle", "burst", "lists", "sustained")
+	*parts = []string{"calls", "timers", "size"} // the other parts take long
 	flags.Lookup("parts").Usage += " (default " + strings.Join(*parts, ",") + ")"
 	worker := flags.String("worker", strings.Join(program, " ")+" worker", "shell command of a worker with the classes of stored_cases.py")
-	flags.IntVar(&t.turns, "turns", 30, "number of turns in the parts calls and lists")
+	flags.IntVar(&t.turns, "turns", 30, "number of turns in the part lists")
 	flags.IntVar(&t.items, "items", 1_000_000, "length of the long list in the part lists")
-	flags.IntVar(&t.timers, "timers", 100_000, "number of timers that are due at once in the part timers")
 	flags.IntVar(&t.keys, "keys", 200_000, "number of keys: of 20 kB in the parts size and sustained, and small ones in the parts idle and burst")
 	flags.StringVar(&t.memoryLimit, "memory-limit", "", "memory of each node (default 1GiB in the parts size, lists and sustained, and 2GiB in idle and burst)")
 	flags.IntVar(&counters.importRate, "import-rate", 15_000, "expected keys per second of the import, which sets the timers' date in the part burst")
@@ -60,8 +59,7 @@ func measureStored(ctx context.Context, args []string) error {
 	flags.UintVar(&counters.maxKeys, "max-keys", 0, "option MaxKeys of the worker in the parts idle and burst (default: no limit), and sustained (default 5000)")
 	flags.DurationVar(&counters.rest, "rest", 30*time.Second, "pause between the import and the figures at rest in the parts idle and sustained")
 	flags.DurationVar(&counters.duration, "duration", 30*time.Minute, "duration of the load in the part sustained")
-	flags.StringVar(&t.release, "release", "0.2.0", "release or commit to compare with in the part release")
-	if err := parse(flags, args, "turns", "timers", "keys", "items", "import-rate"); err != nil {
+	if err := parse(flags, args, "turns", "keys", "items", "import-rate"); err != nil {
 		return err
 	}
 	if counters.duration <= 0 {
@@ -69,9 +67,8 @@ func measureStored(ctx context.Context, args []string) error {
 	}
 	t.program, t.workerCommand = program, []string{"sh", "-c", "exec " + *worker}
 	steps := map[string][]func(context.Context) error{
-		"calls":     {t.compareCounters, t.appendToStates},
-		"timers":    {t.fireSingleTimers, t.fireTimersAtOnce},
-		"release":   {t.compareWithRelease},
+		"calls":     {t.appendToStates},
+		"timers":    {t.fireSingleTimers},
 		"size":      {t.importLargeStates, t.callIdleKeys, t.startLoad, t.awaitSnapshot, t.loseNodes, t.saveAndRestore, t.erase, t.fillQuota},
 		"lists":     {t.compareLists, t.moveLongList},
 		"idle":      {counters.measureIdleKeys},
@@ -111,58 +108,6 @@ func (t *storedTrial) startPrograms(ctx context.Context) (err error) {
 	return err
 }
 
-// compareCounters compares a stored counter with a counter in memory, in turns.
-func (t *storedTrial) compareCounters(context.Context) error {
-	const warmUpTurns = 5
-	rates := map[string][]float64{}
-	for turn := range warmUpTurns + t.turns {
-		for _, class := range testbed.InTurn([]string{"plain", "kept"}, turn) {
-			var rate float64
-			if err := t.caller.Ask(&rate, "calls_per_second", class); err != nil {
-				return err
-			}
-			rates[class] = append(rates[class], rate)
-		}
-	}
-	t.reportRatio("stored by in memory", rates["kept"][warmUpTurns:], rates["plain"][warmUpTurns:])
-	return nil
-}
-
-// compareWithRelease compares the rates of calls in this cluster and in a second cluster that runs a release, in turns.
-func (t *storedTrial) compareWithRelease(ctx context.Context) error {
-	program, err := buildRelease(ctx, t.release)
-	if err != nil {
-		return err
-	}
-	return testbed.RunWithCluster(ctx, &devcluster.Cluster{Balanced: true, Program: program}, func(ctx context.Context, older *testbed.Cluster) error {
-		olderCaller, _, err := startCallerAndWorker(ctx, older, t.program, t.workerCommand)
-		if err != nil {
-			return err
-		}
-		const warmUpTurns = 3
-		for _, kind := range [][2]string{{"plain", "counters in memory"}, {"kept", "stored counters"}, {"append", "appends of 1 kB"}} {
-			rates := map[*testbed.Caller][]float64{}
-			for turn := range warmUpTurns + t.turns {
-				for _, caller := range testbed.InTurn([]*testbed.Caller{t.caller, olderCaller}, turn) {
-					var rate float64
-					if err := caller.Ask(&rate, "calls_per_second", kind[0]); err != nil {
-						return err
-					}
-					rates[caller] = append(rates[caller], rate)
-				}
-			}
-			t.reportRatio(kind[1]+" by "+t.release, rates[t.caller][warmUpTurns:], rates[olderCaller][warmUpTurns:])
-		}
-		return nil
-	})
-}
-
-func (t *storedTrial) reportRatio(title string, rates, bases []float64) {
-	ratios := testbed.Ratios(rates, bases)
-	t.row(title+", with quartiles", "%.2f [%.2f, %.2f], at %.0f and %.0f calls/s",
-		testbed.Median(ratios), testbed.Quantile(ratios, 0.25), testbed.Quantile(ratios, 0.75), testbed.Median(rates), testbed.Median(bases))
-}
-
 // appendToStates measures calls that append 1 kB to an empty and to a large state.
 func (t *storedTrial) appendToStates(context.Context) error {
 	const calls = 100
@@ -197,56 +142,8 @@ func (t *storedTrial) fireSingleTimers(context.Context) error {
 	return err
 }
 
-// fireTimersAtOnce kills the leader while the runs of many timers are started, and again while they are executed.
-func (t *storedTrial) fireTimersAtOnce(ctx context.Context) error {
-	due := time.Now().Add(25 * time.Second)
-	if err := t.importKeys(ctx, "many-", t.timers, 0, due); err != nil {
-		return err
-	}
-	testbed.Sleep(ctx, time.Until(due))
-	for _, pause := range []time.Duration{500 * time.Millisecond, 20 * time.Second} {
-		testbed.Sleep(ctx, pause)
-		leader, err := t.killLeader(ctx)
-		if err != nil {
-			return err
-		}
-		testbed.Sleep(ctx, 3*time.Second)
-		if err = t.restart(ctx, leader); err != nil {
-			return err
-		}
-	}
-	err := testbed.Await(ctx, "the last timer", func() bool {
-		testbed.Sleep(ctx, time.Second)
-		return t.metrics(ctx, "limpet_stored_timers")[0] == 0
-	})
-	if err != nil {
-		return err
-	}
-	export, err := t.Command(ctx, "key", "export", "kept/many-")
-	if err != nil {
-		return err
-	}
-	var seconds []float64
-	repeated := 0
-	for line := range strings.Lines(export) {
-		var key struct{ State struct{ Late []float64 } }
-		if err = json.Unmarshal([]byte(line), &key); err != nil {
-			return err
-		}
-		if len(key.State.Late) > 0 {
-			seconds = append(seconds, key.State.Late[0])
-		}
-		if len(key.State.Late) > 1 {
-			repeated++
-		}
-	}
-	t.row(fmt.Sprint(t.timers, " timers, two leaders killed"), "%d lost, %d repeated", t.timers-len(seconds), repeated)
-	t.reportLateness("their lateness", seconds)
-	return nil
-}
-
-// importKeys imports keys whose names begin with prefix. Each has random lines of 1 kB, and a timer.
-func (t *storedTrial) importKeys(ctx context.Context, prefix string, keys, lines int, due time.Time) error {
+// importKeys imports keys. Each has random lines of 1 kB, and a timer.
+func (t *storedTrial) importKeys(ctx context.Context, keys, lines int, due time.Time) error {
 	type object = map[string]any
 	file, err := os.Create(filepath.Join(t.Site().Dir, "keys.jsonl"))
 	if err != nil {
@@ -259,7 +156,7 @@ func (t *storedTrial) importKeys(ctx context.Context, prefix string, keys, lines
 		for range lines {
 			state["lines"] = append(state["lines"], randomText(1000))
 		}
-		_ = json.NewEncoder(out).Encode(object{"class": "kept", "key": prefix + keyName(key), "state": state, "timers": timers})
+		_ = json.NewEncoder(out).Encode(object{"class": "kept", "key": keyName(key), "state": state, "timers": timers})
 	}
 	if err = errors.Join(out.Flush(), file.Close()); err != nil {
 		return err

@@ -159,7 +159,7 @@ func (t *storedTrial) moveLongList(ctx context.Context) error {
 	shell := func(script string) func(context.Context) error {
 		return func(ctx context.Context) error {
 			cmd := exec.CommandContext(ctx, "sh", "-c", script, t.Program, listKey, file)
-			cmd.Env = append(os.Environ(), "LIMPET_TOKEN="+t.AdminToken, "LIMPET_ADDR="+strings.Join(t.Addresses(0), ","))
+			cmd.Env = append(os.Environ(), "LIMPET_TOKEN="+t.AdminToken, "LIMPET_ADDR="+strings.Join(t.Addresses(), ","))
 			_, err := testbed.Output(cmd)
 			return err
 		}

@@ -27,7 +27,7 @@ const failovers = 7
 
 func (t *storedTrial) importLargeStates(ctx context.Context) error {
 	t.countElections(ctx)
-	if err := t.importKeys(ctx, "", t.keys, 20, time.Now().Add(24*time.Hour)); err != nil {
+	if err := t.importKeys(ctx, t.keys, 20, time.Now().Add(24*time.Hour)); err != nil {
 		return err
 	}
 	testbed.Sleep(ctx, 30*time.Second) // compactions end

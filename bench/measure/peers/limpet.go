@@ -23,7 +23,7 @@ func (t *turn) startLimpet(ctx context.Context) (Call, error) {
 		urls = append(urls, cluster.HTTP(n))
 	}
 	if t.path.language == golang {
-		return t.startLimpetSDK(ctx, bench.Target{Addrs: cluster.Addresses(0), Token: cluster.AdminToken})
+		return t.startLimpetSDK(ctx, bench.Target{Addrs: cluster.Addresses(), Token: cluster.AdminToken})
 	}
 	// Restate doesn't limit the calls of a worker either.
 	env := append(cluster.LibraryEnv(), "SLOTS="+strconv.Itoa(maxInFlight))

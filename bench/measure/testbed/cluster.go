@@ -68,10 +68,10 @@ func RunWithCluster(ctx context.Context, d *devcluster.Cluster, measure func(con
 // Site returns the site of the cluster.
 func (c *Cluster) Site() *Site { return c.site }
 
-// Addresses returns the gRPC addresses of all nodes, beginning with the node with the index first.
-func (c *Cluster) Addresses(first int) (addresses []string) {
+// Addresses returns the gRPC addresses of all nodes.
+func (c *Cluster) Addresses() (addresses []string) {
 	for n := range Nodes {
-		addresses = append(addresses, c.GRPC((first+n)%Nodes))
+		addresses = append(addresses, c.GRPC(n))
 	}
 	return addresses
 }
@@ -84,7 +84,7 @@ func (c *Cluster) LeaderIndex(ctx context.Context) (int, error) {
 
 // NewClient returns a client of the Go SDK, which the site closes.
 func (c *Cluster) NewClient() (*limpet.Client, error) {
-	client, err := limpet.New(limpet.WithToken(c.AdminToken), limpet.WithEndpoints(c.Addresses(0)...))
+	client, err := limpet.New(limpet.WithToken(c.AdminToken), limpet.WithEndpoints(c.Addresses()...))
 	if err == nil {
 		c.site.AtClose(func() { _ = client.Close() })
 	}
@@ -93,13 +93,8 @@ func (c *Cluster) NewClient() (*limpet.Client, error) {
 
 // Command runs the measured program as an admin of the cluster, and returns its output.
 func (c *Cluster) Command(ctx context.Context, args ...string) (string, error) {
-	return c.CommandAt(ctx, 0, args...)
-}
-
-// CommandAt is like [Cluster.Command], and asks the node with an index, or the others while that node is down.
-func (c *Cluster) CommandAt(ctx context.Context, node int, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, c.Program, args...)
-	cmd.Env = append(os.Environ(), "LIMPET_TOKEN="+c.AdminToken, "LIMPET_ADDR="+strings.Join(c.Addresses(node), ","))
+	cmd.Env = append(os.Environ(), "LIMPET_TOKEN="+c.AdminToken, "LIMPET_ADDR="+strings.Join(c.Addresses(), ","))
 	return Output(cmd)
 }
 

@@ -12,8 +12,6 @@ from datetime import UTC, datetime
 import limpet
 from pydantic import BaseModel
 
-IN_FLIGHT = 64
-
 app = limpet.App()
 
 
@@ -21,15 +19,6 @@ class Memory(BaseModel):
     count: int = 0
     lines: list[str] = []
     late: list[float] = []  # for each call of a timer, the seconds since it was due
-
-
-@app.stateful()
-class Plain(limpet.Stateful):
-    count = 0
-
-    async def add(self) -> int:
-        self.count += 1
-        return self.count
 
 
 @app.stateful()
@@ -79,23 +68,6 @@ class Requests:
         self.times: list[float] = []  # of the calls of the load, in seconds
         self.failures = 0
         self.list_length = 0
-
-    async def calls_per_second(self, name: str) -> float:
-        """Calls the counters of the class "plain" or "kept" for a second. With "append", each call appends 1 kB."""
-        began, count = time.perf_counter(), 0
-
-        async def repeat(first: int) -> None:
-            nonlocal count
-            while time.perf_counter() - began < 1:
-                key = first + IN_FLIGHT * random.randrange(16)
-                if name == "append":
-                    await Kept.key(f"list-{key}").append([random_text(1000)])
-                else:
-                    await (Kept.key(key).add() if name == "kept" else Plain.key(key).add())
-                count += 1
-
-        await asyncio.gather(*map(repeat, range(IN_FLIGHT)))
-        return count / (time.perf_counter() - began)
 
     async def append(self, key: str, kilobytes: int, times: int) -> None:
         for _ in range(times):
