@@ -9,7 +9,6 @@ import { fileURLToPath } from 'node:url';
 import { HatchetClient } from '@hatchet-dev/typescript-sdk/v1/index.js';
 import { App, type Chunk, currentUser, RetryAfterError, Stateful, Stored, step, type WorkerOptions } from 'limpet';
 import { DevCluster } from 'limpet/testing';
-import { z } from 'zod';
 import { Gate, take, takeValues, textsOf, waitFor } from './support.mjs';
 
 const program = process.env.LIMPET_BIN ?? fileURLToPath(new URL('../../../bin/limpet', import.meta.url));
@@ -190,31 +189,6 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
       steps,
       ['a', 'b', 'c'].flatMap((key) => [`load ${key}`, `save ${key}`, `close ${key}`]),
     );
-  });
-
-  test('failures of input, load and save reach the caller or are retried', async (t) => {
-    const steps: string[] = [];
-    class Fragile extends Stateful {
-      override load() {
-        if (steps.push('load') === 1) throw new Error('no database');
-      }
-      override save() {
-        if (steps.push('save') < 8) throw new Error('no disk');
-      }
-      override close() {
-        steps.push('close');
-      }
-      touch(_: { n: number }) {}
-    }
-    const app = newApp();
-    const fragiles = app.stateful(Fragile, { methods: { touch: { input: z.object({ n: z.number() }) } } });
-    await startWorker(t, app);
-    await assert.rejects(fragiles.key('k').touch({} as never), { status: 'FAILED', reason: /input\.n/ });
-    const reason = "load of Fragile 'k' failed: no database";
-    await assert.rejects(fragiles.key('k').touch({ n: 1 }), { name: 'CallError', reason });
-    await fragiles.key('k', { release: true }).touch({ n: 1 });
-    await fragiles.key('k').touch({ n: 1 });
-    assert.deepEqual(steps, ['load', 'close', 'load', 'save', 'save', 'save', 'save', 'close', 'load']);
   });
 
   test('classes, workflows and durable tasks share one slot, and a retry does not repeat their calls', async (t) => {

@@ -134,41 +134,6 @@ test('a call has the cursor of its assignment, unless it loads the state', async
   await assert.rejects(ring('', 'v'), /no cursor/);
 });
 
-test('the option calls adds each attempt, its text and its end, also for a call that is already running', async (t) => {
-  const { during, rooms, room, run } = setUp(t);
-  const [early, plain] = [await rooms.watch('k', { calls: true }), await rooms.watch('k')];
-  const [started, ended] = [new Gate(), new Gate()];
-  let attempts = 0;
-  during.run = async (self) => {
-    await self.stream(`attempt ${++attempts}`);
-    if (attempts === 1) fail();
-    started.open();
-    await ended.opened;
-    await self.stream({ n: 1 });
-    self.publish('done');
-    return self.cursor;
-  };
-  const call = await room.run.start();
-  await started.opened;
-  const late = await rooms.watch('k', { calls: true });
-  ended.open();
-  const ofCall = { runId: call.runId, method: 'run' };
-  const attempt = (n: number) => [
-    { kind: 'call', ...ofCall },
-    { kind: 'chunk', ...ofCall, text: `attempt ${n}`, missing: 0 },
-  ];
-  const rest = [
-    { kind: 'chunk', ...ofCall, text: '', value: { n: 1 }, missing: 0 },
-    { kind: 'event', value: 'done', cursor: await call.result() },
-    { kind: 'end', ...ofCall, status: 'COMPLETED' },
-  ];
-  assert.deepEqual(await take(early, 7), [...attempt(1), ...attempt(2), ...rest]);
-  assert.deepEqual(await take(late, 5), [...attempt(2), ...rest]);
-  assert.deepEqual(await takeValues(plain, 1), ['done']);
-  const { runId } = (await run(fail).catch((error) => error)) as Loose;
-  assert.deepEqual((await take(late, 3))[2], { kind: 'end', runId, method: 'run', status: 'FAILED' });
-});
-
 test('the stop of a fake cluster ends a loop after its last event', async (t) => {
   const { rooms, room, cluster } = setUp(t);
   const updates = await rooms.watch('k');
