@@ -31,6 +31,7 @@ var (
 	pythonFrom       = regexp.MustCompile(`(?m)^\s*from (limpet[\w.]*|\.[\w.]*) import (\([^)]*\)|.*)`)
 	pythonModule     = regexp.MustCompile(`(?m)(?:^\s*import |import_module\(")(limpet\b[\w.]*)`)
 	typeScriptImport = regexp.MustCompile(`(?:from |import |import\(|require\()'(\.[^']*)\.js'`)
+	dashboardImport  = regexp.MustCompile(`(?:from |import |import\()'(\.[^']*)'`)
 )
 
 func TestLibrariesHaveLayersWithoutCircles(t *testing.T) {
@@ -61,6 +62,22 @@ func TestLibraryRuleFindsMistakes(t *testing.T) {
 	}
 }
 
+func TestDashboardHasNoCircles(t *testing.T) {
+	for _, circle := range checkDashboard(t, os.DirFS(path.Join(root, "web/src"))) {
+		t.Errorf("web/src: %s; move the shared code into a file of its own", circle)
+	}
+}
+
+func TestDashboardRuleFindsMistakes(t *testing.T) {
+	got := checkDashboard(t, fstest.MapFS{
+		"lib/a.ts": {Data: []byte("import { B } from '../ui/b';")},
+		"ui/b.tsx": {Data: []byte("import type { A } from '../lib/a';")},
+	})
+	if want := "circle: lib/a -> ui/b -> lib/a"; !slices.Equal(got, []string{want}) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 // checkLibrary returns the upward imports and the circles in the source of a library.
 func checkLibrary(t *testing.T, library fs.FS) (problems []string) {
 	t.Helper()
@@ -76,16 +93,7 @@ func checkLibrary(t *testing.T, library fs.FS) (problems []string) {
 	if err != nil || len(imports) == 0 {
 		t.Fatalf("the library has %d files: %v", len(imports), err)
 	}
-	isChecked := map[string]bool{}
-	var visit func(file string, importers []string)
-	visit = func(file string, importers []string) {
-		if first := slices.Index(importers, file); first >= 0 {
-			problems = append(problems, "circle: "+strings.Join(importers[first:], " -> ")+" -> "+file)
-		}
-		if isChecked[file] {
-			return
-		}
-		isChecked[file] = true
+	for _, file := range slices.Sorted(maps.Keys(imports)) {
 		if libraryLayerOf(file) < 0 {
 			problems = append(problems, file+" is in no layer")
 		}
@@ -95,15 +103,53 @@ func checkLibrary(t *testing.T, library fs.FS) (problems []string) {
 				problems = append(problems, fmt.Sprintf("%s imports the unknown file %s", file, imported))
 			case libraryLayerOf(imported) > libraryLayerOf(file):
 				problems = append(problems, fmt.Sprintf("%s may not import %s", file, imported))
-			default:
-				visit(imported, append(importers, file))
 			}
+		}
+	}
+	return append(problems, findCircles(imports)...)
+}
+
+// checkDashboard returns the circles in the source of the dashboard. It leaves out the generated types in the folder api.
+func checkDashboard(t *testing.T, source fs.FS) []string {
+	t.Helper()
+	imports := map[string][]string{} // by file without its extension, as in the imports
+	err := fs.WalkDir(source, ".", func(file string, _ fs.DirEntry, err error) error {
+		if err != nil || !slices.Contains([]string{".ts", ".tsx"}, path.Ext(file)) || strings.HasPrefix(file, "api/") {
+			return err
+		}
+		text, err := fs.ReadFile(source, file)
+		module := strings.TrimSuffix(file, path.Ext(file))
+		for _, m := range dashboardImport.FindAllStringSubmatch(string(text), -1) {
+			imports[module] = append(imports[module], path.Join(path.Dir(file), m[1]))
+		}
+		return err
+	})
+	if err != nil || len(imports) == 0 {
+		t.Fatalf("the dashboard has %d files with imports: %v", len(imports), err)
+	}
+	return findCircles(imports)
+}
+
+// findCircles describes the circles among files. imports has the imported files of each file.
+func findCircles(imports map[string][]string) (circles []string) {
+	isChecked := map[string]bool{}
+	var visit func(file string, importers []string)
+	visit = func(file string, importers []string) {
+		if first := slices.Index(importers, file); first >= 0 {
+			circles = append(circles, "circle: "+strings.Join(importers[first:], " -> ")+" -> "+file)
+		}
+		if isChecked[file] {
+			return
+		}
+		isChecked[file] = true
+		for _, imported := range imports[file] {
+			visit(imported, append(importers, file))
 		}
 	}
 	for _, file := range slices.Sorted(maps.Keys(imports)) {
 		visit(file, nil)
 	}
-	return problems
+	return circles
 }
 
 // libraryImports returns the files of a library that one of its files imports. Python's imports must be absolute.

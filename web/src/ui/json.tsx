@@ -1,7 +1,7 @@
 import { signal } from '@preact/signals';
 import { useMemo } from 'preact/hooks';
+import { Copy } from './copy';
 import { Dialog } from './dialog';
-import { Copy } from './parts';
 
 const shown = signal<{ title: string; value: unknown } | null>(null);
 

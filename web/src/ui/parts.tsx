@@ -1,8 +1,8 @@
 // Small components that all screens use.
 import type { ComponentChildren } from 'preact';
-import { useState } from 'preact/hooks';
 import { ago, duration, stamp } from '../lib/format';
 import { now } from '../lib/live';
+import { Copy } from './copy';
 import { Icon, type IconName } from './icons';
 import { showJson } from './json';
 
@@ -20,32 +20,6 @@ export function Lasting({ seconds, at }: { seconds: number; at: number }) {
 /** Shows a remaining time that becomes shorter. At the time `at`, it was `seconds` long. */
 export function Left({ seconds, at }: { seconds: number; at: number }) {
   return <span class="countdown">{duration(Math.ceil(seconds - Math.max(0, now.value - at) / 1000) * 1000)}</span>;
-}
-
-export function Copy({ text, label }: { text: string; label: string }) {
-  const [done, setDone] = useState(false);
-  const copy = async (): Promise<void> => {
-    await put(text);
-    setDone(true);
-    setTimeout(() => setDone(false), 1500);
-  };
-  return (
-    <button type="button" class="ghost copy" onClick={copy} aria-label={done ? 'Copied' : label} title={done ? 'Copied' : label}>
-      <Icon name={done ? 'check' : 'copy'} size={14} />
-    </button>
-  );
-}
-
-// Browsers support navigator.clipboard only on pages with TLS or from localhost.
-async function put(text: string): Promise<void> {
-  if (navigator.clipboard) return navigator.clipboard.writeText(text);
-  const area = document.createElement('textarea');
-  area.value = text;
-  document.body.append(area);
-  area.select();
-  document.execCommand('copy');
-  area.remove();
-  return undefined;
 }
 
 export function Command({ text }: { text: string }) {

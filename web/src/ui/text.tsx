@@ -1,7 +1,8 @@
 // Shows long texts of users, such as results and stored state.
 import { useState } from 'preact/hooks';
 import { count } from '../lib/format';
-import { Card, Copy } from './parts';
+import { Copy } from './copy';
+import { Card } from './parts';
 
 /** The number of characters that are shown at first. A browser needs about a second to lay out a megabyte. */
 const shownLength = 20_000;

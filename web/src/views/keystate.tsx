@@ -4,8 +4,9 @@ import { bytes, count, duration, num, plural, pretty, stamp } from '../lib/forma
 import { now } from '../lib/live';
 import { href } from '../lib/route';
 import type { KeyLimitUse, StateField, StoredKeyInfo, TimerInfo } from '../lib/types';
+import { Copy } from '../ui/copy';
 import { Icon } from '../ui/icons';
-import { Ago, Card, Copy, Facts } from '../ui/parts';
+import { Ago, Card, Facts } from '../ui/parts';
 import { Status } from '../ui/status';
 import { LongText } from '../ui/text';
 

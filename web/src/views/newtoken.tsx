@@ -1,6 +1,6 @@
 import { signal } from '@preact/signals';
+import { Copy } from '../ui/copy';
 import { Dialog } from '../ui/dialog';
-import { Copy } from '../ui/parts';
 
 interface Made { title: string; text: string; values: [label: string, value: string][] }
 

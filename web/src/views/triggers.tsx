@@ -5,9 +5,10 @@ import { count, duration, num, plural, pretty, shortId, stamp } from '../lib/for
 import { now, useLive } from '../lib/live';
 import { href, route, setQuery } from '../lib/route';
 import type { FilterInfo, ScheduleInfo, WebhookInfo } from '../lib/types';
+import { Copy } from '../ui/copy';
 import { ask } from '../ui/dialog';
 import { Icon } from '../ui/icons';
-import { Ago, Card, Copy, Empty, Head, Pending, Tabs } from '../ui/parts';
+import { Ago, Card, Empty, Head, Pending, Tabs } from '../ui/parts';
 import { Table, type Column } from '../ui/table';
 import { showOnce } from './newtoken';
 
