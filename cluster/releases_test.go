@@ -294,7 +294,7 @@ func compareRuns(t *testing.T, n *Node, want savedCluster, isComplete bool) {
 			if mailbox := mailboxOf(view, state.TaskRunID(task.ID)); !slices.Equal(mailbox, task.Mailbox) {
 				t.Errorf("%s: task run %s: got the mailbox %q, want %q", n.Name(), task.ID, mailbox, task.Mailbox)
 			}
-			if log, ok := view.DurableLog(state.TaskRunID(task.ID)); task.Steps > 0 && (!ok || int64(log.Steps) != task.Steps) {
+			if log, ok := view.StepLog(state.TaskRunID(task.ID)); task.Steps > 0 && (!ok || int64(log.Steps) != task.Steps) {
 				t.Errorf("%s: task run %s: got the steps %+v, want %d", n.Name(), task.ID, log, task.Steps)
 			}
 			var lines []string

@@ -52,7 +52,13 @@ def describe(path: str, value: Any) -> tuple[str, str, Signature | None]:
     if not inspect.isfunction(value):
         return "attribute", path, None
     parameters = [p.replace(annotation=Parameter.empty) for p in inspect.signature(value).parameters.values()]
+    parameters = [p.replace(default=...) if has_private_default(p) else p for p in parameters]
     return "async" if inspect.iscoroutinefunction(value) else "def", path, Signature(parameters)
+
+
+def has_private_default(parameter: Parameter) -> bool:
+    """A default that prints as <...> is a private marker, which parse_signature couldn't read."""
+    return parameter.default is not Parameter.empty and repr(parameter.default).startswith("<")
 
 
 def parse_signature(text: str) -> Signature:
