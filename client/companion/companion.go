@@ -2,11 +2,12 @@
 //
 // The Python and TypeScript libraries start a companion as a child process of each worker. It reports the end of its parent
 // to the cluster, and answers pings in gossip, so that the nodes also notice when both processes die together. It carries no
-// calls.
+// calls. Python's companion detaches itself, so that the worker has no child; its "parent" is still the worker.
 //
 // The library and the companion exchange lines of JSON over standard input and output:
 //
 //	library:   {"parent": PID, "addresses": [...], "token": ..., "tls": {...}, "incarnation": ..., "resume": ...}
+//	companion: {"detached": true}              only if it has detached itself
 //	companion: {"name": ..., "resume": ...}    before any network call; the worker registers with this name
 //	library:   {"worker": ID, "node": ...}     after each registration; the first line can contain these fields too
 //	companion: {"resume": ...}                 whenever the text changes
@@ -48,7 +49,13 @@ const (
 // Run serves the library at the other end of in and out, until the worker has stopped or its process has ended. It publishes
 // version in gossip. An error is also sent as a warning. The process must exit afterwards, because goroutines can remain.
 func Run(ctx context.Context, in io.Reader, out io.Writer, version string) error {
+	if detach() {
+		return nil
+	}
 	library := &output{lines: json.NewEncoder(out)}
+	if isDetached() {
+		library.send(message{IsDetached: true})
+	}
 	err := run(ctx, json.NewDecoder(in), library, version, watchParent)
 	if err != nil {
 		library.send(message{Warning: err.Error()})

@@ -62,6 +62,8 @@ type message struct {
 	Name    string `json:"name,omitempty"`
 	Resume  string `json:"resume,omitempty"`
 	Warning string `json:"warning,omitempty"`
+	// IsDetached tells the library that the process which it has started is ending, and that the companion goes on.
+	IsDetached bool `json:"detached,omitempty"`
 }
 
 // output sends messages to the library. As a handler of a logger, it sends the warnings. The library drops repeated ones.

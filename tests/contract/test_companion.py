@@ -8,6 +8,7 @@ import socket
 import subprocess
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from driver import ROOT, probe, step, unique_class, wait_until
@@ -44,7 +45,7 @@ def probe_with(language, tmp_path):
 
 def read_proc(path):
     try:
-        return Path("/proc", path).read_text()
+        return Path("/proc", path).read_text(errors="replace")
     except OSError:
         return ""
 
@@ -53,9 +54,19 @@ def is_running(pid):
     return bool(read_proc(f"{pid}/cmdline"))  # a zombie has no command line
 
 
+def all_pids():
+    return [int(name) for name in os.listdir("/proc") if name.isdigit()]
+
+
 def children_of(worker):
-    pids = (int(name) for name in os.listdir("/proc") if name.isdigit())
-    return [pid for pid in pids if f"\nPPid:\t{worker.process.pid}\n" in read_proc(f"{pid}/status")]
+    return [pid for pid in all_pids() if f"\nPPid:\t{worker.process.pid}\n" in read_proc(f"{pid}/status")]
+
+
+def processes_of(worker):
+    """Returns the children of a worker, and its detached companion."""
+    variable = f"LIMPET_COMPANION_DETACH_FROM={worker.process.pid}"
+    companions = [pid for pid in all_pids() if read_proc(f"{pid}/cmdline").endswith("\0companion\0")]
+    return children_of(worker) + [pid for pid in companions if variable in read_proc(f"{pid}/environ").split("\0")]
 
 
 def files_of(pid):
@@ -80,7 +91,7 @@ def gossip_address(pid):
 def companion_of(worker, *, after=None):
     """Waits for a companion that listens for gossip, other than `after`, and returns its process ID."""
     return wait_until(
-        lambda: next((pid for pid in children_of(worker) if pid != after and find_gossip_address(pid)), None),
+        lambda: next((pid for pid in processes_of(worker) if pid != after and find_gossip_address(pid)), None),
         "a companion listened",
     )
 
@@ -152,6 +163,39 @@ def test_kill_is_reported_whatever_the_settings_of_the_command_line(bed, languag
         assert info(bed, worker)["companion"]
         assert_kill_is_reported(bed, worker)
         assert "companion" not in worker.output()
+
+
+@pytest.mark.languages("python")
+def test_worker_has_no_child_even_after_a_restart_of_its_companion(bed, language, key):
+    with bed.worker(language, key.cls) as worker:
+        assert info(bed, worker)["companion"] and not children_of(worker)
+        replace_companion(worker)
+        wait_until(lambda: not children_of(worker), "the library collected the process that it had started")
+        assert_kill_is_reported(bed, worker)
+
+
+@pytest.mark.languages("python")
+def test_first_process_of_a_container_keeps_its_companion_as_a_child(bed, language, key):
+    command = ["unshare", "--pid", "--fork", "--kill-child", *probe(language)]
+    with bed.worker(language, key.cls, command=command) as container:
+        worker = SimpleNamespace(process=SimpleNamespace(pid=children_of(container)[0]))
+        companion = replace_companion(worker)
+        assert children_of(worker) == [companion]  # a detached companion would have left a zombie
+        container.kill()
+
+
+@pytest.mark.languages("python")
+def test_detached_companion_that_keeps_failing_is_logged(bed, language, key, tmp_path):
+    program = tmp_path / "limpet"
+    program.write_text("""#!/bin/sh\necho '{"detached": true}'; echo '{"name": "n"}'; echo 'panic: no'\n""")
+    program.chmod(0o755)
+    env = {**bed.env, **bed.cluster.env, "PATH": os.environ["PATH"], "LIMPET_BIN": str(program)}
+    command = [*probe(language), "worker", key.cls, "1"]
+    with (log := tmp_path / "log").open("w") as output, subprocess.Popen(command, env=env, stderr=output) as worker:
+        try:
+            wait_until(lambda: "keeps failing" in log.read_text(), "the library warned")
+        finally:
+            worker.kill()
 
 
 @pytest.mark.languages("python")
@@ -237,7 +281,7 @@ def test_companion_stays_during_a_hand_over_and_ends_before_its_worker(bed, lang
         assert info(bed, worker)["lease"] == "live" and is_running(companion)
         key.file("hold-save").unlink()
         assert worker.process.wait(45) == 0
-        assert not Path(f"/proc/{companion}").exists()
+        assert not is_running(companion) and (language == "python" or not Path(f"/proc/{companion}").exists())
         assert info(bed, worker)["status"] == "stopped"
 
 
@@ -320,7 +364,7 @@ def test_permissions_of_node_can_forbid_the_companion(bed, language, key):
 
 def test_variable_turns_the_companion_off(bed, language, key):
     with bed.worker(language, key.cls, env={"LIMPET_COMPANION": "off"}) as worker:
-        assert not children_of(worker) and not info(bed, worker).get("companion")
+        assert not processes_of(worker) and not info(bed, worker).get("companion")
         assert "companion" not in worker.output()
     with (
         pytest.raises(ClusterError, match=r"LIMPET_COMPANION is .perhaps.: must be true or false"),

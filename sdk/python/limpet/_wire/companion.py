@@ -1,4 +1,9 @@
-"""Keeps `limpet companion` running beside a worker. The Go package client/companion describes its job and its lines."""
+"""Keeps `limpet companion` running beside a worker. The Go package client/companion describes its job and its lines.
+
+A program may call `os.wait()` until it has no child left, so the companion detaches itself: the started process starts
+the real companion, and ends. The program of release 0.3.0 doesn't know that, and remains a child. In both cases, the
+companion has ended when its output ends, and it is in the process group of the started process.
+"""
 
 import asyncio
 import contextlib
@@ -26,6 +31,7 @@ _SHORT_LIFE_SECONDS = 1
 _MIN_PAUSE_SECONDS = 0.05
 _MAX_PAUSE_SECONDS = 30
 _KILLED = -9
+_FAILED = 1
 _F_SETNOSIGPIPE = 73  # of macOS
 
 
@@ -55,7 +61,11 @@ class Companion:
                 files = {"ca": tls.ca_file, "cert": tls.cert_file, "key": tls.key_file}
                 paths = {name: os.path.abspath(file) for name, file in files.items() if file}
                 self._first_line["tls"] = {**paths, "server_name": tls.server_name}
-            arguments = find_program(), {**os.environ, "GOMAXPROCS": "1"}
+            env = {**os.environ, "GOMAXPROCS": "1"}
+            # The first process of a container inherits all orphans, and Windows has no wait for any child.
+            if os.getpid() != 1 and sys.platform != "win32":
+                env["LIMPET_COMPANION_DETACH_FROM"] = str(os.getpid())
+            arguments = find_program(), env
             thread = threading.Thread(target=self._supervise, args=arguments, name="limpet-companion", daemon=True)
             contextvars.Context().run(thread.start)
         except (OSError, RuntimeError) as error:
@@ -91,9 +101,11 @@ class Companion:
                 self._input.write_line(line)
 
     def _kill(self) -> None:
-        if self._process:
-            with contextlib.suppress(OSError):  # the program may have changed its user
+        with self._lock, contextlib.suppress(OSError):  # the program may have changed its user
+            if self._process and sys.platform == "win32":
                 self._process.kill()
+            elif self._process:
+                os.killpg(self._process.pid, signal.SIGKILL)
 
     def _supervise(self, program: str, env: Mapping[str, str]) -> None:
         short_lives, pause = 0, 0.0
@@ -123,7 +135,8 @@ class Companion:
                 wire_loop().call_soon_threadsafe(event.set)
 
     def _run_once(self, program: str, env: Mapping[str, str]) -> int:
-        """Runs one process, and returns its exit status."""
+        """Runs one companion, and returns its exit status. If it is detached, a silent end counts as a kill."""
+        is_detached = has_failed = False
         with contextlib.ExitStack() as cleanup:
             stdin, to_child = (cleanup.enter_context(contextlib.closing(_Descriptor(end))) for end in os.pipe())
             from_child, stdout = (cleanup.enter_context(contextlib.closing(_Descriptor(end))) for end in os.pipe())
@@ -146,14 +159,23 @@ class Companion:
                         return 0
                     to_child.write_line(self._first_line)
                 for line in from_child.read_lines():
-                    with contextlib.suppress(ValueError, TypeError):  # another program can print anything
-                        self._receive(dict(json.loads(line)))
+                    try:
+                        message = dict(json.loads(line))
+                    except (ValueError, TypeError):  # another program can print anything
+                        has_failed = True
+                        continue
+                    if message.get("detached"):
+                        is_detached = True
+                        process.wait()  # before the worker gets calls, whose `os.wait()` would return this process
+                    self._receive(message)
             finally:
-                with self._lock:
-                    self._input = None
                 self._kill()
+                with self._lock:
+                    self._process = self._input = None  # another group can get the number
                 process.wait()
-            return process.returncode
+        if is_detached:
+            return _FAILED if has_failed else _KILLED
+        return process.returncode
 
     def _receive(self, line: dict[str, Any]) -> None:
         if "resume" in line:
