@@ -154,6 +154,7 @@ func (s *instanceSet) callAndCommit(task *taskContext, e *instanceEntry, cursor 
 		}
 		e.state.Value().Set(decoded)
 	}
+	e.state.BeginCall()
 	call := &storedCall{class: s.class, state: e.state, cursor: cursor, lists: e.state.BeginListChanges()}
 	out, err := s.runMethod(task, e, call, method)
 	call.end()

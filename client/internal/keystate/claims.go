@@ -28,8 +28,14 @@ type claimID struct {
 type claim struct {
 	object weak.Pointer[byte]
 	owner  string
-	// content is a copy of the object from the end of that method.
-	content reflect.Value
+	// content is a copy of the object from the end of the latest method that has put it into a state.
+	content atomic.Pointer[reflect.Value]
+	// hasKeyData is set if a later call of the key has changed the object. Other changes count as the program's, such as a new
+	// price, although the call that takes the object can have made them. Only a look at each claimed object before each call could
+	// tell the two apart, and Go ends the process if another goroutine writes a map during that look.
+	hasKeyData atomic.Bool
+	// isInCall is set while a call runs whose state has the object.
+	isInCall atomic.Bool
 	// isShared is set when a second key has taken the object.
 	isShared atomic.Bool
 	// disputedAt is the latest time at which another key has found the object changed, and restoredAt the time of the owner's
@@ -50,7 +56,8 @@ func findClaim(v reflect.Value) *claim {
 func addClaim(v, content reflect.Value, owner string) *claim {
 	defer func() { _ = recover() }() // AddCleanup panics for such memory, for example a mapped file
 	id, pointer := claimID{v.Pointer(), v.Type()}, (*byte)(v.UnsafePointer())
-	c := &claim{owner: owner, content: content}
+	c := &claim{owner: owner}
+	c.content.Store(&content)
 	runtime.AddCleanup(pointer, removeCollectedClaim, id)
 	c.object = weak.Make(pointer)
 	for {
@@ -73,9 +80,15 @@ func removeCollectedClaim(id claimID) {
 // hasContent reports whether the object was equal to content when it was claimed. Two slices of one array can have different
 // lengths, so only their common items count.
 func (c *claim) hasContent(content reflect.Value) bool {
+	claimed := *c.content.Load()
 	if content.Kind() != reflect.Slice {
-		return isEqual(c.content, content)
+		return isEqual(claimed, content)
 	}
-	common := min(content.Len(), c.content.Len())
-	return isEqual(c.content.Slice(0, common), content.Slice(0, common))
+	common := min(content.Len(), claimed.Len())
+	return isEqual(claimed.Slice(0, common), content.Slice(0, common))
+}
+
+// hasGrown reports whether the object is a map that has more entries than when it was claimed.
+func (c *claim) hasGrown(content reflect.Value) bool {
+	return content.Kind() == reflect.Map && content.Len() > c.content.Load().Len()
 }

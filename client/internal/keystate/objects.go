@@ -144,6 +144,7 @@ func (set *objectSet) settle(state, read reflect.Value, when occasion) error {
 		clear(*buffer)
 		useBuffers.Put(buffer)
 	}()
+	defer setInCall(set.watched, false)
 	var separations map[uint64]uint64
 	for {
 		clear(*buffer)
@@ -160,6 +161,15 @@ func (set *objectSet) settle(state, read reflect.Value, when occasion) error {
 		if separations = findSeparations(overlapCandidates(w.known, w.added)); len(separations) == 0 {
 			set.mayOverlap = false
 			return nil
+		}
+	}
+}
+
+// setInCall tells other keys whether a change of these objects can come from a running call.
+func setInCall(objects []*object, isInCall bool) {
+	for _, o := range objects {
+		if o.claim != nil {
+			o.claim.isInCall.Store(isInCall)
 		}
 	}
 }

@@ -24,6 +24,7 @@ func (k *key[S]) begin() *key[S] {
 	if _, err := k.DiscardStrayChange(); err != nil {
 		k.reload()
 	}
+	k.BeginCall()
 	return k
 }
 
@@ -391,5 +392,57 @@ func TestKeysTakeATableThatTheProgramReplaces(t *testing.T) {
 			k.wantField("Counts", fmt.Sprintf(`{"tea":%d}`, price))
 		}
 		runtime.GC() // the next table can get the address of an earlier table
+	}
+}
+
+func TestAPriceChangesBetweenCalls(t *testing.T) {
+	for name, between := range map[string]func(*key[shop]){
+		"nothing": func(*key[shop]) {},
+		"a call":  func(k *key[shop]) { k.mustCall(func(*shop) {}) },
+		"a load":  func(k *key[shop]) { k.reload() },
+	} {
+		for _, mayKeepReferences := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, " ", mayKeepReferences), func(t *testing.T) {
+				ann, bob := loadFor[shop](t, nil, mayKeepReferences), loadFor[shop](t, nil, mayKeepReferences)
+				product := &item{Marks: map[string]int{}, Tags: []int{}}
+				for price, k := range []*key[shop]{ann, ann, bob, ann, bob} {
+					product.N = price
+					between(ann)
+					k.mustCall(func(s *shop) { s.Current = product })
+					k.mustCall(func(*shop) {})
+					k.wantField("Current", fmt.Sprintf(`{"N":%d,"Marks":{},"Tags":[]}`, price))
+				}
+			})
+		}
+	}
+}
+
+func TestAKeyIsBlamedForTheValuesThatItChanges(t *testing.T) {
+	for name, test := range map[string]struct {
+		change    func(ann *key[shop])
+		isRefused bool
+	}{
+		"a completed call": {func(ann *key[shop]) { ann.mustCall(count("c")) }, true},
+		"a running call":   {func(ann *key[shop]) { ann.begin().value.Counts["c"]++ }, true},
+		"a failed call": {func(ann *key[shop]) {
+			ann.begin().value.Counts["c"]++
+			_ = ann.end(errMethod)
+			ann.value.Counts["c"] = 5 // the program's change
+		}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ann, bob, constant := load[shop](t, nil), load[shop](t, nil), map[string]int{"c": 1}
+			take := func(s *shop) { s.Counts = constant }
+			ann.mustCall(take)
+			test.change(ann)
+			for range 2 {
+				if test.isRefused {
+					wantRefusal(t, bob.call(take))
+				} else {
+					bob.mustCall(take)
+					bob.wantField("Counts", `{"c":5}`)
+				}
+			}
+		})
 	}
 }

@@ -5,6 +5,7 @@ import "reflect"
 // RollBack returns to the committed state. After an error, the instance must be closed.
 func (s *State) RollBack() (err error) {
 	defer catchPanic(&err)
+	defer setInCall(s.objects.watched, false)
 	s.claimObjectsOfFailedCall()
 	s.pending, s.cleared = nil, nil
 	s.shared.Store(s.committed)

@@ -113,7 +113,8 @@ func (w *walk) warn(kind string, path []step, text string) {
 
 func (w *walk) refuse() {
 	if w.conflict == nil {
-		w.conflict = problemAt(w.path, "is a value that another key has used too, and it has changed, so the keys' data would be mixed; "+sharingAdvice)
+		w.conflict = problemAt(w.path, "is a value that another key has used too, and it has changed during a call, "+
+			"by its method or by another goroutine, so the keys' data could be mixed; "+sharingAdvice)
 	}
 }
 

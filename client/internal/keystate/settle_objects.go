@@ -24,6 +24,9 @@ func (w *walk) takeObject(v, read reflect.Value, found memory, at *position, has
 		o.memory, at.inNew = found, true
 	}
 	w.addUse(found, o, at.place, isKnown)
+	if isKnown && o.claim != nil {
+		w.recordChange(o, read)
+	}
 	isDisputed := isKnown && o.claim != nil && o.claim.disputedAt.Load() > w.callBegan
 	if w.when == afterCall && (isDisputed || o.original.hasChanged()) {
 		w.refuse()
@@ -46,6 +49,18 @@ func (w *walk) takeObject(v, read reflect.Value, found memory, at *position, has
 		return false
 	}
 	return true
+}
+
+// recordChange notes whether the key has changed an object that it has claimed in an earlier call, or has restored it.
+func (w *walk) recordChange(o *object, read reflect.Value) {
+	isCopy := o.original != nil && !o.original.content.IsValid()
+	switch {
+	case isCopy, o.claim.hasKeyData.Load() && w.when != afterDecoding:
+	case o.claim.hasContent(read):
+		o.claim.hasKeyData.Store(false)
+	case w.when != afterDecoding:
+		o.claim.hasKeyData.Store(true)
+	}
 }
 
 // lastingCopy returns a copy of read that can outlive its snapshot. Decoded strings are parts of the JSON of their top-level
@@ -126,8 +141,9 @@ func (w *walk) keepObject(o *object, at *position) {
 // newObject describes an object that the state didn't have before. It claims the object, or checks another key's claim.
 func (w *walk) newObject(v, read reflect.Value, at position, hasSpareCapacity bool) *object {
 	c := findClaim(v)
+	isClaimed := c != nil
 	switch {
-	case c != nil:
+	case isClaimed:
 	case w.when == afterDecoding:
 		return &object{}
 	case !at.inNew:
@@ -139,7 +155,20 @@ func (w *walk) newObject(v, read reflect.Value, at position, hasSpareCapacity bo
 	if c != nil && (c.owner != w.Name || c.isShared.Load()) {
 		w.checkSharedObject(c, read, hasSpareCapacity)
 	}
+	if isClaimed && w.when == afterCall && !c.isInCall.Load() {
+		w.acceptContent(c, read)
+	}
 	return &object{isForeign: true, claim: c}
+}
+
+// acceptContent updates the claim of an object that a call has taken again.
+func (w *walk) acceptContent(c *claim, read reflect.Value) {
+	if c.hasContent(read) {
+		c.hasKeyData.Store(false)
+	} else if !c.hasKeyData.Load() {
+		content := w.lastingCopy(read)
+		c.content.Store(&content)
+	}
 }
 
 func (w *walk) checkSharedObject(c *claim, read reflect.Value, hasSpareCapacity bool) {
@@ -149,7 +178,9 @@ func (w *walk) checkSharedObject(c *claim, read reflect.Value, hasSpareCapacity 
 		c.disputedAt.Store(conflictClock.Add(1))
 	}
 	// Keys that append to one slice overwrite each other's items, so they don't inherit them.
-	mayHaveOtherData := hasChanged && !hasSpareCapacity
+	// A map that has grown is probably a constant that each key assigns and fills. If the program has added the entry instead,
+	// only this call fails, because acceptContent follows.
+	mayHaveOtherData := hasChanged && !hasSpareCapacity && (c.hasKeyData.Load() || c.isInCall.Load() || c.hasGrown(read))
 	mayHaveLostData := c.restoredAt.Load() > w.callBegan
 	if w.when == afterCall && (mayHaveOtherData || mayHaveLostData) {
 		w.refuse()

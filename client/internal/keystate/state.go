@@ -243,6 +243,9 @@ func (s *State) Destroy() (err error) {
 	return err
 }
 
+// BeginCall must be called before a method runs. It must be followed by EndCall or RollBack.
+func (s *State) BeginCall() { setInCall(s.objects.watched, true) }
+
 // EndCall returns the commit for a method that has returned, without timers and lists. After an error, the caller must roll back.
 func (s *State) EndCall() (_ *limpetv1.Commit, err error) {
 	defer catchPanic(&err)
