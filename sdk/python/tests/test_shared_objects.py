@@ -256,3 +256,73 @@ def test_declaration_of_a_class_has_no_constants() -> None:
         async def run(self) -> None: ...
 
     assert not find_constants(Plain, (), ())
+
+
+async def change_while_the_call_waits(keys: Any, change: Any, key: str = "ann") -> None:
+    async def take(self: Any) -> None:
+        self.state.lines = self.OFFERS
+        await asyncio.create_task(asyncio.to_thread(change))
+
+    await keys.run(take, key)
+
+
+async def test_blame_for_a_change_during_a_wait_names_both_causes_and_ends_when_the_key_leaves() -> None:
+    async with keys_of(Cart, OFFERS=["tea"]) as keys:
+        await change_while_the_call_waits(keys, lambda: keys.cls.OFFERS.append("jam"))
+        reason = await keys.refusal("self.state.lines = self.OFFERS", "bob")
+        assert "a method has changed it" in reason and "other code" in reason
+        await keys.reload()
+        await keys.do("self.state.lines = self.OFFERS", "bob")
+        assert keys.stored("bob")["lines"] == ["tea", "jam"]
+
+
+async def test_blame_does_not_end_by_a_change_of_the_call_that_takes_the_object() -> None:
+    async with keys_of(Cart, OFFERS=["tea"]) as keys:
+        await change_while_the_call_waits(keys, lambda: keys.cls.OFFERS.append("jam"))
+        await keys.refusal("lines = self.state.lines = self.OFFERS; lines.append('b')", "bob")
+        await keys.refusal("self.state.lines = self.OFFERS", "cat")
+
+
+async def test_change_between_calls_is_not_blamed_when_another_class_notices_it() -> None:
+    offers = ["tea"]
+    async with keys_of(Cart, OFFERS=offers) as first, keys_of(Cart, OFFERS=offers) as second:
+        for keys in first, second:
+            await keys.do("pass")
+        offers.append("jam")
+
+        async def take(self: Any) -> None:
+            self.state.lines = self.OFFERS
+            await second.do("pass")
+
+        await first.run(take)
+        await first.do("self.state.lines = self.OFFERS", "bob")
+        assert first.stored("bob")["lines"] == ["tea", "jam"]
+
+
+@pytest.mark.parametrize("next_key", ["ann", "bob"])
+@pytest.mark.parametrize("between", ["nothing", "call", "leave"])
+async def test_object_of_unknown_origin_can_change_between_calls(between: str, next_key: str) -> None:
+    plan, take = {"g": ["a"]}, "self.state.groups = plan"
+    async with keys_of(Cart) as keys:
+        await keys.do(take, plan=plan)
+        plan["g"].append("b")
+        if between != "nothing":
+            await (keys.do("pass") if between == "call" else keys.reload())
+        for key in next_key, "ann", "cat":
+            await keys.do(take, key, plan=plan)
+            await keys.do("pass", key)
+            assert keys.stored(key)["groups"] == plan == {"g": ["a", "b"]}
+
+
+async def test_object_of_unknown_origin_is_refused_while_its_key_changes_it() -> None:
+    shared = ["a"]
+    async with keys_of(Cart) as keys:
+        await keys.do("self.state.lines = shared", shared=shared)
+
+        async def change(self: Any) -> None:
+            self.state.lines.append("secret")
+            await keys.refusal("self.state.lines = shared", "bob", shared=shared)
+
+        with pytest.raises(limpet.CallError) as caught:
+            await keys.run(change)
+        assert caught.value.code == "limpet.bad_state"

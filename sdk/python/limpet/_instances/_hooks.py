@@ -158,7 +158,7 @@ class Hooks:
             if instance is None:  # a release has given up the instance meanwhile
                 return
             if state:
-                state.is_closed = True
+                state.close()
             try:
                 with self._time_hook("close", task), UserCode(self._class, instance.key, task, is_hook=True):
                     await instance.close()

@@ -188,7 +188,6 @@ class KeyState:
         self.events: list[str] = []
         self._event_bytes = 0
         self._call_lists: CallLists | None = None  # set while a call runs, if the class has lists
-        self.is_closed = False
         self.wait_for_report: Callable[[], Awaitable[object]] | None = None
         if problem := describe_lost_text(fields, self._committed.seen):
             self.warn_once("text", problem)
@@ -196,6 +195,13 @@ class KeyState:
     @property
     def value(self) -> Any:
         return self.ownership.value
+
+    @property
+    def is_closed(self) -> bool:
+        return self.ownership.has_left
+
+    def close(self) -> None:
+        self.ownership.has_left = True
 
     def value_for_method(self, instance: Any) -> Any:
         self._followed_bytes, self._is_used = 0, True

@@ -8,10 +8,12 @@ A method can put any object into its state. Each new object there is of one of t
     any other        The key owns it from now on, so all references to it stay valid.
 
 A copy comes too late if a key has already changed the object. So constants have a `_Record` of their content, and so
-do other new objects that something outside of the state refers to. A call that takes a changed object fails. The
-library never writes to a constant.
+do other new objects that something outside of the state refers to. If such an object changes during a call that has it,
+the key gets the `_Blame`, and other calls that take the object fail. Any other change is the program's, such as a new
+price. The library never writes to a constant.
 """
 
+import asyncio
 import inspect
 import itertools
 import operator
@@ -19,8 +21,8 @@ import sys
 import threading
 import weakref
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterable, Iterator
-from typing import Any
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import Any, NamedTuple
 
 from limpet._base import _log
 from limpet._errors import StateError
@@ -46,30 +48,46 @@ _OBJECTS_PER_CHECK = 500  # a search in a larger state counts as several checks
 _SMALL_STATE = 16  # objects
 _MAX_RECORDS = 20_000
 _ADVICE = "assign a copy, such as copy.deepcopy(value)"
+_CAUSES = "and either a method has changed it, or other code while that method waited"
+
+
+class _Blame(NamedTuple):
+    """An object has changed during a call that had it in its state."""
+
+    content: list[Any]  # after the change
+    # Set if the call has waited, so that other code can have made the change. The blame then ends when the key leaves.
+    suspect: "weakref.ref[Ownership] | None"
 
 
 class _Record:
     """The content of an object before a key could change it."""
 
-    def __init__(self, value: Any, title: str = "") -> None:
+    def __init__(self, value: Any, owner: str = "") -> None:
         self.value = value
-        self.title = title  # of the key that owns the object, or that has changed the constant
+        self.owner = owner  # the title of the key that has adopted the object; empty for a constant
+        self.is_shared = False  # true once another key has taken the adopted object
         # Only watched constants need their content. A global can be huge, or a cache that must free its items.
-        self.content = _content_of(value) if title else None
+        self.content = _content_of(value) if owner else None
+        self.blame: _Blame | None = None
 
-    def forget_content(self) -> None:
-        """Lets the object change, unless a key has changed it."""
-        if not self.title:
-            self.content = None
+    def accept_content(self) -> None:
+        """Notes that the present content comes from the program."""
+        self.content, self.blame = _content_of(self.value) if self.owner else None, None
 
     @property
-    def has_changed(self) -> bool:
-        if self.content is None:
+    def has_new_change(self) -> bool:
+        """True for a change that no key has the blame for."""
+        known = self.blame.content if self.blame else self.content
+        return known is not None and not _has_content(self.value, known)
+
+    @property
+    def has_key_data(self) -> bool:
+        if not self.blame or (self.content is not None and _has_content(self.value, self.content)):
+            return False
+        if self.blame.suspect is None:
             return True
-        now = _content_of(self.value)
-        if len(now) != len(self.content):
-            return True
-        return not all(map(operator.is_, now, self.content)) and not _are_equal(now, self.content)
+        suspect = self.blame.suspect()
+        return suspect is not None and not suspect.has_left and not self.has_new_change
 
 
 _lock = threading.RLock()  # the threads of methods use `self.state` too
@@ -86,9 +104,7 @@ class Constants:
         with _lock:
             found = find_constants(cls, state_code, _owned)
             self.records = {key: _constants.setdefault(key, _Record(value)) for key, value in found.items()}
-        for record in self.records.values():
-            if record.has_changed:
-                record.forget_content()
+        _accept_changes(self.records.values())
         self.has_warned = False  # of a shared object that the search has missed
         self._counted = list(found.values())[: _MAX_WATCHED_ITEMS // 4]
         self._watch(self.records.values())
@@ -97,25 +113,25 @@ class Constants:
         """Returns numbers that grow when code takes a constant. That is much quicker than a search in a state."""
         return list(map(sys.getrefcount, self._counted))
 
-    def check(self) -> None:
+    def check(self, caller: "Ownership") -> None:
         """Blames the running calls for the changed constants in their states. Other changed objects are variables."""
         if not self._containers or _are_equal(self._containers, self._copies):
             return
-        changed = {id(record.value): record for record in self._watched if record.has_changed}
+        changed = {id(record.value): record for record in self._watched if record.has_new_change}
         for ownership in list(_running) if changed else ():
+            ownership.has_waited |= ownership is not caller
             ownership.take_blame(changed)
         for record in changed.values():
-            record.forget_content()
-        self._watch(record for record in self._watched if id(record.value) not in changed)
+            if record.has_new_change:  # no call had it, so this also ends an earlier blame
+                record.accept_content()
+        self._watch(record for record in self._watched if record.content is not None)
 
     def watch_again(self, records: list[_Record]) -> None:
         """Watches objects that a state has taken. The program may have filled them only after its start."""
         watched = set(self._watched)
-        if unwatched := [record for record in records if record not in watched and not record.title]:
-            for record in unwatched:
-                if record.has_changed:
-                    record.forget_content()
-            self._watch(unwatched + self._watched)
+        if unwatched := [record for record in records if record not in watched or record.content is None]:
+            _accept_changes(unwatched)
+            self._watch(dict.fromkeys(unwatched + self._watched))
 
     def _watch(self, records: Iterable[_Record]) -> None:
         chosen, room = [], _MAX_WATCHED_ITEMS
@@ -176,8 +192,12 @@ class Ownership:
     def __init__(self, title: str, value: Any, constants: Constants) -> None:
         self.value = value
         self.places: Places = {}  # as of the latest load, call or rollback
+        self.has_waited = False  # true once other code can have run during the latest call
+        self.has_left = False
         self._title = title
         self._constants = constants
+        self._instance: Callable[[], Any] = lambda: None
+        self._next_turn: asyncio.Handle | None = None
         self._objects: dict[int, Any] = {}  # keeps the IDs in `_owned` valid until the finalizer has run
         self._taken: dict[int, str] = {}  # the constants that this call has got copies of, with the fields' names
         self._still_referenced: dict[int, str] = {}  # copied constants that the instance still refers to
@@ -190,9 +210,14 @@ class Ownership:
 
     def begin_call(self, instance: Any) -> None:
         self._attributes = dict(getattr(instance, "__dict__", {}))
+        if instance is not None:
+            self._instance = weakref.ref(instance)
         with _lock:
-            self._constants.check()
+            self._constants.check(self)
             _running.add(self)
+        self.has_waited = False
+        if (self._constants.records or _adopted) and (loop := asyncio._get_running_loop()):
+            self._next_turn = loop.call_soon(setattr, self, "has_waited", True)
         self._taken, self._changed, self._problem = dict(self._still_referenced), set(), ""
         self._lookout = Lookout(self._constants) if self._constants.records else None
 
@@ -201,7 +226,7 @@ class Ownership:
         if (lookout := self._lookout) is None or lookout.checks_left <= 0:
             return
         with _lock:
-            self._constants.check()
+            self._constants.check(self)
             if places := lookout.find_taken(self.value, self.places):
                 taken = self._with_parts(places, places.keys() & self._constants.records.keys())
                 self._copy(self._unless_referenced(taken, instance))
@@ -224,6 +249,8 @@ class Ownership:
                 for key, place in self._with_parts(places, shared).items():
                     if key not in _adopted:
                         _adopted[key] = _Record(place[0], self._title)
+                    elif not _adopted[key].has_key_data:  # the program can have changed it outside the state
+                        _adopted[key].accept_content()
             if _adopted:
                 _prune_records(2 * len(new) + 2)
             self.claim(places)
@@ -249,16 +276,28 @@ class Ownership:
         So a reference like `self.lines = self.state.lines` stays valid.
         """
         with _lock:
+            of_program = set() if self in _running else self._find_objects_of_program()
             self._stop_running()
         now = self._find_places()
         kept = {}
         for key, place in earlier.items():
             has_options = type(place[0]) in (deque, defaultdict)  # a decoded object can lack them
             must_stay = has_options or now.get(key) is not place or self._is_referenced(key, place, self.places)
-            if must_stay and self._may_refill(key):
+            if must_stay and self._may_refill(key) and key not in of_program:
                 kept[path_of(place)] = place[0]
         self.value = move_into(kept, fresh)
         self.claim()
+
+    def _find_objects_of_program(self) -> set[int]:
+        """Returns the adopted objects that must keep a change from outside a call, such as a catalogue's new price."""
+        records = self._adopted_records()
+        if not any(record.has_new_change or record.is_shared for record in records.values()):
+            return set()
+        of_instance = self._find_reachable([self._instance()])
+        return {key for key, record in records.items() if record.is_shared or key not in of_instance}
+
+    def _adopted_records(self) -> dict[int, _Record]:
+        return {key: _adopted[key] for key in self.places.keys() & _adopted.keys()} if _adopted else {}
 
     def _is_referenced(self, key: int, place: Place, other_places: Places) -> bool:
         """Reports whether anything but its parent and the library refers to an object that is at its place."""
@@ -275,24 +314,33 @@ class Ownership:
         """Marks the changed constants that the running call has in its state, or has got a copy of."""
         places = self._find_places()
         for key, record in changed.items():
-            if key in places and not record.title:
-                record.title = self._title
-                self._changed.add(key)
-                name = name_of(path_of(places[key]))
-                _log.warning(f"{self._title} has changed a global object through {name}; {_ADVICE}")
-            elif key in places and key not in self._changed:
-                self._refuse(places[key])  # two calls have the object, and either may have changed it
+            if key in places and key not in self._changed:
+                if record.blame:  # two calls have had the object, and either may have changed it
+                    self._refuse(places[key])
+                else:
+                    self._changed.add(key)
+                    name = name_of(path_of(places[key]))
+                    _log.warning(f"{self._title}: {name} is a global object, {_CAUSES}: {_ADVICE}")
             elif key in self._taken:
-                if key in self._still_referenced:  # otherwise, the program has changed a variable by its name
-                    record.title = record.title or self._title
-                self._problem = f"{self._taken[key]} was taken from a global object, which has then changed: {_ADVICE}"
+                self._problem = f"{self._taken[key]} was taken from a global object, {_CAUSES}: {_ADVICE}"
+            if key in places or key in self._still_referenced:  # otherwise, a variable was changed by its name
+                self._blame(record)
+
+    def _blame(self, record: _Record) -> None:
+        is_certain = not self.has_waited or (record.blame is not None and record.blame.suspect is None)
+        record.blame = _Blame(_content_of(record.value), None if is_certain else weakref.ref(self))
 
     def _find_places(self) -> Places:
         return find_places(self.value, self.places)
 
     def _stop_running(self) -> None:
-        self._constants.check()
+        self._constants.check(self)
+        for record in self._adopted_records().values() if self in _running else ():
+            if record.has_new_change:
+                self._blame(record)
         _running.discard(self)
+        if self._next_turn:
+            self._next_turn.cancel()
         self._lookout = None
 
     def _refuse_disputed(self, places: Places) -> None:
@@ -305,7 +353,7 @@ class Ownership:
     def _is_foreign(self, key: int) -> bool:
         if key in _owned or key in self._constants.records:
             return True
-        return key in _adopted and _adopted[key].title != self._title
+        return key in _adopted and _adopted[key].owner != self._title
 
     def _with_parts(self, places: Places, keys: Iterable[int]) -> Places:
         """Returns the places of some objects and of all objects inside them, except for the key's own objects."""
@@ -328,11 +376,12 @@ class Ownership:
         constants = self._constants.records
         for key, place in foreign.items():
             record = constants.get(key) or _adopted.get(key)
-            if record and record.title and key not in self._changed:
-                if record.has_changed:
+            if record and key not in self._changed:
+                record.is_shared = True
+                if record.has_key_data or self._is_contested(key, record):
                     self._refuse(place)
-                elif key in constants:  # the program has undone the change
-                    record.title = ""
+                elif record.blame or record.owner:
+                    record.accept_content()
             self._taken[key] = name_of(path_of(place))
         adopted = next((place for key, place in foreign.items() if key in _adopted), None)
         if adopted and not self._constants.has_warned:
@@ -345,10 +394,14 @@ class Ownership:
         self.value = replace_with_copies(self.value, foreign, copies)
         return copies
 
+    def _is_contested(self, key: int, record: _Record) -> bool:
+        """Reports whether the running call of an adopted object's owner may have changed the object."""
+        return bool(record.owner) and record.has_new_change and any(key in other.places for other in _running)
+
     def _refuse(self, place: Place) -> None:
         """Fails this call, and the other running calls that have the object. The caller must not learn their keys."""
         key = id(place[0])
-        self._problem = f"{name_of(path_of(place))} is an object that keys share, and a call has changed it: {_ADVICE}"
+        self._problem = f"{name_of(path_of(place))} is an object that keys share, {_CAUSES}: {_ADVICE}"
         for other in _running:
             if key in other.places or key in other._changed:
                 other._problem = f"{other._name_of(key)} is an object that another key has taken too: {_ADVICE}"
@@ -388,6 +441,18 @@ def _prune_records(count: int) -> None:
         is_reachable = count_other_references((record.value, None, None)) > 0
         if is_reachable and len(_adopted) < _MAX_RECORDS:
             _adopted[key] = record
+
+
+def _accept_changes(records: Iterable[_Record]) -> None:
+    """Attributes the changes of constants that weren't watched to the program."""
+    for record in records:
+        if record.has_new_change:
+            record.accept_content()
+
+
+def _has_content(value: Any, content: list[Any]) -> bool:
+    now = _content_of(value)
+    return len(now) == len(content) and (all(map(operator.is_, now, content)) or _are_equal(now, content))
 
 
 def _content_of(value: Any) -> list[Any]:
