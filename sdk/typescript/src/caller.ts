@@ -15,7 +15,7 @@ import type { MethodName } from './declare.js';
 import { type Definition, encodeArgument, type Method, titleOf } from './definition.js';
 import { type ItemRange, type ListPage, type ReadListOptions, readListPage } from './list-page.js';
 import { isInsideKey, StepScope } from './scope.js';
-import type { Fields } from './state/json.js';
+import type { VersionedFields } from './state/state-type.js';
 import type { Stateful } from './stateful.js';
 import type { StateOf, Stored } from './stored.js';
 import type { ItemOf, ListName } from './stored-list.js';
@@ -159,7 +159,7 @@ export interface Backend {
   call(request: Request): Promise<unknown>;
   attach(runId: string, address: Address): Promise<Call<unknown>>;
   /** Returns the stored fields of a key, or undefined if it has no state, lists or timers. */
-  readState(definition: Definition, key: string): Promise<Fields | undefined>;
+  readState(definition: Definition, key: string): Promise<VersionedFields | undefined>;
   /** Returns the JSON of items. The page can end early. */
   readList(definition: Definition, key: string, range: ItemRange): Promise<ListPage<string>>;
   listKeys(definition: Definition, page: Page): Promise<string[]>;

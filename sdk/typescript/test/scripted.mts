@@ -44,7 +44,7 @@ export function scripted(state: Loose, load?: Action) {
     read: (key: string): Promise<Loose> => carts.readState(key),
     /** Returns all stored fields, also those that the class doesn't know. */
     async stored(key: string): Promise<Loose> {
-      const fields = await (app as Loose).fake.readState((app as Loose).definitions[0], key);
+      const { stored: fields } = await (app as Loose).fake.readState((app as Loose).definitions[0], key);
       return Object.fromEntries([...fields].map(([name, json]) => [name, JSON.parse(json)]));
     },
   };

@@ -350,3 +350,74 @@ test('a reset is copied although other methods use a private field', async () =>
     assert.equal(await carts.key(key).add(key), 1);
   }
 });
+
+for (const start of [[], ['a']]) {
+  const setUp = () => {
+    const plan = { features: [...start] };
+    const cluster = scripted({ lines: [], plan: { features: [] } });
+    const take = (key: string) => cluster.run(key, (self) => (self.state.plan = { ...plan }).features);
+    return { ...cluster, plan, take };
+  };
+  const situations: Record<string, (keys: ReturnType<typeof setUp>) => unknown> = {
+    has: () => {},
+    'has removed': ({ run }) => run('ann', (self) => (self.state.plan = { features: ['own'] })),
+    'has left with': ({ cluster, carts }) => cluster.release(carts, 'ann'),
+  };
+  for (const [situation, prepare] of Object.entries(situations)) {
+    const title = `a list with ${start.length} items changes after a key ${situation} it`;
+
+    test(`${title}: that key and the next get the new value`, async () => {
+      const keys = setUp();
+      await keys.take('ann');
+      await prepare(keys);
+      keys.plan.features.push('b');
+      for (const key of ['ann', 'bob', 'ann']) assert.deepEqual(await keys.take(key), [...start, 'b']);
+    });
+
+    test(`${title}: another key takes it during a later call of that key`, async () => {
+      const keys = setUp();
+      await keys.take('ann');
+      await prepare(keys);
+      keys.plan.features.push('b');
+      assert.deepEqual(await keys.run('ann', () => keys.take('bob')), [...start, 'b']);
+    });
+  }
+}
+
+test('a part of the defaults that the program has changed can be assigned', async () => {
+  const free = { features: ['a'] };
+  const { run } = scripted({ plan: free });
+  free.features.push('b');
+  assert.deepEqual(await run('ann', (self) => (self.state.plan = { ...free })), { features: ['a', 'b'] });
+});
+
+test('a program that loads equal data again is no reason to blame a key', async () => {
+  const { run } = scripted({ lines: [] });
+  const lamp = { tags: ['new'] };
+  await run('ann', (self) => self.state.lines.push(lamp));
+  lamp.tags = ['new'];
+  await run('ann', () => {});
+  assert.deepEqual(await run('bob', (self) => (self.state.lines = [lamp])), [{ tags: ['new'] }]);
+});
+
+test('a key that has surely changed an object keeps the blame, even if it removes the object and leaves', async () => {
+  const { run, cluster, carts } = scripted({ lines: [] });
+  const shared = ['start'];
+  await run('ann', (self) => (self.state.lines = shared));
+  await run('ann', (self) => [add('a')(self), (self.state.lines = [])]);
+  await cluster.release(carts, 'ann');
+  shared.push('more');
+  await assert.rejects(
+    run('bob', (self) => (self.state.lines = shared)),
+    { ...refusal, reason: /state\.lines.*method.*other code/ },
+  );
+});
+
+test('a change that no key is known to have made causes a warning', async (t) => {
+  const warnings = captureWarnings(t);
+  const { run } = scripted({ lines: [] });
+  const empty: string[] = [];
+  await run('ann', (self) => (self.state.lines = empty));
+  await run('bob', ({ state }) => [(state.lines = empty), state.lines.push('b')]);
+  assert.match(warnings.join(), /state\.lines of Cart .bob./);
+});

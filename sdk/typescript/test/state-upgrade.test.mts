@@ -86,7 +86,7 @@ test('a changed item keeps its unknown members, and a new item gets none', async
 });
 
 test('new nested defaults are filled in, but a deleted member stays deleted', async () => {
-  const [defaults, old] = [{ a: { kept: 0, b: { count: 1 } } }, { a: { kept: 5, b: {} } }];
+  const [defaults, old] = [{ a: { kept: 0, b: { count: 1 } } }, { a: { kept: 5, b: {} }, '$limpet.deleted': [] }];
   const raise: Action = ({ state }) => state.a.b.count++;
   assert.deepEqual(await upgrade(defaults, old, raise), { a: { kept: 5, b: { count: 2 } } });
   const stored = await upgrade(

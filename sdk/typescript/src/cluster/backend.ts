@@ -20,7 +20,7 @@ import { type Definition, decodeChunk } from '../definition.js';
 import { CallError, CircleError, ClusterError, guessError, messageOf, readMarkedError } from '../errors.js';
 import type { ItemRange, ListPage } from '../list-page.js';
 import { currentScope, currentStep } from '../scope.js';
-import type { Fields } from '../state/json.js';
+import type { VersionedFields } from '../state/state-type.js';
 import type { TicketRequest } from '../tickets.js';
 import type { ItemSink, WatchRequest } from '../watch.js';
 import { Addresses } from '../wire/addresses.js';
@@ -99,10 +99,11 @@ export class ClusterBackend implements Backend {
     return this.#callOf(runId, address);
   }
 
-  async readState({ name, title }: Definition, key: string): Promise<Fields | undefined> {
+  async readState({ name, title }: Definition, key: string): Promise<VersionedFields | undefined> {
     const asking = this.#nodes.call('GetState', { space: qualify(this.settings, name), key }, { patienceMs: startMs });
     const { stored } = await publicly(`can't read the state of ${title}`, asking);
-    return stored && new Map(stored.fields.map((field) => [field.name, field.value]));
+    if (!stored) return undefined;
+    return { version: stored.version, stored: new Map(stored.fields.map((field) => [field.name, field.value])) };
   }
 
   readList({ name, title }: Definition, key: string, range: ItemRange): Promise<ListPage<string>> {

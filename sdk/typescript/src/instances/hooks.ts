@@ -90,7 +90,11 @@ export class Hooks {
     entry.needsRescue = false;
     entry.latestCall = undefined;
     try {
-      const result = await this.during(entry, task, method, () => method.fn.call(instance, argument));
+      const result = await this.during(entry, task, method, () => {
+        const returned: unknown = method.fn.call(instance, argument);
+        if (typeof Object(returned).then === 'function') entry.state?.noteWaiting();
+        return returned;
+      });
       return encodeResult(method, result);
     } finally {
       // A method that the stop has interrupted has done half of its work, and starts again on another worker.
@@ -123,6 +127,7 @@ export class Hooks {
     }
     clearTimeout(timer);
     this.discardStrayChange(entry.state);
+    entry.state?.close();
     this.entries.delete(entry.key);
   }
 

@@ -152,7 +152,8 @@ export class SharedCalls {
     const [store, title] = [storeOf(task, this.definition), titleOf(this.definition, task.key)];
     const known = state?.findReading(store.version);
     if (known) return new SharedState(stateType, title, store.cursor, known.lists, () => known);
-    const { cursor, stored, lists } = await untilAborted(store.load(), [task.signal]);
-    return new SharedState(stateType, title, cursor, createLists(lists), () => stateType.readKey(title, stored));
+    const loaded = await untilAborted(store.load(), [task.signal]);
+    const read = () => stateType.readKey(title, loaded);
+    return new SharedState(stateType, title, loaded.cursor, createLists(loaded.lists), read);
   }
 }

@@ -3,10 +3,11 @@ import type { FieldChange } from '../wire/generated.js';
 import type { StateCache } from './cache.js';
 import { type Fields, findChangedFields, findDifference } from './json.js';
 import { maxKeyBytes, sizeOf } from './limits.js';
+import { deletedField } from './nested-defaults.js';
 import type { StateObjects } from './objects.js';
 import { migrate } from './old-fields.js';
 import { describeSource, maxSuspects } from './schema.js';
-import { checkNames, deletedField, type StateType } from './state-type.js';
+import { checkNames, type StateType, type VersionedFields } from './state-type.js';
 import { keepUnknownMembers } from './unknown-members.js';
 
 export const operations = { set: 1, append: 2, remove: 3, appendItems: 4, replaceItems: 5 } as const;
@@ -17,8 +18,7 @@ export function isListChange({ operation }: FieldChange): boolean {
 }
 
 /** Base is the state before a method. */
-export interface Base {
-  readonly stored: Fields;
+export interface Base extends VersionedFields {
   readonly seen: Fields;
   readonly objects: StateObjects;
   /** True if `stored` needs no change to be read as `seen` again. */
@@ -97,7 +97,7 @@ export class ChangePlanner {
   /** verify returns the plan for stored fields, or the reason why they would not be read as `seen`. */
   #verify(stored: Fields, seen: Fields): Plan | string {
     try {
-      const read = this.type.read(stored, this.cache).seen;
+      const read = this.type.read({ version: this.base.version, stored }, this.cache).seen;
       return findDifference(seen, read, this.type.shape.computedPaths) ?? { stored, order: [...read.keys()] };
     } catch (error) {
       return messageOf(error);

@@ -1,4 +1,5 @@
 import { types } from 'node:util';
+import { codeOf } from './source-text.js';
 
 /** Matches the use of a private field, also after a compiler or the program has moved the field into a map. */
 const hiddenField = /\.#[\w$]+(?![\w$(])|(?<!__name)\(this,|\.[gs]et\(this(\.key)?\s*[,)]/; // tsx adds __name
@@ -47,11 +48,10 @@ export function sourceOf(prototype: object | null): Source {
   if (!isOfProgram) return { hasHiddenFields: false, hasIsolatedResets: true };
   const known = sources.get(prototype);
   if (known) return known;
-  const textOf = (code: unknown) => Function.prototype.toString.call(code);
-  const [base, text] = [sourceOf(Object.getPrototypeOf(prototype)), textOf(prototype.constructor)];
+  const [base, text] = [sourceOf(Object.getPrototypeOf(prototype)), codeOf(prototype.constructor)];
   const otherCode = objectsIn(prototype)
     .filter((method) => typeof method === 'function' && method !== prototype.constructor)
-    .map(textOf)
+    .map(codeOf)
     .filter((method) => /^[^(]*\(\s*\)/.test(method) && !/\breturn\b|\bthis\b(?!\.state\b)/.test(method))
     .reduce((rest, method) => rest.replace(method, ''), text);
   const source = {

@@ -1,4 +1,3 @@
-import { randomUUID } from 'node:crypto';
 import type { Log } from '../base/log.js';
 import { show } from '../base/options.js';
 import { codes, messageOf, StateError } from '../errors.js';
@@ -10,10 +9,11 @@ import { type Fields, findChangedFields } from './json.js';
 import { describeNearlyFull, maxKeyBytes, sizeOf } from './limits.js';
 import { ListChanges, type ListView, viewOf } from './list-changes.js';
 import { createLists, type ListHead, type Lists } from './list-version.js';
+import { createVersion, recordsDeletions } from './nested-defaults.js';
 import { isContainer } from './object-content.js';
 import { StateObjects } from './objects.js';
 import { StateOwner } from './owner.js';
-import type { Reading, StateType } from './state-type.js';
+import type { Reading, StateType, VersionedFields } from './state-type.js';
 
 /** The names of fields can come from data, so a class logs a limited number of warnings about them. */
 const maxWarnings = 20;
@@ -32,11 +32,8 @@ export const emptyCommit: Commit = {
   events: [],
 };
 
-/** StoredState is the state of a key as the cluster has it. The version is empty if there is none. */
-export interface StoredState {
-  readonly version: string;
-  /** Includes the fields that this code doesn't know. */
-  readonly stored: Fields;
+/** StoredState is the state of a key together with the heads of its lists. */
+export interface StoredState extends VersionedFields {
   readonly lists?: readonly ListHead[];
 }
 
@@ -51,7 +48,6 @@ export interface Timer extends Pick<TimerSetting, 'afterMs' | 'atUnixMs'> {
 }
 
 interface Snapshot extends Reading, Base {
-  readonly version: string;
   readonly lists: Lists;
   objects: StateObjects;
 }
@@ -143,6 +139,17 @@ export class KeyState {
     this.#owner = new StateOwner(type.shape, title, (topic, problem) => this.#warnOnce(topic, problem));
     this.#committed = this.#read(state);
     this.#value = this.#committed.objects.root;
+    if (!recordsDeletions(state.version, state.stored)) this.#warnOfMissingDefaults(state.stored);
+  }
+
+  #warnOfMissingDefaults(stored: Fields): void {
+    for (const path of this.type.findDeleted(this.#value, stored)) {
+      this.#warnOnce(
+        `missing ${path}`,
+        `state.${path} of ${this.title} doesn't get its default, because an older release, another language or an ` +
+          'import has stored the key, and may have deleted this member. If the default is new, set the member in a method',
+      );
+    }
   }
 
   get #latest(): Snapshot {
@@ -241,8 +248,17 @@ export class KeyState {
     this.timers.clear();
     this.#owner.instance = instance;
     if (this.#owner.hasLostObjects) this.#restore('other code');
-    this.#owner.pruneLinks(this.#latest.objects.entries);
-    this.#owner.beginMethod();
+    this.#owner.beginMethod(this.#latest.objects.entries);
+  }
+
+  /** noteWaiting is called when the running method has returned a promise, so that other code can run before its end. */
+  noteWaiting(): void {
+    this.#owner.noteWaiting();
+  }
+
+  /** close is called when the instance has left the worker. */
+  close(): void {
+    this.#owner.close();
   }
 
   /** adopt continues with the state in memory if it has this version. After destroy, the instance must go instead. */
@@ -260,11 +276,11 @@ export class KeyState {
     return found;
   }
 
-  #warnOfVaryingDefaults({ stored, seen }: Snapshot): void {
+  #warnOfVaryingDefaults({ version, stored, seen }: Snapshot): void {
     if (this.#hasCheckedDefaults) return;
     this.#hasCheckedDefaults = true;
     if (findChangedFields(seen, stored).length === 0) return;
-    for (const name of findChangedFields(this.type.readKey(this.title, stored).seen, seen)) {
+    for (const name of findChangedFields(this.type.readKey(this.title, { version, stored }).seen, seen)) {
       const problem = `state.${name} of ${this.title} has a default that differs after each load`;
       const advice = 'call an ordinary method of the key once';
       this.#warnOnce('varying', `${problem}, and a shared method can't store it; ${advice}`);
@@ -345,7 +361,9 @@ export class KeyState {
     const isMigrated = base.isMigrated || changes.length > 0;
     if (listChanges) changes.push(...listChanges);
     const [baseVersion, destroy] = [this.#committed.version, this.#cleared !== undefined];
-    const version = changes.length > 0 ? randomUUID().replaceAll('-', '') : '';
+    // A commit that only changes lists doesn't record the members that an unmarked key lacks.
+    const isMarked = isMigrated || recordsDeletions(base.version, base.stored);
+    const version = changes.length > 0 ? createVersion(isMarked) : '';
     const unreadable = new Map([...base.unreadable].filter(([name]) => !seen.has(name)));
     const lists = this.#listChanges?.apply(version) ?? base.lists;
     this.#listChanges = undefined;
@@ -364,7 +382,7 @@ export class KeyState {
 
   /** read returns the snapshot of a new state. */
   #read({ version, stored, lists }: StoredState): Snapshot {
-    const reading = this.type.readKey(this.title, stored);
+    const reading = this.type.readKey(this.title, { version, stored });
     const [value, seen] = [this.type.createState(reading), share(reading.seen, stored)];
     if (!this.#hasGetters) this.#cache.fill(value, seen);
     const objects = StateObjects.record(this.#owner, value);

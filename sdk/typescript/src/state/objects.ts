@@ -47,6 +47,7 @@ export class StateObjects {
   normalize(state: object, rootShape: Shape, warn: Warn): StateObjects {
     const { owner } = this;
     const next = new StateObjects(owner);
+    let unchangedObjects = 0;
     const normalizeObject = (given: object, place: Place, shape: Shape | undefined): object => {
       let object = owner.admit(given, place);
       const twin = next.entries.get(object) ?? this.#findOlderPlace(object, place, state);
@@ -66,6 +67,7 @@ export class StateObjects {
     const visit = (given: object, parent: Place | undefined, name: Place['name'], shape: Shape | undefined): object => {
       const place = { parent, name };
       const unchanged = this.#findUnchanged(given, place);
+      if (unchanged) unchangedObjects++;
       const object = unchanged ? given : normalizeObject(given, place, shape);
       const content = unchanged ?? owner.record(object);
       const entry = { parent, name, content };
@@ -75,6 +77,10 @@ export class StateObjects {
       return object;
     };
     next.root = visit(state, undefined, rootPlace.name, rootShape);
+    // The method can have changed an object before it removed it, and another key can take that object later.
+    for (const object of unchangedObjects < this.entries.size ? this.entries.keys() : []) {
+      if (!next.entries.has(object) && owner.owns(object)) owner.record(object);
+    }
     return next;
   }
 

@@ -24,6 +24,20 @@ interface Claimant {
   hasLostObjects: boolean;
   /** Why the running method must fail. */
   problem: string | undefined;
+  /** True once other code can have run during the latest method. */
+  hasWaited: boolean;
+  hasLeft: boolean;
+  /** Returns an object's content before the running method could change it, if the method has the object. */
+  contentBefore: ((object: object) => Content | undefined) | undefined;
+}
+
+/** Blame records that an object has changed during a method of a key that had taken it. */
+interface Blame {
+  readonly claimant: Claimant;
+  /** The content after the change. */
+  readonly content: Content;
+  /** False if the method has waited, so that other code can have made the change. */
+  readonly isCertain: boolean;
 }
 
 /** Claim describes an object that has been in a state, or in the defaults of a class. */
@@ -36,12 +50,11 @@ interface Claim {
    *     shared     several keys can reach it, so each state gets a copy
    */
   kind: 'private' | 'assigned' | 'replaced' | 'shared';
-  /** The content when the library first saw the object. A private object has none. */
+  /** The latest content that is known to have no key's data. A private object has none. */
   first: Content | undefined;
   /** The content after the claimant's latest call. */
   latest: Content;
-  /** True if the object has changed during a method of a key that had taken it. */
-  mayHaveKeyData?: boolean;
+  blame?: Blame | undefined;
   /** True if the object was empty or equal to its default when the library first saw it. */
   isReset?: boolean;
   /** The content that each running method has found when it borrowed the object. */
@@ -60,7 +73,10 @@ interface Link {
 
 const claims = new WeakMap<object, Claim>();
 
+const noObjects: ReadonlyMap<object, unknown> = new Map();
+
 const sharingAdvice = 'Assign a copy of such an object, for example with structuredClone';
+const referenceAdvice = 'Take references from this.state after the assignment';
 
 /** These limits keep `this.state` cheap in a loop. The end of the call checks all objects. */
 const scanLimits = { statesPerCall: 32, membersPerCall: 4000, objectsPerScan: 32, membersPerObject: 64 };
@@ -77,8 +93,9 @@ export function markAsShared(object: object): object {
  *
  * A constant of a module looks like a new object to which a variable refers. The constant needs a copy, but the new object
  * must keep its identity. So the first key keeps an object. Only a reset gets a copy, after the method, and only if the
- * instance can't refer to it. When a second key takes an object, both get copies. If it has changed by then, it can contain
- * the first key's data, and the call fails. The exception is an entry of a catalogue that the program has updated.
+ * instance can't refer to it. When a second key takes an object, both get copies. If the object has changed during a method
+ * of a key that had it, it can contain that key's data, and the call fails. Any other change is the program's, such as a new
+ * price. If the method has waited, the change can be either's, so the blame ends when the key leaves or the object changes again.
  *
  * A shared reset, which includes the class's defaults, is copied at once, because the method may go on to fill it. Any other
  * shared object is borrowed until the method returns, so that `===` and `indexOf` find it.
@@ -90,8 +107,12 @@ export class StateOwner {
   readonly #claimant: Claimant;
   /** By original. */
   readonly #links = new Map<object, Link>();
-  /** The objects that the running method has assigned. */
+  /** The objects that the running method has assigned, and that no state has had before. */
   readonly #assigned = new Set<object>();
+  /** The objects that the running method has assigned, and that an earlier method of this key has had. */
+  readonly #reassigned = new Set<object>();
+  /** The objects that the state had before the running method. */
+  #inState = noObjects;
   /** True if the method has assigned `this.state`, and hasn't read it since. */
   #endsWithReset = false;
   #mayBorrow = false;
@@ -104,7 +125,8 @@ export class StateOwner {
     title: string,
     private readonly warn: (topic: string, problem: string) => void,
   ) {
-    this.#claimant = { shape, title, isInMethod: false, hasLostObjects: false, problem: undefined };
+    const flags = { isInMethod: false, hasLostObjects: false, hasWaited: false, hasLeft: false };
+    this.#claimant = { shape, title, ...flags, problem: undefined, contentBefore: undefined };
   }
 
   get isInMethod(): boolean {
@@ -124,8 +146,12 @@ export class StateOwner {
     return claims.get(object)?.kind !== 'private' && this.#fieldsWith(object).length === 0;
   }
 
-  beginMethod(): void {
-    Object.assign(this.#claimant, { isInMethod: true, hasLostObjects: false, problem: undefined });
+  beginMethod(inState: ReadonlyMap<object, unknown>): void {
+    Object.assign(this.#claimant, { isInMethod: true, hasLostObjects: false, problem: undefined, hasWaited: false });
+    this.#claimant.contentBefore = (object) =>
+      this.#links.get(object)?.content ?? (this.#has(object) ? claims.get(object)?.latest : undefined);
+    this.#inState = inState;
+    this.#pruneLinks();
     this.#mayBorrow = true;
     this.#endsWithReset = false;
     this.#statesToAdmit = scanLimits.statesPerCall;
@@ -134,10 +160,24 @@ export class StateOwner {
     this.updateOriginals();
   }
 
+  noteWaiting(): void {
+    this.#claimant.hasWaited = true;
+  }
+
+  close(): void {
+    this.#claimant.hasLeft = true;
+  }
+
   endMethod(): void {
-    this.#claimant.isInMethod = false;
+    // This also finds the changes in objects that the method has removed again, or that have got a copy.
+    for (const object of [...this.#assigned, ...this.#reassigned]) {
+      if (claims.get(object)?.claimant === this.#claimant) this.record(object);
+    }
+    Object.assign(this.#claimant, { isInMethod: false, contentBefore: undefined });
     this.#mayBorrow = false;
     this.#assigned.clear();
+    this.#reassigned.clear();
+    this.#inState = noObjects;
     for (const original of this.#links.keys()) claims.get(original)?.borrowers?.delete(this.#claimant);
   }
 
@@ -149,7 +189,7 @@ export class StateOwner {
     }
     for (const [original, link] of this.#links) {
       if (!this.isInMethod || hasContent(original, link.content)) continue;
-      markAsChanged(original);
+      blame(original, this.#claimant);
       link.isInUse ||= this.#hasReplaced(original);
     }
     this.endMethod();
@@ -214,6 +254,7 @@ export class StateOwner {
     if (isOfThisKey) claim.claimant = this.#claimant;
     else this.#share(object, claim, place);
     if (isOfThisKey && claim.kind !== 'replaced') {
+      if (this.isInMethod && claim.kind === 'assigned' && !this.#has(object)) this.#reassign(object, claim);
       const isSmall = claim.latest.values.length <= scanLimits.membersPerObject;
       return isSmall && this.#objectsToScan-- > 0 ? this.#admitChildren(object, place) : object;
     }
@@ -221,7 +262,7 @@ export class StateOwner {
     const isJustReplaced = isOfThisKey && this.#assigned.has(object);
     const keepsCopy = link?.isInUse || isJustReplaced;
     if (link && keepsCopy) return link.copy;
-    const isSpoiledReset = isOfThisKey && claim.isReset && !isJustReplaced && hasChanged(object, claim);
+    const isSpoiledReset = isOfThisKey && claim.isReset && !isJustReplaced && hasKeyData(object, claim);
     if (isSpoiledReset) throw new StateError(describeSharing(pathOf(place), this.#claimant));
     if (this.#mayBorrow && claim.kind === 'shared' && !claim.isReset) return this.#borrow(object, place);
     if (link?.copy === object) return this.#admitChildren(this.replace(object, contentOf(object), place), place);
@@ -235,15 +276,15 @@ export class StateOwner {
       this.#membersToScan -= link.content.values.length + 1;
       const content = contentOf(original, link.content);
       if (content === link.content) continue;
-      markAsChanged(original);
+      blame(original, this.#claimant);
       if (!this.#hasReplaced(original)) throw new StateError(describeSharing(link.path, this.#claimant));
       const copyOf = (child: object) => this.#links.get(child)?.copy ?? child;
-      const changed = repeatChange(mapChildren(link.content, copyOf), mapChildren(content, copyOf), link.copy);
-      if (!changed) {
-        throw new StateError(
-          `${link.path} of ${this.#claimant.title} is a copy of the assigned object, and both have been changed; ` +
-            'nothing is stored. Take references from this.state after the assignment',
-        );
+      const before = mapChildren(link.content, copyOf);
+      const changed = repeatChange(before, mapChildren(content, copyOf), link.copy);
+      const problem = `${link.path} of ${this.#claimant.title} is a copy of the assigned object, and both have been changed`;
+      if (!changed) throw new StateError(`${problem}; nothing is stored. ${referenceAdvice}`);
+      if (!before.names && !hasContent(link.copy, before)) {
+        this.warn(`order ${link.path}`, `${problem}, so its items can be in the wrong order. ${referenceAdvice}`);
       }
       setContent(link.copy, changed);
       Object.assign(link, { content, isInUse: true });
@@ -262,9 +303,9 @@ export class StateOwner {
   }
 
   /** pruneLinks forgets the copies that have left the state, and the originals that another key may go on changing. */
-  pruneLinks(inState: ReadonlyMap<object, unknown>): void {
+  #pruneLinks(): void {
     for (const [original, { copy }] of this.#links) {
-      if (!inState.has(copy) || claims.get(original)?.kind === 'private') this.#links.delete(original);
+      if (!this.#inState.has(copy) || claims.get(original)?.kind === 'private') this.#links.delete(original);
     }
   }
 
@@ -302,8 +343,19 @@ export class StateOwner {
     if (!claim) return this.#claim(object, 'private').latest;
     const before = claim.latest;
     claim.latest = contentOf(object, before);
-    if (claim.latest !== before) claim.mayHaveKeyData = true;
+    if (claim.first && differs(claim.latest, before)) blame(object, this.#claimant);
     return claim.latest;
+  }
+
+  /** has reports whether the running method has found an object in the state, or has put it there. */
+  #has(object: object): boolean {
+    return this.#inState.has(object) || this.#assigned.has(object) || this.#reassigned.has(object);
+  }
+
+  /** reassign takes an object again. The program can have changed it while it was outside the state. */
+  #reassign(object: object, claim: Claim): void {
+    this.#reassigned.add(object);
+    if (!hasKeyData(object, claim)) acceptContent(object, claim);
   }
 
   #claim(object: object, kind: Claim['kind']): Claim {
@@ -343,31 +395,36 @@ export class StateOwner {
     return object;
   }
 
-  /** share notes that this key takes an object that another key has had. It throws if the object has changed. */
+  /** share notes that this key takes an object that another key has had. It throws if the object can have that key's data. */
   #share(object: object, claim: Claim, place: Place): void {
-    const { claimant, latest, borrowers } = claim;
-    for (const content of borrowers?.values() ?? []) if (!hasContent(object, content)) markAsChanged(object);
+    const { claimant, borrowers } = claim;
+    for (const [borrower, content] of borrowers ?? []) if (!hasContent(object, content)) blame(object, borrower);
     // Either of the two running methods can have made this change.
-    const isContested = claimant?.isInMethod && !hasContent(object, latest);
-    if (isContested) claimant.problem = describeSharing(pathOf(place), claimant);
-    const isSpoiled = hasChanged(object, claim) && !this.#isUpdatedEntry(object, claim, place);
-    if (isContested || isSpoiled) throw new StateError(describeSharing(pathOf(place), this.#claimant));
+    const before = claimant?.contentBefore?.(object);
+    const isContested = claimant && before && differs(contentOf(object, before), before);
+    if (isContested) {
+      claimant.problem = describeSharing(pathOf(place), claimant);
+      blame(object, claimant);
+    }
+    if (isContested || hasKeyData(object, claim)) throw new StateError(describeSharing(pathOf(place), this.#claimant));
     if (claim.kind === 'private') return;
-    // The first key can have filled a constant before the library saw it, for example through a variable for this.state.
-    if (!claim.isReset && !Object.isFrozen(object) && this.#hasDefault(place)) {
+    // A method can have filled a constant before the library saw it, for example through a variable for this.state.
+    const mayBeFilled = !claim.isReset && !Object.isFrozen(object) && this.#hasDefault(place);
+    if (mayBeFilled || (hasChanged(object, claim) && !this.#isUpdatedEntry(object, claim, place))) {
       const problem = 'is an object that another key has had in its state, and may have changed';
       this.warn('shared', `${pathOf(place)} of ${this.#claimant.title} ${problem}. ${sharingAdvice}`);
     }
+    acceptContent(object, claim);
     if (claimant && claim.kind === 'assigned') claimant.hasLostObjects = true;
     Object.assign(claim, { claimant: undefined, kind: 'shared' });
   }
 
   /**
-   * isUpdatedEntry reports whether an object has only got new values, such as a price, while no key that had it ran a
-   * method. The running method could have set them too. That is likely only in a reset, whose place has a default.
+   * isUpdatedEntry reports whether an object has only got new values, such as a price, which needs no warning. The
+   * running method could have set them too. That is likely only in a reset, whose place has a default.
    */
-  #isUpdatedEntry(object: object, { first, mayHaveKeyData }: Claim, place: Place): boolean {
-    return !mayHaveKeyData && !this.#hasDefault(place) && isDeepStrictEqual(first?.names, Object.keys(object));
+  #isUpdatedEntry(object: object, { first }: Claim, place: Place): boolean {
+    return !this.#hasDefault(place) && isDeepStrictEqual(first?.names, Object.keys(object));
   }
 
   #hasDefault(place: Place): boolean {
@@ -399,9 +456,32 @@ function hasChanged(object: object, { first }: Claim): boolean {
   return first !== undefined && !hasContent(object, first);
 }
 
-function markAsChanged(object: object): void {
+/** differs is false if a member has only been replaced with an equal object, as a program does when it loads data again. */
+function differs(now: Content, before: Content): boolean {
+  return now !== before && !isDeepStrictEqual(now, before);
+}
+
+function hasKeyData(object: object, claim: Claim): boolean {
+  if (!claim.blame || !hasChanged(object, claim)) return false;
+  const { isCertain, claimant, content } = claim.blame;
+  return isCertain || (!claimant.hasLeft && hasContent(object, content));
+}
+
+/** blame notes that an object has changed during the claimant's latest method. */
+function blame(object: object, claimant: Claimant): void {
   const claim = claims.get(object);
-  if (claim) claim.mayHaveKeyData = true;
+  if (!claim) return;
+  const isCertain = !claimant.hasWaited || (claim.blame?.isCertain ?? false);
+  claim.blame = hasChanged(object, claim)
+    ? { claimant, content: contentOf(object, claim.latest), isCertain }
+    : undefined;
+}
+
+/** acceptContent notes that the present content of an object comes from the program. */
+function acceptContent(object: object, claim: Claim): void {
+  claim.latest = contentOf(object, claim.latest);
+  claim.first = claim.latest;
+  claim.blame = undefined;
 }
 
 /** markAsReachable notes that a private object is now inside an assigned object, where other keys may find it. */
@@ -416,7 +496,7 @@ function markAsReachable(object: object): object {
 
 function describeSharing(path: string, { title }: Claimant): string {
   return (
-    `${path} of ${title} is an object that other keys or calls use too, and it has been changed; nothing is stored. ` +
-    sharingAdvice
+    `${path} of ${title} is an object that other keys or calls use too, and it has changed during a call. Either ` +
+    `that call's method has changed it, or other code while the method waited; nothing is stored. ${sharingAdvice}`
   );
 }

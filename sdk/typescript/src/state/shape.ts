@@ -10,6 +10,7 @@ import {
   setContent,
   withMembers,
 } from './object-content.js';
+import { usesThis } from './source-text.js';
 
 /** Shape describes an object in the defaults of a class. A load restores the traits that JSON lacks from it. */
 export class Shape {
@@ -25,7 +26,7 @@ export class Shape {
     const content = contentOf(object);
     this.lacksPrototype = content.prototype === null;
     for (const [name, member] of membersIn(content)) {
-      if (!(member instanceof Accessor && /\bthis\b/.test(String(member.descriptor.get)))) continue;
+      if (!(member instanceof Accessor && usesThis(member.descriptor.get))) continue;
       // Without a setter, Object.assign(this.state, defaults) would throw.
       this.accessors.set(name, new Accessor({ ...member.descriptor, set: member.descriptor.set ?? (() => {}) }));
       this.computedPaths.add(`${path}.${name}`);

@@ -11,18 +11,22 @@ import {
   type Fields,
   findChangedFields,
   findDifference,
-  isObjectJson,
-  isPlainObject,
-  joinMembers,
-  membersOf,
   orderLike,
 } from './json.js';
+import { deletedField, fillDefaults, findMissing, readDeleted, recordsDeletions } from './nested-defaults.js';
 import { findConsumed } from './old-fields.js';
 import { markAsShared } from './owner.js';
 import { parseState } from './schema.js';
 import { Shape } from './shape.js';
 
 const maxDepthOfDefaults = 8;
+
+/** VersionedFields is the state of a key as the cluster has it. The version is empty if there is none. */
+export interface VersionedFields {
+  readonly version: string;
+  /** Includes the fields that this code doesn't know. */
+  readonly stored: Fields;
+}
 
 /** Reading is stored state as this code sees it: with defaults, and without the members that it doesn't know. */
 export interface Reading {
@@ -46,7 +50,7 @@ export class StateType {
       if (aSchema.accepts(option)) this.#schema = option as Schema;
       else this.#defaults = encodeState(option);
       this.#defaultValues = decodeState(this.#defaults);
-      checkNames(this.read(new Map()).seen);
+      checkNames(this.read({ version: '', stored: new Map() }).seen);
       const defaults = this.#schema ? parseState(this.#schema, () => ({})) : option;
       this.shape = new Shape(markAsShared(defaults as object));
     } catch (error) {
@@ -56,11 +60,11 @@ export class StateType {
   }
 
   /** read throws an error with the name of a field that doesn't fit. A cache can change the order of members. */
-  read(stored: Fields, cache = new StateCache()): Reading {
+  read({ version, stored }: VersionedFields, cache = new StateCache()): Reading {
     // A node returns the fields by name, whatever their order in a commit was.
     const fields = new Map([...stored].filter(([name]) => name !== deletedField).sort(([a], [b]) => (a < b ? -1 : 1)));
     if (this.#schema) return { seen: readWithSchema(this.#schema, fields, cache), unreadable: new Map() };
-    const deleted = readDeleted(stored);
+    const [deleted, mayFill] = [readDeleted(stored), recordsDeletions(version, stored)];
     const [seen, unreadable] = [new Map(this.#defaults), new Map<string, string>()];
     for (const [name, json] of fields) {
       const standard = this.#defaults.get(name);
@@ -70,6 +74,7 @@ export class StateType {
         seen.set(name, encoded);
         if (standard === undefined) continue;
         if (!this.shape.accessors.has(name)) checkKind(name, encoded, standard);
+        if (!mayFill) continue;
         const lacksDefaults = findMissing(value, this.#defaultValues[name], name).some((path) => !deleted.has(path));
         if (lacksDefaults) seen.set(name, withDefaults(name, encoded, standard, deleted));
       } catch (error) {
@@ -81,9 +86,9 @@ export class StateType {
   }
 
   /** readKey is like read, but throws the error for users. `title` names the class and the key. */
-  readKey(title: string, stored: Fields): Reading {
+  readKey(title: string, state: VersionedFields): Reading {
     try {
-      return this.read(stored);
+      return this.read(state);
     } catch (error) {
       throw new StateError(`the stored state of ${title} doesn't fit its type: ${messageOf(error)}`);
     }
@@ -187,35 +192,4 @@ const kinds: Record<string, string> = {
 
 function kindOf(json: string): string {
   return json.startsWith(`{"${bytesKey}":`) ? 'binary data' : (kinds[json.charAt(0)] ?? 'a number');
-}
-
-// A stored object gets the members of its default that it lacks, because newer code has added them. But a method can also
-// delete such a member. The key then stores the member's path in a field that the class doesn't see.
-
-export const deletedField = '$limpet.deleted';
-
-/** fillDefaults returns the JSON of a value with the missing members of its default, except for those in `deleted`. */
-function fillDefaults(json: string, standard: string, path: string, deleted: ReadonlySet<string>): string {
-  if (standard === '{}' || !isObjectJson(standard) || !isObjectJson(json)) return json;
-  const members = new Map(membersOf(json));
-  for (const [name, member] of membersOf(standard)) {
-    const present = members.get(name);
-    if (present !== undefined) members.set(name, fillDefaults(present, member, `${path}.${name}`, deleted));
-    else if (!deleted.has(`${path}.${name}`)) members.set(name, member);
-  }
-  return joinMembers(members);
-}
-
-/** findMissing returns the paths of the members of a default that a value lacks. */
-function findMissing(value: unknown, standard: unknown, path: string): string[] {
-  if (!isPlainObject(value) || !isPlainObject(standard)) return [];
-  return Object.keys(standard).flatMap((name) => {
-    const isPresent = Object.hasOwn(value, name) && value[name] !== undefined;
-    return isPresent ? findMissing(value[name], standard[name], `${path}.${name}`) : [`${path}.${name}`];
-  });
-}
-
-function readDeleted(stored: Fields): ReadonlySet<string> {
-  const paths: unknown = JSON.parse(stored.get(deletedField) ?? '[]');
-  return new Set(Array.isArray(paths) ? paths.map(String) : []);
 }

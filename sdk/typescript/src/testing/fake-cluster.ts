@@ -109,7 +109,7 @@ export class FakeCluster {
       createTicket: async (definition, request) => unsignedTicket(definition, request, this.#store.nowMs),
       readState: async (definition, key) => {
         const row = this.#store.get(definition, key);
-        return hasData(row) ? row.stored : undefined;
+        return hasData(row) ? row : undefined;
       },
       readList: async (definition, key, range) => readItems(this.#store.get(definition, key).lists, range),
       deleteKey: async (definition, key) => {

@@ -1,0 +1,49 @@
+/** A comment with the white space and the further comments around it. */
+const comments = /(?:\s*(?:\/\/.*|\/\*[\s\S]*?\*\/))+\s*/y;
+const string = /'(?:[^'\\]|\\[\s\S])*'|"(?:[^"\\]|\\[\s\S])*"/y;
+/** The text of a template from its start or from the end of an expression, up to its end or to the next expression. */
+const templatePart = /[`}](?:[^`\\$]|\\[\s\S]|\$(?!\{))*(?:`|\$\{)/y;
+const pattern = /\/(?:[^/\\[\n]|\\.|\[(?:[^\]\\\n]|\\.)*\])+\//y;
+const otherToken = /[\p{ID_Continue}$]+|\+\+|--|\s+|[\s\S]/uy;
+
+/** After these tokens, a slash divides. After all others, it begins a regular expression. */
+const operand =
+  /^(?!(?:return|typeof|case|in|of|void|delete|throw|await|yield|else|do)$).*(?:[\p{ID_Continue}$)\]'"`]|\+\+|--)$/su;
+const twoWords = /^[\p{ID_Continue}$]{2}$/u;
+
+/** codeOf returns the source text of a function or a class, as if it had no comments. */
+export function codeOf(fn: unknown): string {
+  const text = Function.prototype.toString.call(fn);
+  const tokens: string[] = [];
+  /** For each open brace, whether it begins an expression in a template. */
+  const braces: boolean[] = [];
+  let [position, previous] = [0, ''];
+  const take = (kind: RegExp) => {
+    kind.lastIndex = position;
+    const found = kind.exec(text)?.[0];
+    position += found?.length ?? 0;
+    return found;
+  };
+  while (position < text.length) {
+    const [before = '', first] = [text[position - 1], text[position]];
+    const comment = take(comments);
+    if (comment) {
+      const hasLineBreak = comment.replace(/\/\/.*|\/\*[\s\S]*?\*\//g, '').includes('\n');
+      tokens.push(hasLineBreak ? '\n' : twoWords.test(before + text[position]) ? ' ' : '');
+      continue;
+    }
+    if (first === '{') braces.push(false);
+    const isTemplate = first === '`' || (first === '}' && braces.pop());
+    const literal = isTemplate ? templatePart : first === '/' && !operand.test(previous) ? pattern : string;
+    const token = take(literal) ?? (take(otherToken) as string);
+    if (isTemplate && token.endsWith('${')) braces.push(true);
+    if (token.trim()) previous = token;
+    tokens.push(token);
+  }
+  return tokens.join('');
+}
+
+/** usesThis reports whether a getter seems to compute its value from its object. */
+export function usesThis(getter: unknown): boolean {
+  return getter !== undefined && /\bthis\b/.test(codeOf(getter));
+}
