@@ -1,4 +1,4 @@
-"""Sends two messages to the backend of docs/classes/call-from-a-web-backend.md, which the test has saved as program.py."""
+"""Sends two messages to the web backend of the manual, which the test has saved as program.py."""
 
 import asyncio
 import importlib
