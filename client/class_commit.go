@@ -17,6 +17,8 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
+	"github.com/limpet-dev/limpet/client/internal/keystate/guesses"
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -33,7 +35,7 @@ func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, key
 	if e.state != nil && e.state.Adopt(key.version) {
 		return nil, nil //nolint:nilnil // the instance stays
 	}
-	var fields keystate.Fields
+	var fields statejson.Fields
 	var lists keystate.Lists
 	began := time.Now()
 	if e.state != nil || key.version != "" {
@@ -68,7 +70,7 @@ func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, key
 
 // loadState returns the stored state after the instance's latest commit. It first waits for the report of that commit,
 // because the version in the assignment can be older than the commit.
-func (s *instanceSet) loadState(task *taskContext, e *instanceEntry, key *assignedKey) (keystate.Fields, keystate.Lists, error) {
+func (s *instanceSet) loadState(task *taskContext, e *instanceEntry, key *assignedKey) (statejson.Fields, keystate.Lists, error) {
 	if e.reported != nil && e.reported != task.reported {
 		select {
 		case <-e.reported:
@@ -81,7 +83,7 @@ func (s *instanceSet) loadState(task *taskContext, e *instanceEntry, key *assign
 
 // fetchState asks a node for the stored state of a task's key. It stores the version and the cursor of this state in
 // key. It doesn't need the lock of the key.
-func (s *instanceSet) fetchState(task *taskContext, key *assignedKey) (keystate.Fields, keystate.Lists, error) {
+func (s *instanceSet) fetchState(task *taskContext, key *assignedKey) (statejson.Fields, keystate.Lists, error) {
 	w := s.worker
 	var res *limpetv1.LoadStateResponse
 	err := w.client.call(task, fmt.Sprintf("load the state of %s %q", s.class.name, key.Key), func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
@@ -112,11 +114,8 @@ func (s *instanceSet) attachState(e *instanceEntry) error {
 		}
 	}
 	e.hasWarnedSize, e.calls = false, 0
-	owner := keystate.Owner{Name: s.title(e), MayKeepReferences: mayKeepReferences(instance), Warn: warn}
-	owner.HasFieldOfType = func(t reflect.Type) bool {
-		const depth = 4 // includes the fields of a struct to which the instance points
-		return hasPartOfType(reflect.TypeOf(instance), t, depth)
-	}
+	kind := guesses.Instance{Type: reflect.TypeOf(instance), HasHooks: hasHooks(instance), IsOfLibrary: isOwnStruct}
+	owner := guesses.Owner{Name: s.title(e), MayKeepReferences: kind.MayKeepReferences(), HasFieldOfType: kind.HasFieldOfType, Warn: warn}
 	s.bindLists(e)
 	return stored.attach(state, owner)
 }

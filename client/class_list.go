@@ -12,6 +12,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 )
 
 // This file has the API of stored lists. class_list_fields.go connects them with their instance, class_list_reads.go reads their
@@ -54,7 +55,7 @@ func (l *StoredList[T]) Append(ctx context.Context, items ...T) error {
 // encodeItems returns the JSON of items. It stops after the item that exceeds the limit of a call.
 func encodeItems[T any](items []T) (texts []string, _ error) {
 	for i, bytes := 0, 0; i < len(items) && bytes <= limpetv1.MaxCallItemBytes; i++ {
-		text, err := keystate.EncodeItem(reflect.ValueOf(&items[i]).Elem(), "items", i)
+		text, err := statejson.EncodeItem(reflect.ValueOf(&items[i]).Elem(), "items", i)
 		if err != nil {
 			return nil, err
 		}

@@ -15,6 +15,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 )
 
 // This file chooses the version of a stored list that a method or hook sees, and loads and decodes its items.
@@ -209,7 +210,7 @@ func decodeItems[T any](id listID, start int, texts []string) ([]T, error) {
 }
 
 func (id listID) decodeItem(position int, text string, pointer any) error {
-	if err := keystate.DecodeItem(text, reflect.ValueOf(pointer).Elem(), id.name, position); err != nil {
+	if err := statejson.DecodeItem(text, reflect.ValueOf(pointer).Elem(), id.name, position); err != nil {
 		return &StateError{CodeBadState, fmt.Sprintf("item %d in the list %q of %s %q doesn't fit its type: %v", position, id.name, id.class, id.key, err)}
 	}
 	return nil

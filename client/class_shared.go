@@ -12,6 +12,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 	"github.com/limpet-dev/limpet/internal/naming"
 )
 
@@ -232,7 +233,7 @@ func (s *instanceSet) interruptSharedAttempts(freed FreedKey) {
 type committedState struct {
 	key    assignedKey // has the cursor of this version
 	class  *class
-	fields keystate.Fields
+	fields statejson.Fields
 	lists  keystate.Lists
 }
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/client/internal/keystate"
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -73,7 +73,7 @@ func Step[T any](ctx context.Context, name string, fn func(ctx context.Context) 
 	if err != nil {
 		return none, err
 	}
-	if err := keystate.DecodeValue(text, reflect.ValueOf(&out).Elem()); err != nil {
+	if err := statejson.DecodeValue(text, reflect.ValueOf(&out).Elem()); err != nil {
 		return none, &StateError{CodeBadState, fmt.Sprintf("the stored result of the step %q doesn't fit its type: %v; give the changed step a new name", name, err)}
 	}
 	return out, nil
@@ -202,7 +202,7 @@ func (s *methodSteps) runAndStore(ctx context.Context, step *methodStep, options
 	var err error
 	switch {
 	case failure == nil:
-		if outcome.Value, err = keystate.EncodeValue(result); err != nil {
+		if outcome.Value, err = statejson.EncodeValue(result); err != nil {
 			return "", &StateError{CodeBadState, fmt.Sprintf("the result of the step %q can't be stored: %v", step.name, err)}
 		}
 	case !options.isAtMostOnce, ctx.Err() != nil: // a cancelled function doesn't know whether it took effect

@@ -19,6 +19,8 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/jsontype"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
+	"github.com/limpet-dev/limpet/client/internal/keystate/guesses"
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -63,12 +65,12 @@ type Stored[S any] struct {
 type storedInstance interface {
 	// stateType can be called with a nil receiver.
 	stateType() reflect.Type
-	attach(state *keystate.State, owner keystate.Owner) error
+	attach(state *keystate.State, owner guesses.Owner) error
 }
 
 func (*Stored[S]) stateType() reflect.Type { return reflect.TypeFor[S]() }
 
-func (s *Stored[S]) attach(state *keystate.State, owner keystate.Owner) error {
+func (s *Stored[S]) attach(state *keystate.State, owner guesses.Owner) error {
 	variable := reflect.ValueOf(&s.State).Elem()
 	if !variable.IsZero() {
 		return NonRetryable(fmt.Errorf("newInstance has set State, which the stored state replaces: add a method SetDefaults() to *%v instead", variable.Type()))
@@ -89,39 +91,11 @@ func stateTypeOf(t reflect.Type) reflect.Type {
 	return nil
 }
 
-// mayKeepReferences reports whether an instance can refer to a part of its state between calls: in a field, or in a variable
-// that its hooks maintain.
-func mayKeepReferences(instance Stateful) bool {
+// hasHooks reports whether an instance has code that runs between its methods.
+func hasHooks(instance Stateful) bool {
 	switch instance.(type) {
 	case Loader, Saver, RollbackHandler, io.Closer:
 		return true
-	}
-	return hasReferences(jsontype.WithoutPointers(reflect.TypeOf(instance)))
-}
-
-// hasReferences reports whether a value of the type t can refer to a state. The types of this package don't count.
-func hasReferences(t reflect.Type) bool {
-	switch kind := t.Kind(); {
-	case isOwnStruct(t), t == reflect.TypeFor[time.Time]():
-		return false
-	case kind == reflect.Struct:
-		return slices.ContainsFunc(slices.Collect(t.Fields()), func(f reflect.StructField) bool { return hasReferences(f.Type) })
-	default:
-		return kind > reflect.Complex128 && kind != reflect.String
-	}
-}
-
-// hasPartOfType reports whether a value of the type t can have a part of the type wanted, at most depth fields or references deep.
-func hasPartOfType(t, wanted reflect.Type, depth int) bool {
-	switch kind := t.Kind(); {
-	case wanted.AssignableTo(t), kind == reflect.Interface, kind == reflect.Func:
-		return true
-	case depth == 0, isOwnStruct(t):
-		return false
-	case kind == reflect.Struct:
-		return slices.ContainsFunc(slices.Collect(t.Fields()), func(f reflect.StructField) bool { return hasPartOfType(f.Type, wanted, depth-1) })
-	case kind == reflect.Pointer, kind == reflect.Slice, kind == reflect.Array, kind == reflect.Map:
-		return hasPartOfType(t.Elem(), wanted, depth-1)
 	}
 	return false
 }
@@ -328,7 +302,7 @@ func ReadState[S any](ctx context.Context, c *Client, class, key string) (state 
 	if err != nil {
 		return state, true, err
 	}
-	value, err := keystate.Decode(t, fields)
+	value, err := statejson.Decode(t, fields)
 	if err != nil {
 		return state, true, newUnfitStateError(class, key, err)
 	}
@@ -337,8 +311,8 @@ func ReadState[S any](ctx context.Context, c *Client, class, key string) (state 
 }
 
 // fieldsOf checks the JSON in the answer of a node, because package keystate relies on it.
-func fieldsOf(list []*limpetv1.StateField) (keystate.Fields, error) {
-	fields := make(keystate.Fields, len(list))
+func fieldsOf(list []*limpetv1.StateField) (statejson.Fields, error) {
+	fields := make(statejson.Fields, len(list))
 	for _, f := range list {
 		var text bytes.Buffer
 		if err := json.Compact(&text, []byte(f.GetValue())); err != nil {

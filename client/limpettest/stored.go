@@ -13,7 +13,7 @@ import (
 	"github.com/google/uuid"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/client/internal/keystate"
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 	"github.com/limpet-dev/limpet/internal/taskerror"
 )
 
@@ -81,7 +81,7 @@ func (c *Cluster) Timers(class, key string) (timers []Timer) {
 // object in a [json.RawMessage]. It needn't fit the class, so a test can show how new code meets old state.
 func (c *Cluster) SetState(class, key string, state any) {
 	c.tb.Helper()
-	fields, err := keystate.Encode(reflect.ValueOf(state))
+	fields, err := statejson.Encode(reflect.ValueOf(state))
 	next := &storedKey{version: rand.Text(), fields: fields}
 	if err = cmp.Or(err, next.checkLimits(key)); err != nil {
 		c.tb.Fatalf("limpettest: %v", err)
@@ -99,7 +99,7 @@ func (c *Cluster) DeleteState(class, key string) {
 
 type storedKey struct {
 	version string
-	fields  keystate.Fields
+	fields  statejson.Fields
 	lists   storedLists
 	timers  []*keyTimer
 	expires time.Time // zero if the key is kept for ever
@@ -180,7 +180,7 @@ func (n *node) commit(r *run, output string, c *limpetv1.Commit) {
 	case c.GetDestroy():
 		old = &storedKey{}
 	}
-	next := &storedKey{version: cmp.Or(c.GetVersion(), old.version), fields: keystate.Fields{}, lists: storedLists{}, timers: n.changeTimers(old.timers, r, c)}
+	next := &storedKey{version: cmp.Or(c.GetVersion(), old.version), fields: statejson.Fields{}, lists: storedLists{}, timers: n.changeTimers(old.timers, r, c)}
 	maps.Copy(next.fields, old.fields)
 	maps.Copy(next.lists, old.lists)
 	for _, change := range c.GetChanges() {

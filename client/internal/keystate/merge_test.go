@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/limpet-dev/limpet/client/internal/keystate"
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 )
 
 // renamed prefers the new name of Text, and the old name of Sum.
@@ -39,7 +39,7 @@ func TestNextChangeRemovesOldNamesAndKeepsUnknownMembers(t *testing.T) {
 		`{"new":1,"total":0}`:             `{"new":1,"sum":%d,"text":""}`,
 		`{"TEXT":"a"}`:                    `{"sum":%d,"text":"a"}`,
 	} {
-		k := load[state](t, keystate.Fields{"One": stored, "List": "[" + stored + "]"})
+		k := load[state](t, statejson.Fields{"One": stored, "List": "[" + stored + "]"})
 		k.mustCall(func(*state) {})
 		k.wantField("One", stored)
 		k.mustCall(func(s *state) { s.One.Sum++ })
@@ -58,7 +58,7 @@ func isSameJSON(a, b string) bool {
 }
 
 func TestFieldThatGetsATagKeepsItsValue(t *testing.T) {
-	k := load[thread](t, keystate.Fields{"Lines": `[{"Text":"a","new":1}]`, "title": `{"TEXT":"other","text":"t"}`})
+	k := load[thread](t, statejson.Fields{"Lines": `[{"Text":"a","new":1}]`, "title": `{"TEXT":"other","text":"t"}`})
 	k.value.Lines = append(k.value.Lines, line{Text: "b"})
 	if got := k.commit(); got != `SET lines [{"new":1,"text":"a"},{"text":"b"}]; REMOVE Lines` {
 		t.Errorf("got %s", got)
@@ -67,14 +67,14 @@ func TestFieldThatGetsATagKeepsItsValue(t *testing.T) {
 
 func TestChangedItemKeepsUnknownMembersByItsID(t *testing.T) {
 	type state struct{ Items []struct{ ID, N int } }
-	k := load[state](t, keystate.Fields{"Items": `[{"ID":1,"N":0,"new":1},{"ID":2,"N":0,"new":2},{"ID":3,"N":0,"new":3}]`})
+	k := load[state](t, statejson.Fields{"Items": `[{"ID":1,"N":0,"new":1},{"ID":2,"N":0,"new":2},{"ID":3,"N":0,"new":3}]`})
 	k.mustCall(func(s *state) { s.Items = s.Items[1:]; s.Items[0].N++; s.Items[1].ID++ })
 	k.wantField("Items", `[{"ID":2,"N":1,"new":2},{"ID":4,"N":0}]`)
 }
 
 func TestRandomDefaultOfAnItemIsTheSameInAllCalls(t *testing.T) {
 	type state struct{ Items []identified }
-	k := load[state](t, keystate.Fields{"Items": `[{"new":1}]`})
+	k := load[state](t, statejson.Fields{"Items": `[{"new":1}]`})
 	fields, _, _ := k.ContentOf("v1")
 	copied, _ := k.Copy()
 	if shared := load[state](t, fields).value; !reflect.DeepEqual(shared, k.value) || !reflect.DeepEqual(copied.Interface(), k.value) {
@@ -94,7 +94,7 @@ func TestNextChangeStoresNestedDefaultsUnlessTheKeyIsFull(t *testing.T) {
 			N    int
 			More []options
 		}
-		k := load[state](t, keystate.Fields{"More": `[{}]`, "p": `"` + strings.Repeat("x", padding) + `"`})
+		k := load[state](t, statejson.Fields{"More": `[{}]`, "p": `"` + strings.Repeat("x", padding) + `"`})
 		k.mustCall(func(s *state) { s.N++ })
 		k.wantField("More", want)
 	}
@@ -117,7 +117,7 @@ func (q *quota) UnmarshalJSON(text []byte) error {
 
 func TestDefaultsOfATypeWithItsOwnJSONAreCopied(t *testing.T) {
 	type state struct{ Quota quota }
-	k := load[state](t, keystate.Fields{"Quota": `{"Limits":{"day":7}}`})
+	k := load[state](t, statejson.Fields{"Quota": `{"Limits":{"day":7}}`})
 	k.mustCall(func(s *state) { s.Quota.Fallback["day"]++ })
 	if !isSameJSON(k.fields["Quota"], `{"Limits":{"day":7},"Fallback":{"day":2}}`) || defaultLimits["day"] != 1 {
 		t.Errorf("got %s, and the defaults %v", k.fields, defaultLimits)
@@ -150,7 +150,7 @@ func (x *tagged) UnmarshalJSON(text []byte) error {
 
 func TestMemberThatMovesIntoAListKeepsUnknownMembers(t *testing.T) {
 	type state struct{ One tagged }
-	k := load[state](t, keystate.Fields{"One": `{"tag":"a","tags":[],"extra":1}`})
+	k := load[state](t, statejson.Fields{"One": `{"tag":"a","tags":[],"extra":1}`})
 	k.mustCall(func(s *state) { s.One.N++ })
 	if got, want := k.fields["One"], `{"extra":1,"n":1,"tags":["a"]}`; !isSameJSON(got, want) {
 		t.Errorf("got %s, want %s", got, want)

@@ -13,7 +13,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/limpet-dev/limpet/client/internal/keystate"
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
@@ -372,7 +372,7 @@ func liveBytes() int {
 func TestNewItemsDoNotKeepOldVersionsOfTheirField(t *testing.T) {
 	type state struct{ Notes map[int]*line }
 	const calls, fieldBytes = 40, 100_000
-	k := load[state](t, keystate.Fields{"Notes": `{"-1":{"text":"` + strings.Repeat("x", fieldBytes) + `"}}`})
+	k := load[state](t, statejson.Fields{"Notes": `{"-1":{"text":"` + strings.Repeat("x", fieldBytes) + `"}}`})
 	before := liveBytes()
 	for i := range calls {
 		k.mustCall(func(s *state) { s.Notes[i] = &line{Text: "a"} })

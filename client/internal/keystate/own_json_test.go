@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/limpet-dev/limpet/client/internal/keystate"
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 )
 
 // queue can't be copied, because the elements of a list point to that list.
@@ -64,7 +64,7 @@ func (t *team) UnmarshalJSON(text []byte) error {
 func TestLinksThatUnmarshalJSONRestoresStay(t *testing.T) {
 	type state struct{ Team team }
 	for _, mayKeepReferences := range []bool{false, true} {
-		k := loadFor[state](t, keystate.Fields{"Team": `[{"ID":1,"Score":0}]`}, mayKeepReferences)
+		k := loadFor[state](t, statejson.Fields{"Team": `[{"ID":1,"Score":0}]`}, mayKeepReferences)
 		k.mustCall(func(s *state) { s.Team.add(&player{ID: 2}) })
 		k.mustCall(func(s *state) { s.Team.ByID[1].Score++; s.Team.ByID[2].Score += 2 })
 		if k.wantField("Team", `[{"ID":1,"Score":1},{"ID":2,"Score":2}]`); len(k.warnings) > 0 {
@@ -88,7 +88,7 @@ func TestUnchangedListKeepsTheItemsThatItsTypeSkips(t *testing.T) {
 		Blocks textBlocks
 	}
 	const stored = `[{"text":"a","new":1},{"image":"b"}]`
-	k := load[state](t, keystate.Fields{"Blocks": stored})
+	k := load[state](t, statejson.Fields{"Blocks": stored})
 	k.mustCall(func(s *state) { s.Calls++ })
 	k.wantField("Blocks", stored)
 }

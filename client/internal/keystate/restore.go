@@ -1,30 +1,37 @@
 package keystate
 
-import "reflect"
+import (
+	"maps"
+	"reflect"
+	"slices"
+
+	"github.com/limpet-dev/limpet/client/internal/keystate/guesses"
+	"github.com/limpet-dev/limpet/client/internal/statejson"
+)
 
 // RollBack returns to the committed state. After an error, the instance must be closed.
 func (s *State) RollBack() (err error) {
-	defer catchPanic(&err)
-	defer setInCall(s.objects.watched, false)
+	defer statejson.CatchPanic(&err)
+	defer s.objects.SetInCall(false)
 	s.claimObjectsOfFailedCall()
 	s.pending, s.cleared = nil, nil
 	s.shared.Store(s.committed)
-	return s.restore(s.committed, s.objects.permitRollback)
+	return s.restore(s.committed, s.objects.PermitRollback)
 }
 
 // claimObjectsOfFailedCall lets other keys notice a package variable that the failed call has taken and changed.
 func (s *State) claimObjectsOfFailedCall() {
 	read := s.latest().value
-	if !isEqual(s.value, read) {
-		next := &snapshot{value: shallowCopy(read)}
+	if !statejson.IsEqual(s.value, read) {
+		next := &snapshot{value: statejson.ShallowCopy(read)}
 		var err error
-		defer catchPanic(&err) // the call may have failed because its state can't be stored
+		defer statejson.CatchPanic(&err) // the call may have failed because its state can't be stored
 		if _, err = s.findChanges(s.latest(), next, nil); err != nil {
 			return
 		}
 		read = next.value
 	}
-	_ = s.objects.settle(s.value, read, afterFailure) // only a call that has returned can be refused
+	_ = s.objects.Settle(s.value, read, guesses.AfterFailure) // only a call that has returned can be refused
 }
 
 // FindChange returns the path of a field that has changed since the latest call or the load, or "".
@@ -34,27 +41,24 @@ func (s *State) FindChange() (path string) {
 			path = "state"
 		}
 	}()
-	if d := findDifference(s.value, s.latest().value, 0); d != nil {
-		return d.pathText()
-	}
-	return ""
+	return statejson.PathOfDifference(s.value, s.latest().value)
 }
 
 // DiscardStrayChange prepares the state for a call, and undoes a change that no method has made. It returns the path of the
 // changed field, or "" if nothing has changed. After an error, the instance must be closed.
 func (s *State) DiscardStrayChange() (path string, err error) {
-	defer catchPanic(&err)
+	defer statejson.CatchPanic(&err)
 	if s.objects == nil { // the instance has refused the state
 		return "", nil
 	}
-	s.objects.callBegan = conflictClock.Load()
+	s.objects.ForgetConflicts()
 	switch path = s.FindChange(); {
-	case s.objects.hasChangedOriginal():
-		err = errForeignChange
+	case s.objects.HasChangedOriginal():
+		err = guesses.ErrForeignChange
 	case path != "":
-		err = s.restore(s.latest(), isUnclaimed) // the change of a foreign object may belong to another key's call
-	case s.objects.hasSharedObject():
-		err = s.settle(s.latest(), afterDecoding)
+		err = s.restore(s.latest(), guesses.IsUnclaimed) // the change of a foreign object may belong to another key's call
+	case s.objects.HasSharedObject():
+		err = s.settle(s.latest(), guesses.AfterDecoding)
 	}
 	return path, err
 }
@@ -62,21 +66,21 @@ func (s *State) DiscardStrayChange() (path string, err error) {
 // restore copies a snapshot into the instance's variable. It fails if it must write into an object that mayWrite refuses.
 func (s *State) restore(to *snapshot, mayWrite func(object reflect.Value) bool) error {
 	s.value.Set(to.references) // the method may have replaced a map with an equal one, or with nil
-	if isEqual(s.value, to.value) {
-		return s.settle(to, afterDecoding)
+	if statejson.IsEqual(s.value, to.value) {
+		return s.settle(to, guesses.AfterDecoding)
 	}
-	fresh, err := deepCopy(to.value)
+	fresh, err := statejson.DeepCopy(to.value)
 	if err != nil {
 		return err
 	}
-	if !refill(s.value, shallowCopy(fresh), mayWrite) {
+	if !refill(s.value, statejson.ShallowCopy(fresh), mayWrite) {
 		s.value.Set(fresh)
-		return errForeignChange
+		return guesses.ErrForeignChange
 	}
-	if err := checkExact(s.value, to.value); err != nil {
+	if err := statejson.CheckExact(s.value, to.value); err != nil {
 		return err
 	}
-	return s.settle(to, afterDecoding)
+	return s.settle(to, guesses.AfterDecoding)
 }
 
 // refill copies the content of fresh into old. It reuses the maps and pointers in the fields of old, because the instance may
@@ -87,7 +91,7 @@ func refill(old, fresh reflect.Value, mayWrite func(object reflect.Value) bool) 
 	reusesPointer := kind == reflect.Pointer && !old.IsNil() && !fresh.IsNil()
 	isReused := reusesMap || reusesPointer
 	switch {
-	case isEqual(old, fresh):
+	case statejson.IsEqual(old, fresh):
 	case isReused && !mayWrite(old):
 		return false
 	case isReused && kind == reflect.Map:
@@ -97,16 +101,40 @@ func refill(old, fresh reflect.Value, mayWrite func(object reflect.Value) bool) 
 		}
 	case isReused:
 		old.Elem().Set(fresh.Elem())
-	case kind == reflect.Struct && !infoOf(old.Type()).hasOwnJSON:
-		for _, f := range infoOf(old.Type()).fields {
-			if !refill(old.FieldByIndex(f.index), fresh.FieldByIndex(f.index), mayWrite) {
+	case kind == reflect.Struct && !statejson.InfoOf(old.Type()).HasOwnJSON:
+		for _, f := range statejson.InfoOf(old.Type()).Fields {
+			if !refill(old.FieldByIndex(f.Index), fresh.FieldByIndex(f.Index), mayWrite) {
 				return false
 			}
-			fresh.FieldByIndex(f.index).Set(old.FieldByIndex(f.index))
+			fresh.FieldByIndex(f.Index).Set(old.FieldByIndex(f.Index))
 		}
 		old.Set(fresh)
 	default:
 		old.Set(fresh)
 	}
 	return true
+}
+
+// Checkpoint records the state in the middle of a method. The returned function returns the path of a field that has changed
+// since then, or "". It finds nothing if the state can't be encoded at the checkpoint, because the method may still repair it.
+func (s *State) Checkpoint() (findChange func() string) {
+	if s.FindChange() == "" {
+		return s.FindChange
+	}
+	before, err := statejson.Encode(s.value)
+	return func() string {
+		if err != nil {
+			return ""
+		}
+		after, err := statejson.Encode(s.value)
+		if err != nil {
+			return "state"
+		}
+		for _, name := range slices.Concat(slices.Sorted(maps.Keys(before)), slices.Sorted(maps.Keys(after))) {
+			if before[name] != after[name] {
+				return "state." + name
+			}
+		}
+		return ""
+	}
 }

@@ -9,7 +9,7 @@
 // A snapshot has the JSON of each top-level field, and the Go value that another worker would read from this JSON. A
 // comparison with that value finds the changes of a method, so only these are encoded. The same comparison with the next
 // snapshot proves that the changes can be stored exactly. Then the state is settled, so that the next method finds it as after a
-// load; see objects.go and settle.go.
+// load; package guesses does that.
 package keystate
 
 import (
@@ -22,32 +22,10 @@ import (
 	"sync/atomic"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/client/internal/keystate/guesses"
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 	"github.com/limpet-dev/limpet/internal/input"
 )
-
-// Fields contains the top-level fields of a state, as JSON without white space.
-type Fields map[string]string
-
-// Apply makes a change as the cluster does.
-func (f Fields) Apply(c *limpetv1.FieldChange) {
-	switch old := f[c.GetName()]; c.GetOperation() {
-	case limpetv1.FieldChange_REMOVE:
-		delete(f, c.GetName())
-	case limpetv1.FieldChange_APPEND: // EndCall appends only to lists that have items
-		f[c.GetName()] = old[:len(old)-1] + "," + c.GetValue()[1:]
-	case limpetv1.FieldChange_SET, limpetv1.FieldChange_OPERATION_UNSPECIFIED:
-		f[c.GetName()] = c.GetValue()
-	case limpetv1.FieldChange_APPEND_ITEMS, limpetv1.FieldChange_REPLACE_ITEMS: // stored lists aren't fields
-	}
-}
-
-// Size returns the bytes that count towards the limit of a key.
-func (f Fields) Size() (bytes int) {
-	for name, text := range f {
-		bytes += len(name) + len(text)
-	}
-	return bytes
-}
 
 // TooLargeError is the size of a state that exceeds the limit of a key.
 type TooLargeError int
@@ -70,13 +48,13 @@ type State struct {
 	// shared is the latest snapshot, and sharedCommitted the committed one, for other goroutines.
 	shared, sharedCommitted atomic.Pointer[snapshot]
 	// objects is nil until an instance has the state.
-	objects *objectSet
+	objects *guesses.ObjectSet
 }
 
 type snapshot struct {
 	version string
 	// stored includes the fields and members that the type lacks.
-	stored Fields
+	stored statejson.Fields
 	lists  Lists
 	// value is never changed, and shares nothing with the instance that the instance can change.
 	value reflect.Value
@@ -84,17 +62,17 @@ type snapshot struct {
 	varying map[string]bool
 	// outdated contains the JSON of the fields that this program writes differently than they are stored, for example with new
 	// defaults or names. The next change stores these fields too.
-	outdated Fields
+	outdated statejson.Fields
 	// references is a shallow copy of the instance's variable from the time when it had this content.
 	references reflect.Value
 }
 
 // visibleFields returns the fields with the defaults that the instance has got.
-func (s *snapshot) visibleFields() Fields {
+func (s *snapshot) visibleFields() statejson.Fields {
 	if len(s.outdated) == 0 {
 		return s.stored
 	}
-	fields := Fields{}
+	fields := statejson.Fields{}
 	maps.Copy(fields, s.stored)
 	maps.Copy(fields, s.outdated)
 	return fields
@@ -102,13 +80,13 @@ func (s *snapshot) visibleFields() Fields {
 
 // findOutdatedFields sets outdated. It must be called before other goroutines use the snapshot.
 func (s *snapshot) findOutdatedFields() {
-	s.outdated = Fields{}
-	for _, name := range memberNames(s.value) {
+	s.outdated = statejson.Fields{}
+	for _, name := range statejson.MemberNames(s.value) {
 		stored := s.stored[name]
 		if isPlain := stored != "" && !s.varying[name] && !strings.Contains(stored, "{"); isPlain {
 			continue
 		}
-		if seen, p := encodeMember(s.value, name); p == nil && seen != stored {
+		if seen, p := statejson.EncodeMember(s.value, name); p == nil && seen != stored {
 			s.outdated[name] = seen
 		}
 	}
@@ -118,7 +96,7 @@ func (s *snapshot) findOutdatedFields() {
 func CheckType(t reflect.Type) error {
 	isMap := t.Kind() == reflect.Map && t.Key().Kind() == reflect.String
 	hasFields := isMap || t.Kind() == reflect.Struct
-	if !hasFields || infoOf(t).hasOwnJSON {
+	if !hasFields || statejson.InfoOf(t).HasOwnJSON {
 		return fmt.Errorf("the state is a %v: must be a struct or a map with string keys, without its own methods for JSON or text; "+
 			"only the types of its fields can have such methods", t)
 	}
@@ -127,8 +105,8 @@ func CheckType(t reflect.Type) error {
 }
 
 // Load reads a state. It returns an error with the path of a field that doesn't fit the type t.
-func Load(t reflect.Type, version string, stored Fields, lists Lists) (_ *State, err error) {
-	defer catchPanic(&err)
+func Load(t reflect.Type, version string, stored statejson.Fields, lists Lists) (_ *State, err error) {
+	defer statejson.CatchPanic(&err)
 	s := &State{stateType: t}
 	if s.value, s.committed, err = readSnapshot(t, version, stored); err != nil {
 		return nil, err
@@ -140,55 +118,55 @@ func Load(t reflect.Type, version string, stored Fields, lists Lists) (_ *State,
 }
 
 // readSnapshot returns a snapshot, and an equal value for the instance.
-func readSnapshot(t reflect.Type, version string, stored Fields) (value reflect.Value, _ *snapshot, err error) {
-	if value, err = Decode(t, stored); err != nil {
+func readSnapshot(t reflect.Type, version string, stored statejson.Fields) (value reflect.Value, _ *snapshot, err error) {
+	if value, err = statejson.Decode(t, stored); err != nil {
 		return value, nil, err
 	}
 	read := &snapshot{version: version, stored: stored}
-	if read.value, err = Decode(t, stored); err != nil || isEqual(value, read.value) {
+	if read.value, err = statejson.Decode(t, stored); err != nil || statejson.IsEqual(value, read.value) {
 		return value, read, err
 	}
 	read.varying = map[string]bool{}
-	for _, name := range memberNames(value) {
-		other := member(read.value, name)
-		read.varying[name] = !other.IsValid() || !isEqual(member(value, name), other)
+	for _, name := range statejson.MemberNames(value) {
+		other := statejson.Member(read.value, name)
+		read.varying[name] = !other.IsValid() || !statejson.IsEqual(statejson.Member(value, name), other)
 	}
-	if read.value, err = deepCopy(value); err == nil {
-		err = checkExact(value, read.value)
+	if read.value, err = statejson.DeepCopy(value); err == nil {
+		err = statejson.CheckExact(value, read.value)
 	}
 	return value, read, err
 }
 
 // MoveTo moves the state into the variable of an instance.
-func (s *State) MoveTo(variable reflect.Value, owner Owner) (err error) {
-	defer catchPanic(&err)
+func (s *State) MoveTo(variable reflect.Value, owner guesses.Owner) (err error) {
+	defer statejson.CatchPanic(&err)
 	variable.Set(s.value)
 	s.value = variable
 	s.committed.findOutdatedFields()
-	s.objects = &objectSet{Owner: owner, isMap: variable.Kind() == reflect.Map, byMemory: map[memory]*object{}, callBegan: conflictClock.Load()}
-	return s.settle(s.committed, afterDecoding)
+	s.objects = guesses.NewObjectSet(owner, variable)
+	return s.settle(s.committed, guesses.AfterDecoding)
 }
 
 // settle makes the instance's variable behave as if it was loaded from a snapshot, which must have the same content.
-func (s *State) settle(to *snapshot, when occasion) error {
-	if err := s.objects.settle(s.value, to.value, when); err != nil {
+func (s *State) settle(to *snapshot, when guesses.Occasion) error {
+	if err := s.objects.Settle(s.value, to.value, when); err != nil {
 		return err
 	}
-	to.references = shallowCopy(s.value)
+	to.references = statejson.ShallowCopy(s.value)
 	return nil
 }
 
 // Fields returns the stored fields after the latest method that has returned. The caller must not change them.
-func (s *State) Fields() Fields { return s.shared.Load().stored }
+func (s *State) Fields() statejson.Fields { return s.shared.Load().stored }
 
 // Copy returns a new value with the state after the latest method that has returned.
 func (s *State) Copy() (reflect.Value, error) {
-	return Decode(s.stateType, s.shared.Load().visibleFields())
+	return statejson.Decode(s.stateType, s.shared.Load().visibleFields())
 }
 
 // ContentOf returns the fields and lists of a version for a shared call, unless it is neither the committed nor the pending one.
 // The caller must not change them.
-func (s *State) ContentOf(version string) (_ Fields, _ Lists, isKnown bool) {
+func (s *State) ContentOf(version string) (_ statejson.Fields, _ Lists, isKnown bool) {
 	for _, known := range []*snapshot{s.shared.Load(), s.sharedCommitted.Load()} {
 		if known.version == version {
 			s.warnOfVaryingDefaults(known)
@@ -234,7 +212,7 @@ func (s *State) CanReturnTo(version string) bool {
 
 // Destroy sets the state to its defaults, and makes the next commit remove all stored data first.
 func (s *State) Destroy() (err error) {
-	defer catchPanic(&err)
+	defer statejson.CatchPanic(&err)
 	value, cleared, err := readSnapshot(s.stateType, "", nil)
 	if err == nil {
 		s.value.Set(value)
@@ -244,18 +222,18 @@ func (s *State) Destroy() (err error) {
 }
 
 // BeginCall must be called before a method runs. It must be followed by EndCall or RollBack.
-func (s *State) BeginCall() { setInCall(s.objects.watched, true) }
+func (s *State) BeginCall() { s.objects.SetInCall(true) }
 
 // EndCall returns the commit for a method that has returned, without timers and lists. After an error, the caller must roll back.
 func (s *State) EndCall() (_ *limpetv1.Commit, err error) {
-	defer catchPanic(&err)
+	defer statejson.CatchPanic(&err)
 	commit := &limpetv1.Commit{BaseVersion: s.committed.version, Destroy: s.cleared != nil}
 	base := s.committed
 	if s.cleared != nil {
 		base = s.cleared
 	}
-	if len(base.varying) == 0 && isEqual(s.value, base.value) {
-		if err := s.settle(base, afterCall); err != nil {
+	if len(base.varying) == 0 && statejson.IsEqual(s.value, base.value) {
+		if err := s.settle(base, guesses.AfterCall); err != nil {
 			return nil, err
 		}
 		s.pending = s.cleared
@@ -269,7 +247,7 @@ func (s *State) EndCall() (_ *limpetv1.Commit, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := s.settle(next, afterCall); err != nil {
+	if err := s.settle(next, guesses.AfterCall); err != nil {
 		return nil, err
 	}
 	commit.Changes = changes
@@ -281,8 +259,8 @@ func (s *State) EndCall() (_ *limpetv1.Commit, err error) {
 }
 
 // nextSnapshot returns a snapshot of the instance's variable, and its changes since base. They include the outdated fields.
-func (s *State) nextSnapshot(base *snapshot, outdated Fields) (*snapshot, []*limpetv1.FieldChange, error) {
-	next := &snapshot{version: rand.Text(), stored: Fields{}, lists: base.lists, value: shallowCopy(base.value)}
+func (s *State) nextSnapshot(base *snapshot, outdated statejson.Fields) (*snapshot, []*limpetv1.FieldChange, error) {
+	next := &snapshot{version: rand.Text(), stored: statejson.Fields{}, lists: base.lists, value: statejson.ShallowCopy(base.value)}
 	maps.Copy(next.stored, base.stored)
 	changes, err := s.findChanges(base, next, outdated)
 	if err != nil {
@@ -300,24 +278,24 @@ func (s *State) nextSnapshot(base *snapshot, outdated Fields) (*snapshot, []*lim
 // findChanges returns the changes since base, and makes them in next.value. Fields that aren't stored yet count as changed, so
 // that readers without the class see their defaults.
 // It returns an error unless the changes can be stored exactly.
-func (s *State) findChanges(base, next *snapshot, outdated Fields) (changes []*limpetv1.FieldChange, _ error) {
+func (s *State) findChanges(base, next *snapshot, outdated statejson.Fields) (changes []*limpetv1.FieldChange, _ error) {
 	isMap := s.value.Kind() == reflect.Map
 	if isMap {
 		next.value.Set(reflect.MakeMap(s.stateType))
 	}
 	// unchecked shares the fields that are known to be exact with next, so that the final comparison skips their content.
-	unchecked := shallowCopy(s.value)
-	copyObject(unchecked)
-	current := withCurrentNames(s.stateType, base.stored)
-	for _, name := range memberNames(s.value) {
-		value, old, stored := member(s.value, name), member(base.value, name), current[name]
+	unchecked := statejson.ShallowCopy(s.value)
+	statejson.CopyObject(unchecked)
+	current := statejson.WithCurrentNames(s.stateType, base.stored)
+	for _, name := range statejson.MemberNames(s.value) {
+		value, old, stored := statejson.Member(s.value, name), statejson.Member(base.value, name), current[name]
 		if seen := outdated[name]; seen != "" {
-			stored = merger{isOutdated: true}.merge(value.Type(), stored, seen, seen)
+			stored = guesses.UpdateShape(value.Type(), stored, seen)
 		}
 		isKnown := stored != "" && stored == base.stored[name] && !base.varying[name]
-		if isKnown && isEqual(value, old) {
-			setMember(next.value, name, old)
-			setMember(unchecked, name, old)
+		if isKnown && statejson.IsEqual(value, old) {
+			statejson.SetMember(next.value, name, old)
+			statejson.SetMember(unchecked, name, old)
 			continue
 		}
 		if name == "" || input.Text("name", name, limpetv1.MaxStoredNameBytes) != nil {
@@ -329,21 +307,21 @@ func (s *State) findChanges(base, next *snapshot, outdated Fields) (changes []*l
 			change.Value, read = encodeNewItems(value, old)
 		}
 		if read.IsValid() {
-			setMember(unchecked, name, read)
+			statejson.SetMember(unchecked, name, read)
 		} else {
-			var p *problem
+			var p *statejson.Problem
 			change.Operation = limpetv1.FieldChange_SET
 			if change.Value, read, p = s.encodeField(base, name, stored); p != nil {
-				return nil, p.in(name)
+				return nil, p.In(name)
 			}
 		}
-		setMember(next.value, name, read)
+		statejson.SetMember(next.value, name, read)
 		changes = append(changes, change)
 	}
 	var removed []string
 	for name := range base.stored {
 		isRenamed := current[name] == ""
-		isDeleted := isMap && !member(s.value, name).IsValid()
+		isDeleted := isMap && !statejson.Member(s.value, name).IsValid()
 		if isRenamed || isDeleted {
 			removed = append(removed, name)
 		}
@@ -352,7 +330,7 @@ func (s *State) findChanges(base, next *snapshot, outdated Fields) (changes []*l
 	for _, name := range removed {
 		changes = append(changes, &limpetv1.FieldChange{Name: name, Operation: limpetv1.FieldChange_REMOVE})
 	}
-	return changes, checkExact(unchecked, next.value)
+	return changes, statejson.CheckExact(unchecked, next.value)
 }
 
 // encodeNewItems returns the items that the list value has after all items of old, and the whole list as other workers would
@@ -361,82 +339,33 @@ func encodeNewItems(value, old reflect.Value) (text string, read reflect.Value) 
 	if value.Kind() == reflect.Interface {
 		value, old = value.Elem(), old.Elem()
 	}
-	if value.Kind() != reflect.Slice || old.Kind() != reflect.Slice || value.Type() != old.Type() || !infoOf(value.Type()).isList ||
-		value.Len() <= old.Len() || !isEqual(value.Slice(0, old.Len()), old) {
+	if value.Kind() != reflect.Slice || old.Kind() != reflect.Slice || value.Type() != old.Type() || !statejson.InfoOf(value.Type()).IsList ||
+		value.Len() <= old.Len() || !statejson.IsEqual(value.Slice(0, old.Len()), old) {
 		return "", read
 	}
 	added := value.Slice(old.Len(), value.Len())
-	encoded, p := encode(nil, added, 0)
+	encoded, p := statejson.AppendJSON(nil, added, 0)
 	text, items := string(encoded), reflect.New(value.Type()).Elem()
-	if p != nil || decode(text, items) != nil || !isEqual(added, items) {
+	if p != nil || statejson.DecodeInto(text, items) != nil || !statejson.IsEqual(added, items) {
 		return "", read
 	}
 	return text, reflect.AppendSlice(old.Slice3(0, old.Len(), old.Len()), items) // a claim may refer to the spare capacity of old
 }
 
 // encodeField returns the new JSON of a top-level field, and the value that other workers would read from it.
-func (s *State) encodeField(base *snapshot, name, stored string) (text string, read reflect.Value, p *problem) {
-	if text, p = encodeMember(s.value, name); p != nil {
+func (s *State) encodeField(base *snapshot, name, stored string) (text string, read reflect.Value, p *statejson.Problem) {
+	if text, p = statejson.EncodeMember(s.value, name); p != nil {
 		return "", read, p
 	}
 	if strings.Contains(stored, "{") {
-		if seen, p := encodeMember(base.value, name); p == nil && seen != stored {
+		if seen, p := statejson.EncodeMember(base.value, name); p == nil && seen != stored {
 			// With the members of an old shape, a type's own UnmarshalJSON may read another value.
-			merged := merger{}.merge(partType(s.stateType, name), stored, seen, text)
-			if read, p := decodeMember(s.stateType, name, merged); p == nil && isEqual(member(s.value, name), read) {
+			merged := guesses.KeepUnknownMembers(statejson.PartType(s.stateType, name), stored, seen, text)
+			if read, p := statejson.DecodeMember(s.stateType, name, merged); p == nil && statejson.IsEqual(statejson.Member(s.value, name), read) {
 				return merged, read, nil
 			}
 		}
 	}
-	read, p = decodeMember(s.stateType, name, text)
+	read, p = statejson.DecodeMember(s.stateType, name, text)
 	return text, read, p
-}
-
-// memberNames returns the names of the top-level fields of a state.
-func memberNames(state reflect.Value) (names []string) {
-	if state.Kind() == reflect.Map {
-		for key := range state.Seq() {
-			names = append(names, key.String())
-		}
-		slices.Sort(names)
-		return names
-	}
-	return infoOf(state.Type()).names
-}
-
-// member returns a top-level field of a state. The result is invalid if a map lacks the name.
-func member(state reflect.Value, name string) reflect.Value {
-	if state.Kind() == reflect.Map {
-		return state.MapIndex(reflect.ValueOf(name).Convert(state.Type().Key()))
-	}
-	return state.FieldByIndex(infoOf(state.Type()).byName[name].index)
-}
-
-func setMember(state reflect.Value, name string, value reflect.Value) {
-	if state.Kind() != reflect.Map {
-		member(state, name).Set(value)
-		return
-	}
-	state.SetMapIndex(reflect.ValueOf(name).Convert(state.Type().Key()), value)
-}
-
-func shallowCopy(v reflect.Value) reflect.Value {
-	out := reflect.New(v.Type()).Elem()
-	out.Set(v)
-	return out
-}
-
-func deepCopy(state reflect.Value) (reflect.Value, error) {
-	fields, err := Encode(state)
-	if err != nil {
-		return reflect.Value{}, err
-	}
-	return Decode(state.Type(), fields)
-}
-
-// catchPanic turns a panic of the user's SetDefaults, MarshalJSON or UnmarshalJSON into an error.
-func catchPanic(err *error) {
-	if p := recover(); p != nil {
-		*err = fmt.Errorf("panic in a method of the state: %v", p)
-	}
 }

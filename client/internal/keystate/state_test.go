@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/client/internal/keystate"
+	"github.com/limpet-dev/limpet/client/internal/keystate/guesses"
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 )
 
 type line struct {
@@ -75,21 +77,21 @@ type key[S any] struct {
 
 	tb                testing.TB
 	value             S
-	fields            keystate.Fields
+	fields            statejson.Fields
 	warnings          []string
 	name              string
 	mayKeepReferences bool
 	hasMapField       bool
 }
 
-func load[S any](tb testing.TB, fields keystate.Fields) *key[S] {
+func load[S any](tb testing.TB, fields statejson.Fields) *key[S] {
 	tb.Helper()
 	return loadFor[S](tb, fields, true)
 }
 
-func loadFor[S any](tb testing.TB, fields keystate.Fields, mayKeepReferences bool) *key[S] {
+func loadFor[S any](tb testing.TB, fields statejson.Fields, mayKeepReferences bool) *key[S] {
 	tb.Helper()
-	k := &key[S]{tb: tb, name: rand.Text(), fields: keystate.Fields{}, mayKeepReferences: mayKeepReferences}
+	k := &key[S]{tb: tb, name: rand.Text(), fields: statejson.Fields{}, mayKeepReferences: mayKeepReferences}
 	maps.Copy(k.fields, fields)
 	k.reload()
 	return k
@@ -102,7 +104,7 @@ func (k *key[S]) reload() {
 	if k.State, err = keystate.Load(reflect.TypeFor[S](), "v1", maps.Clone(k.fields), nil); err != nil {
 		k.tb.Fatal(err)
 	}
-	owner := keystate.Owner{Name: k.name, MayKeepReferences: k.mayKeepReferences, Warn: func(_, text string) { k.warnings = append(k.warnings, text) }}
+	owner := guesses.Owner{Name: k.name, MayKeepReferences: k.mayKeepReferences, Warn: func(_, text string) { k.warnings = append(k.warnings, text) }}
 	owner.HasFieldOfType = func(reflect.Type) bool { return k.hasMapField }
 	if err := k.MoveTo(reflect.ValueOf(&k.value).Elem(), owner); err != nil {
 		k.tb.Fatal(err)
@@ -152,7 +154,7 @@ func TestValueThatWouldChangeIsRefusedWithItsPath(t *testing.T) {
 		{"reason", func(m *memory) { m.Reason = errors.ErrUnsupported }},
 		{"chain.Next.Next", func(m *memory) { m.Chain = &node{}; m.Chain.Next = m.Chain }},
 	} {
-		k := load[memory](t, keystate.Fields{"lines": `[{"text":"a"}]`})
+		k := load[memory](t, statejson.Fields{"lines": `[{"text":"a"}]`})
 		c.change(&k.value)
 		_, err := k.EndCall()
 		if err == nil || !strings.HasPrefix(err.Error(), "state."+c.path+" ") && !strings.HasPrefix(err.Error(), "state."+c.path+".Next") {
@@ -189,7 +191,7 @@ func TestExactValuesReturn(t *testing.T) {
 
 func TestBytesOfOtherLanguagesAreRead(t *testing.T) {
 	for _, text := range []string{`"abcd"`, `{"$limpet.bytes":"YWJjZA=="}`, `{"$limpet.bytes":true,"data":[97,98,99,100]}`} {
-		if got := load[memory](t, keystate.Fields{"data": text}).value.Data; string(got) != "abcd" {
+		if got := load[memory](t, statejson.Fields{"data": text}).value.Data; string(got) != "abcd" {
 			t.Errorf("%s is read as %q", text, got)
 		}
 	}
@@ -214,14 +216,14 @@ func TestUnfitStateIsRefusedWithItsPath(t *testing.T) {
 		{"data", `{"a":1}`, "data"},
 		{"data", `"\ud800"`, "data"},
 	} {
-		if _, err := keystate.Load(reflect.TypeFor[memory](), "v1", keystate.Fields{c.name: c.text}, nil); err == nil || !strings.HasPrefix(err.Error(), "state."+c.path+" ") {
+		if _, err := keystate.Load(reflect.TypeFor[memory](), "v1", statejson.Fields{c.name: c.text}, nil); err == nil || !strings.HasPrefix(err.Error(), "state."+c.path+" ") {
 			t.Errorf("%s is %s: got the error %v", c.name, c.text, err)
 		}
 	}
 }
 
 func TestMissingFieldsGetTheirDefaults(t *testing.T) {
-	k := load[memory](t, keystate.Fields{"more": `[{"tags":[]},{"volume":0}]`, "Ratio": `"unfit"`})
+	k := load[memory](t, statejson.Fields{"more": `[{"tags":[]},{"volume":0}]`, "Ratio": `"unfit"`})
 	if got := fmt.Sprint(k.value.Options, k.value.More, k.value.Ratio); got != "{5 [new]} [{5 []} {0 [new]}] 0" {
 		t.Errorf("got %s", got)
 	}
@@ -248,7 +250,7 @@ func TestCommitHasOnlyTheChangesAndKeepsUnknownMembers(t *testing.T) {
 			s.Lines = append(s.Lines, line{Text: "c"})
 		},
 	} {
-		k := load[thread](t, keystate.Fields{"lines": `[{"text":"a","new":1},{"text":"b","new":2}]`, "title": `{"text":"t","new":3}`, "unknown": "1"})
+		k := load[thread](t, statejson.Fields{"lines": `[{"text":"a","new":1},{"text":"b","new":2}]`, "title": `{"text":"t","new":3}`, "unknown": "1"})
 		change(&k.value)
 		if got := k.commit(); got != want {
 			t.Errorf("got %s, want %s", got, want)
@@ -257,7 +259,7 @@ func TestCommitHasOnlyTheChangesAndKeepsUnknownMembers(t *testing.T) {
 }
 
 func TestChangesOfAMap(t *testing.T) {
-	k := load[map[string]any](t, keystate.Fields{"gone": "1", "flag": "1", "numbers": "[1]", "empty": "[]", "same": "null"})
+	k := load[map[string]any](t, statejson.Fields{"gone": "1", "flag": "1", "numbers": "[1]", "empty": "[]", "same": "null"})
 	delete(k.value, "gone")
 	maps.Copy(k.value, map[string]any{"flag": true, "numbers": []any{1.0, 23.0}, "empty": []any{"a"}, "new": nil})
 	if got := k.commit(); got != `SET empty ["a"]; SET flag true; SET new null; APPEND numbers [23]; REMOVE gone` {
@@ -286,7 +288,7 @@ func TestDefaultThatDiffersEachTimeIsStoredByTheFirstCall(t *testing.T) {
 }
 
 func TestRollBackKeepsMapsAndPointersOfTheInstance(t *testing.T) {
-	k := load[memory](t, keystate.Fields{"counts": `{"1":1}`, "last": `{"text":"a"}`, "lines": `[{"text":"a"}]`})
+	k := load[memory](t, statejson.Fields{"counts": `{"1":1}`, "last": `{"text":"a"}`, "lines": `[{"text":"a"}]`})
 	counts, last, foreign := k.value.Counts, k.value.Last, map[int]int{7: 7}
 	counts[2], last.Text, k.value.Counts, k.value.Lines = 2, "x", foreign, append(k.value.Lines, line{Text: "x"})
 	if commit, err := k.EndCall(); err != nil || k.CanReturnTo(commit.GetVersion()) || !k.CanReturnTo("v1") || k.Adopt("v1") || k.RollBack() != nil {
@@ -316,7 +318,7 @@ func TestRollBackUndoesTheReplacementOfAnEmptyMap(t *testing.T) {
 }
 
 func TestNilFieldsAreEmptyInTheNextCall(t *testing.T) {
-	k := load[memory](t, keystate.Fields{"counts": `{"1":1}`})
+	k := load[memory](t, statejson.Fields{"counts": `{"1":1}`})
 	for range 2 { // the second call changes nothing
 		k.value = memory{}
 		k.commit()
@@ -324,7 +326,7 @@ func TestNilFieldsAreEmptyInTheNextCall(t *testing.T) {
 			t.Errorf("got the state %#v", v)
 		}
 	}
-	m := load[map[string]int](t, keystate.Fields{"a": "1"})
+	m := load[map[string]int](t, statejson.Fields{"a": "1"})
 	m.value = nil
 	if got := m.commit(); got != "REMOVE a" || m.value == nil {
 		t.Errorf("got the changes %q and the state %#v", got, m.value)
@@ -358,7 +360,7 @@ func TestUnfitTypesAreRefused(t *testing.T) {
 // BenchmarkCallWithManyObjects is like BenchmarkCall, for 500 kB of small items that have a slice each.
 func BenchmarkCallWithManyObjects(b *testing.B) {
 	type many struct{ Items []*options }
-	fields, _ := keystate.Encode(reflect.ValueOf(many{slices.Repeat([]*options{{Tags: []string{strings.Repeat("x", 26)}}}, 10_000)}))
+	fields, _ := statejson.Encode(reflect.ValueOf(many{slices.Repeat([]*options{{Tags: []string{strings.Repeat("x", 26)}}}, 10_000)}))
 	k := load[many](b, fields)
 	b.ReportAllocs()
 	for b.Loop() {
@@ -375,7 +377,7 @@ func BenchmarkCall(b *testing.B) {
 	item := line{Text: strings.Repeat("x", 1000)}
 	for _, items := range []int{1, 500} {
 		b.Run(fmt.Sprint(items, "kB"), func(b *testing.B) {
-			fields, _ := keystate.Encode(reflect.ValueOf(thread{Lines: slices.Repeat([]line{item}, items)}))
+			fields, _ := statejson.Encode(reflect.ValueOf(thread{Lines: slices.Repeat([]line{item}, items)}))
 			var k *key[thread]
 			b.ReportAllocs()
 			for i := range b.N {

@@ -1,4 +1,4 @@
-package keystate
+package guesses
 
 import (
 	"errors"
@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"unsafe"
+
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 )
 
 // An object is a map, the array of a slice, or the target of a pointer. After a load, each object is in one place of one key's
@@ -19,7 +21,8 @@ import (
 // sharingAdvice ends the messages about an object that two keys use.
 const sharingAdvice = "assign a new value or a deep copy instead of a shared one, such as a package variable"
 
-var errForeignChange = errors.New("a map, slice or pointer that a method has put into the state has changed, and other code may use it; " + sharingAdvice)
+// ErrForeignChange means that a state can't be restored without writing to an object that other code may use.
+var ErrForeignChange = errors.New("a map, slice or pointer that a method has put into the state has changed, and other code may use it; " + sharingAdvice)
 
 // Owner describes the instance that uses a state.
 type Owner struct {
@@ -87,7 +90,7 @@ func (o *original) hasChanged() bool {
 	case o == nil:
 		return false
 	case o.content.IsValid():
-		return !isEqual(o.value, o.content)
+		return !statejson.IsEqual(o.value, o.content)
 	}
 	return hashEntries(o.value) != o.entries
 }
@@ -95,13 +98,13 @@ func (o *original) hasChanged() bool {
 // hashEntries returns a hash of a map, without the content of the objects in it.
 func hashEntries(v reflect.Value) (hash uint64) {
 	for key, value := range v.Seq2() {
-		hash += hashShallow(hashShallow(0, shallowCopy(key)), shallowCopy(value))
+		hash += hashShallow(hashShallow(0, statejson.ShallowCopy(key)), statejson.ShallowCopy(value))
 	}
 	return hash
 }
 
-// objectSet contains the objects of one state.
-type objectSet struct {
+// ObjectSet contains the objects of one state.
+type ObjectSet struct {
 	Owner
 
 	// isMap is true if the state is a map, whose top-level fields can have any names.
@@ -120,23 +123,35 @@ type objectSet struct {
 	callBegan int64
 }
 
+// NewObjectSet returns the set for a state that has just been decoded. Settle must follow.
+func NewObjectSet(owner Owner, state reflect.Value) *ObjectSet {
+	return &ObjectSet{Owner: owner, isMap: state.Kind() == reflect.Map, byMemory: map[memory]*object{}, callBegan: conflictClock.Load()}
+}
+
+// ForgetConflicts makes the next call ignore the conflicts with other keys that have happened so far.
+func (set *ObjectSet) ForgetConflicts() { set.callBegan = conflictClock.Load() }
+
+// SetInCall tells other keys whether a change of the objects can come from a running call. Settle ends the call too.
+func (set *ObjectSet) SetInCall(isInCall bool) { setInCall(set.watched, isInCall) }
+
 var useBuffers = sync.Pool{New: func() any { return new([]use) }} //nolint:gochecknoglobals // a cache
 
-// occasion is the event after which a state is settled.
-type occasion int
+// Occasion is the event after which a state is settled.
+type Occasion int
 
 const (
-	afterCall occasion = iota
-	// afterFailure keeps the records of removed objects, because the rollback brings these objects back.
-	afterFailure
-	// afterDecoding means that unknown objects without a claim come from this package.
-	afterDecoding
+	// AfterCall means that a method has returned.
+	AfterCall Occasion = iota
+	// AfterFailure keeps the records of removed objects, because the rollback brings these objects back.
+	AfterFailure
+	// AfterDecoding means that unknown objects without a claim come from package statejson.
+	AfterDecoding
 )
 
-// settle makes a state behave like read, the equal value that a load would return. It returns an error if the state may
+// Settle makes a state behave like read, the equal value that a load would return. It returns an error if the state may
 // contain another key's changes.
-func (set *objectSet) settle(state, read reflect.Value, when occasion) error {
-	if infoOf(state.Type()).isFlat {
+func (set *ObjectSet) Settle(state, read reflect.Value, when Occasion) error {
+	if statejson.InfoOf(state.Type()).IsFlat {
 		return nil
 	}
 	buffer := useBuffers.Get().(*[]use) //nolint:forcetypeassert // the pool has no other values
@@ -148,13 +163,13 @@ func (set *objectSet) settle(state, read reflect.Value, when occasion) error {
 	var separations map[uint64]uint64
 	for {
 		clear(*buffer)
-		w := &walk{objectSet: set, when: when, separations: separations, known: (*buffer)[:0]}
+		w := &walk{ObjectSet: set, when: when, separations: separations, known: (*buffer)[:0]}
 		w.run(state, read)
 		set.mayOverlap, *buffer = true, w.known
 		if w.conflict != nil {
 			return w.conflict
 		}
-		if when == afterFailure {
+		if when == AfterFailure {
 			return nil
 		}
 		set.forgetRemovedObjects(w.formerOrder)
@@ -165,7 +180,6 @@ func (set *objectSet) settle(state, read reflect.Value, when occasion) error {
 	}
 }
 
-// setInCall tells other keys whether a change of these objects can come from a running call.
 func setInCall(objects []*object, isInCall bool) {
 	for _, o := range objects {
 		if o.claim != nil {
@@ -174,7 +188,7 @@ func setInCall(objects []*object, isInCall bool) {
 	}
 }
 
-func (set *objectSet) forgetRemovedObjects(formerOrder []*object) {
+func (set *ObjectSet) forgetRemovedObjects(formerOrder []*object) {
 	for i := 0; i < len(formerOrder) && len(set.byMemory) > len(set.order); i++ {
 		if o := formerOrder[i]; o.lastWalk != set.walks {
 			delete(set.byMemory, o.memory)
@@ -185,18 +199,19 @@ func (set *objectSet) forgetRemovedObjects(formerOrder []*object) {
 	}
 }
 
-// hasSharedObject reports whether another key has taken one of the objects since the last walk.
-func (set *objectSet) hasSharedObject() bool {
+// HasSharedObject reports whether another key has taken one of the objects since the last walk.
+func (set *ObjectSet) HasSharedObject() bool {
 	return slices.ContainsFunc(set.watched, func(o *object) bool { return o.claim != nil && o.claim.isShared.Load() })
 }
 
-func (set *objectSet) hasChangedOriginal() bool {
+// HasChangedOriginal reports whether an object has changed of which the state has got a copy.
+func (set *ObjectSet) HasChangedOriginal() bool {
 	return slices.ContainsFunc(set.watched, func(o *object) bool { return o.original.hasChanged() })
 }
 
-// permitRollback reports whether a rollback may write into an object. A running call of another key fails if it has taken the
+// PermitRollback reports whether a rollback may write into an object. A running call of another key fails if it has taken the
 // object.
-func (set *objectSet) permitRollback(v reflect.Value) bool {
+func (set *ObjectSet) PermitRollback(v reflect.Value) bool {
 	c := findClaim(v)
 	if c == nil {
 		return true
@@ -208,4 +223,5 @@ func (set *objectSet) permitRollback(v reflect.Value) bool {
 	return true
 }
 
-func isUnclaimed(v reflect.Value) bool { return findClaim(v) == nil }
+// IsUnclaimed reports whether no method has put an object into a state.
+func IsUnclaimed(v reflect.Value) bool { return findClaim(v) == nil }

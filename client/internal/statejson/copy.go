@@ -1,4 +1,4 @@
-package keystate
+package statejson
 
 import (
 	"fmt"
@@ -6,13 +6,13 @@ import (
 	"strings"
 )
 
-// copyObject makes the variable v refer to a shallow copy of its object.
-func copyObject(v reflect.Value) {
+// CopyObject makes the variable v refer to a shallow copy of its object.
+func CopyObject(v reflect.Value) {
 	switch t := v.Type(); v.Kind() {
 	case reflect.Slice:
 		v.Set(reflect.AppendSlice(reflect.MakeSlice(t, 0, v.Len()), v))
 	case reflect.Pointer:
-		v.Set(shallowCopy(v.Elem()).Addr())
+		v.Set(ShallowCopy(v.Elem()).Addr())
 	case reflect.Map:
 		copied := reflect.MakeMapWithSize(t, v.Len())
 		for key, value := range v.Seq2() {
@@ -28,28 +28,28 @@ func copyObjects(v reflect.Value, followsPointers bool, depth int) {
 		panic(fmt.Sprintf("a %v contains itself", v.Type()))
 	}
 	copyOf := func(value reflect.Value) reflect.Value {
-		variable := shallowCopy(value)
+		variable := ShallowCopy(value)
 		copyObjects(variable, followsPointers, depth+1)
 		return variable
 	}
-	switch info, kind := infoOf(v.Type()), v.Kind(); {
-	case info.isFlat:
+	switch info, kind := InfoOf(v.Type()), v.Kind(); {
+	case info.IsFlat:
 	case kind == reflect.Struct:
-		for _, f := range info.deepFields {
-			copyObjects(v.FieldByIndex(f.index), followsPointers, depth+1)
+		for _, f := range info.DeepFields {
+			copyObjects(v.FieldByIndex(f.Index), followsPointers, depth+1)
 		}
 	case v.IsZero():
 	case kind == reflect.Interface:
 		v.Set(copyOf(v.Elem()))
-	case kind == reflect.Pointer && followsPointers && !infoOf(v.Type().Elem()).hasHiddenData:
+	case kind == reflect.Pointer && followsPointers && !InfoOf(v.Type().Elem()).hasHiddenData:
 		v.Set(copyOf(v.Elem()).Addr())
 	case kind == reflect.Map:
-		copyObject(v)
+		CopyObject(v)
 		for key, value := range v.Seq2() {
 			v.SetMapIndex(key, copyOf(value))
 		}
 	case kind == reflect.Slice || kind == reflect.Array:
-		if copyObject(v); infoOf(v.Type().Elem()).isFlat {
+		if CopyObject(v); InfoOf(v.Type().Elem()).IsFlat {
 			return
 		}
 		for i := range v.Len() {
@@ -58,25 +58,25 @@ func copyObjects(v reflect.Value, followsPointers bool, depth int) {
 	}
 }
 
-// cloneStrings gives the variable v, which decode has filled, its own strings. It copies the objects that contain them.
-func cloneStrings(v reflect.Value) {
+// CloneStrings gives the variable v, which decode has filled, its own strings. It copies the objects that contain them.
+func CloneStrings(v reflect.Value) {
 	cloneOf := func(value reflect.Value) reflect.Value {
-		variable := shallowCopy(value)
-		cloneStrings(variable)
+		variable := ShallowCopy(value)
+		CloneStrings(variable)
 		return variable
 	}
 	switch kind := v.Kind(); {
 	case kind == reflect.String:
 		v.SetString(strings.Clone(v.String()))
-	case isScalar(kind), v.IsZero():
-	case infoOf(v.Type()).hasOwnJSON, kind == reflect.Slice && hasBytes(v, v): // these share no memory with their JSON
+	case IsScalar(kind), v.IsZero():
+	case InfoOf(v.Type()).HasOwnJSON, kind == reflect.Slice && HasBytes(v, v): // these share no memory with their JSON
 	case kind == reflect.Struct:
-		for _, f := range infoOf(v.Type()).fields {
-			cloneStrings(v.FieldByIndex(f.index))
+		for _, f := range InfoOf(v.Type()).Fields {
+			CloneStrings(v.FieldByIndex(f.Index))
 		}
 	case kind == reflect.Interface:
 		v.Set(cloneOf(v.Elem()))
-	case kind == reflect.Pointer && !infoOf(v.Type().Elem()).hasOwnJSON:
+	case kind == reflect.Pointer && !InfoOf(v.Type().Elem()).HasOwnJSON:
 		v.Set(cloneOf(v.Elem()).Addr())
 	case kind == reflect.Map:
 		cloned := reflect.MakeMapWithSize(v.Type(), v.Len())
@@ -85,9 +85,25 @@ func cloneStrings(v reflect.Value) {
 		}
 		v.Set(cloned)
 	case kind == reflect.Slice || kind == reflect.Array:
-		copyObject(v)
+		CopyObject(v)
 		for i := range v.Len() {
-			cloneStrings(v.Index(i))
+			CloneStrings(v.Index(i))
 		}
 	}
+}
+
+// ShallowCopy returns a new variable with the value of v.
+func ShallowCopy(v reflect.Value) reflect.Value {
+	out := reflect.New(v.Type()).Elem()
+	out.Set(v)
+	return out
+}
+
+// DeepCopy returns the state that other workers would read from the JSON of a state.
+func DeepCopy(state reflect.Value) (reflect.Value, error) {
+	fields, err := Encode(state)
+	if err != nil {
+		return reflect.Value{}, err
+	}
+	return Decode(state.Type(), fields)
 }

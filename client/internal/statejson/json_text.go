@@ -1,4 +1,4 @@
-package keystate
+package statejson
 
 import (
 	"encoding/json"
@@ -11,7 +11,8 @@ import (
 
 // The functions in this file need valid JSON without white space. Their results share the memory of the text.
 
-func membersOf(object string) Fields {
+// MembersOf returns the members of a JSON object.
+func MembersOf(object string) Fields {
 	members := Fields{}
 	for pair := range slices.Chunk(jsontext.Split(object), 2) {
 		members[unquote(pair[0])] = pair[1]
@@ -27,7 +28,8 @@ func unquote(text string) (plain string) {
 	return plain
 }
 
-func objectOf(members Fields) string {
+// ObjectOf reverses MembersOf, and sorts the members by name.
+func ObjectOf(members Fields) string {
 	out := []byte("{")
 	for i, name := range slices.Sorted(maps.Keys(members)) {
 		out = append(appendName(out, i, name), members[name]...)

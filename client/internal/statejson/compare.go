@@ -1,4 +1,4 @@
-package keystate
+package statejson
 
 import (
 	"bytes"
@@ -13,7 +13,7 @@ import (
 
 // difference is the first place at which two values differ. Its problem has only the path.
 type difference struct {
-	problem
+	Problem
 
 	a, b reflect.Value
 	// isOmitted is true inside a field that is unexported or has the tag `json:"-"`.
@@ -21,14 +21,23 @@ type difference struct {
 }
 
 func (d *difference) at(part any) *difference {
-	_ = d.in(part) // it returns d
+	_ = d.In(part) // it returns d
 	return d
 }
 
-func isEqual(a, b reflect.Value) bool { return findDifference(a, b, 0) == nil }
+// PathOfDifference returns the path of the first place at which two values differ, or "".
+func PathOfDifference(a, b reflect.Value) string {
+	if d := findDifference(a, b, 0); d != nil {
+		return d.PathText()
+	}
+	return ""
+}
 
-// checkExact returns an error unless a state equals the value that other workers would read.
-func checkExact(state, read reflect.Value) error {
+// IsEqual reports whether two values are equal by the rules of findDifference.
+func IsEqual(a, b reflect.Value) bool { return findDifference(a, b, 0) == nil }
+
+// CheckExact returns an error unless a state equals the value that other workers would read.
+func CheckExact(state, read reflect.Value) error {
 	d := findDifference(state, read, 0)
 	if d == nil {
 		return nil
@@ -40,7 +49,7 @@ func checkExact(state, read reflect.Value) error {
 	if d.isOmitted {
 		d.text = `would be lost, because the field is unexported or has the tag json:"-"; keep such data in the instance instead`
 	}
-	return &d.problem
+	return &d.Problem
 }
 
 // startOfExcerpt returns a position shortly before the first difference of two strings. It returns 0 for other values.
@@ -101,9 +110,9 @@ func findDifferenceInType(a, b reflect.Value, depth int) *difference {
 		isSame = true
 	case kind == reflect.Pointer || kind == reflect.Interface:
 		return findDifference(a.Elem(), b.Elem(), depth+1)
-	case kind == reflect.Slice && hasBytes(a, b):
+	case kind == reflect.Slice && HasBytes(a, b):
 		isSame = bytes.Equal(a.Bytes(), b.Bytes())
-		if !isSame && infoOf(a.Type()).hasOwnJSON {
+		if !isSame && InfoOf(a.Type()).HasOwnJSON {
 			isSame = hasSameJSON(a, b)
 		}
 	case kind == reflect.Slice || kind == reflect.Array || kind == reflect.Map:
@@ -121,8 +130,8 @@ func findDifferenceInType(a, b reflect.Value, depth int) *difference {
 	return &difference{a: a, b: b}
 }
 
-// hasBytes reports whether one of two slices of the same type contains bytes. That is faster than a look at the type.
-func hasBytes(a, b reflect.Value) bool {
+// HasBytes reports whether one of two slices of the same type contains bytes. That is faster than a look at the type.
+func HasBytes(a, b reflect.Value) bool {
 	if a.Len() == 0 {
 		a = b
 	}
@@ -170,7 +179,7 @@ func findDifferenceInStruct(a, b reflect.Value, depth int) *difference {
 			continue
 		}
 		f := t.Field(i)
-		if !f.IsExported() && infoOf(t).hasOwnJSON && a.CanInterface() {
+		if !f.IsExported() && InfoOf(t).HasOwnJSON && a.CanInterface() {
 			if hasSameJSON(a, b) {
 				continue
 			}
@@ -181,7 +190,7 @@ func findDifferenceInStruct(a, b reflect.Value, depth int) *difference {
 			return d
 		}
 		if !f.IsExported() || f.Tag.Get("json") == "-" {
-			return &difference{problem: problem{reversedPath: []string{f.Name}}, isOmitted: true}
+			return &difference{Problem: Problem{reversedPath: []string{f.Name}}, isOmitted: true}
 		}
 		return d.at(cmp.Or(name, f.Name))
 	}
@@ -192,7 +201,7 @@ func hasSameJSON(a, b reflect.Value) bool {
 	if !a.CanInterface() {
 		return false
 	}
-	x, xProblem := marshal(a)
-	y, yProblem := marshal(b)
+	x, xProblem := Marshal(a)
+	y, yProblem := Marshal(b)
 	return xProblem == nil && yProblem == nil && bytes.Equal(x, y)
 }

@@ -1,8 +1,10 @@
-package keystate
+package guesses
 
 import (
 	"reflect"
 	"slices"
+
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 )
 
 // This file decides which objects a walk keeps, copies or refuses.
@@ -28,7 +30,7 @@ func (w *walk) takeObject(v, read reflect.Value, found memory, at *position, has
 		w.recordChange(o, read)
 	}
 	isDisputed := isKnown && o.claim != nil && o.claim.disputedAt.Load() > w.callBegan
-	if w.when == afterCall && (isDisputed || o.original.hasChanged()) {
+	if w.when == AfterCall && (isDisputed || o.original.hasChanged()) {
 		w.refuse()
 	}
 	isShared := o.claim != nil && o.claim.isShared.Load()
@@ -37,10 +39,10 @@ func (w *walk) takeObject(v, read reflect.Value, found memory, at *position, has
 		w.replaceObject(v, at, nil)
 	case isShared && !at.keepsForm:
 		at.needsCopy = true
-		w.replaceObject(v, at, &original{value: shallowCopy(v), content: w.lastingCopy(read)})
+		w.replaceObject(v, at, &original{value: statejson.ShallowCopy(v), content: w.lastingCopy(read)})
 	default:
 		if isShared && o.original == nil { // a change must fail the call
-			o.original = &original{value: shallowCopy(v), content: w.lastingCopy(read)}
+			o.original = &original{value: statejson.ShallowCopy(v), content: w.lastingCopy(read)}
 		}
 		if !isKnown {
 			w.byMemory[found] = o
@@ -55,10 +57,10 @@ func (w *walk) takeObject(v, read reflect.Value, found memory, at *position, has
 func (w *walk) recordChange(o *object, read reflect.Value) {
 	isCopy := o.original != nil && !o.original.content.IsValid()
 	switch {
-	case isCopy, o.claim.hasKeyData.Load() && w.when != afterDecoding:
+	case isCopy, o.claim.hasKeyData.Load() && w.when != AfterDecoding:
 	case o.claim.hasContent(read):
 		o.claim.hasKeyData.Store(false)
-	case w.when != afterDecoding:
+	case w.when != AfterDecoding:
 		o.claim.hasKeyData.Store(true)
 	}
 }
@@ -66,9 +68,9 @@ func (w *walk) recordChange(o *object, read reflect.Value) {
 // lastingCopy returns a copy of read that can outlive its snapshot. Decoded strings are parts of the JSON of their top-level
 // field, so each nested object would otherwise keep another version of that whole field in memory.
 func (w *walk) lastingCopy(read reflect.Value) reflect.Value {
-	copied := shallowCopy(read)
+	copied := statejson.ShallowCopy(read)
 	if isNested := len(w.path) > 1; isNested {
-		cloneStrings(copied)
+		statejson.CloneStrings(copied)
 	}
 	return copied
 }
@@ -108,7 +110,7 @@ func (w *walk) addUse(found memory, o *object, place uint64, isKnown bool) {
 }
 
 func (w *walk) replaceObject(v reflect.Value, at *position, shared *original) {
-	copyObject(v)
+	statejson.CopyObject(v)
 	o := &object{memory: memoryOf(v), original: shared}
 	w.byMemory[o.memory] = o
 	w.keepObject(o, at)
@@ -117,7 +119,7 @@ func (w *walk) replaceObject(v reflect.Value, at *position, shared *original) {
 // replaceMap assigns a shallow copy to the foreign map v. The copy keeps the claim, because both maps contain the same objects.
 func (w *walk) replaceMap(v, copied reflect.Value, at position) {
 	o := &object{memory: memoryOf(copied), isForeign: true, claim: w.byMemory[memoryOf(v)].claim}
-	o.original = &original{value: shallowCopy(v), entries: hashEntries(v)}
+	o.original = &original{value: statejson.ShallowCopy(v), entries: hashEntries(v)}
 	v.Set(copied)
 	w.byMemory[o.memory] = o
 	w.keepObject(o, &at)
@@ -144,7 +146,7 @@ func (w *walk) newObject(v, read reflect.Value, at position, hasSpareCapacity bo
 	isClaimed := c != nil
 	switch {
 	case isClaimed:
-	case w.when == afterDecoding:
+	case w.when == AfterDecoding:
 		return &object{}
 	case !at.inNew:
 		c = addClaim(v, w.lastingCopy(read), w.Name)
@@ -155,7 +157,7 @@ func (w *walk) newObject(v, read reflect.Value, at position, hasSpareCapacity bo
 	if c != nil && (c.owner != w.Name || c.isShared.Load()) {
 		w.checkSharedObject(c, read, hasSpareCapacity)
 	}
-	if isClaimed && w.when == afterCall && !c.isInCall.Load() {
+	if isClaimed && w.when == AfterCall && !c.isInCall.Load() {
 		w.acceptContent(c, read)
 	}
 	return &object{isForeign: true, claim: c}
@@ -182,7 +184,7 @@ func (w *walk) checkSharedObject(c *claim, read reflect.Value, hasSpareCapacity 
 	// only this call fails, because acceptContent follows.
 	mayHaveOtherData := hasChanged && !hasSpareCapacity && (c.hasKeyData.Load() || c.isInCall.Load() || c.hasGrown(read))
 	mayHaveLostData := c.restoredAt.Load() > w.callBegan
-	if w.when == afterCall && (mayHaveOtherData || mayHaveLostData) {
+	if w.when == AfterCall && (mayHaveOtherData || mayHaveLostData) {
 		w.refuse()
 		return
 	}

@@ -1,12 +1,10 @@
-package keystate
+package statejson
 
 import (
 	"bytes"
 	"encoding/json"
 	"errors"
-	"maps"
 	"reflect"
-	"slices"
 )
 
 // This file applies the rules of a state to the steps of a method, and to the items of stored lists.
@@ -14,7 +12,7 @@ import (
 // EncodeValue returns the JSON of the variable v. It returns an error unless other workers would read an equal value from it.
 func EncodeValue(v reflect.Value) (_ string, err error) {
 	defer nameRootValue(&err)
-	defer catchPanic(&err)
+	defer CatchPanic(&err)
 	if v.Type() == reflect.TypeFor[struct{}]() {
 		return "null", nil // as in the other languages, for a function without a result
 	}
@@ -22,37 +20,37 @@ func EncodeValue(v reflect.Value) (_ string, err error) {
 }
 
 func encodeExactly(v reflect.Value) (string, error) {
-	encoded, p := encode(nil, v, 0)
+	encoded, p := AppendJSON(nil, v, 0)
 	if p != nil {
 		return "", p
 	}
 	text, read := string(encoded), newValue(v.Type())
-	if p := decode(text, read); p != nil {
+	if p := DecodeInto(text, read); p != nil {
 		return "", p
 	}
-	return text, checkExact(v, read)
+	return text, CheckExact(v, read)
 }
 
 // DecodeValue reads JSON into the variable v. An error has the path of the part that doesn't fit.
 func DecodeValue(text string, v reflect.Value) (err error) {
 	defer nameRootValue(&err)
-	defer catchPanic(&err)
+	defer CatchPanic(&err)
 	if text == "null" && v.Type() == reflect.TypeFor[struct{}]() {
 		return nil
 	}
 	var compact bytes.Buffer
 	if err := json.Compact(&compact, []byte(text)); err != nil {
-		return newProblem("is %.100q: must be JSON", text)
+		return NewProblem("is %.100q: must be JSON", text)
 	}
 	v.Set(newValue(v.Type()))
-	if p := decode(compact.String(), v); p != nil {
+	if p := DecodeInto(compact.String(), v); p != nil {
 		return p
 	}
 	return nil
 }
 
 func nameRootValue(err *error) {
-	if p, ok := errors.AsType[*problem](*err); ok {
+	if p, ok := errors.AsType[*Problem](*err); ok {
 		p.root = "value"
 	}
 }
@@ -60,47 +58,23 @@ func nameRootValue(err *error) {
 // EncodeItem is like [EncodeValue] for an item of a list. The path in an error begins with list and position.
 func EncodeItem(v reflect.Value, list string, position int) (_ string, err error) {
 	defer nameItem(&err, list, position)
-	defer catchPanic(&err)
+	defer CatchPanic(&err)
 	return encodeExactly(v)
 }
 
 // DecodeItem reads valid JSON without white space into the zero variable v. The path in an error begins with list and position.
 func DecodeItem(text string, v reflect.Value, list string, position int) (err error) {
 	defer nameItem(&err, list, position)
-	defer catchPanic(&err)
+	defer CatchPanic(&err)
 	setDefaults(v)
-	if p := decode(text, v); p != nil {
+	if p := DecodeInto(text, v); p != nil {
 		return p
 	}
 	return nil
 }
 
 func nameItem(err *error, list string, position int) {
-	if p, ok := errors.AsType[*problem](*err); ok {
-		p.in(position).root = list
-	}
-}
-
-// Checkpoint records the state in the middle of a method. The returned function returns the path of a field that has changed
-// since then, or "". It finds nothing if the state can't be encoded at the checkpoint, because the method may still repair it.
-func (s *State) Checkpoint() (findChange func() string) {
-	if s.FindChange() == "" {
-		return s.FindChange
-	}
-	before, err := Encode(s.value)
-	return func() string {
-		if err != nil {
-			return ""
-		}
-		after, err := Encode(s.value)
-		if err != nil {
-			return "state"
-		}
-		for _, name := range slices.Concat(slices.Sorted(maps.Keys(before)), slices.Sorted(maps.Keys(after))) {
-			if before[name] != after[name] {
-				return "state." + name
-			}
-		}
-		return ""
+	if p, ok := errors.AsType[*Problem](*err); ok {
+		p.In(position).root = list
 	}
 }

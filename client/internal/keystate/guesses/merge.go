@@ -1,4 +1,4 @@
-package keystate
+package guesses
 
 import (
 	"cmp"
@@ -9,8 +9,19 @@ import (
 	"strings"
 
 	"github.com/limpet-dev/limpet/client/internal/jsontype"
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 	"github.com/limpet-dev/limpet/internal/jsontext"
 )
+
+// KeepUnknownMembers returns the JSON changed with the stored members that the type t doesn't know. seen is stored as t reads it.
+func KeepUnknownMembers(t reflect.Type, stored, seen, changed string) string {
+	return merger{}.merge(t, stored, seen, changed)
+}
+
+// UpdateShape returns stored JSON with the new defaults and names in seen, and with the members that the type t doesn't know.
+func UpdateShape(t reflect.Type, stored, seen string) string {
+	return merger{isOutdated: true}.merge(t, stored, seen, seen)
+}
 
 // merger adds the stored members that a type doesn't know to a changed value, because other versions of the program need them.
 // It leaves out the old members that the type has read under a new name.
@@ -28,7 +39,7 @@ func (m merger) merge(t reflect.Type, stored, seen, changed string) string {
 		return changed
 	}
 	t = jsontype.WithoutPointers(t)
-	m.inOwnJSON = m.inOwnJSON || infoOf(t).hasOwnJSON
+	m.inOwnJSON = m.inOwnJSON || statejson.InfoOf(t).HasOwnJSON
 	// Other languages have other forms for the same number, time or bytes.
 	isBytes := strings.HasPrefix(seen, `{"`+jsontype.BytesMember+`":`)
 	mayBeOutdated := m.isOutdated && !isBytes && (seen[0] == '{' || seen[0] == '[')
@@ -38,31 +49,20 @@ func (m merger) merge(t reflect.Type, stored, seen, changed string) string {
 	case stored[0] != seen[0] || stored[0] != changed[0], isBytes:
 		return changed
 	case stored[0] == '{':
-		return m.mergeObject(t, stored, membersOf(seen), membersOf(changed))
+		return m.mergeObject(t, stored, statejson.MembersOf(seen), statejson.MembersOf(changed))
 	case stored[0] == '[':
-		return m.mergeList(partType(t, ""), jsontext.Split(stored), jsontext.Split(seen), jsontext.Split(changed))
+		return m.mergeList(statejson.PartType(t, ""), jsontext.Split(stored), jsontext.Split(seen), jsontext.Split(changed))
 	}
 	return changed
 }
 
-// partType returns the type of a member or an item, or the type any if t doesn't show it.
-func partType(t reflect.Type, name string) reflect.Type {
-	if kind := t.Kind(); kind == reflect.Map || kind == reflect.Slice || kind == reflect.Array {
-		return t.Elem()
-	}
-	if f, exists := infoOf(t).byName[name]; exists {
-		return t.FieldByIndex(f.index).Type
-	}
-	return reflect.TypeFor[any]()
-}
-
-func (m merger) mergeObject(t reflect.Type, storedText string, seen, changed Fields) string {
-	stored, merged := membersOf(storedText), maps.Clone(changed)
-	current := withCurrentNames(t, stored)
+func (m merger) mergeObject(t reflect.Type, storedText string, seen, changed statejson.Fields) string {
+	stored, merged := statejson.MembersOf(storedText), maps.Clone(changed)
+	current := statejson.WithCurrentNames(t, stored)
 	for name, text := range current {
 		switch {
 		case changed[name] != "":
-			merged[name] = m.merge(partType(t, name), text, seen[name], changed[name])
+			merged[name] = m.merge(statejson.PartType(t, name), text, seen[name], changed[name])
 		case seen[name] != "": // the method has removed it
 		case !m.isConsumed(t, name, current, changed):
 			merged[name] = text
@@ -71,16 +71,16 @@ func (m merger) mergeObject(t reflect.Type, storedText string, seen, changed Fie
 	if maps.Equal(merged, stored) {
 		return storedText
 	}
-	return objectOf(merged)
+	return statejson.ObjectOf(merged)
 }
 
 // isConsumed reports whether a stored member affects the value that a type with its own JSON reads. It also tries the member
 // alone, because UnmarshalJSON may prefer the new name if both are stored.
-func (m merger) isConsumed(t reflect.Type, name string, stored, changed Fields) bool {
+func (m merger) isConsumed(t reflect.Type, name string, stored, changed statejson.Fields) bool {
 	if !m.inOwnJSON || t.Kind() == reflect.Interface {
 		return false
 	}
-	return slices.ContainsFunc([]Fields{stored, changed, {}}, func(others Fields) bool {
+	return slices.ContainsFunc([]statejson.Fields{stored, changed, {}}, func(others statejson.Fields) bool {
 		with, without := maps.Clone(others), maps.Clone(others)
 		with[name] = stored[name]
 		delete(without, name)
@@ -99,13 +99,13 @@ func (m merger) isConsumed(t reflect.Type, name string, stored, changed Fields) 
 }
 
 // readBack decodes an object with encoding/json, and returns the members of the result. It returns nil after an error.
-func readBack(t reflect.Type, members Fields) Fields {
+func readBack(t reflect.Type, members statejson.Fields) statejson.Fields {
 	defer func() { _ = recover() }() // UnmarshalJSON may rely on a member that this trial lacks
-	v := newPrivateValue(t)
-	if json.Unmarshal([]byte(objectOf(members)), v.Addr().Interface()) != nil {
+	v := statejson.NewPrivateValue(t)
+	if json.Unmarshal([]byte(statejson.ObjectOf(members)), v.Addr().Interface()) != nil {
 		return nil
 	}
-	read, _ := Encode(v)
+	read, _ := statejson.Encode(v)
 	return read
 }
 
@@ -152,35 +152,9 @@ func idOf(item string) string {
 	if item[0] != '{' {
 		return ""
 	}
-	members := membersOf(item)
+	members := statejson.MembersOf(item)
 	if id := cmp.Or(members["id"], members["ID"]); !slices.Contains([]string{`""`, "0", "null"}, id) {
 		return id
 	}
 	return ""
-}
-
-// withCurrentNames returns the members of a stored struct, with the names of their fields. Like encoding/json, it accepts a
-// name in another case, but only for a field that is missing, and only if the value fits. It doesn't change stored.
-func withCurrentNames(t reflect.Type, stored Fields) Fields {
-	info := infoOf(t)
-	if info.hasOwnJSON {
-		return stored
-	}
-	for _, f := range info.fields {
-		if stored[f.name] != "" {
-			continue
-		}
-		var old string
-		for name := range stored {
-			if strings.EqualFold(name, f.name) && !slices.Contains(info.names, name) {
-				old = max(old, name)
-			}
-		}
-		if old != "" && decodeField(stored[old], newValue(partType(t, f.name)), f) == nil {
-			stored = maps.Clone(stored)
-			stored[f.name] = stored[old]
-			delete(stored, old)
-		}
-	}
-	return stored
 }

@@ -1,4 +1,4 @@
-package keystate
+package guesses
 
 import (
 	"bytes"
@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/client/internal/jsontype"
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 )
 
 var placeSeed = maphash.MakeSeed() //nolint:gochecknoglobals // never changes
@@ -19,9 +20,9 @@ var placeSeed = maphash.MakeSeed() //nolint:gochecknoglobals // never changes
 //
 // Its visit methods get a variable v of the state and its counterpart read. They report whether they have assigned to v.
 type walk struct {
-	*objectSet
+	*ObjectSet
 
-	when occasion
+	when Occasion
 	// separations is the result of findSeparations for the previous walk. paths collects the paths of its places.
 	separations map[uint64]uint64
 	paths       map[uint64][]step
@@ -30,13 +31,13 @@ type walk struct {
 	known, added []use
 	formerOpaque map[uint64]bool
 	innerClaims  int
-	conflict     *problem
+	conflict     *statejson.Problem
 	// formerOrder is the order of the previous walk, and expected the index in it of the object that probably comes next.
 	formerOrder []*object
 	expected    int
 	// structInfo describes structType, the type of the latest struct.
 	structType reflect.Type
-	structInfo *typeInfo
+	structInfo *statejson.TypeInfo
 }
 
 // step is a part of a path. index is the position of an item or field, or the hash of a key. An item has no name.
@@ -65,13 +66,13 @@ func mix(hash, value uint64) uint64 {
 	return high ^ low
 }
 
-func problemAt(path []step, text string) *problem {
-	p := &problem{text: text}
+func problemAt(path []step, text string) *statejson.Problem {
+	p := statejson.NewProblem("%s", text)
 	for _, s := range slices.Backward(path) {
 		if s.name == "" {
-			p = p.in(s.index)
+			p = p.In(s.index)
 		} else {
-			p = p.in(s.name)
+			p = p.In(s.name)
 		}
 	}
 	return p
@@ -92,7 +93,7 @@ func (w *walk) run(state, read reflect.Value) {
 	}
 	w.visit(state, read, position{})
 	for copied, kept := range w.separations {
-		w.warn("overlap", w.paths[copied], "shares its memory with "+problemAt(w.paths[kept], "").pathText()+
+		w.warn("overlap", w.paths[copied], "shares its memory with "+problemAt(w.paths[kept], "").PathText()+
 			"; it is a separate copy from now on, as after a load; store a value once, and refer to it by an ID or index")
 	}
 }
@@ -102,7 +103,7 @@ func (w *walk) isFirstWalk() bool { return w.walks == 1 }
 
 // warn reports a problem, whose topic consists of its kind and its top-level field.
 func (w *walk) warn(kind string, path []step, text string) {
-	if w.when != afterCall {
+	if w.when != AfterCall {
 		return
 	}
 	if len(path) > 0 && !w.isMap {
@@ -135,10 +136,10 @@ func (w *walk) visit(v, read reflect.Value, at position) bool {
 	case reflect.Map, reflect.Slice, reflect.Pointer:
 		return w.visitReference(v, read, at)
 	case reflect.Interface:
-		if isScalar(v.Elem().Kind()) {
+		if statejson.IsScalar(v.Elem().Kind()) {
 			return false
 		}
-		if variable := shallowCopy(v.Elem()); w.visit(variable, read.Elem(), at) {
+		if variable := statejson.ShallowCopy(v.Elem()); w.visit(variable, read.Elem(), at) {
 			v.Set(variable)
 			return true
 		}
@@ -151,15 +152,15 @@ func (w *walk) visitStruct(v, read reflect.Value, at position) (isAssigned bool)
 		return w.visitTime(v, read, at)
 	}
 	if v.Type() != w.structType {
-		w.structType, w.structInfo = v.Type(), infoOf(v.Type())
+		w.structType, w.structInfo = v.Type(), statejson.InfoOf(v.Type())
 	}
 	info := w.structInfo
-	if info.isOpaque() {
+	if info.IsOpaque() {
 		return w.visitOpaque(v, read, at)
 	}
-	for i := range info.deepFields {
-		f := &info.deepFields[i]
-		isAssigned = w.visitPart(v.FieldByIndex(f.index), read.FieldByIndex(f.index), at, step{f.name, uint64(i)}) || isAssigned
+	for i := range info.DeepFields {
+		f := &info.DeepFields[i]
+		isAssigned = w.visitPart(v.FieldByIndex(f.Index), read.FieldByIndex(f.Index), at, step{f.Name, uint64(i)}) || isAssigned
 	}
 	return isAssigned
 }
@@ -191,8 +192,8 @@ func (w *walk) visitOpaque(v, read reflect.Value, at position) (isAssigned bool)
 	isAsLoaded := w.formerOpaque[hash] || w.isFirstWalk()
 	if at.needsCopy || !isAsLoaded {
 		// The struct is decoded in place, because it can contain pointers to itself, as a list.List does.
-		former := shallowCopy(v)
-		if text, p := marshal(v); p == nil && decode(string(text), v) == nil && isEqual(v, read) {
+		former := statejson.ShallowCopy(v)
+		if text, p := statejson.Marshal(v); p == nil && statejson.DecodeInto(string(text), v) == nil && statejson.IsEqual(v, read) {
 			hash, isAssigned = hashShallow(at.place, v), true
 		} else {
 			v.Set(former)
@@ -212,7 +213,7 @@ func hashShallow(hash uint64, v reflect.Value) uint64 {
 }
 
 func (w *walk) visitItems(v, read reflect.Value, at position) (isAssigned bool) {
-	if v.Len() == 0 || isScalar(v.Index(0).Kind()) || infoOf(v.Type().Elem()).isFlat {
+	if v.Len() == 0 || statejson.IsScalar(v.Index(0).Kind()) || statejson.InfoOf(v.Type().Elem()).IsFlat {
 		return false
 	}
 	for i := range v.Len() {
@@ -224,7 +225,7 @@ func (w *walk) visitItems(v, read reflect.Value, at position) (isAssigned bool) 
 // visitEntries never writes to a map that may be a constant of the program, because Go ends the process if another goroutine
 // reads the map at that moment. The state gets a copy instead.
 func (w *walk) visitEntries(v, read reflect.Value, at position) (isAssigned bool) {
-	if v.Len() == 0 || infoOf(v.Type().Elem()).isFlat {
+	if v.Len() == 0 || statejson.InfoOf(v.Type().Elem()).IsFlat {
 		return false
 	}
 	target, isReadOnly := v, at.inForeign && w.byMemory[memoryOf(v)].mayBeConstant(read, at)
@@ -233,7 +234,7 @@ func (w *walk) visitEntries(v, read reflect.Value, at position) (isAssigned bool
 	}
 	key, value := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()
 	for entry := v.MapRange(); entry.Next(); {
-		if value.SetIterValue(entry); value.Kind() == reflect.Interface && isScalar(value.Elem().Kind()) {
+		if value.SetIterValue(entry); value.Kind() == reflect.Interface && statejson.IsScalar(value.Elem().Kind()) {
 			continue
 		}
 		key.SetIterKey(entry)
@@ -241,8 +242,8 @@ func (w *walk) visitEntries(v, read reflect.Value, at position) (isAssigned bool
 			continue
 		}
 		if isReadOnly && !isAssigned {
-			target, isAssigned = shallowCopy(v), true
-			copyObject(target)
+			target, isAssigned = statejson.ShallowCopy(v), true
+			statejson.CopyObject(target)
 		}
 		target.SetMapIndex(key, value)
 	}
@@ -254,7 +255,7 @@ func (w *walk) visitEntries(v, read reflect.Value, at position) (isAssigned bool
 
 func (w *walk) visitReference(v, read reflect.Value, at position) (isAssigned bool) {
 	kind := v.Kind()
-	hasOtherBytes := kind == reflect.Slice && hasBytes(v, read) && !bytes.Equal(v.Bytes(), read.Bytes()) // as in a json.RawMessage
+	hasOtherBytes := kind == reflect.Slice && statejson.HasBytes(v, read) && !bytes.Equal(v.Bytes(), read.Bytes()) // as in a json.RawMessage
 	if v.IsNil() != read.IsNil() || hasOtherBytes {
 		if at.keepsForm {
 			if kind == reflect.Map {

@@ -1,4 +1,4 @@
-package keystate
+package statejson
 
 import (
 	"bytes"
@@ -22,45 +22,45 @@ import (
 
 // Encode returns the top-level fields of a value that is encoded as an object.
 func Encode(state reflect.Value) (_ Fields, err error) {
-	defer catchPanic(&err)
-	text, p := encode(nil, state, 0)
+	defer CatchPanic(&err)
+	text, p := AppendJSON(nil, state, 0)
 	if p != nil {
 		return nil, p
 	}
 	if text[0] != '{' {
-		return nil, newProblem("is %.100s: must be an object with fields", text)
+		return nil, NewProblem("is %.100s: must be an object with fields", text)
 	}
-	return membersOf(string(text)), nil
+	return MembersOf(string(text)), nil
 }
 
-// encodeMember encodes a top-level field of a state.
-func encodeMember(state reflect.Value, name string) (string, *problem) {
-	text, p := encodeField(nil, member(state, name), infoOf(state.Type()).byName[name], 0)
+// EncodeMember encodes a top-level field of a state.
+func EncodeMember(state reflect.Value, name string) (string, *Problem) {
+	text, p := encodeField(nil, Member(state, name), InfoOf(state.Type()).byName[name], 0)
 	return string(text), p
 }
 
-func encodeField(out []byte, v reflect.Value, f field, depth int) ([]byte, *problem) {
+func encodeField(out []byte, v reflect.Value, f Field, depth int) ([]byte, *Problem) {
 	start := len(out)
-	out, p := encode(out, v, depth+1)
+	out, p := AppendJSON(out, v, depth+1)
 	if p == nil && f.isQuoted && string(out[start:]) != "null" {
 		out = appendQuoted(out[:start], string(out[start:]))
 	}
 	return out, p
 }
 
-// encode appends the JSON of v to out.
-func encode(out []byte, v reflect.Value, depth int) ([]byte, *problem) {
+// AppendJSON appends the JSON of v to out.
+func AppendJSON(out []byte, v reflect.Value, depth int) ([]byte, *Problem) {
 	switch kind := v.Kind(); {
 	case depth > maxDepth:
-		return nil, newProblem("contains itself, or is nested too deeply")
+		return nil, NewProblem("contains itself, or is nested too deeply")
 	case !v.IsValid():
 		return append(out, "null"...), nil
 	case kind == reflect.Pointer || kind == reflect.Interface:
-		return encode(out, v.Elem(), depth+1)
-	case jsontype.IsNonFinite(v) && !infoOf(v.Type()).hasOwnJSON:
-		return nil, newProblem("is %v: must be a finite number", v.Float())
-	case v.CanFloat() || infoOf(v.Type()).hasOwnJSON:
-		text, p := marshal(v)
+		return AppendJSON(out, v.Elem(), depth+1)
+	case jsontype.IsNonFinite(v) && !InfoOf(v.Type()).HasOwnJSON:
+		return nil, NewProblem("is %v: must be a finite number", v.Float())
+	case v.CanFloat() || InfoOf(v.Type()).HasOwnJSON:
+		text, p := Marshal(v)
 		return append(out, text...), p
 	case kind == reflect.Bool:
 		return strconv.AppendBool(out, v.Bool()), nil
@@ -70,7 +70,7 @@ func encode(out []byte, v reflect.Value, depth int) ([]byte, *problem) {
 		return strconv.AppendUint(out, v.Uint(), 10), nil
 	case kind == reflect.String:
 		if !utf8.ValidString(v.String()) {
-			return nil, newProblem("is %.100q: must be UTF-8 text, or else a []byte", v.String())
+			return nil, NewProblem("is %.100q: must be UTF-8 text, or else a []byte", v.String())
 		}
 		return appendQuoted(out, v.String()), nil
 	case jsontype.IsBytes(v.Type()):
@@ -83,23 +83,23 @@ func encode(out []byte, v reflect.Value, depth int) ([]byte, *problem) {
 	case kind == reflect.Struct:
 		return encodeStruct(out, v, depth)
 	}
-	return nil, newProblem("is a %v, which JSON can't represent", v.Type())
+	return nil, NewProblem("is a %v, which JSON can't represent", v.Type())
 }
 
-func encodeList(out []byte, v reflect.Value, depth int) (_ []byte, p *problem) {
+func encodeList(out []byte, v reflect.Value, depth int) (_ []byte, p *Problem) {
 	out = append(out, '[')
 	for i := range v.Len() {
 		if i > 0 {
 			out = append(out, ',')
 		}
-		if out, p = encode(out, v.Index(i), depth+1); p != nil {
-			return nil, p.in(i)
+		if out, p = AppendJSON(out, v.Index(i), depth+1); p != nil {
+			return nil, p.In(i)
 		}
 	}
 	return append(out, ']'), nil
 }
 
-func encodeMap(out []byte, v reflect.Value, depth int) (_ []byte, p *problem) {
+func encodeMap(out []byte, v reflect.Value, depth int) (_ []byte, p *Problem) {
 	byName := make(map[string]reflect.Value, v.Len())
 	for key, value := range v.Seq2() {
 		byName[jsontype.MemberName(key)] = value
@@ -107,42 +107,42 @@ func encodeMap(out []byte, v reflect.Value, depth int) (_ []byte, p *problem) {
 	out = append(out, '{')
 	for i, name := range slices.Sorted(maps.Keys(byName)) {
 		if !utf8.ValidString(name) {
-			return nil, newProblem("has the key %.100q: must be UTF-8 text", name)
+			return nil, NewProblem("has the key %.100q: must be UTF-8 text", name)
 		}
-		if out, p = encode(appendName(out, i, name), byName[name], depth+1); p != nil {
-			return nil, p.in(name)
+		if out, p = AppendJSON(appendName(out, i, name), byName[name], depth+1); p != nil {
+			return nil, p.In(name)
 		}
 	}
 	return append(out, '}'), nil
 }
 
-func encodeStruct(out []byte, v reflect.Value, depth int) (_ []byte, p *problem) {
-	info := infoOf(v.Type())
+func encodeStruct(out []byte, v reflect.Value, depth int) (_ []byte, p *Problem) {
+	info := InfoOf(v.Type())
 	if info.unfit != "" {
-		return nil, &problem{text: info.unfit}
+		return nil, &Problem{text: info.unfit}
 	}
 	out = append(out, '{')
-	for i, f := range info.fields {
-		if out, p = encodeField(appendName(out, i, f.name), v.FieldByIndex(f.index), f, depth); p != nil {
-			return nil, p.in(f.name)
+	for i, f := range info.Fields {
+		if out, p = encodeField(appendName(out, i, f.Name), v.FieldByIndex(f.Index), f, depth); p != nil {
+			return nil, p.In(f.Name)
 		}
 	}
 	return append(out, '}'), nil
 }
 
-// marshal encodes v with encoding/json. It also uses the methods of a pointer to v.
-func marshal(v reflect.Value) ([]byte, *problem) {
+// Marshal encodes v with encoding/json. It also uses the methods of a pointer to v.
+func Marshal(v reflect.Value) ([]byte, *Problem) {
 	if !v.CanAddr() {
-		v = shallowCopy(v)
+		v = ShallowCopy(v)
 	}
 	var out bytes.Buffer
 	encoder := json.NewEncoder(&out)
 	encoder.SetEscapeHTML(false)
 	if err := encoder.Encode(v.Addr().Interface()); err != nil {
-		return nil, newProblem("can't be encoded: %v", err)
+		return nil, NewProblem("can't be encoded: %v", err)
 	}
 	if !utf8.Valid(out.Bytes()) {
-		return nil, newProblem("is %.100q: must be UTF-8 text", out.Bytes())
+		return nil, NewProblem("is %.100q: must be UTF-8 text", out.Bytes())
 	}
 	return bytes.TrimSpace(out.Bytes()), nil
 }

@@ -1,4 +1,4 @@
-package keystate
+package guesses
 
 import (
 	"cmp"

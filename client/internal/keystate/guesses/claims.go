@@ -1,4 +1,4 @@
-package keystate
+package guesses
 
 import (
 	"reflect"
@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"weak"
+
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 )
 
 // A method can put any object into its state, and Go doesn't show whether a package variable refers to the object too. So the
@@ -82,10 +84,10 @@ func removeCollectedClaim(id claimID) {
 func (c *claim) hasContent(content reflect.Value) bool {
 	claimed := *c.content.Load()
 	if content.Kind() != reflect.Slice {
-		return isEqual(claimed, content)
+		return statejson.IsEqual(claimed, content)
 	}
 	common := min(content.Len(), claimed.Len())
-	return isEqual(claimed.Slice(0, common), content.Slice(0, common))
+	return statejson.IsEqual(claimed.Slice(0, common), content.Slice(0, common))
 }
 
 // hasGrown reports whether the object is a map that has more entries than when it was claimed.

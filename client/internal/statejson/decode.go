@@ -1,8 +1,9 @@
-package keystate
+package statejson
 
 import (
 	"encoding/json"
 	"errors"
+	"maps"
 	"reflect"
 	"slices"
 	"strconv"
@@ -17,7 +18,7 @@ import (
 
 // Decode returns a new state of the type t. Missing fields get their defaults. An error has the path of the unfit field.
 func Decode(t reflect.Type, stored Fields) (_ reflect.Value, err error) {
-	defer catchPanic(&err)
+	defer CatchPanic(&err)
 	state := newValue(t)
 	if p := decodeMembers(stored, state); p != nil {
 		return state, p
@@ -25,29 +26,29 @@ func Decode(t reflect.Type, stored Fields) (_ reflect.Value, err error) {
 	return state, nil
 }
 
-// decodeMember returns the value of a top-level field in a state of the type t.
-func decodeMember(t reflect.Type, name, text string) (reflect.Value, *problem) {
+// DecodeMember returns the value of a top-level field in a state of the type t.
+func DecodeMember(t reflect.Type, name, text string) (reflect.Value, *Problem) {
 	if t.Kind() == reflect.Map {
 		v := newValue(t.Elem())
-		return v, decode(text, v)
+		return v, DecodeInto(text, v)
 	}
-	v := member(newValue(t), name)
-	return v, decodeField(text, v, infoOf(t).byName[name])
+	v := Member(newValue(t), name)
+	return v, decodeField(text, v, InfoOf(t).byName[name])
 }
 
-func decodeField(text string, v reflect.Value, f field) *problem {
+func decodeField(text string, v reflect.Value, f Field) *Problem {
 	if f.isQuoted && text != "null" {
 		var inner string
 		if json.Unmarshal([]byte(text), &inner) != nil || !json.Valid([]byte(inner)) {
-			return newProblem("is %.100s: must be a %v in a string", text, v.Type())
+			return NewProblem("is %.100s: must be a %v in a string", text, v.Type())
 		}
 		text = strings.TrimSpace(inner)
 	}
-	return decode(text, v)
+	return DecodeInto(text, v)
 }
 
-// decode reads valid JSON without white space into v, which has its defaults.
-func decode(text string, v reflect.Value) *problem {
+// DecodeInto reads valid JSON without white space into v, which has its defaults.
+func DecodeInto(text string, v reflect.Value) *Problem {
 	t, isNull := v.Type(), text == "null"
 	switch kind := v.Kind(); {
 	case isNull && (kind == reflect.Pointer || kind == reflect.Interface):
@@ -55,10 +56,10 @@ func decode(text string, v reflect.Value) *problem {
 		return nil
 	case kind == reflect.Pointer:
 		v.Set(newValue(t.Elem()).Addr())
-		return decode(text, v.Elem())
+		return DecodeInto(text, v.Elem())
 	case kind == reflect.Interface:
 		return decodeAny(text, v)
-	case infoOf(t).hasOwnJSON:
+	case InfoOf(t).HasOwnJSON:
 		return decodeOwnJSON(text, v)
 	case jsontype.IsBytes(t):
 		return decodeBytes(text, v)
@@ -69,10 +70,10 @@ func decode(text string, v reflect.Value) *problem {
 	case (kind == reflect.Slice || kind == reflect.Array) && text[0] == '[':
 		return decodeList(text, v)
 	case (kind == reflect.Map || kind == reflect.Struct) && text[0] == '{':
-		return decodeMembers(membersOf(text), v)
+		return decodeMembers(MembersOf(text), v)
 	case kind == reflect.String && text[0] == '"':
 		if escape := jsontype.FindHalfCharacter(text); escape != "" {
-			return newProblem("contains %s, which is half of a character", escape)
+			return NewProblem("contains %s, which is half of a character", escape)
 		}
 		v.SetString(unquote(text))
 		return nil
@@ -83,38 +84,38 @@ func decode(text string, v reflect.Value) *problem {
 	}
 	p := unmarshal(text, v)
 	if p == nil && v.CanFloat() && !strings.ContainsAny(text, ".eE") && strconv.FormatFloat(v.Float(), 'f', -1, t.Bits()) != text {
-		return newProblem("is %.100s: a %v would lose digits of it, so use an int64 or a string", text, t)
+		return NewProblem("is %.100s: a %v would lose digits of it, so use an int64 or a string", text, t)
 	}
 	return p
 }
 
-func decodeOwnJSON(text string, v reflect.Value) *problem {
-	v.Set(newPrivateValue(v.Type()))
+func decodeOwnJSON(text string, v reflect.Value) *Problem {
+	v.Set(NewPrivateValue(v.Type()))
 	p := unmarshal(text, v)
-	if p == nil && !infoOf(v.Type()).isOpaque() {
+	if p == nil && !InfoOf(v.Type()).IsOpaque() {
 		copyObjects(v, false, 0) // UnmarshalJSON may have used package variables, but the identity of a pointer can matter
 	}
 	return p
 }
 
-func doesNotFit(text string, v reflect.Value) *problem {
-	return newProblem("is %.100s: must be a value of the type %v", text, v.Type())
+func doesNotFit(text string, v reflect.Value) *Problem {
+	return NewProblem("is %.100s: must be a value of the type %v", text, v.Type())
 }
 
-func unmarshal(text string, v reflect.Value) *problem {
+func unmarshal(text string, v reflect.Value) *Problem {
 	err := json.Unmarshal([]byte(text), v.Addr().Interface())
 	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && wrong.Field == "" {
 		return doesNotFit(text, v)
 	} else if err != nil {
-		return newProblem("is %.100s: %v", text, err)
+		return NewProblem("is %.100s: %v", text, err)
 	}
 	return nil
 }
 
 // decodeAny chooses the same types as encoding/json, and []byte for bytes.
-func decodeAny(text string, v reflect.Value) *problem {
+func decodeAny(text string, v reflect.Value) *Problem {
 	if v.NumMethod() > 0 {
-		return newProblem("is a %v: an interface with methods can't be read, so use a struct", v.Type())
+		return NewProblem("is a %v: an interface with methods can't be read, so use a struct", v.Type())
 	}
 	t := reflect.TypeFor[float64]()
 	switch text[0] {
@@ -131,24 +132,24 @@ func decodeAny(text string, v reflect.Value) *problem {
 		}
 	}
 	value := reflect.New(t).Elem()
-	p := decode(text, value)
+	p := DecodeInto(text, value)
 	v.Set(value)
 	return p
 }
 
 // decodeBytes accepts the forms of all languages. Python writes a plain string if the bytes are UTF-8.
-func decodeBytes(text string, v reflect.Value) *problem {
+func decodeBytes(text string, v reflect.Value) *Problem {
 	data := []byte{}
 	switch text[0] {
 	case 'n':
 	case '"':
 		var plain string
-		if p := decode(text, reflect.ValueOf(&plain).Elem()); p != nil {
+		if p := DecodeInto(text, reflect.ValueOf(&plain).Elem()); p != nil {
 			return p
 		}
 		data = []byte(plain)
 	case '{':
-		members := membersOf(text)
+		members := MembersOf(text)
 		encoded := members[jsontype.BytesMember]
 		if encoded == "true" { // a Buffer of Node.js, with a list of numbers
 			encoded = members["data"]
@@ -163,61 +164,61 @@ func decodeBytes(text string, v reflect.Value) *problem {
 	return nil
 }
 
-func decodeList(text string, v reflect.Value) *problem {
+func decodeList(text string, v reflect.Value) *Problem {
 	items := jsontext.Split(text)
 	if v.Kind() == reflect.Slice {
 		v.Set(reflect.MakeSlice(v.Type(), len(items), len(items)))
 	} else if v.SetZero(); len(items) != v.Len() {
-		return newProblem("has %d items: must have %d", len(items), v.Len())
+		return NewProblem("has %d items: must have %d", len(items), v.Len())
 	}
 	for i, item := range items {
 		setDefaults(v.Index(i))
-		if p := decode(item, v.Index(i)); p != nil {
-			return p.in(i)
+		if p := DecodeInto(item, v.Index(i)); p != nil {
+			return p.In(i)
 		}
 	}
 	return nil
 }
 
 // decodeMembers fills a map or a struct.
-func decodeMembers(members Fields, v reflect.Value) *problem {
+func decodeMembers(members Fields, v reflect.Value) *Problem {
 	if v.Kind() == reflect.Map {
 		return decodeMap(members, v)
 	}
-	info := infoOf(v.Type())
+	info := InfoOf(v.Type())
 	if info.unfit != "" {
-		return &problem{text: info.unfit}
+		return &Problem{text: info.unfit}
 	}
 	if slices.ContainsFunc(info.names, func(name string) bool { return members[name] == "" }) {
-		members = withCurrentNames(v.Type(), members)
+		members = WithCurrentNames(v.Type(), members)
 	}
-	for _, f := range info.fields {
-		text, value := members[f.name], v.FieldByIndex(f.index)
+	for _, f := range info.Fields {
+		text, value := members[f.Name], v.FieldByIndex(f.Index)
 		if text == "" { // the default is copied, because SetDefaults may have used a slice or a map of the program
 			encoded, p := encodeField(nil, value, f, 0)
 			if p != nil {
-				return p.in(f.name)
+				return p.In(f.Name)
 			}
 			text = string(encoded)
 		}
 		if p := decodeField(text, value, f); p != nil {
-			return p.in(f.name)
+			return p.In(f.Name)
 		}
 	}
 	return nil
 }
 
-func decodeMap(members Fields, v reflect.Value) *problem {
+func decodeMap(members Fields, v reflect.Value) *Problem {
 	t := v.Type()
 	v.Set(reflect.MakeMapWithSize(t, len(members)))
 	for name, text := range members {
 		key, ok := decodeKey(name, t.Key())
 		if !ok {
-			return newProblem("has the key %.100q, which can't be read as a %v", name, t.Key())
+			return NewProblem("has the key %.100q, which can't be read as a %v", name, t.Key())
 		}
 		value := newValue(t.Elem())
-		if p := decode(text, value); p != nil {
-			return p.in(name)
+		if p := DecodeInto(text, value); p != nil {
+			return p.In(name)
 		}
 		v.SetMapIndex(key, value)
 	}
@@ -225,7 +226,7 @@ func decodeMap(members Fields, v reflect.Value) *problem {
 }
 
 func decodeKey(name string, t reflect.Type) (key reflect.Value, ok bool) {
-	if t.Kind() == reflect.String && !infoOf(t).hasOwnJSON {
+	if t.Kind() == reflect.String && !InfoOf(t).HasOwnJSON {
 		return reflect.ValueOf(name).Convert(t), true
 	}
 	set := reflect.New(reflect.MapOf(t, reflect.TypeFor[bool]()))
@@ -233,4 +234,30 @@ func decodeKey(name string, t reflect.Type) (key reflect.Value, ok bool) {
 		return key, false
 	}
 	return set.Elem().MapKeys()[0], true
+}
+
+// WithCurrentNames returns the members of a stored struct, with the names of their fields. Like encoding/json, it accepts a
+// name in another case, but only for a field that is missing, and only if the value fits. It doesn't change stored.
+func WithCurrentNames(t reflect.Type, stored Fields) Fields {
+	info := InfoOf(t)
+	if info.HasOwnJSON {
+		return stored
+	}
+	for _, f := range info.Fields {
+		if stored[f.Name] != "" {
+			continue
+		}
+		var old string
+		for name := range stored {
+			if strings.EqualFold(name, f.Name) && !slices.Contains(info.names, name) {
+				old = max(old, name)
+			}
+		}
+		if old != "" && decodeField(stored[old], newValue(PartType(t, f.Name)), f) == nil {
+			stored = maps.Clone(stored)
+			stored[f.Name] = stored[old]
+			delete(stored, old)
+		}
+	}
+	return stored
 }
