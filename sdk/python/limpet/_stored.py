@@ -11,10 +11,10 @@ from limpet._base._generics import arguments_of
 from limpet._base._values import encode_event
 from limpet._call import Transport, declaration_of
 from limpet._errors import BadArgumentError, NonRetryableError, StateError
+from limpet._state._guesses._renamed_fields import describe_unreadable
+from limpet._state._guesses._unknown_members import describe_lost_text
 from limpet._state._key_state import KeyState, Timer
-from limpet._state._renamed_fields import describe_unreadable
 from limpet._state._state_type import Fields
-from limpet._state._unknown_members import describe_lost_text
 from limpet._stateful import Stateful
 from limpet._task import Scope, StepScope, current_scope, is_inside_key
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import limpet
 import pytest
-from limpet._state._constants import find_constants
+from limpet._state._guesses._constants import find_constants
 from limpet.testing import FakeCluster
 from pydantic import BaseModel, Field
 from scripted import keys_of

@@ -12,9 +12,9 @@ from limpet._base._times import Stopwatch
 from limpet._declare import Class, Method
 from limpet._instances._entries import Entry
 from limpet._instances._hooks import Hooks, Invoke, raise_if_cancelled
+from limpet._state._guesses._ownership import Constants
 from limpet._state._key_state import KeyState, StateView
 from limpet._state._lists import NO_LISTS
-from limpet._state._ownership import Constants
 from limpet._stored import Stored
 from limpet._task import Task
 from limpet._threads import finish

@@ -4,14 +4,15 @@ import contextlib
 from typing import NamedTuple
 
 from limpet._errors import StateError
-from limpet._state._container_options import OPTIONS_FIELD
+from limpet._state._guesses._container_options import OPTIONS_FIELD
+from limpet._state._guesses._links import Links
+from limpet._state._guesses._ownership import Ownership
+from limpet._state._guesses._renamed_fields import remove_consumed
+from limpet._state._guesses._unknown_members import Merger
 from limpet._state._lists import NO_LISTS, Lists
 from limpet._state._objects import Places
-from limpet._state._ownership import Ownership
-from limpet._state._read_back import Links, MayLink, ReadBack
-from limpet._state._renamed_fields import remove_consumed
+from limpet._state._read_back import MayLink, ReadBack
 from limpet._state._state_type import Fields, StateType
-from limpet._state._unknown_members import Merger
 
 SET, APPEND, REMOVE = 1, 2, 3
 

@@ -12,6 +12,7 @@ Each call of a shared method gets a `StateView` of its own, and never touches th
 
 After a method, `_ownership` separates the state from other keys, `_changes` finds the changes for the commit, and
 `_read_back` makes the object like the state that a reload would return. `_lists` has the changes of the stored lists.
+The folder `_guesses` has the rules that can be wrong, such as `_ownership`.
 """
 
 import contextlib
@@ -28,7 +29,7 @@ from pydantic_core import to_json
 from limpet._base import _log
 from limpet._errors import STATE_LIMIT, StateError
 from limpet._state._changes import REMOVE, SET, Change, Planner, Snapshot, apply_changes
-from limpet._state._container_options import (
+from limpet._state._guesses._container_options import (
     OPTIONS_FIELD,
     Containers,
     describe_lost_option,
@@ -36,13 +37,13 @@ from limpet._state._container_options import (
     set_options,
     settle_options,
 )
+from limpet._state._guesses._links import Links, field_of, find_links, may_be_linked_by_load, restore_link
+from limpet._state._guesses._ownership import Constants, Lookout, Ownership
+from limpet._state._guesses._renamed_fields import describe_unreadable, find_changing_default
+from limpet._state._guesses._unknown_members import describe_lost_text
 from limpet._state._lists import NO_LISTS, CallLists, ListChange, Lists, apply_list_changes
 from limpet._state._objects import Path, Place, Places, name_of, path_of
-from limpet._state._ownership import Constants, Lookout, Ownership
-from limpet._state._read_back import Links, field_of, find_links, may_be_linked_by_load, restore_link
-from limpet._state._renamed_fields import describe_unreadable, find_changing_default
 from limpet._state._state_type import Fields, StateType
-from limpet._state._unknown_members import describe_lost_text
 
 MAX_FIELDS = 1000
 MAX_KEY_BYTES = 1 << 20

@@ -12,9 +12,15 @@ from pydantic_core import to_json
 
 from limpet._base._values import BYTES_MEMBER, Codec, explain
 from limpet._errors import StateError
-from limpet._state._container_options import OPTIONS_FIELD, apply_stored_options, find_chosen_options, restore_options
-from limpet._state._objects import Path, find_places, is_referenced_elsewhere, replace_with_copies
-from limpet._state._unknown_members import find_forbidden
+from limpet._state._guesses._container_options import (
+    OPTIONS_FIELD,
+    apply_stored_options,
+    find_chosen_options,
+    restore_options,
+)
+from limpet._state._guesses._references import is_referenced_elsewhere
+from limpet._state._guesses._strict_types import find_forbidden
+from limpet._state._objects import Path, find_places, replace_with_copies
 
 Fields = dict[str, bytes]
 

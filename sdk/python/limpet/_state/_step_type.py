@@ -9,7 +9,7 @@ from typing import Any
 from pydantic_core import to_json
 
 from limpet._errors import StateError
-from limpet._state._container_options import describe_lost_option, settle_options
+from limpet._state._guesses._container_options import describe_lost_option, settle_options
 from limpet._state._read_back import ReadBack
 from limpet._state._state_type import StateType
 

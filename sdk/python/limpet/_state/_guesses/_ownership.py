@@ -7,35 +7,33 @@ A method can put any object into its state. Each new object there is of one of t
     another key's    The key gets a copy at the end of the call.
     any other        The key owns it from now on, so all references to it stay valid.
 
-A copy comes too late if a key has already changed the object. So constants have a `_Record` of their content, and so
+A copy comes too late if a key has already changed the object. So constants have a `Record` of their content, and so
 do other new objects that something outside of the state refers to. If such an object changes during a call that has it,
-the key gets the `_Blame`, and other calls that take the object fail. Any other change is the program's, such as a new
+the key gets the `Blame`, and other calls that take the object fail. Any other change is the program's, such as a new
 price. The library never writes to a constant.
 """
 
 import asyncio
 import inspect
 import itertools
-import operator
 import sys
 import threading
 import weakref
 from collections import defaultdict, deque
-from collections.abc import Callable, Collection, Iterable, Iterator
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
 
 from limpet._base import _log
 from limpet._errors import StateError
-from limpet._state._constants import find_constants, find_reachable
+from limpet._state._guesses._constants import find_constants, find_reachable
+from limpet._state._guesses._records import Blame, Record, accept_changes, are_equal, container_of, content_of, size_of
+from limpet._state._guesses._references import count_other_references, is_referenced_elsewhere
 from limpet._state._objects import (
     Place,
     Places,
-    count_other_references,
     find_places,
-    is_referenced_elsewhere,
     move_into,
     name_of,
-    parts_of,
     path_of,
     replace_with_copies,
     shape_of,
@@ -51,50 +49,11 @@ _ADVICE = "assign a copy, such as copy.deepcopy(value)"
 _CAUSES = "and either a method has changed it, or other code while that method waited"
 
 
-class _Blame(NamedTuple):
-    """An object has changed during a call that had it in its state."""
-
-    content: list[Any]  # after the change
-    # Set if the call has waited, so that other code can have made the change. The blame then ends when the key leaves.
-    suspect: "weakref.ref[Ownership] | None"
-
-
-class _Record:
-    """The content of an object before a key could change it."""
-
-    def __init__(self, value: Any, owner: str = "") -> None:
-        self.value = value
-        self.owner = owner  # the title of the key that has adopted the object; empty for a constant
-        self.is_shared = False  # true once another key has taken the adopted object
-        # Only watched constants need their content. A global can be huge, or a cache that must free its items.
-        self.content = _content_of(value) if owner else None
-        self.blame: _Blame | None = None
-
-    def accept_content(self) -> None:
-        """Notes that the present content comes from the program."""
-        self.content, self.blame = _content_of(self.value) if self.owner else None, None
-
-    @property
-    def has_new_change(self) -> bool:
-        """True for a change that no key has the blame for."""
-        known = self.blame.content if self.blame else self.content
-        return known is not None and not _has_content(self.value, known)
-
-    @property
-    def has_key_data(self) -> bool:
-        if not self.blame or (self.content is not None and _has_content(self.value, self.content)):
-            return False
-        if self.blame.suspect is None:
-            return True
-        suspect = self.blame.suspect()
-        return suspect is not None and not suspect.has_left and not self.has_new_change
-
-
 _lock = threading.RLock()  # the threads of methods use `self.state` too
 _owned: set[int] = set()  # the IDs of the objects in all states
 _running: weakref.WeakSet["Ownership"] = weakref.WeakSet()
-_constants: weakref.WeakValueDictionary[int, _Record] = weakref.WeakValueDictionary()
-_adopted: dict[int, _Record] = {}  # the records of other objects, which outlive their keys' instances
+_constants: weakref.WeakValueDictionary[int, Record] = weakref.WeakValueDictionary()
+_adopted: dict[int, Record] = {}  # the records of other objects, which outlive their keys' instances
 
 
 class Constants:
@@ -103,8 +62,8 @@ class Constants:
     def __init__(self, cls: type[Any], state_code: Iterable[Any] = ()) -> None:
         with _lock:
             found = find_constants(cls, state_code, _owned)
-            self.records = {key: _constants.setdefault(key, _Record(value)) for key, value in found.items()}
-        _accept_changes(self.records.values())
+            self.records = {key: _constants.setdefault(key, Record(value)) for key, value in found.items()}
+        accept_changes(self.records.values())
         self.has_warned = False  # of a shared object that the search has missed
         self._counted = list(found.values())[: _MAX_WATCHED_ITEMS // 4]
         self._watch(self.records.values())
@@ -115,7 +74,7 @@ class Constants:
 
     def check(self, caller: "Ownership") -> None:
         """Blames the running calls for the changed constants in their states. Other changed objects are variables."""
-        if not self._containers or _are_equal(self._containers, self._copies):
+        if not self._containers or are_equal(self._containers, self._copies):
             return
         changed = {id(record.value): record for record in self._watched if record.has_new_change}
         for ownership in list(_running) if changed else ():
@@ -126,23 +85,23 @@ class Constants:
                 record.accept_content()
         self._watch(record for record in self._watched if record.content is not None)
 
-    def watch_again(self, records: list[_Record]) -> None:
+    def watch_again(self, records: list[Record]) -> None:
         """Watches objects that a state has taken. The program may have filled them only after its start."""
         watched = set(self._watched)
         if unwatched := [record for record in records if record not in watched or record.content is None]:
-            _accept_changes(unwatched)
+            accept_changes(unwatched)
             self._watch(dict.fromkeys(unwatched + self._watched))
 
-    def _watch(self, records: Iterable[_Record]) -> None:
+    def _watch(self, records: Iterable[Record]) -> None:
         chosen, room = [], _MAX_WATCHED_ITEMS
         for record in records:
-            if (size := _size_of(record.value)) < room:
+            if (size := size_of(record.value)) < room:
                 room -= size + 1
                 if record.content is None:
-                    record.content = _content_of(record.value)
+                    record.content = content_of(record.value)
                 chosen.append(record)
-        self._watched: list[_Record] = chosen
-        self._containers = [_container_of(record.value) for record in chosen]
+        self._watched: list[Record] = chosen
+        self._containers = [container_of(record.value) for record in chosen]
         self._copies = [container.copy() for container in self._containers]
 
 
@@ -171,19 +130,6 @@ class Lookout:
         """Replaces the constants in the state of a shared call. Its changes fail the call, so none can be lost."""
         if self.find_taken(view, {}):
             replace_with_copies(view, self._constants.records, {})
-
-
-class _Content:
-    """Lets any object be copied and compared like a list."""
-
-    def __init__(self, value: Any) -> None:
-        self._value = value
-
-    def copy(self) -> list[Any]:
-        return _content_of(self._value)
-
-    def __eq__(self, other: object) -> bool:
-        return self.copy() == other
 
 
 class Ownership:
@@ -248,7 +194,7 @@ class Ownership:
             if new and (shared := [key for key in new if is_referenced_elsewhere(places[key])]):
                 for key, place in self._with_parts(places, shared).items():
                     if key not in _adopted:
-                        _adopted[key] = _Record(place[0], self._title)
+                        _adopted[key] = Record(place[0], self._title)
                     elif not _adopted[key].has_key_data:  # the program can have changed it outside the state
                         _adopted[key].accept_content()
             if _adopted:
@@ -296,7 +242,7 @@ class Ownership:
         of_instance = self._find_reachable([self._instance()])
         return {key for key, record in records.items() if record.is_shared or key not in of_instance}
 
-    def _adopted_records(self) -> dict[int, _Record]:
+    def _adopted_records(self) -> dict[int, Record]:
         return {key: _adopted[key] for key in self.places.keys() & _adopted.keys()} if _adopted else {}
 
     def _is_referenced(self, key: int, place: Place, other_places: Places) -> bool:
@@ -310,7 +256,7 @@ class Ownership:
     def _may_refill(self, key: int) -> bool:
         return key in self.places or key not in _owned
 
-    def take_blame(self, changed: dict[int, _Record]) -> None:
+    def take_blame(self, changed: dict[int, Record]) -> None:
         """Marks the changed constants that the running call has in its state, or has got a copy of."""
         places = self._find_places()
         for key, record in changed.items():
@@ -326,9 +272,9 @@ class Ownership:
             if key in places or key in self._still_referenced:  # otherwise, a variable was changed by its name
                 self._blame(record)
 
-    def _blame(self, record: _Record) -> None:
+    def _blame(self, record: Record) -> None:
         is_certain = not self.has_waited or (record.blame is not None and record.blame.suspect is None)
-        record.blame = _Blame(_content_of(record.value), None if is_certain else weakref.ref(self))
+        record.blame = Blame(content_of(record.value), None if is_certain else weakref.ref(self))
 
     def _find_places(self) -> Places:
         return find_places(self.value, self.places)
@@ -394,7 +340,7 @@ class Ownership:
         self.value = replace_with_copies(self.value, foreign, copies)
         return copies
 
-    def _is_contested(self, key: int, record: _Record) -> bool:
+    def _is_contested(self, key: int, record: Record) -> bool:
         """Reports whether the running call of an adopted object's owner may have changed the object."""
         return bool(record.owner) and record.has_new_change and any(key in other.places for other in _running)
 
@@ -441,45 +387,3 @@ def _prune_records(count: int) -> None:
         is_reachable = count_other_references((record.value, None, None)) > 0
         if is_reachable and len(_adopted) < _MAX_RECORDS:
             _adopted[key] = record
-
-
-def _accept_changes(records: Iterable[_Record]) -> None:
-    """Attributes the changes of constants that weren't watched to the program."""
-    for record in records:
-        if record.has_new_change:
-            record.accept_content()
-
-
-def _has_content(value: Any, content: list[Any]) -> bool:
-    now = _content_of(value)
-    return len(now) == len(content) and (all(map(operator.is_, now, content)) or _are_equal(now, content))
-
-
-def _content_of(value: Any) -> list[Any]:
-    shape = shape_of(value)
-    if shape is None or shape.kind in ("sequence", "set"):
-        return list(value)
-    parts = parts_of(value, shape)
-    return [*dict.keys(parts), *dict.values(parts)]  # the methods of a subclass may load its values
-
-
-def _size_of(value: Any) -> int:
-    """Returns the length of an object's content, without copying a container."""
-    if isinstance(value, dict):
-        return 2 * dict.__len__(value)
-    return len(value if isinstance(value, list | set | deque) else _content_of(value))
-
-
-def _container_of(value: Any) -> Any:
-    """Returns an object that follows the content of a value, and can be compared with its `copy()`."""
-    if type(value) in (list, dict, set):
-        return value
-    is_container = isinstance(value, Collection)
-    return _Content(value) if is_container or not hasattr(value, "__dict__") else vars(value)
-
-
-def _are_equal(first: list[Any], second: list[Any]) -> bool:
-    try:
-        return first == second
-    except Exception:  # for example, == of arrays returns no bool
-        return False

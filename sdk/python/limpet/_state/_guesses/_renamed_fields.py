@@ -11,9 +11,10 @@ from typing import Any
 from pydantic import ValidationError
 
 from limpet._errors import StateError
+from limpet._state._guesses._unknown_members import find_number_keys
+from limpet._state._json_parts import dump_json, load_json, pair_parts
 from limpet._state._objects import Path, name_of
 from limpet._state._state_type import Fields, StateType
-from limpet._state._unknown_members import dump_json, find_number_keys, load_json, pair_parts
 
 _MAX_TRIALS = 100  # for different members, and for the kinds of objects that have one member
 _MAX_ERROR_TRIALS = 20  # each one reads the whole state

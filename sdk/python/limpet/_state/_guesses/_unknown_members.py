@@ -5,49 +5,18 @@ it, and `changed` is its JSON after a call. A member is unknown if only `stored`
 """
 
 import contextlib
-import json
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from decimal import Decimal
 from typing import Any
 
-from pydantic_core import to_json
-
+from limpet._state._json_parts import dump_json, load_json, pair_parts
 from limpet._state._objects import Path, Places, name_of, parts_of, path_of, shape_of
 
-_FORBIDDEN = ("extra_forbidden", "unexpected_keyword_argument")
 _LOST_TEXT = (
     "is stored as a text, and loses characters such as leading zeros as a number; "
     "declare it as str, or add another field"
 )
-_Member = tuple[dict[str, Any], str]  # a JSON object, and a name in it
-
-
-def load_json(text: bytes) -> Any:
-    """Fractions stay bytes, so that they keep all their digits."""
-    return json.loads(text, parse_float=str.encode)
-
-
-def dump_json(value: Any) -> bytes:
-    if isinstance(value, dict):
-        return b"{%b}" % b",".join([b"%b:%b" % (dump_json(name), dump_json(item)) for name, item in value.items()])
-    if isinstance(value, list):
-        return b"[%b]" % b",".join(map(dump_json, value))
-    return value if isinstance(value, bytes) else to_json(value)
-
-
-def pair_parts(stored: Any, seen: Any, path: Path) -> Iterator[tuple[Path, Any, Any]]:
-    """Yields the parts that both forms have and that differ, at any depth."""
-    if stored == seen:
-        return
-    yield path, stored, seen
-    if isinstance(stored, dict) and isinstance(seen, dict):
-        for name in stored:
-            if name in seen:
-                yield from pair_parts(stored[name], seen[name], (*path, name))
-    elif isinstance(stored, list) and isinstance(seen, list):
-        for index, pair in enumerate(zip(stored, seen, strict=False)):
-            yield from pair_parts(*pair, (*path, index))
 
 
 def describe_lost_text(stored: dict[str, bytes], seen: dict[str, bytes]) -> str | None:
@@ -201,54 +170,3 @@ def _parts_by_json_name(value: Any) -> dict[str, tuple[Any, Any]]:
         getattr(fields.get(name), "serialization_alias", None) or str(name): (name, part)
         for name, part in parts_of(value, shape).items()
     }
-
-
-def find_forbidden(data: Any, errors: list[Any], depth: int = 0) -> list[_Member] | None:
-    """Returns the unknown members that a strict type has refused, or None if pydantic's errors have other causes too.
-
-    The first `depth` steps of the errors' locations lead to `data`. A step can also name a choice of a union, or a
-    field that a validator has renamed.
-    """
-    if not any(error["type"] in _FORBIDDEN for error in errors):
-        return None
-    members: list[_Member] = []
-    by_step = defaultdict(list)
-    parts = dict(enumerate(data)) if isinstance(data, list) else data
-    if not isinstance(parts, dict):
-        return None
-    for error in errors:
-        if len(error["loc"]) == depth:
-            return None
-        by_step[error["loc"][depth]].append(error)
-    choices = []
-    has_other_errors = False
-    for step, group in by_step.items():
-        if step in parts and all(_forbids(error, depth, parts[step]) for error in group):
-            members.append((parts, step))
-        elif step in parts and (inner := find_forbidden(parts[step], group, depth + 1)):
-            members += inner
-        elif step in parts and (isinstance(data, list) or any(_is_inside(parts[step], one, depth) for one in group)):
-            has_other_errors = True  # the step is neither a choice nor a renamed field, so the slow search is needless
-        elif found := next(
-            filter(None, (find_forbidden(one, group, depth + 1) for one in [data, *parts.values()])), None
-        ):
-            choices.append(found)
-        else:
-            has_other_errors = True
-    if choices:
-        return members + min(choices, key=len)
-    return None if has_other_errors else members
-
-
-def _is_inside(part: Any, error: Any, depth: int) -> bool:
-    """Reports whether the steps after `depth` lead from a part to the forbidden member of an error."""
-    *steps, name = error["loc"]
-    for step in steps[depth + 1 :]:
-        with contextlib.suppress(LookupError, TypeError):  # the step can name a choice of a union
-            part = part[step]
-    return error["type"] in _FORBIDDEN and isinstance(part, dict) and name in part and part[name] == error["input"]
-
-
-def _forbids(error: Any, depth: int, member: Any) -> bool:
-    is_forbidden = error["type"] in _FORBIDDEN
-    return is_forbidden and len(error["loc"]) == depth + 1 and bool(error["input"] == member)
