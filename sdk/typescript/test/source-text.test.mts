@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { runInThisContext } from 'node:vm';
-import { codeOf, usesThis } from '../dist/state/source-text.js';
+import { codeOf, usesThis } from '../dist/state/guesses/source-text.js';
 
 const codeOfBody = (body: string) =>
   codeOf(runInThisContext(`(function(a){${body}})`)).slice('function(a){'.length, -1);

@@ -1,12 +1,12 @@
 import { messageOf } from '../errors.js';
 import type { FieldChange } from '../wire/generated.js';
 import type { StateCache } from './cache.js';
+import { describeSource, findUnchangedSource } from './guesses/error-sources.js';
 import { type Fields, findChangedFields, findDifference } from './json.js';
 import { maxKeyBytes, sizeOf } from './limits.js';
+import { migrate } from './migration.js';
 import { deletedField } from './nested-defaults.js';
 import type { StateObjects } from './objects.js';
-import { migrate } from './old-fields.js';
-import { describeSource, maxSuspects } from './schema.js';
 import { checkNames, type StateType, type VersionedFields } from './state-type.js';
 import { keepUnknownMembers } from './unknown-members.js';
 
@@ -56,7 +56,11 @@ export class ChangePlanner {
       if (typeof result !== 'string') return result;
       [problem, last] = [result, stored];
     }
-    throw new Error(problem + describeSource(this.#findSource(last)));
+    const fitsWithout = (suspect: string) => {
+      const without = (fields: Fields) => new Map([...fields].filter(([name]) => name !== suspect));
+      return typeof this.#verify(without(last), without(seen)) !== 'string';
+    };
+    throw new Error(problem + describeSource(findUnchangedSource(base.stored, last, fitsWithout)));
   }
 
   /** candidates yields stored forms. Later forms keep less of the stored JSON. */
@@ -102,15 +106,6 @@ export class ChangePlanner {
     } catch (error) {
       return messageOf(error);
     }
-  }
-
-  /** findSource returns the name of an unchanged stored field without which the state could be stored. */
-  #findSource(stored: Fields): string | undefined {
-    const unchanged = [...stored.keys()].filter((name) => stored.get(name) === this.base.stored.get(name));
-    return unchanged.slice(0, maxSuspects).find((suspect) => {
-      const without = (fields: Fields) => new Map([...fields].filter(([name]) => name !== suspect));
-      return typeof this.#verify(without(stored), without(this.seen)) !== 'string';
-    });
   }
 }
 

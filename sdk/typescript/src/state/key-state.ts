@@ -5,6 +5,7 @@ import type { Commit, TimerSetting } from '../wire/generated.js';
 import { StateCache } from './cache.js';
 import { type Base, ChangePlanner, diffFields } from './changes.js';
 import { StateCopy } from './copy.js';
+import { StateOwner } from './guesses/owner.js';
 import { type Fields, findChangedFields } from './json.js';
 import { describeNearlyFull, maxKeyBytes, sizeOf } from './limits.js';
 import { ListChanges, type ListView, viewOf } from './list-changes.js';
@@ -12,7 +13,6 @@ import { createLists, type ListHead, type Lists } from './list-version.js';
 import { createVersion, recordsDeletions } from './nested-defaults.js';
 import { isContainer } from './object-content.js';
 import { StateObjects } from './objects.js';
-import { StateOwner } from './owner.js';
 import type { Reading, StateType, VersionedFields } from './state-type.js';
 
 /** The names of fields can come from data, so a class logs a limited number of warnings about them. */

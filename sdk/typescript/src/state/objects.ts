@@ -1,3 +1,4 @@
+import type { StateOwner } from './guesses/owner.js';
 import {
   Accessor,
   type Content,
@@ -10,7 +11,6 @@ import {
   setContent,
   withMembers,
 } from './object-content.js';
-import type { StateOwner } from './owner.js';
 import type { Shape } from './shape.js';
 
 interface Entry extends Place {

@@ -1,4 +1,5 @@
 import { isDeepStrictEqual } from 'node:util';
+import { usesThis } from './guesses/source-text.js';
 import { isPlainObject } from './json.js';
 import {
   Accessor,
@@ -10,7 +11,6 @@ import {
   setContent,
   withMembers,
 } from './object-content.js';
-import { usesThis } from './source-text.js';
 
 /** Shape describes an object in the defaults of a class. A load restores the traits that JSON lacks from it. */
 export class Shape {

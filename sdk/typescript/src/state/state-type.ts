@@ -3,6 +3,8 @@ import { aSchema, type Schema } from '../base/schema.js';
 import { bytesKey } from '../base/values.js';
 import { messageOf, StateError } from '../errors.js';
 import { StateCache } from './cache.js';
+import { findConsumed } from './guesses/old-fields.js';
+import { markAsShared } from './guesses/owner.js';
 import {
   decodeField,
   decodeState,
@@ -14,8 +16,6 @@ import {
   orderLike,
 } from './json.js';
 import { deletedField, fillDefaults, findMissing, readDeleted, recordsDeletions } from './nested-defaults.js';
-import { findConsumed } from './old-fields.js';
-import { markAsShared } from './owner.js';
 import { parseState } from './schema.js';
 import { Shape } from './shape.js';
 
@@ -120,7 +120,7 @@ export class StateType {
     }
   }
 
-  /** findConsumed returns the stored members that the schema has renamed or converted; see old-fields.ts. */
+  /** findConsumed returns the stored members that the schema has renamed or converted; see guesses/old-fields.ts. */
   findConsumed(stored: Fields, seen: Fields): ReadonlySet<string> {
     const hasOldFields = [...stored].some(([name, json]) => json !== seen.get(name));
     return this.#schema && hasOldFields ? findConsumed(this.#schema, stored, seen) : new Set();

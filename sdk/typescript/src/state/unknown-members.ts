@@ -1,3 +1,4 @@
+import { findOrigins } from './guesses/list-items.js';
 import { isObjectJson, joinMembers, membersOf, splitJson } from './json.js';
 import type { StateObjects } from './objects.js';
 
@@ -35,28 +36,11 @@ export function keepUnknownMembers(
   return joinMembers(members);
 }
 
-/** keepInItems pairs each item with an old item that is the same object, is equal, or has the same member `id`. */
 function keepInItems(stored: string[], seen: string[], changed: string[], lineage: Lineage): string[] {
   if (stored.length !== seen.length) return changed;
   const { objects } = lineage;
   const [before, after] = [[...objects.membersOf(lineage.before).values()], Object(lineage.after)];
-  const unpaired = new Set([...seen.keys()].reverse());
-  const origins: (number | undefined)[] = [];
-  const pairBy = (traitOf: (json: string, item: unknown) => unknown) => {
-    const byTrait = new Map<unknown, number[]>();
-    for (const index of unpaired) {
-      const trait = traitOf(seen[index] as string, before[index]);
-      if (!byTrait.get(trait)?.push(index)) byTrait.set(trait, [index]);
-    }
-    byTrait.delete(undefined);
-    changed.forEach((json, index) => {
-      origins[index] ??= byTrait.get(traitOf(json, after[index]))?.pop();
-      unpaired.delete(origins[index] ?? -1);
-    });
-  };
-  pairBy((_, item) => item);
-  pairBy((json) => json);
-  pairBy((json) => (isObjectJson(json) ? membersOf(json).get('id') : undefined));
+  const origins = findOrigins({ texts: seen, items: before }, { texts: changed, items: after });
   return changed.map((json, index) => {
     const origin = origins[index] ?? -1;
     return keepUnknownMembers(stored[origin], seen[origin], json, {

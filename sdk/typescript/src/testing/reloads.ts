@@ -1,4 +1,4 @@
-import { sourceOf } from '../state/instance-fields.js';
+import { sourceOf } from '../state/guesses/instance-fields.js';
 import type { Stateful } from '../stateful.js';
 import { isListField } from '../stored-list.js';
 

@@ -1,7 +1,7 @@
 import { isDeepStrictEqual } from 'node:util';
-import type { Schema } from '../base/schema.js';
-import { decodeState, type Fields, isObjectJson, isPlainObject, joinMembers, membersOf, splitJson } from './json.js';
-import { validateState } from './schema.js';
+import type { Schema } from '../../base/schema.js';
+import { decodeState, type Fields, isPlainObject } from '../json.js';
+import { validateState } from '../schema.js';
 
 // A stored member that is missing in a schema's output is either unknown, and must stay for other versions of the code,
 // or consumed, as in a renaming, and must go. A schema doesn't report which, so experiments with its input find out.
@@ -17,7 +17,7 @@ const confirmations = 12;
 type Members = Record<string, unknown>;
 type Edit = (parent: Members, name: string, known: Members) => void;
 
-function patternOf(parent: string, name: string, siblings = 0): string {
+export function patternOf(parent: string, name: string, siblings = 0): string {
   return parent && siblings > maxMembersOfStruct ? `${parent}*` : parent + JSON.stringify(name);
 }
 
@@ -127,35 +127,4 @@ function listDropped(stored: unknown, known: unknown, pattern: string, path: rea
       ? listDropped(stored[name], known[name], patternOf(pattern, name, length), [...path, name])
       : [{ pattern: patternOf(pattern, name), parentPath: path, name, known }],
   );
-}
-
-/** Migration describes how stored JSON gets the shape that this code sees. */
-export interface Migration {
-  readonly consumed: ReadonlySet<string>;
-  /** If false, a value that the schema converts keeps its stored form. */
-  readonly convertsValues: boolean;
-}
-
-/** migrate returns the stored members with new defaults, and without the consumed members. Unknown members stay. */
-export function migrate(stored: Fields, seen: Fields, migration: Migration, pattern = ''): Fields {
-  const isConsumed = (name: string) => !seen.has(name) && migration.consumed.has(patternOf(pattern, name));
-  const members = new Map([...stored].filter(([name]) => !isConsumed(name)));
-  for (const [name, json] of seen) {
-    members.set(name, migrateValue(stored.get(name) ?? json, json, migration, patternOf(pattern, name, stored.size)));
-  }
-  return members;
-}
-
-function migrateValue(stored: string, seen: string, migration: Migration, pattern: string): string {
-  if (stored === seen || Number(stored) === Number(seen)) return stored;
-  if (isObjectJson(stored) && isObjectJson(seen)) {
-    return joinMembers(migrate(membersOf(stored), membersOf(seen), migration, pattern));
-  }
-  if (stored.startsWith('[') && seen.startsWith('[')) {
-    const [old, known] = [splitJson(stored), splitJson(seen)];
-    const migrateItem = (item: string, index: number) =>
-      migrateValue(item, known[index] ?? item, migration, `${pattern}*`);
-    if (old.length === known.length) return `[${old.map(migrateItem)}]`;
-  }
-  return migration.convertsValues ? seen : stored;
 }

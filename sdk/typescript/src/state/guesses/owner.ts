@@ -1,6 +1,5 @@
 import { isDeepStrictEqual } from 'node:util';
-import { StateError } from '../errors.js';
-import { mayReferTo } from './instance-fields.js';
+import { StateError } from '../../errors.js';
 import {
   type Content,
   contentOf,
@@ -12,8 +11,9 @@ import {
   repeatChange,
   rootPlace,
   setContent,
-} from './object-content.js';
-import type { Shape } from './shape.js';
+} from '../object-content.js';
+import type { Shape } from '../shape.js';
+import { mayReferTo } from './instance-fields.js';
 
 /** Claimant identifies an instance in its claims, without keeping its state in memory. */
 interface Claimant {
