@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -324,4 +325,16 @@ func killWithChildren(w *testbed.Worker) {
 	}
 }
 
-func childrenOf(pid int) []int { return slices.Concat(numbersOfThreads(pid, "children")...) }
+// childrenOf also returns the companion of a Python worker, which has detached itself.
+func childrenOf(pid int) []int {
+	children := slices.Concat(numbersOfThreads(pid, "children")...)
+	files, _ := filepath.Glob("/proc/[0-9]*/environ")
+	for _, file := range files {
+		variables, _ := os.ReadFile(file)
+		if slices.Contains(strings.Split(string(variables), "\x00"), fmt.Sprint("LIMPET_COMPANION_DETACH_FROM=", pid)) {
+			companion, _ := strconv.Atoi(filepath.Base(filepath.Dir(file)))
+			children = append(children, companion)
+		}
+	}
+	return children
+}
