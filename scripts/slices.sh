@@ -29,6 +29,8 @@ table() {
 	for release in $(scripts/older-libraries.sh --list); do
 		shards 1 "older-$release" "$sdks" "make suite NAME=older-libraries ARGS=\"--no-table $release\""
 	done
+	# This upgrade moves stored state from memory to the disks. make long-test upgrades only from the last release.
+	shards 1 older-nodes "$sdks" 'make upgrade UPGRADE_FROM=0.2.0'
 	shards 1 older-table "$sdks" 'make suite NAME=older-libraries ARGS=--table'
 }
 
