@@ -13,8 +13,8 @@ class Key {
   readonly warnings: string[] = [];
   #state: VersionedFields = { version: '', stored: new Map() };
 
-  get fieldNames(): string[] {
-    return [...this.#state.stored.keys()].sort();
+  get fields(): object {
+    return Object.fromEntries([...this.#state.stored].map(([name, json]) => [name, JSON.parse(json)]));
   }
 
   /** writeElsewhere sets a field as release 0.2.0, another language or an import does. */
@@ -41,7 +41,21 @@ test('a key of this library gets a new nested default, and has no field for its 
   const key = new Key();
   key.call(older, view);
   assert.deepEqual(key.call(newer, appendToList), ['everyone', 'owner']);
-  assert.deepEqual([key.call(newer), key.fieldNames, key.warnings], [['everyone', 'owner'], ['access', 'views'], []]);
+  assert.deepEqual([key.call(newer), key.fields, key.warnings], [['everyone', 'owner'], { ...older, views: 1 }, []]);
+});
+
+test('new nested defaults are filled in at any depth, but a deleted member stays deleted', () => {
+  const [key, defaults] = [new Key(), { access: { kept: 0, b: { count: 1 } } }];
+  key.call({ access: { kept: 0, b: {} } }, ({ access }) => Object.assign(access, { kept: 5 }));
+  key.call(defaults, ({ access }) => access.b.count++);
+  assert.deepEqual(key.fields, { access: { kept: 5, b: { count: 2 } } });
+  key.call(defaults, ({ access }) => delete access.kept);
+  assert.deepEqual(
+    key.call(defaults, ({ access }) => access.b.count++),
+    ['b'],
+  );
+  key.call(defaults, ({ access }) => Object.assign(access, { kept: 6 }));
+  assert.deepEqual(key.fields, { access: { kept: 6, b: { count: 3 } } });
 });
 
 for (const [name, method] of Object.entries({ view, appendToList, read: () => {} })) {
@@ -61,8 +75,12 @@ test('a change marks the key of another writer, so that later defaults arrive', 
   assert.deepEqual([whole.warnings.length, reduced.warnings.length], [0, 1]);
 });
 
-test('a deletion by release 0.2.0 counts after this library has marked the key', () => {
+test('a deletion by release 0.2.0 counts after this library has marked the key, and has listed another one', () => {
   const key = new Key();
-  key.call(older, view);
-  assert.deepEqual(key.writeElsewhere('access', {}).call(older), []);
+  key.call(newer, (state) => delete state.access.owner);
+  assert.deepEqual(key.writeElsewhere('access', {}).call(newer), []);
+  assert.deepEqual(
+    key.warnings.map((line) => line.split(' ')[0]),
+    ['state.access.everyone'],
+  );
 });

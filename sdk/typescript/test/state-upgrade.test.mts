@@ -85,19 +85,8 @@ test('a changed item keeps its unknown members, and a new item gets none', async
   assert.deepEqual(stored.items, [{ count: 9 }, { id: 7, count: 3, x: 'c' }, { count: 2, x: 'b' }]);
 });
 
-test('new nested defaults are filled in, but a deleted member stays deleted', async () => {
-  const [defaults, old] = [{ a: { kept: 0, b: { count: 1 } } }, { a: { kept: 5, b: {} }, '$limpet.deleted': [] }];
+test('a schema fills in the defaults inside its defaults', async () => {
   const raise: Action = ({ state }) => state.a.b.count++;
-  assert.deepEqual(await upgrade(defaults, old, raise), { a: { kept: 5, b: { count: 2 } } });
-  const stored = await upgrade(
-    defaults,
-    old,
-    ({ state }) => delete state.a.kept,
-    raise,
-    ({ state }) => assert.deepEqual(state, { a: { b: { count: 2 } } }),
-    ({ state }) => (state.a.kept = 6),
-  );
-  assert.deepEqual(stored, { a: { kept: 6, b: { count: 2 } } });
   const Short = z.object({ a: z.object({ b: z.object({ count }).default({} as never) }).default({} as never) });
   assert.deepEqual(await upgrade(Short, {}, raise), { a: { b: { count: 1 } } });
 });

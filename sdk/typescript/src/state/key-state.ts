@@ -10,7 +10,7 @@ import { type Fields, findChangedFields } from './json.js';
 import { describeNearlyFull, maxKeyBytes, sizeOf } from './limits.js';
 import { ListChanges, type ListView, viewOf } from './list-changes.js';
 import { createLists, type ListHead, type Lists } from './list-version.js';
-import { createVersion, recordsDeletions } from './nested-defaults.js';
+import { createVersion, readDeleted, recordsDeletions } from './nested-defaults.js';
 import { isContainer } from './object-content.js';
 import { StateObjects } from './objects.js';
 import type { Reading, StateType, VersionedFields } from './state-type.js';
@@ -139,15 +139,17 @@ export class KeyState {
     this.#owner = new StateOwner(type.shape, title, (topic, problem) => this.#warnOnce(topic, problem));
     this.#committed = this.#read(state);
     this.#value = this.#committed.objects.root;
-    if (!recordsDeletions(state.version, state.stored)) this.#warnOfMissingDefaults(state.stored);
+    if (!recordsDeletions(state.version)) this.#warnOfMissingDefaults(state.stored);
   }
 
   #warnOfMissingDefaults(stored: Fields): void {
-    for (const path of this.type.findDeleted(this.#value, stored)) {
+    const listed = readDeleted(stored);
+    for (const path of this.type.findDeleted(this.#value, stored).filter((missing) => !listed.has(missing))) {
       this.#warnOnce(
         `missing ${path}`,
         `state.${path} of ${this.title} doesn't get its default, because an older release, another language or an ` +
-          'import has stored the key, and may have deleted this member. If the default is new, set the member in a method',
+          'import has stored the key, and may have deleted this member. If so, nothing needs to be done. If the default ' +
+          'is new, set the member in your methods with ??=. This is logged only for the first such key',
       );
     }
   }
@@ -362,7 +364,7 @@ export class KeyState {
     if (listChanges) changes.push(...listChanges);
     const [baseVersion, destroy] = [this.#committed.version, this.#cleared !== undefined];
     // A commit that only changes lists doesn't record the members that an unmarked key lacks.
-    const isMarked = isMigrated || recordsDeletions(base.version, base.stored);
+    const isMarked = isMigrated || recordsDeletions(base.version);
     const version = changes.length > 0 ? createVersion(isMarked) : '';
     const unreadable = new Map([...base.unreadable].filter(([name]) => !seen.has(name)));
     const lists = this.#listChanges?.apply(version) ?? base.lists;

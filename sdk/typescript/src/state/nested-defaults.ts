@@ -4,7 +4,7 @@ import { type Fields, isObjectJson, isPlainObject, joinMembers, membersOf } from
 // A stored object gets the members of its default that it lacks, because newer code has added them. But a method can also
 // delete such a member. The key then stores the member's path in a field that the class doesn't see.
 //
-// Release 0.2.0, the other languages and imports don't maintain that field, so its absence proves nothing. If such a key got
+// Release 0.2.0, the other languages and imports don't maintain that field, so it can be incomplete. If such a key got
 // its defaults, a deleted permission could return. So this library marks the versions that it writes, and only a marked key
 // gets nested defaults. A mark in a field would appear in each key, where it breaks readers with a strict type, and it would
 // outlast a deletion by a worker of release 0.2.0.
@@ -20,8 +20,8 @@ export function createVersion(isMarked: boolean): string {
 }
 
 /** recordsDeletions reports whether each missing member of a key is either in `deletedField`, or a new default. */
-export function recordsDeletions(version: string, stored: Fields): boolean {
-  return version === '' || version.endsWith(versionMark) || stored.has(deletedField);
+export function recordsDeletions(version: string): boolean {
+  return version === '' || version.endsWith(versionMark);
 }
 
 /** fillDefaults returns the JSON of a value with the missing members of its default, except for those in `deleted`. */

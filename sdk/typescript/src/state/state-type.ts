@@ -64,7 +64,7 @@ export class StateType {
     // A node returns the fields by name, whatever their order in a commit was.
     const fields = new Map([...stored].filter(([name]) => name !== deletedField).sort(([a], [b]) => (a < b ? -1 : 1)));
     if (this.#schema) return { seen: readWithSchema(this.#schema, fields, cache), unreadable: new Map() };
-    const [deleted, mayFill] = [readDeleted(stored), recordsDeletions(version, stored)];
+    const [deleted, mayFill] = [readDeleted(stored), recordsDeletions(version)];
     const [seen, unreadable] = [new Map(this.#defaults), new Map<string, string>()];
     for (const [name, json] of fields) {
       const standard = this.#defaults.get(name);
