@@ -9,6 +9,7 @@ from typing import Any
 import limpet
 import pytest
 from limpet._state._guesses._constants import find_constants
+from limpet._state._guesses._ownership import _adopted
 from limpet.testing import FakeCluster
 from pydantic import BaseModel, Field
 from scripted import keys_of
@@ -270,7 +271,7 @@ async def test_blame_for_a_change_during_a_wait_names_both_causes_and_ends_when_
     async with keys_of(Cart, OFFERS=["tea"]) as keys:
         await change_while_the_call_waits(keys, lambda: keys.cls.OFFERS.append("jam"))
         reason = await keys.refusal("self.state.lines = self.OFFERS", "bob")
-        assert "a method has changed it" in reason and "other code" in reason
+        assert "a method" in reason and "other code" in reason
         await keys.reload()
         await keys.do("self.state.lines = self.OFFERS", "bob")
         assert keys.stored("bob")["lines"] == ["tea", "jam"]
@@ -326,3 +327,49 @@ async def test_object_of_unknown_origin_is_refused_while_its_key_changes_it() ->
         with pytest.raises(limpet.CallError) as caught:
             await keys.run(change)
         assert caught.value.code == "limpet.bad_state"
+
+
+async def test_ended_blame_does_not_fail_the_next_call_that_waits() -> None:
+    async with keys_of(Cart, OFFERS=["tea"]) as keys:
+        for key in "ann", "bob":
+            await change_while_the_call_waits(keys, lambda: keys.cls.OFFERS.append("jam"), key)
+            await keys.reload(key)
+        assert keys.stored("bob")["lines"] == ["tea", "jam", "jam"]
+
+
+async def test_change_of_one_object_leaves_the_references_to_others_valid() -> None:
+    offers, lines = ["tea"], []
+    async with keys_of(Cart) as keys:
+        await keys.do("self.state.groups['g'] = offers; self.state.lines = lines", offers=offers, lines=lines)
+        offers.append("jam")
+        await keys.do("lines.append('a')", lines=lines)
+        assert (keys.stored(), offers) == ({"lines": ["a"], "groups": {"g": ["tea"]}}, ["tea", "jam"])
+
+
+async def test_object_that_the_program_changes_back_is_not_blamed_on_its_first_key() -> None:
+    offers, take = ["tea"], "self.state.lines = offers"
+    async with keys_of(Cart) as keys:
+        await keys.do(take, offers=offers)
+        offers.append("sale")
+        await keys.do(take, "bob", offers=offers)
+        offers.pop()
+        await keys.do("pass")
+        await keys.do(take, "cat", offers=offers)
+        assert keys.stored("cat")["lines"] == ["tea"]
+
+
+async def test_change_that_was_rolled_back_leaves_no_blame() -> None:
+    offers, take = ["tea"], "self.state.lines = offers"
+    async with keys_of(Cart) as keys:
+        await keys.do(take, offers=offers)
+        await keys.refusal("self.state.lines.append(float('nan'))")
+        offers.append("jam")
+        await keys.do(take, "bob", offers=offers)
+        assert keys.stored("bob")["lines"] == ["tea", "jam"]
+
+
+async def test_items_of_an_adopted_list_get_no_records() -> None:
+    async with keys_of(dict[str, list[Cart]]) as keys:
+        await keys.do("self.carts = self.state['c'] = []")
+        await keys.do("self.carts.extend(Cart() for _ in range(9))", Cart=Cart)
+        assert await keys.run(lambda self: _adopted.keys().isdisjoint(map(id, self.carts)))

@@ -302,7 +302,7 @@ class KeyState:
             self._old_copy = None
         latest = self._pending or self._committed
         if own := _find_change(self._type, self.value, latest.seen):
-            fresh = self._restore(latest, self.ownership.places)
+            fresh = self._restore(latest, self.ownership.places, is_stray=True)
             if self._pending:
                 self._pending = fresh
             else:
@@ -458,13 +458,13 @@ class KeyState:
             return name
         return None
 
-    def _restore(self, snapshot: Snapshot, places: Places) -> Snapshot:
+    def _restore(self, snapshot: Snapshot, places: Places, *, is_stray: bool = False) -> Snapshot:
         if snapshot.seen is snapshot.stored:  # no default is needed
             fresh = self._type.decode(snapshot.stored)
         else:
             fresh = _decode_again(self._type, snapshot.stored, snapshot.seen)[0]
         options = find_options(fresh) if self._type.has_options and not self._is_used_by_load else {}
-        self.ownership.restore(fresh, places)
+        self.ownership.restore(fresh, places, is_stray=is_stray)
         set_options(self.value, options)
         if snapshot.links:
             for link in snapshot.links:

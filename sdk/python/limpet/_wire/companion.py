@@ -166,7 +166,7 @@ class Companion:
                         continue
                     if message.get("detached"):
                         is_detached = True
-                        process.wait()  # before the worker gets calls, whose `os.wait()` would return this process
+                        process.wait()  # at once, because a method's `os.wait()` would return this process
                     self._receive(message)
             finally:
                 self._kill()

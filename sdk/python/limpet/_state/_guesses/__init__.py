@@ -13,7 +13,8 @@ Objects that keys share:
   new attribute of the instance reaches it. Larger states are searched only if a constant's reference count has changed.
   A change through another reference fails the call. A constant that is found too late is changed by the method.
 * `_ownership`, `_records`: a change during a call that has the object is that key's. If the call has waited, the blame
-  ends when the key leaves or the object changes again. A constant's blame always ends with a change that no call sees.
+  ends when the key leaves or the object changes again. For a constant, any blame ends with a change while no running
+  call has the object.
   If other code has made the change, calls that take the object fail until then. If the method has made it, a later key
   gets its data.
 * `_ownership`: any other change is the program's. Only constants with 2,000 items in all are watched during calls.

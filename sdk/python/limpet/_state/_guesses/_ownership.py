@@ -46,7 +46,7 @@ _OBJECTS_PER_CHECK = 500  # a search in a larger state counts as several checks
 _SMALL_STATE = 16  # objects
 _MAX_RECORDS = 20_000
 _ADVICE = "assign a copy, such as copy.deepcopy(value)"
-_CAUSES = "and either a method has changed it, or other code while that method waited"
+_CAUSES = "The cause is a method, or other code that ran while the method waited"
 
 
 _lock = threading.RLock()  # the threads of methods use `self.state` too
@@ -160,6 +160,10 @@ class Ownership:
             self._instance = weakref.ref(instance)
         with _lock:
             self._constants.check(self)
+            for record in self._adopted_records().values():
+                # Another key has renewed the record, and the program may have changed the object back since then.
+                if record.is_shared and record.has_new_change and not record.has_key_data:
+                    record.accept_content()
             _running.add(self)
         self.has_waited = False
         if (self._constants.records or _adopted) and (loop := asyncio._get_running_loop()):
@@ -197,6 +201,10 @@ class Ownership:
                         _adopted[key] = Record(place[0], self._title)
                     elif not _adopted[key].has_key_data:  # the program can have changed it outside the state
                         _adopted[key].accept_content()
+            # A blame refers to the object's parts, so it must come after their references were counted.
+            for record in self._adopted_records().values():
+                if record.has_new_change:
+                    self._blame(record)
             if _adopted:
                 _prune_records(2 * len(new) + 2)
             self.claim(places)
@@ -216,13 +224,13 @@ class Ownership:
         sets = [key for key, place in self.places.items() if type(place[0]) is set]
         return {key for key in sets if not self._is_referenced(key, self.places[key], earlier)}
 
-    def restore(self, fresh: Any, earlier: Places) -> None:
+    def restore(self, fresh: Any, earlier: Places, *, is_stray: bool = False) -> None:
         """Continues with a decoded state. Earlier objects that other code refers to get their content from it.
 
-        So a reference like `self.lines = self.state.lines` stays valid.
+        So a reference like `self.lines = self.state.lines` stays valid. `is_stray` is for a change outside a call.
         """
         with _lock:
-            of_program = set() if self in _running else self._find_objects_of_program()
+            of_program = self._find_objects_of_program() if is_stray else set()
             self._stop_running()
         now = self._find_places()
         kept = {}
@@ -233,14 +241,21 @@ class Ownership:
                 kept[path_of(place)] = place[0]
         self.value = move_into(kept, fresh)
         self.claim()
+        with _lock:
+            for record in self._adopted_records().values():
+                record.follow_rollback()
 
     def _find_objects_of_program(self) -> set[int]:
         """Returns the adopted objects that must keep a change from outside a call, such as a catalogue's new price."""
         records = self._adopted_records()
-        if not any(record.has_new_change or record.is_shared for record in records.values()):
-            return set()
-        of_instance = self._find_reachable([self._instance()])
-        return {key for key, record in records.items() if record.is_shared or key not in of_instance}
+        changed = {key for key, record in records.items() if record.has_new_change}
+        of_instance = self._find_reachable([self._instance()]) if changed else set()
+        found = {key for key, record in records.items() if record.is_shared} | (changed - of_instance)
+        for key in list(found):
+            place = self.places[key]
+            while (place := place[1]) and id(place[0]) in records:  # a restored parent would get the part's copy
+                found.add(id(place[0]))
+        return found
 
     def _adopted_records(self) -> dict[int, Record]:
         return {key: _adopted[key] for key in self.places.keys() & _adopted.keys()} if _adopted else {}
@@ -261,14 +276,17 @@ class Ownership:
         places = self._find_places()
         for key, record in changed.items():
             if key in places and key not in self._changed:
-                if record.blame:  # two calls have had the object, and either may have changed it
+                if (
+                    record.blame and not record.blame.has_ended
+                ):  # two calls have had the object, and either may have changed it
                     self._refuse(places[key])
                 else:
                     self._changed.add(key)
                     name = name_of(path_of(places[key]))
-                    _log.warning(f"{self._title}: {name} is a global object, {_CAUSES}: {_ADVICE}")
+                    _log.warning(f"{self._title}: {name} is a global object, and has changed: {_ADVICE}. {_CAUSES}")
             elif key in self._taken:
-                self._problem = f"{self._taken[key]} was taken from a global object, {_CAUSES}: {_ADVICE}"
+                problem = "was taken from a global object, which has then changed"
+                self._problem = f"{self._taken[key]} {problem}: {_ADVICE}. {_CAUSES}"
             if key in places or key in self._still_referenced:  # otherwise, a variable was changed by its name
                 self._blame(record)
 
@@ -281,9 +299,6 @@ class Ownership:
 
     def _stop_running(self) -> None:
         self._constants.check(self)
-        for record in self._adopted_records().values() if self in _running else ():
-            if record.has_new_change:
-                self._blame(record)
         _running.discard(self)
         if self._next_turn:
             self._next_turn.cancel()
@@ -347,7 +362,8 @@ class Ownership:
     def _refuse(self, place: Place) -> None:
         """Fails this call, and the other running calls that have the object. The caller must not learn their keys."""
         key = id(place[0])
-        self._problem = f"{name_of(path_of(place))} is an object that keys share, {_CAUSES}: {_ADVICE}"
+        problem = "is an object that keys share, and it has changed during a call"
+        self._problem = f"{name_of(path_of(place))} {problem}: {_ADVICE}. {_CAUSES}"
         for other in _running:
             if key in other.places or key in other._changed:
                 other._problem = f"{other._name_of(key)} is an object that another key has taken too: {_ADVICE}"

@@ -20,6 +20,10 @@ class Blame(NamedTuple):
     # Set if the call has waited, so that other code can have made the change. The blame then ends when the key leaves.
     suspect: weakref.ref[Suspect] | None
 
+    @property
+    def has_ended(self) -> bool:
+        return self.suspect is not None and getattr(self.suspect(), "has_left", True)
+
 
 class Record:
     """The content of an object before a key could change it."""
@@ -44,12 +48,18 @@ class Record:
 
     @property
     def has_key_data(self) -> bool:
-        if not self.blame or (self.content is not None and _has_content(self.value, self.content)):
+        if not self.blame or self.blame.has_ended or self._is_as_before:
             return False
-        if self.blame.suspect is None:
-            return True
-        suspect = self.blame.suspect()
-        return suspect is not None and not suspect.has_left and not self.has_new_change
+        return self.blame.suspect is None or not self.has_new_change
+
+    @property
+    def _is_as_before(self) -> bool:
+        return self.content is not None and _has_content(self.value, self.content)
+
+    def follow_rollback(self) -> None:
+        """Notes that the library has restored an earlier content."""
+        if self.blame:
+            self.blame = None if self._is_as_before else self.blame._replace(content=content_of(self.value))
 
 
 class _Content:
