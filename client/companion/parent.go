@@ -34,6 +34,7 @@ func watchParent(pid int) (hasEnded func() bool, err error) {
 }
 
 // isGone reports whether no process has this ID. A process of another user, and a zombie, still count.
+// So if the worker's parent doesn't collect it, the nodes notice its end only by its silence.
 func isGone(pid int) bool {
 	process, err := os.FindProcess(pid)
 	if err != nil {

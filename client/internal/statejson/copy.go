@@ -58,7 +58,7 @@ func copyObjects(v reflect.Value, followsPointers bool, depth int) {
 	}
 }
 
-// CloneStrings gives the variable v, which decode has filled, its own strings. It copies the objects that contain them.
+// CloneStrings gives the variable v, which DecodeInto has filled, its own strings. It copies the objects that contain them.
 func CloneStrings(v reflect.Value) {
 	cloneOf := func(value reflect.Value) reflect.Value {
 		variable := ShallowCopy(value)

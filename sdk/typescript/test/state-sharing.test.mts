@@ -421,3 +421,14 @@ test('a change that no key is known to have made causes a warning', async (t) =>
   await run('bob', ({ state }) => [(state.lines = empty), state.lines.push('b')]);
   assert.match(warnings.join(), /state\.lines of Cart .bob./);
 });
+
+test('an entry that has changed during a waiting method causes a warning after its key has left', async (t) => {
+  const warnings = captureWarnings(t);
+  const { run, cluster, carts } = scripted({ lines: [] });
+  const template = { owner: '' };
+  await run('ann', (self) => self.state.lines.push(template));
+  await run('ann', async (self) => (self.state.lines[0].owner = 'ann'));
+  await cluster.release(carts, 'ann');
+  await run('bob', (self) => self.state.lines.push(template));
+  assert.match(warnings.join(), /state\.lines\.0 of Cart .bob./);
+});

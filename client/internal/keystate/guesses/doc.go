@@ -12,12 +12,13 @@
 // An assigned map that hasn't changed may be a constant, so the library doesn't write to it (settle.go). It keeps its place if a
 // field of the instance has a fitting type, and is copied otherwise. If other code then changes the original, the call fails.
 //
-// When a second key takes an object that has changed, the change is a key's if a later or a running call of that key has made
-// it, and the second key's call fails (claims.go, settle_objects.go). If a goroutine of the program has made the change during
+// When a second key takes an object that has changed, the change is a key's if it happened during a later or a running call of
+// that key, and the second key's call fails (claims.go, settle_objects.go). If a goroutine of the program has made the change during
 // that call, other keys can't take the object until the change is undone.
 //
 // Any other change is the program's, and causes only a warning. If the call that took the object has made it, the next key gets
 // that call's data. The exception is a map that has grown, which fails one call, even if the program has added the entry.
+// If a call has added it, a repetition of the failed call gets the other keys' entries, with the warning.
 //
 // Only the first 256 new objects inside of other new objects are claimed in one call. Keys can share the others unnoticed.
 //

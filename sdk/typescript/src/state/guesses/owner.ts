@@ -420,11 +420,11 @@ export class StateOwner {
   }
 
   /**
-   * isUpdatedEntry reports whether an object has only got new values, such as a price, which needs no warning. The
+   * isUpdatedEntry reports whether an object has only got new values between calls, such as a price. The
    * running method could have set them too. That is likely only in a reset, whose place has a default.
    */
-  #isUpdatedEntry(object: object, { first }: Claim, place: Place): boolean {
-    return !this.#hasDefault(place) && isDeepStrictEqual(first?.names, Object.keys(object));
+  #isUpdatedEntry(object: object, { first, blame }: Claim, place: Place): boolean {
+    return !blame && !this.#hasDefault(place) && isDeepStrictEqual(first?.names, Object.keys(object));
   }
 
   #hasDefault(place: Place): boolean {
