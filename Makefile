@@ -14,6 +14,8 @@ NEED := scripts/deps.sh
 
 # Only the command line sets NAME, because some systems have the name of the machine in this environment variable.
 NAME :=
+# A SLICE that is left in the environment must not reduce the tests of a release to one slice.
+SLICE :=
 
 # Builds record the commit. They must also work if git can't read the repository,
 # for example in an exported archive or if another user owns the files.
@@ -149,9 +151,10 @@ REQUIRE_RELEASE = $(call has-release,$(UPGRADE_FROM)) || { echo 'UPGRADE_FROM is
 # repository. Only such a clone may skip the upgrade.
 upgrade: build ## test a rolling upgrade from the last release, or UPGRADE_FROM
 	if ! $(call has-release,$(UPGRADE_FROM)) && ! $(call has-release,0.0.1); then
-		mkdir -p $(CACHE)/counts $(CACHE)/skipped
-		echo "0 0 1" >$(CACHE)/counts/upgrade
-		echo "make upgrade: this clone has no history" >$(CACHE)/skipped/upgrade
+		results=$${TEST_RESULTS:-$(CACHE)}
+		mkdir -p "$$results/counts" "$$results/skipped"
+		echo "0 0 1" >"$$results/counts/upgrade"
+		echo "make upgrade: this clone has no history" >"$$results/skipped/upgrade"
 		echo "skipped the upgrade, because this clone has no history; git fetch --unshallow gets it"
 		exit 0
 	fi

@@ -48,7 +48,7 @@ conversation) # the types of examples/conversation, and its use in two tabs
 	scripts/example-test.sh --conversation "$@"
 	;;
 deploy) # the files in deploy, and the chart; needs micromamba
-	need gotestsum kubernetes
+	need gotestsum kubernetes systemd-analyze=systemd
 	KUBERNETES_BIN=$PWD/.tools/kubernetes/bin scripts/go-test.sh --module deploy/check
 	scripts/go-test.sh --module deploy/prometheus/check
 	;;
