@@ -25,7 +25,8 @@ func detach() bool {
 	}
 	// The library can't get the exit status of the copy. It tells a failure from a kill by the error in the output.
 	files := []*os.File{os.Stdin, os.Stdout, os.Stdout}
-	_, err = os.StartProcess(program, os.Args, &os.ProcAttr{Env: append(os.Environ(), detachedVariable+"=1"), Files: files})
+	attributes := &os.ProcAttr{Env: append(os.Environ(), detachedVariable+"=1"), Files: files}
+	_, err = os.StartProcess(program, os.Args, attributes) //nolint:gosec // the program starts itself
 	return err == nil
 }
 

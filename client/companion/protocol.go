@@ -62,7 +62,7 @@ type message struct {
 	Name    string `json:"name,omitempty"`
 	Resume  string `json:"resume,omitempty"`
 	Warning string `json:"warning,omitempty"`
-	// IsDetached tells the library that the process which it has started is ending, and that the companion goes on.
+	// IsDetached reports that the process which the library has started is ending, and that the companion goes on.
 	IsDetached bool `json:"detached,omitempty"`
 }
 

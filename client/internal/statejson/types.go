@@ -165,7 +165,7 @@ func setDefaults(v reflect.Value) {
 }
 
 // Problem is an error in a part of a state. Its path is collected from the inside out, so that success costs nothing.
-type Problem struct {
+type Problem struct { //nolint:errname // most problems only collect a path, and never become an error
 	reversedPath []string
 	text         string
 	// root begins the path. The default is "state".
