@@ -4,12 +4,15 @@ import asyncio
 import gc
 import weakref
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Any
 
 import limpet
 import pytest
 from limpet._state._guesses._constants import find_constants
 from limpet._state._guesses._ownership import _adopted
+from limpet._state._key_state import KeyState
+from limpet._state._state_type import StateType
 from limpet.testing import FakeCluster
 from pydantic import BaseModel, Field
 from scripted import keys_of
@@ -373,3 +376,27 @@ async def test_items_of_an_adopted_list_get_no_records() -> None:
         await keys.do("self.carts = self.state['c'] = []")
         await keys.do("self.carts.extend(Cart() for _ in range(9))", Cart=Cart)
         assert await keys.run(lambda self: _adopted.keys().isdisjoint(map(id, self.carts)))
+
+
+@pytest.mark.parametrize("holder", ["self", "module"])
+async def test_own_container_stays_in_the_state_when_its_item_changes(holder: str) -> None:
+    names = {"offers": ["tea"], "module": SimpleNamespace()}
+    async with keys_of(Cart) as keys:
+        await keys.do(f"{holder}.groups = self.state.groups = {{}}", **names)
+        await keys.do("self.state.groups['g'] = offers", **names)
+        names["offers"].append("jam")
+        await keys.do(f"{holder}.groups['h'] = []", **names)
+        assert (keys.stored()["groups"], names["offers"]) == ({"g": ["tea"], "h": []}, ["tea", "jam"])
+
+
+def test_rollback_of_a_commit_that_has_not_counted_keeps_the_change_of_the_program() -> None:
+    state, offers = KeyState(StateType("Cart", Cart), "Cart 'ann'", "", {}), ["tea"]
+    state.begin_call()
+    state.value.lines = offers
+    state.adopt(state.end_call(None).version)
+    state.begin_call()
+    state.value.groups["g"] = []
+    state.end_call(None)
+    offers.append("jam")
+    state.roll_back()
+    assert (state.value, offers) == (Cart(lines=["tea"]), ["tea", "jam"])

@@ -290,7 +290,7 @@ class KeyState:
 
     def roll_back(self) -> None:
         self._end_draft()
-        self._committed = self._restore(self._committed, self._earlier)
+        self._committed = self._restore(self._committed, self._earlier, is_stray=self._pending is not None)
         set_options(self.value, self._earlier_options)
         self._pending = self._cleared = self._call_lists = None
         self._retire_copy()

@@ -21,7 +21,8 @@ Objects that keys share:
   If a method has changed an object that wasn't watched, the next key gets that data.
 * `_ownership`: a change outside a call is the program's if the object had other references when the key took it, and
   the instance doesn't reach it. The state then gets a copy.
-  A reference of a background task no longer reaches the state. Or the library undoes the program's change.
+  A reference of a module or a task to it, or to a list that was assigned with it, no longer reaches the state.
+  Or the library undoes the program's change.
 * `_references`: an object without further references can be replaced, for example to give a set its stored order.
   A weak reference or an ID no longer finds the object.
 * `_links`: if `load` uses the state, it may link two fields to one object, so such a link stays.

@@ -227,7 +227,7 @@ class Ownership:
     def restore(self, fresh: Any, earlier: Places, *, is_stray: bool = False) -> None:
         """Continues with a decoded state. Earlier objects that other code refers to get their content from it.
 
-        So a reference like `self.lines = self.state.lines` stays valid. `is_stray` is for a change outside a call.
+        So a reference like `self.lines = self.state.lines` stays valid. `is_stray` means that no call is running.
         """
         with _lock:
             of_program = self._find_objects_of_program() if is_stray else set()
@@ -249,11 +249,13 @@ class Ownership:
         """Returns the adopted objects that must keep a change from outside a call, such as a catalogue's new price."""
         records = self._adopted_records()
         changed = {key for key, record in records.items() if record.has_new_change}
-        of_instance = self._find_reachable([self._instance()]) if changed else set()
+        of_instance = self._find_reachable([self._instance()]) if records else set()
         found = {key for key, record in records.items() if record.is_shared} | (changed - of_instance)
+        # A restored parent would get the part's copy, so it stays as it is too, unless it is the key's own container.
+        parents = {key for key, record in records.items() if key not in of_instance and not record.blame}
         for key in list(found):
             place = self.places[key]
-            while (place := place[1]) and id(place[0]) in records:  # a restored parent would get the part's copy
+            while (place := place[1]) and id(place[0]) in parents:
                 found.add(id(place[0]))
         return found
 
