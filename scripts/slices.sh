@@ -19,7 +19,7 @@ table() {
 	shards 2 sdk-alone "$sdks" 'make sdk-test ARGS="--release alone K/N"'
 	shards 3 go "$sdks" 'make go-test ARGS="--release --except alone --shard K/N"'
 	shards 1 attacks-and-packages "$sdks package-tools" 'make go-test ARGS="--release --only alone --shard K/N"'
-	shards 4 race "$sdks" 'make go-test ARGS="--race --shard K/N"'
+	shards 6 race "$sdks" 'make go-test ARGS="--race --shard K/N"'
 	shards 5 bugs "" 'make bugs ARGS="-shard K/N"'
 	shards 1 dashboard "$sdks" 'make suite NAME=dashboard'
 	shards 1 examples "$sdks" 'make suite NAME=examples ; make suite NAME=tabs'
