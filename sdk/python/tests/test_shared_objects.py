@@ -275,6 +275,7 @@ async def test_blame_for_a_change_during_a_wait_names_both_causes_and_ends_when_
         await change_while_the_call_waits(keys, lambda: keys.cls.OFFERS.append("jam"))
         reason = await keys.refusal("self.state.lines = self.OFFERS", "bob")
         assert "a method" in reason and "other code" in reason
+        _closed_instance = keys.cluster.instance(keys.cls, "ann")  # a background task can keep it in memory
         await keys.reload()
         await keys.do("self.state.lines = self.OFFERS", "bob")
         assert keys.stored("bob")["lines"] == ["tea", "jam"]
