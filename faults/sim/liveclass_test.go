@@ -21,8 +21,12 @@ func TestLiveClassReachesAllCases_Release(t *testing.T) {
 		"shared state " + sim.StateKept, "shared state " + sim.StateLoaded, "shared call beside a running call", "shared call beside an open commit",
 		"shared call binds a key", "shared call reaches a closing key", "shared call is stopped for its key", "shared call completes after a move",
 		"shared timer completes", "at-most-once call completes", "at-most-once call is lost", "key goes to the newest version", "key returns to an older version",
-		"key leaves an outdated process", "draining worker serves a kept key", sim.CauseLastHandOver, sim.CauseNoMethod,
+		"draining worker serves a kept key", sim.CauseLastHandOver, sim.CauseNoMethod,
 	})
+}
+
+func TestIdleKeyLeavesOutdatedProcess_Release(t *testing.T) {
+	playUntilReached(t, plansOf(t, "idle-keys-during-deploys"), liveCases, []string{"key leaves an outdated process"})
 }
 
 // liveCases counts the cases that the live class has reached in a history.

@@ -217,8 +217,18 @@ func rareCasePlans() []Named {
 			Step{At: 6 * s, Operation: Trigger, Targets: []string{"key-soft", stickyKey(keyCount - 1 - i)}, Keep: i > 0},
 			Step{At: 6*s + 20*ms, For: 6 * s, Operation: Drain, Targets: []string{worker, keep}, Amount: 5 * s})
 	}
+	// A key with calls leaves a lost worker at once. Only an idle key is still there when the next process registers.
+	// The later calls show whether it has stayed with older code.
+	idleKeysInDeploys := []Step{
+		{At: s, For: 3 * s, Operation: UseLiveClass, Amount: 20 * s},
+		{At: 18 * s, For: 3 * s, Operation: UseLiveClass, Amount: 20 * s},
+	}
+	for i, worker := range slices.Repeat([]string{"w2", "w3"}, 4) {
+		idleKeysInDeploys = append(idleKeysInDeploys, Step{At: 6*s + time.Duration(i)*1500*ms, For: 100 * ms, Operation: WorkerCrash, Targets: []string{worker}})
+	}
 	return []Named{
 		{"soft-runs-while-workers-restart", softRunsInRestart},
+		{"idle-keys-during-deploys", idleKeysInDeploys},
 		{"dead-worker-under-short-leaderships", shortLeaderships},
 		{"frozen-workers-under-short-leaderships", append(frozenWorkers, shortLeaderships[1:]...)},
 		{"silent-worker-during-an-outage", []Step{
@@ -301,6 +311,7 @@ func diskPlans() []Named {
 // workers use SDKs. If a step uses a class, there are three workers, which serve the class. If a drain keeps keys,
 // there are three workers with identities and a free workflow. If methods take steps, there are no other calls.
 // The same applies if nodes are upgraded; they then begin at the last level with values in memory.
+// If the step UseLiveClass has an Amount, the workers keep any number of idle keys for that time.
 func (n Named) Plan(seed uint64) *Plan {
 	p := newPlanWithoutClasses(seed)
 	p.Nodes = 3
@@ -333,6 +344,11 @@ func (n Named) Plan(seed uint64) *Plan {
 		}
 		if s.Operation == UseLiveClass {
 			p.useOnlyThreeWorkers()
+			if s.Amount != 0 {
+				for i := range p.Workers {
+					p.Workers[i].Keys = keyOptions{idle: s.Amount}.String()
+				}
+			}
 			p.Workers[1].Identity, p.Workers[2].Identity = true, true               // their keys outlast a restart
 			randomizer{rand.New(rand.NewPCG(seed, 9))}.makeClassLive(p)             //nolint:gosec // repeatable on purpose
 			p.Workers[0].Class.Version, p.Workers[0].Class.KeepsUntilIdle = 1, true // the scenarios drain this worker first
