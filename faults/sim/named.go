@@ -217,11 +217,11 @@ func rareCasePlans() []Named {
 			Step{At: 6 * s, Operation: Trigger, Targets: []string{"key-soft", stickyKey(keyCount - 1 - i)}, Keep: i > 0},
 			Step{At: 6*s + 20*ms, For: 6 * s, Operation: Drain, Targets: []string{worker, keep}, Amount: 5 * s})
 	}
-	// A key with calls leaves a lost worker at once. Only an idle key is still there when the next process registers.
-	// The later calls show whether it has stayed with older code.
+	// A key with calls leaves a lost worker at once, so the calls pause while the workers restart with random versions.
+	// The calls after the pause show whether an idle key has wrongly stayed with an older version.
 	idleKeysInDeploys := []Step{
 		{At: s, For: 3 * s, Operation: UseLiveClass, Amount: 20 * s},
-		{At: 18 * s, For: 3 * s, Operation: UseLiveClass, Amount: 20 * s},
+		{At: 18 * s, For: 3 * s, Operation: UseLiveClass},
 	}
 	for i, worker := range slices.Repeat([]string{"w2", "w3"}, 4) {
 		idleKeysInDeploys = append(idleKeysInDeploys, Step{At: 6*s + time.Duration(i)*1500*ms, For: 100 * ms, Operation: WorkerCrash, Targets: []string{worker}})
@@ -311,7 +311,7 @@ func diskPlans() []Named {
 // workers use SDKs. If a step uses a class, there are three workers, which serve the class. If a drain keeps keys,
 // there are three workers with identities and a free workflow. If methods take steps, there are no other calls.
 // The same applies if nodes are upgraded; they then begin at the last level with values in memory.
-// If the step UseLiveClass has an Amount, the workers keep any number of idle keys for that time.
+// If a step UseLiveClass has an Amount, it is the idle time of all keys, and the workers have no other limit for keys.
 func (n Named) Plan(seed uint64) *Plan {
 	p := newPlanWithoutClasses(seed)
 	p.Nodes = 3
