@@ -2,6 +2,8 @@ package sim_test
 
 import (
 	"maps"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/limpet-dev/limpet/faults/history"
@@ -27,6 +29,28 @@ func TestLiveClassReachesAllCases_Release(t *testing.T) {
 
 func TestIdleKeyLeavesOutdatedProcess_Release(t *testing.T) {
 	playUntilReached(t, plansOf(t, "idle-keys-during-deploys"), liveCases, []string{"key leaves an outdated process"})
+}
+
+// Without these conditions, the test above and the search for the deliberate bug would pass only by luck.
+func TestKeysStayIdleBetweenTheCallsAroundDeploys(t *testing.T) {
+	for seed := uint64(1); seed <= 20; seed++ {
+		p := plansOf(t, "idle-keys-during-deploys")(seed)
+		for i, w := range p.Workers {
+			if !strings.Contains(w.Keys, "idle=20s") || strings.Contains(w.Keys, "max=") || strings.Contains(w.Keys, "age=") {
+				t.Errorf("seed %d: worker %d has the key options %q, want idle=20s and no other limit", seed, i+1, w.Keys)
+			}
+		}
+		var order []sim.Operation
+		for _, s := range p.Steps {
+			if s.Operation == sim.UseLiveClass || s.Operation == sim.WorkerCrash {
+				order = append(order, s.Operation)
+			}
+		}
+		got, want := slices.Compact(order), []sim.Operation{sim.UseLiveClass, sim.WorkerCrash, sim.UseLiveClass}
+		if !slices.Equal(got, want) {
+			t.Errorf("seed %d: the order of calls and restarts is %v, want %v", seed, got, want)
+		}
+	}
 }
 
 // liveCases counts the cases that the live class has reached in a history.
