@@ -150,6 +150,8 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Member/GetPlace":          {work, Cheap},
 	"/limpet.v1.Member/FindStaleAttempts": {work, Sized},
 	"/limpet.v1.Member/FindStaleKeys":     {work, Sized},
+	"/limpet.v1.Member/LoadChildKeys":     {work, Sized},
+	"/limpet.v1.Member/ReportUnusedSteps": {work, Sized},
 	"/limpet.v1.Member/LoadSteps":         {work, Sized},
 	"/limpet.v1.Member/PutStep":           {work, Sized},
 	"/limpet.v1.Member/PutText":           {work, Sized},

@@ -9694,12 +9694,14 @@ func (x *EvictStickyKey) GetKey() string {
 
 // PutStep stores the start or the outcome of a step of a method. Only the first outcome counts. Since level 9.
 type PutStep struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	TenantId      string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
-	TaskRunId     string                 `protobuf:"bytes,2,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
-	Attempt       int32                  `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	Era           int64                  `protobuf:"varint,4,opt,name=era,proto3" json:"era,omitempty"`
-	Step          *MethodStep            `protobuf:"bytes,5,opt,name=step,proto3" json:"step,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	TenantId  string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	TaskRunId string                 `protobuf:"bytes,2,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	Attempt   int32                  `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Era       int64                  `protobuf:"varint,4,opt,name=era,proto3" json:"era,omitempty"`
+	Step      *MethodStep            `protobuf:"bytes,5,opt,name=step,proto3" json:"step,omitempty"`
+	// Since level 10.
+	Late          *LateStep `protobuf:"bytes,6,opt,name=late,proto3" json:"late,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9765,6 +9767,13 @@ func (x *PutStep) GetEra() int64 {
 func (x *PutStep) GetStep() *MethodStep {
 	if x != nil {
 		return x.Step
+	}
+	return nil
+}
+
+func (x *PutStep) GetLate() *LateStep {
+	if x != nil {
+		return x.Late
 	}
 	return nil
 }
@@ -11475,13 +11484,14 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x05actor\x18\x05 \x01(\tR\x05actor\"B\n" +
 	"\x0eEvictStickyKey\x12\x1e\n" +
 	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\tR\x03key\"\x9d\x01\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\"\xc6\x01\n" +
 	"\aPutStep\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
 	"\aattempt\x18\x03 \x01(\x05R\aattempt\x12\x10\n" +
 	"\x03era\x18\x04 \x01(\x03R\x03era\x12)\n" +
-	"\x04step\x18\x05 \x01(\v2\x15.limpet.v1.MethodStepR\x04step\"\x97\x01\n" +
+	"\x04step\x18\x05 \x01(\v2\x15.limpet.v1.MethodStepR\x04step\x12'\n" +
+	"\x04late\x18\x06 \x01(\v2\x13.limpet.v1.LateStepR\x04late\"\x97\x01\n" +
 	"\n" +
 	"RenewFence\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
@@ -11765,8 +11775,9 @@ var file_limpet_v1_command_proto_goTypes = []any{
 	(*Commit)(nil),               // 120: limpet.v1.Commit
 	(*CallTimes)(nil),            // 121: limpet.v1.CallTimes
 	(*MethodStep)(nil),           // 122: limpet.v1.MethodStep
-	(*ImportedKey)(nil),          // 123: limpet.v1.ImportedKey
-	(*ListPart)(nil),             // 124: limpet.v1.ListPart
+	(*LateStep)(nil),             // 123: limpet.v1.LateStep
+	(*ImportedKey)(nil),          // 124: limpet.v1.ImportedKey
+	(*ListPart)(nil),             // 125: limpet.v1.ListPart
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
 	16,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
@@ -11907,18 +11918,19 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	53,  // 135: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
 	66,  // 136: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
 	122, // 137: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
-	123, // 138: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
-	111, // 139: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	124, // 140: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
-	111, // 141: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	111, // 142: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
-	112, // 143: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
-	114, // 144: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	145, // [145:145] is the sub-list for method output_type
-	145, // [145:145] is the sub-list for method input_type
-	145, // [145:145] is the sub-list for extension type_name
-	145, // [145:145] is the sub-list for extension extendee
-	0,   // [0:145] is the sub-list for field type_name
+	123, // 138: limpet.v1.PutStep.late:type_name -> limpet.v1.LateStep
+	124, // 139: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
+	111, // 140: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	125, // 141: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
+	111, // 142: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	111, // 143: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
+	112, // 144: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
+	114, // 145: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	146, // [146:146] is the sub-list for method output_type
+	146, // [146:146] is the sub-list for method input_type
+	146, // [146:146] is the sub-list for extension type_name
+	146, // [146:146] is the sub-list for extension extendee
+	0,   // [0:146] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }

@@ -128,6 +128,10 @@ const (
 	// MetadataPinCall is a UUID that is the same in all tries of a timer, each of which is a new run. Only the calls of timers
 	// have this entry.
 	MetadataPinCall = "limpet.pin.call"
+	// MetadataPinSteps is "true" if a call has stored steps, and MetadataPinChildren if it can find earlier calls of other keys.
+	// Otherwise, the entries are missing, and the library needn't ask a node.
+	MetadataPinSteps    = "limpet.pin.steps"
+	MetadataPinChildren = "limpet.pin.children"
 )
 
 // StoredActionSuffix follows the action of a method in a stored class; see [ClassOptions].
@@ -181,6 +185,11 @@ const (
 	// MaxStepValueBytes and MaxStepStreamedBytes limit the fields of one [MethodStep]. [MaxStoredNameBytes] limits its name.
 	MaxStepValueBytes    = 1 << 20
 	MaxStepStreamedBytes = 2 << 20
+	// MaxCallStepErrors and MaxCallStepErrorBytes limit the errors of ordinary steps. They don't count for the limits above.
+	MaxCallStepErrors     = 1000
+	MaxCallStepErrorBytes = 1 << 20
+	// MaxUnusedSteps limits the steps in a [ReportUnusedStepsRequest].
+	MaxUnusedSteps = 1000
 )
 
 // OwnSDKVersion is the SDK version with which workers of Limpet's Go SDK register.

@@ -2474,7 +2474,9 @@ type LoadStepsRequest struct {
 	// The field next of the previous page, or 0.
 	After int64 `protobuf:"varint,4,opt,name=after,proto3" json:"after,omitempty"`
 	// True to check the attempt, and return no steps.
-	OnlyCheck     bool `protobuf:"varint,5,opt,name=only_check,json=onlyCheck,proto3" json:"only_check,omitempty"`
+	OnlyCheck bool `protobuf:"varint,5,opt,name=only_check,json=onlyCheck,proto3" json:"only_check,omitempty"`
+	// True if the library knows the statuses RAISED and UNSTORABLE. Otherwise, the answer omits them.
+	WithErrors    bool `protobuf:"varint,6,opt,name=with_errors,json=withErrors,proto3" json:"with_errors,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2544,6 +2546,13 @@ func (x *LoadStepsRequest) GetOnlyCheck() bool {
 	return false
 }
 
+func (x *LoadStepsRequest) GetWithErrors() bool {
+	if x != nil {
+		return x.WithErrors
+	}
+	return false
+}
+
 type LoadStepsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// True if the attempt is over. The worker must stop it, and report nothing.
@@ -2551,7 +2560,9 @@ type LoadStepsResponse struct {
 	// In the order in which they were first stored. A page ends after about 1 MiB.
 	Steps []*MethodStep `protobuf:"bytes,2,rep,name=steps,proto3" json:"steps,omitempty"`
 	// 0 on the last page.
-	Next          int64 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`
+	Next int64 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`
+	// True if PutStep accepts the statuses RAISED and UNSTORABLE.
+	StoresErrors  bool `protobuf:"varint,4,opt,name=stores_errors,json=storesErrors,proto3" json:"stores_errors,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2607,13 +2618,22 @@ func (x *LoadStepsResponse) GetNext() int64 {
 	return 0
 }
 
+func (x *LoadStepsResponse) GetStoresErrors() bool {
+	if x != nil {
+		return x.StoresErrors
+	}
+	return false
+}
+
 type PutStepRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// These fields are as in CommitCallRequest.
-	TaskRunId     string      `protobuf:"bytes,1,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
-	Attempt       int32       `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	Proof         string      `protobuf:"bytes,3,opt,name=proof,proto3" json:"proof,omitempty"`
-	Step          *MethodStep `protobuf:"bytes,4,opt,name=step,proto3" json:"step,omitempty"`
+	TaskRunId string      `protobuf:"bytes,1,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	Attempt   int32       `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Proof     string      `protobuf:"bytes,3,opt,name=proof,proto3" json:"proof,omitempty"`
+	Step      *MethodStep `protobuf:"bytes,4,opt,name=step,proto3" json:"step,omitempty"`
+	// If it is set, the status DONE can be stored although the attempt is over. The answer has is_stale all the same.
+	Late          *LateStep `protobuf:"bytes,5,opt,name=late,proto3" json:"late,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2676,9 +2696,16 @@ func (x *PutStepRequest) GetStep() *MethodStep {
 	return nil
 }
 
+func (x *PutStepRequest) GetLate() *LateStep {
+	if x != nil {
+		return x.Late
+	}
+	return nil
+}
+
 type PutStepResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// True if the attempt is over, so that nothing was stored. The worker must stop it, and report nothing.
+	// True if the attempt is over, so that nothing was stored but a late result. The worker must stop it, and report nothing.
 	IsStale bool `protobuf:"varint,1,opt,name=is_stale,json=isStale,proto3" json:"is_stale,omitempty"`
 	// Set if the step had an outcome already, for example from a request whose answer was lost. Only the first outcome counts,
 	// so the library must give this one to the method.
@@ -2731,6 +2758,298 @@ func (x *PutStepResponse) GetEarlier() *MethodStep {
 	return nil
 }
 
+type ReportUnusedStepsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// These fields are as in CommitCallRequest.
+	TaskRunId string `protobuf:"bytes,1,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	Attempt   int32  `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Proof     string `protobuf:"bytes,3,opt,name=proof,proto3" json:"proof,omitempty"`
+	// 1 to 1,000 steps. A library omits further ones.
+	Steps         []*StepName `protobuf:"bytes,4,rep,name=steps,proto3" json:"steps,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportUnusedStepsRequest) Reset() {
+	*x = ReportUnusedStepsRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportUnusedStepsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportUnusedStepsRequest) ProtoMessage() {}
+
+func (x *ReportUnusedStepsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportUnusedStepsRequest.ProtoReflect.Descriptor instead.
+func (*ReportUnusedStepsRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *ReportUnusedStepsRequest) GetTaskRunId() string {
+	if x != nil {
+		return x.TaskRunId
+	}
+	return ""
+}
+
+func (x *ReportUnusedStepsRequest) GetAttempt() int32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *ReportUnusedStepsRequest) GetProof() string {
+	if x != nil {
+		return x.Proof
+	}
+	return ""
+}
+
+func (x *ReportUnusedStepsRequest) GetSteps() []*StepName {
+	if x != nil {
+		return x.Steps
+	}
+	return nil
+}
+
+type ReportUnusedStepsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportUnusedStepsResponse) Reset() {
+	*x = ReportUnusedStepsResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportUnusedStepsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportUnusedStepsResponse) ProtoMessage() {}
+
+func (x *ReportUnusedStepsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportUnusedStepsResponse.ProtoReflect.Descriptor instead.
+func (*ReportUnusedStepsResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{44}
+}
+
+type LoadChildKeysRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// These fields are as in CommitCallRequest.
+	TaskRunId string `protobuf:"bytes,1,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	Attempt   int32  `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Proof     string `protobuf:"bytes,3,opt,name=proof,proto3" json:"proof,omitempty"`
+	// The field next of the previous page, or empty.
+	After         string `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadChildKeysRequest) Reset() {
+	*x = LoadChildKeysRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadChildKeysRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadChildKeysRequest) ProtoMessage() {}
+
+func (x *LoadChildKeysRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadChildKeysRequest.ProtoReflect.Descriptor instead.
+func (*LoadChildKeysRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *LoadChildKeysRequest) GetTaskRunId() string {
+	if x != nil {
+		return x.TaskRunId
+	}
+	return ""
+}
+
+func (x *LoadChildKeysRequest) GetAttempt() int32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *LoadChildKeysRequest) GetProof() string {
+	if x != nil {
+		return x.Proof
+	}
+	return ""
+}
+
+func (x *LoadChildKeysRequest) GetAfter() string {
+	if x != nil {
+		return x.After
+	}
+	return ""
+}
+
+type LoadChildKeysResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if the attempt is over. The worker must stop it, and report nothing.
+	IsStale  bool            `protobuf:"varint,1,opt,name=is_stale,json=isStale,proto3" json:"is_stale,omitempty"`
+	Children []*ChildKeyInfo `protobuf:"bytes,2,rep,name=children,proto3" json:"children,omitempty"`
+	// Empty on the last page.
+	Next          string `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadChildKeysResponse) Reset() {
+	*x = LoadChildKeysResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadChildKeysResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadChildKeysResponse) ProtoMessage() {}
+
+func (x *LoadChildKeysResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadChildKeysResponse.ProtoReflect.Descriptor instead.
+func (*LoadChildKeysResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *LoadChildKeysResponse) GetIsStale() bool {
+	if x != nil {
+		return x.IsStale
+	}
+	return false
+}
+
+func (x *LoadChildKeysResponse) GetChildren() []*ChildKeyInfo {
+	if x != nil {
+		return x.Children
+	}
+	return nil
+}
+
+func (x *LoadChildKeysResponse) GetNext() string {
+	if x != nil {
+		return x.Next
+	}
+	return ""
+}
+
+type ChildKeyInfo struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the called workflow, with its namespace.
+	Workflow string `protobuf:"bytes,1,opt,name=workflow,proto3" json:"workflow,omitempty"`
+	// The child_key of its trigger.
+	Key           string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChildKeyInfo) Reset() {
+	*x = ChildKeyInfo{}
+	mi := &file_limpet_v1_member_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChildKeyInfo) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChildKeyInfo) ProtoMessage() {}
+
+func (x *ChildKeyInfo) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChildKeyInfo.ProtoReflect.Descriptor instead.
+func (*ChildKeyInfo) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *ChildKeyInfo) GetWorkflow() string {
+	if x != nil {
+		return x.Workflow
+	}
+	return ""
+}
+
+func (x *ChildKeyInfo) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
 type LoadStateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	WorkerId      string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
@@ -2741,7 +3060,7 @@ type LoadStateRequest struct {
 
 func (x *LoadStateRequest) Reset() {
 	*x = LoadStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[43]
+	mi := &file_limpet_v1_member_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2753,7 +3072,7 @@ func (x *LoadStateRequest) String() string {
 func (*LoadStateRequest) ProtoMessage() {}
 
 func (x *LoadStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[43]
+	mi := &file_limpet_v1_member_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2766,7 +3085,7 @@ func (x *LoadStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStateRequest.ProtoReflect.Descriptor instead.
 func (*LoadStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{43}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *LoadStateRequest) GetWorkerId() string {
@@ -2799,7 +3118,7 @@ type LoadStateResponse struct {
 
 func (x *LoadStateResponse) Reset() {
 	*x = LoadStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[44]
+	mi := &file_limpet_v1_member_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2811,7 +3130,7 @@ func (x *LoadStateResponse) String() string {
 func (*LoadStateResponse) ProtoMessage() {}
 
 func (x *LoadStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[44]
+	mi := &file_limpet_v1_member_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2824,7 +3143,7 @@ func (x *LoadStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStateResponse.ProtoReflect.Descriptor instead.
 func (*LoadStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{44}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *LoadStateResponse) GetVersion() string {
@@ -2874,7 +3193,7 @@ type LoadItemsRequest struct {
 
 func (x *LoadItemsRequest) Reset() {
 	*x = LoadItemsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[45]
+	mi := &file_limpet_v1_member_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2886,7 +3205,7 @@ func (x *LoadItemsRequest) String() string {
 func (*LoadItemsRequest) ProtoMessage() {}
 
 func (x *LoadItemsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[45]
+	mi := &file_limpet_v1_member_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2899,7 +3218,7 @@ func (x *LoadItemsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadItemsRequest.ProtoReflect.Descriptor instead.
 func (*LoadItemsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{45}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *LoadItemsRequest) GetTaskRunId() string {
@@ -2963,7 +3282,7 @@ type LoadItemsResponse struct {
 
 func (x *LoadItemsResponse) Reset() {
 	*x = LoadItemsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[46]
+	mi := &file_limpet_v1_member_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2975,7 +3294,7 @@ func (x *LoadItemsResponse) String() string {
 func (*LoadItemsResponse) ProtoMessage() {}
 
 func (x *LoadItemsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[46]
+	mi := &file_limpet_v1_member_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2988,7 +3307,7 @@ func (x *LoadItemsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadItemsResponse.ProtoReflect.Descriptor instead.
 func (*LoadItemsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{46}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *LoadItemsResponse) GetIsStale() bool {
@@ -3023,7 +3342,7 @@ type ReadListRequest struct {
 
 func (x *ReadListRequest) Reset() {
 	*x = ReadListRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[47]
+	mi := &file_limpet_v1_member_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3035,7 +3354,7 @@ func (x *ReadListRequest) String() string {
 func (*ReadListRequest) ProtoMessage() {}
 
 func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[47]
+	mi := &file_limpet_v1_member_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3048,7 +3367,7 @@ func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListRequest.ProtoReflect.Descriptor instead.
 func (*ReadListRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{47}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReadListRequest) GetSpace() string {
@@ -3108,7 +3427,7 @@ type ReadListResponse struct {
 
 func (x *ReadListResponse) Reset() {
 	*x = ReadListResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[48]
+	mi := &file_limpet_v1_member_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3120,7 +3439,7 @@ func (x *ReadListResponse) String() string {
 func (*ReadListResponse) ProtoMessage() {}
 
 func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[48]
+	mi := &file_limpet_v1_member_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3133,7 +3452,7 @@ func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListResponse.ProtoReflect.Descriptor instead.
 func (*ReadListResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{48}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ReadListResponse) GetItems() []string {
@@ -3175,7 +3494,7 @@ type GetStateRequest struct {
 
 func (x *GetStateRequest) Reset() {
 	*x = GetStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[49]
+	mi := &file_limpet_v1_member_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3187,7 +3506,7 @@ func (x *GetStateRequest) String() string {
 func (*GetStateRequest) ProtoMessage() {}
 
 func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[49]
+	mi := &file_limpet_v1_member_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3200,7 +3519,7 @@ func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateRequest.ProtoReflect.Descriptor instead.
 func (*GetStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{49}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GetStateRequest) GetSpace() string {
@@ -3227,7 +3546,7 @@ type GetStateResponse struct {
 
 func (x *GetStateResponse) Reset() {
 	*x = GetStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[50]
+	mi := &file_limpet_v1_member_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3239,7 +3558,7 @@ func (x *GetStateResponse) String() string {
 func (*GetStateResponse) ProtoMessage() {}
 
 func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[50]
+	mi := &file_limpet_v1_member_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3252,7 +3571,7 @@ func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateResponse.ProtoReflect.Descriptor instead.
 func (*GetStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{50}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *GetStateResponse) GetStored() *StoredKeyInfo {
@@ -3283,7 +3602,7 @@ type ListStatesRequest struct {
 
 func (x *ListStatesRequest) Reset() {
 	*x = ListStatesRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[51]
+	mi := &file_limpet_v1_member_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3295,7 +3614,7 @@ func (x *ListStatesRequest) String() string {
 func (*ListStatesRequest) ProtoMessage() {}
 
 func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[51]
+	mi := &file_limpet_v1_member_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3308,7 +3627,7 @@ func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesRequest.ProtoReflect.Descriptor instead.
 func (*ListStatesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{51}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListStatesRequest) GetSpace() string {
@@ -3371,7 +3690,7 @@ type ListStatesResponse struct {
 
 func (x *ListStatesResponse) Reset() {
 	*x = ListStatesResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[52]
+	mi := &file_limpet_v1_member_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3383,7 +3702,7 @@ func (x *ListStatesResponse) String() string {
 func (*ListStatesResponse) ProtoMessage() {}
 
 func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[52]
+	mi := &file_limpet_v1_member_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3396,7 +3715,7 @@ func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesResponse.ProtoReflect.Descriptor instead.
 func (*ListStatesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{52}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListStatesResponse) GetKeys() []*StoredKeyInfo {
@@ -3591,26 +3910,48 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x05proof\x18\x03 \x01(\tR\x05proof\x12\x16\n" +
 	"\x06output\x18\x04 \x01(\tR\x06output\x12)\n" +
 	"\x06commit\x18\x05 \x01(\v2\x11.limpet.v1.CommitR\x06commit\"\x14\n" +
-	"\x12CommitCallResponse\"\x97\x01\n" +
+	"\x12CommitCallResponse\"\xb8\x01\n" +
 	"\x10LoadStepsRequest\x12\x1e\n" +
 	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x14\n" +
 	"\x05proof\x18\x03 \x01(\tR\x05proof\x12\x14\n" +
 	"\x05after\x18\x04 \x01(\x03R\x05after\x12\x1d\n" +
 	"\n" +
-	"only_check\x18\x05 \x01(\bR\tonlyCheck\"o\n" +
+	"only_check\x18\x05 \x01(\bR\tonlyCheck\x12\x1f\n" +
+	"\vwith_errors\x18\x06 \x01(\bR\n" +
+	"withErrors\"\x94\x01\n" +
 	"\x11LoadStepsResponse\x12\x19\n" +
 	"\bis_stale\x18\x01 \x01(\bR\aisStale\x12+\n" +
 	"\x05steps\x18\x02 \x03(\v2\x15.limpet.v1.MethodStepR\x05steps\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\x03R\x04next\"\x8b\x01\n" +
+	"\x04next\x18\x03 \x01(\x03R\x04next\x12#\n" +
+	"\rstores_errors\x18\x04 \x01(\bR\fstoresErrors\"\xb4\x01\n" +
 	"\x0ePutStepRequest\x12\x1e\n" +
 	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x14\n" +
 	"\x05proof\x18\x03 \x01(\tR\x05proof\x12)\n" +
-	"\x04step\x18\x04 \x01(\v2\x15.limpet.v1.MethodStepR\x04step\"]\n" +
+	"\x04step\x18\x04 \x01(\v2\x15.limpet.v1.MethodStepR\x04step\x12'\n" +
+	"\x04late\x18\x05 \x01(\v2\x13.limpet.v1.LateStepR\x04late\"]\n" +
 	"\x0fPutStepResponse\x12\x19\n" +
 	"\bis_stale\x18\x01 \x01(\bR\aisStale\x12/\n" +
-	"\aearlier\x18\x02 \x01(\v2\x15.limpet.v1.MethodStepR\aearlier\"O\n" +
+	"\aearlier\x18\x02 \x01(\v2\x15.limpet.v1.MethodStepR\aearlier\"\x95\x01\n" +
+	"\x18ReportUnusedStepsRequest\x12\x1e\n" +
+	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x18\n" +
+	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x14\n" +
+	"\x05proof\x18\x03 \x01(\tR\x05proof\x12)\n" +
+	"\x05steps\x18\x04 \x03(\v2\x13.limpet.v1.StepNameR\x05steps\"\x1b\n" +
+	"\x19ReportUnusedStepsResponse\"|\n" +
+	"\x14LoadChildKeysRequest\x12\x1e\n" +
+	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x18\n" +
+	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x14\n" +
+	"\x05proof\x18\x03 \x01(\tR\x05proof\x12\x14\n" +
+	"\x05after\x18\x04 \x01(\tR\x05after\"{\n" +
+	"\x15LoadChildKeysResponse\x12\x19\n" +
+	"\bis_stale\x18\x01 \x01(\bR\aisStale\x123\n" +
+	"\bchildren\x18\x02 \x03(\v2\x17.limpet.v1.ChildKeyInfoR\bchildren\x12\x12\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"<\n" +
+	"\fChildKeyInfo\x12\x1a\n" +
+	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\"O\n" +
 	"\x10LoadStateRequest\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\"\x9f\x01\n" +
@@ -3663,7 +4004,7 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"with_items\x18\a \x01(\bR\twithItems\"V\n" +
 	"\x12ListStatesResponse\x12,\n" +
 	"\x04keys\x18\x01 \x03(\v2\x18.limpet.v1.StoredKeyInfoR\x04keys\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next2\x91\x0e\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next2\xc5\x0f\n" +
 	"\x06Member\x12C\n" +
 	"\bGetNodes\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12I\n" +
 	"\n" +
@@ -3684,7 +4025,9 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\n" +
 	"CommitCall\x12\x1c.limpet.v1.CommitCallRequest\x1a\x1d.limpet.v1.CommitCallResponse\x12F\n" +
 	"\tLoadSteps\x12\x1b.limpet.v1.LoadStepsRequest\x1a\x1c.limpet.v1.LoadStepsResponse\x12@\n" +
-	"\aPutStep\x12\x19.limpet.v1.PutStepRequest\x1a\x1a.limpet.v1.PutStepResponse\x12F\n" +
+	"\aPutStep\x12\x19.limpet.v1.PutStepRequest\x1a\x1a.limpet.v1.PutStepResponse\x12^\n" +
+	"\x11ReportUnusedSteps\x12#.limpet.v1.ReportUnusedStepsRequest\x1a$.limpet.v1.ReportUnusedStepsResponse\x12R\n" +
+	"\rLoadChildKeys\x12\x1f.limpet.v1.LoadChildKeysRequest\x1a .limpet.v1.LoadChildKeysResponse\x12F\n" +
 	"\tLoadState\x12\x1b.limpet.v1.LoadStateRequest\x1a\x1c.limpet.v1.LoadStateResponse\x12F\n" +
 	"\tLoadItems\x12\x1b.limpet.v1.LoadItemsRequest\x1a\x1c.limpet.v1.LoadItemsResponse\x12C\n" +
 	"\bReadList\x12\x1a.limpet.v1.ReadListRequest\x1a\x1b.limpet.v1.ReadListResponse\x12C\n" +
@@ -3707,7 +4050,7 @@ func file_limpet_v1_member_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_member_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
+var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
 var file_limpet_v1_member_proto_goTypes = []any{
 	(StreamedCall_Kind)(0),            // 0: limpet.v1.StreamedCall.Kind
 	(*GetNodesRequest)(nil),           // 1: limpet.v1.GetNodesRequest
@@ -3753,35 +4096,42 @@ var file_limpet_v1_member_proto_goTypes = []any{
 	(*LoadStepsResponse)(nil),         // 41: limpet.v1.LoadStepsResponse
 	(*PutStepRequest)(nil),            // 42: limpet.v1.PutStepRequest
 	(*PutStepResponse)(nil),           // 43: limpet.v1.PutStepResponse
-	(*LoadStateRequest)(nil),          // 44: limpet.v1.LoadStateRequest
-	(*LoadStateResponse)(nil),         // 45: limpet.v1.LoadStateResponse
-	(*LoadItemsRequest)(nil),          // 46: limpet.v1.LoadItemsRequest
-	(*LoadItemsResponse)(nil),         // 47: limpet.v1.LoadItemsResponse
-	(*ReadListRequest)(nil),           // 48: limpet.v1.ReadListRequest
-	(*ReadListResponse)(nil),          // 49: limpet.v1.ReadListResponse
-	(*GetStateRequest)(nil),           // 50: limpet.v1.GetStateRequest
-	(*GetStateResponse)(nil),          // 51: limpet.v1.GetStateResponse
-	(*ListStatesRequest)(nil),         // 52: limpet.v1.ListStatesRequest
-	(*ListStatesResponse)(nil),        // 53: limpet.v1.ListStatesResponse
-	(DrainKeys)(0),                    // 54: limpet.v1.DrainKeys
-	(*ClassOptions)(nil),              // 55: limpet.v1.ClassOptions
-	(*Commit)(nil),                    // 56: limpet.v1.Commit
-	(*MethodStep)(nil),                // 57: limpet.v1.MethodStep
-	(*StateField)(nil),                // 58: limpet.v1.StateField
-	(*ListInfo)(nil),                  // 59: limpet.v1.ListInfo
-	(*StoredKeyInfo)(nil),             // 60: limpet.v1.StoredKeyInfo
-	(*WatchKeyRequest)(nil),           // 61: limpet.v1.WatchKeyRequest
-	(*CreateTicketRequest)(nil),       // 62: limpet.v1.CreateTicketRequest
-	(*WatchKeyResponse)(nil),          // 63: limpet.v1.WatchKeyResponse
-	(*CreateTicketResponse)(nil),      // 64: limpet.v1.CreateTicketResponse
+	(*ReportUnusedStepsRequest)(nil),  // 44: limpet.v1.ReportUnusedStepsRequest
+	(*ReportUnusedStepsResponse)(nil), // 45: limpet.v1.ReportUnusedStepsResponse
+	(*LoadChildKeysRequest)(nil),      // 46: limpet.v1.LoadChildKeysRequest
+	(*LoadChildKeysResponse)(nil),     // 47: limpet.v1.LoadChildKeysResponse
+	(*ChildKeyInfo)(nil),              // 48: limpet.v1.ChildKeyInfo
+	(*LoadStateRequest)(nil),          // 49: limpet.v1.LoadStateRequest
+	(*LoadStateResponse)(nil),         // 50: limpet.v1.LoadStateResponse
+	(*LoadItemsRequest)(nil),          // 51: limpet.v1.LoadItemsRequest
+	(*LoadItemsResponse)(nil),         // 52: limpet.v1.LoadItemsResponse
+	(*ReadListRequest)(nil),           // 53: limpet.v1.ReadListRequest
+	(*ReadListResponse)(nil),          // 54: limpet.v1.ReadListResponse
+	(*GetStateRequest)(nil),           // 55: limpet.v1.GetStateRequest
+	(*GetStateResponse)(nil),          // 56: limpet.v1.GetStateResponse
+	(*ListStatesRequest)(nil),         // 57: limpet.v1.ListStatesRequest
+	(*ListStatesResponse)(nil),        // 58: limpet.v1.ListStatesResponse
+	(DrainKeys)(0),                    // 59: limpet.v1.DrainKeys
+	(*ClassOptions)(nil),              // 60: limpet.v1.ClassOptions
+	(*Commit)(nil),                    // 61: limpet.v1.Commit
+	(*MethodStep)(nil),                // 62: limpet.v1.MethodStep
+	(*LateStep)(nil),                  // 63: limpet.v1.LateStep
+	(*StepName)(nil),                  // 64: limpet.v1.StepName
+	(*StateField)(nil),                // 65: limpet.v1.StateField
+	(*ListInfo)(nil),                  // 66: limpet.v1.ListInfo
+	(*StoredKeyInfo)(nil),             // 67: limpet.v1.StoredKeyInfo
+	(*WatchKeyRequest)(nil),           // 68: limpet.v1.WatchKeyRequest
+	(*CreateTicketRequest)(nil),       // 69: limpet.v1.CreateTicketRequest
+	(*WatchKeyResponse)(nil),          // 70: limpet.v1.WatchKeyResponse
+	(*CreateTicketResponse)(nil),      // 71: limpet.v1.CreateTicketResponse
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
-	54, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
+	59, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
 	8,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	10, // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
 	9,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
-	54, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
+	59, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
 	11, // 6: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
 	11, // 7: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
 	15, // 8: limpet.v1.FindStaleAttemptsRequest.attempts:type_name -> limpet.v1.RunningAttempt
@@ -3793,68 +4143,75 @@ var file_limpet_v1_member_proto_depIdxs = []int32{
 	33, // 14: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
 	35, // 15: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
 	33, // 16: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
-	55, // 17: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
-	56, // 18: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
-	57, // 19: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
-	57, // 20: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
-	57, // 21: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
-	58, // 22: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
-	59, // 23: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
-	60, // 24: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	60, // 25: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
-	1,  // 26: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
-	4,  // 27: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
-	6,  // 28: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
-	12, // 29: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
-	14, // 30: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
-	17, // 31: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
-	19, // 32: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
-	21, // 33: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
-	1,  // 34: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
-	25, // 35: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
-	27, // 36: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
-	29, // 37: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
-	32, // 38: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
-	36, // 39: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
-	38, // 40: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
-	40, // 41: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
-	42, // 42: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
-	44, // 43: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
-	46, // 44: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
-	48, // 45: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
-	50, // 46: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
-	52, // 47: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
-	61, // 48: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
-	62, // 49: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
-	2,  // 50: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	5,  // 51: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	7,  // 52: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	13, // 53: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	16, // 54: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
-	18, // 55: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
-	20, // 56: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	23, // 57: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
-	2,  // 58: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
-	26, // 59: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
-	28, // 60: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
-	31, // 61: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
-	34, // 62: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
-	37, // 63: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
-	39, // 64: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
-	41, // 65: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
-	43, // 66: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
-	45, // 67: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
-	47, // 68: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
-	49, // 69: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
-	51, // 70: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
-	53, // 71: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
-	63, // 72: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
-	64, // 73: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
-	50, // [50:74] is the sub-list for method output_type
-	26, // [26:50] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	60, // 17: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
+	61, // 18: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
+	62, // 19: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
+	62, // 20: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
+	63, // 21: limpet.v1.PutStepRequest.late:type_name -> limpet.v1.LateStep
+	62, // 22: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
+	64, // 23: limpet.v1.ReportUnusedStepsRequest.steps:type_name -> limpet.v1.StepName
+	48, // 24: limpet.v1.LoadChildKeysResponse.children:type_name -> limpet.v1.ChildKeyInfo
+	65, // 25: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
+	66, // 26: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
+	67, // 27: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	67, // 28: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
+	1,  // 29: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
+	4,  // 30: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
+	6,  // 31: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
+	12, // 32: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
+	14, // 33: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
+	17, // 34: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
+	19, // 35: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
+	21, // 36: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
+	1,  // 37: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
+	25, // 38: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
+	27, // 39: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
+	29, // 40: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
+	32, // 41: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
+	36, // 42: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
+	38, // 43: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
+	40, // 44: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
+	42, // 45: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
+	44, // 46: limpet.v1.Member.ReportUnusedSteps:input_type -> limpet.v1.ReportUnusedStepsRequest
+	46, // 47: limpet.v1.Member.LoadChildKeys:input_type -> limpet.v1.LoadChildKeysRequest
+	49, // 48: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
+	51, // 49: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
+	53, // 50: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
+	55, // 51: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
+	57, // 52: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
+	68, // 53: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
+	69, // 54: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
+	2,  // 55: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 56: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 57: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	13, // 58: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	16, // 59: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
+	18, // 60: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
+	20, // 61: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	23, // 62: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	2,  // 63: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
+	26, // 64: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
+	28, // 65: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
+	31, // 66: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
+	34, // 67: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
+	37, // 68: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
+	39, // 69: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
+	41, // 70: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
+	43, // 71: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
+	45, // 72: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
+	47, // 73: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
+	50, // 74: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
+	52, // 75: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
+	54, // 76: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
+	56, // 77: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
+	58, // 78: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
+	70, // 79: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
+	71, // 80: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
+	55, // [55:81] is the sub-list for method output_type
+	29, // [29:55] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_member_proto_init() }
@@ -3871,7 +4228,7 @@ func file_limpet_v1_member_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_member_proto_rawDesc), len(file_limpet_v1_member_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   53,
+			NumMessages:   58,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

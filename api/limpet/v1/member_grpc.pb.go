@@ -39,6 +39,8 @@ const (
 	Member_CommitCall_FullMethodName        = "/limpet.v1.Member/CommitCall"
 	Member_LoadSteps_FullMethodName         = "/limpet.v1.Member/LoadSteps"
 	Member_PutStep_FullMethodName           = "/limpet.v1.Member/PutStep"
+	Member_ReportUnusedSteps_FullMethodName = "/limpet.v1.Member/ReportUnusedSteps"
+	Member_LoadChildKeys_FullMethodName     = "/limpet.v1.Member/LoadChildKeys"
 	Member_LoadState_FullMethodName         = "/limpet.v1.Member/LoadState"
 	Member_LoadItems_FullMethodName         = "/limpet.v1.Member/LoadItems"
 	Member_ReadList_FullMethodName          = "/limpet.v1.Member/ReadList"
@@ -96,6 +98,10 @@ type MemberClient interface {
 	// Stores the start or the outcome of a step. A repeated call is safe. After RESOURCE_EXHAUSTED, the cluster lacks memory, and
 	// the library must try again, because the function of the step has already run.
 	PutStep(ctx context.Context, in *PutStepRequest, opts ...grpc.CallOption) (*PutStepResponse, error)
+	// Reports the steps of earlier attempts that a method hasn't asked for, after it has returned and before its call completes.
+	ReportUnusedSteps(ctx context.Context, in *ReportUnusedStepsRequest, opts ...grpc.CallOption) (*ReportUnusedStepsResponse, error)
+	// Returns the child keys of the calls that an attempt can find again. A library needs it only if its keys depend on their order.
+	LoadChildKeys(ctx context.Context, in *LoadChildKeysRequest, opts ...grpc.CallOption) (*LoadChildKeysResponse, error)
 	// Returns the state of the key of a task run that the calling worker holds. It includes all earlier commits.
 	LoadState(ctx context.Context, in *LoadStateRequest, opts ...grpc.CallOption) (*LoadStateResponse, error)
 	// Returns items of a stored list for an attempt that has the list's key. If the list has another generation by now, the call
@@ -294,6 +300,26 @@ func (c *memberClient) PutStep(ctx context.Context, in *PutStepRequest, opts ...
 	return out, nil
 }
 
+func (c *memberClient) ReportUnusedSteps(ctx context.Context, in *ReportUnusedStepsRequest, opts ...grpc.CallOption) (*ReportUnusedStepsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReportUnusedStepsResponse)
+	err := c.cc.Invoke(ctx, Member_ReportUnusedSteps_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *memberClient) LoadChildKeys(ctx context.Context, in *LoadChildKeysRequest, opts ...grpc.CallOption) (*LoadChildKeysResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LoadChildKeysResponse)
+	err := c.cc.Invoke(ctx, Member_LoadChildKeys_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *memberClient) LoadState(ctx context.Context, in *LoadStateRequest, opts ...grpc.CallOption) (*LoadStateResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LoadStateResponse)
@@ -421,6 +447,10 @@ type MemberServer interface {
 	// Stores the start or the outcome of a step. A repeated call is safe. After RESOURCE_EXHAUSTED, the cluster lacks memory, and
 	// the library must try again, because the function of the step has already run.
 	PutStep(context.Context, *PutStepRequest) (*PutStepResponse, error)
+	// Reports the steps of earlier attempts that a method hasn't asked for, after it has returned and before its call completes.
+	ReportUnusedSteps(context.Context, *ReportUnusedStepsRequest) (*ReportUnusedStepsResponse, error)
+	// Returns the child keys of the calls that an attempt can find again. A library needs it only if its keys depend on their order.
+	LoadChildKeys(context.Context, *LoadChildKeysRequest) (*LoadChildKeysResponse, error)
 	// Returns the state of the key of a task run that the calling worker holds. It includes all earlier commits.
 	LoadState(context.Context, *LoadStateRequest) (*LoadStateResponse, error)
 	// Returns items of a stored list for an attempt that has the list's key. If the list has another generation by now, the call
@@ -496,6 +526,12 @@ func (UnimplementedMemberServer) LoadSteps(context.Context, *LoadStepsRequest) (
 }
 func (UnimplementedMemberServer) PutStep(context.Context, *PutStepRequest) (*PutStepResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PutStep not implemented")
+}
+func (UnimplementedMemberServer) ReportUnusedSteps(context.Context, *ReportUnusedStepsRequest) (*ReportUnusedStepsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportUnusedSteps not implemented")
+}
+func (UnimplementedMemberServer) LoadChildKeys(context.Context, *LoadChildKeysRequest) (*LoadChildKeysResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method LoadChildKeys not implemented")
 }
 func (UnimplementedMemberServer) LoadState(context.Context, *LoadStateRequest) (*LoadStateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method LoadState not implemented")
@@ -834,6 +870,42 @@ func _Member_PutStep_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Member_ReportUnusedSteps_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportUnusedStepsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).ReportUnusedSteps(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_ReportUnusedSteps_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).ReportUnusedSteps(ctx, req.(*ReportUnusedStepsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Member_LoadChildKeys_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LoadChildKeysRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).LoadChildKeys(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_LoadChildKeys_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).LoadChildKeys(ctx, req.(*LoadChildKeysRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Member_LoadState_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(LoadStateRequest)
 	if err := dec(in); err != nil {
@@ -1023,6 +1095,14 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "PutStep",
 			Handler:    _Member_PutStep_Handler,
+		},
+		{
+			MethodName: "ReportUnusedSteps",
+			Handler:    _Member_ReportUnusedSteps_Handler,
+		},
+		{
+			MethodName: "LoadChildKeys",
+			Handler:    _Member_LoadChildKeys_Handler,
 		},
 		{
 			MethodName: "LoadState",

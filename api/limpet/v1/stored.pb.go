@@ -93,6 +93,13 @@ const (
 	MethodStep_DONE    MethodStep_Status = 2
 	// The function of a step that runs at most once has raised an error.
 	MethodStep_FAILED MethodStep_Status = 3
+	// The following two are errors of an ordinary step. They are not its outcome: the step keeps its count and its ID, and can have
+	// several errors before its outcome. A later attempt gets one of them for each use of the step, in their order. Since level 10.
+	//
+	// The function has raised an error, and the method has gone on. The cluster forgets it when an attempt fails.
+	MethodStep_RAISED MethodStep_Status = 4
+	// The function has returned, but its result can't be stored. Only an operator removes this error.
+	MethodStep_UNSTORABLE MethodStep_Status = 5
 )
 
 // Enum value maps for MethodStep_Status.
@@ -102,12 +109,16 @@ var (
 		1: "STARTED",
 		2: "DONE",
 		3: "FAILED",
+		4: "RAISED",
+		5: "UNSTORABLE",
 	}
 	MethodStep_Status_value = map[string]int32{
 		"STATUS_UNSPECIFIED": 0,
 		"STARTED":            1,
 		"DONE":               2,
 		"FAILED":             3,
+		"RAISED":             4,
+		"UNSTORABLE":         5,
 	}
 )
 
@@ -148,7 +159,9 @@ type ClassOptions struct {
 	Unrecorded bool `protobuf:"varint,2,opt,name=unrecorded,proto3" json:"unrecorded,omitempty"`
 	// True if the calls of the method run beside the other calls of their key. The workflow has the usual shape of a method. The
 	// node replaces its limit, and lets it use the slots of the type "limpet.shared".
-	Shared        bool `protobuf:"varint,3,opt,name=shared,proto3" json:"shared,omitempty"`
+	Shared bool `protobuf:"varint,3,opt,name=shared,proto3" json:"shared,omitempty"`
+	// True if only the timers of its key can call the method. It must be stored, and can't be shared. Since level 10.
+	TimerOnly     bool `protobuf:"varint,4,opt,name=timer_only,json=timerOnly,proto3" json:"timer_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -200,6 +213,13 @@ func (x *ClassOptions) GetUnrecorded() bool {
 func (x *ClassOptions) GetShared() bool {
 	if x != nil {
 		return x.Shared
+	}
+	return false
+}
+
+func (x *ClassOptions) GetTimerOnly() bool {
+	if x != nil {
+		return x.TimerOnly
 	}
 	return false
 }
@@ -1260,15 +1280,20 @@ type MethodStep struct {
 	// 1 for the first step with this name, 2 for the second, and so on.
 	Count  int32             `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
 	Status MethodStep_Status `protobuf:"varint,3,opt,name=status,proto3,enum=limpet.v1.MethodStep_Status" json:"status,omitempty"`
-	// JSON of up to 1 MiB. For DONE, it is the result. For FAILED, it is empty, or describes the error for the library that
+	// JSON of up to 1 MiB. For DONE, it is the result. For an error, it is empty, or describes the error for the library that
 	// has stored it.
 	Value string `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
-	// For FAILED, the error for people. The node cuts it off after 4 KiB.
+	// The error for people. The node cuts it off after 4 KiB.
 	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
 	// The chunks that the function has streamed, as a JSON array of up to 2 MiB, or empty. A string in it is text.
+	// RAISED and UNSTORABLE have none.
 	Streamed string `protobuf:"bytes,6,opt,name=streamed,proto3" json:"streamed,omitempty"`
 	// The microseconds for which the function has run. Nodes don't return it.
-	DurationUs    int64 `protobuf:"varint,7,opt,name=duration_us,json=durationUs,proto3" json:"duration_us,omitempty"`
+	DurationUs int64 `protobuf:"varint,7,opt,name=duration_us,json=durationUs,proto3" json:"duration_us,omitempty"`
+	// The position among the results and errors of the call's steps, in the order in which the method gets them. The library counts
+	// from 1, and a later attempt continues after the highest stored number. It is 0 for STARTED, for older libraries, and below
+	// level 10. RAISED and UNSTORABLE need it, because it tells the errors of one step apart.
+	Order         int64 `protobuf:"varint,8,opt,name=order,proto3" json:"order,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1352,6 +1377,121 @@ func (x *MethodStep) GetDurationUs() int64 {
 	return 0
 }
 
+func (x *MethodStep) GetOrder() int64 {
+	if x != nil {
+		return x.Order
+	}
+	return 0
+}
+
+// StepName identifies a step of a call, like the same fields of MethodStep.
+type StepName struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Count         int32                  `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StepName) Reset() {
+	*x = StepName{}
+	mi := &file_limpet_v1_stored_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StepName) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StepName) ProtoMessage() {}
+
+func (x *StepName) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_stored_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StepName.ProtoReflect.Descriptor instead.
+func (*StepName) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *StepName) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *StepName) GetCount() int32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+// LateStep lets an attempt store the result of a function that has returned after a timeout or a cancellation. A library sends it only
+// while the attempt still holds its key at the worker, so that the key's next attempt at this worker finds the result. Since level 10.
+type LateStep struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	WorkerId string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	// The entry limpet.pin.call of the assignment, or empty.
+	CallId        string `protobuf:"bytes,2,opt,name=call_id,json=callId,proto3" json:"call_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LateStep) Reset() {
+	*x = LateStep{}
+	mi := &file_limpet_v1_stored_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LateStep) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LateStep) ProtoMessage() {}
+
+func (x *LateStep) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_stored_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LateStep.ProtoReflect.Descriptor instead.
+func (*LateStep) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *LateStep) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *LateStep) GetCallId() string {
+	if x != nil {
+		return x.CallId
+	}
+	return ""
+}
+
 // CallTimes contains the microseconds that a worker has spent on the parts of one attempt of a call, or of a free run.
 type CallTimes struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1366,7 +1506,7 @@ type CallTimes struct {
 
 func (x *CallTimes) Reset() {
 	*x = CallTimes{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[14]
+	mi := &file_limpet_v1_stored_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1378,7 +1518,7 @@ func (x *CallTimes) String() string {
 func (*CallTimes) ProtoMessage() {}
 
 func (x *CallTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[14]
+	mi := &file_limpet_v1_stored_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1391,7 +1531,7 @@ func (x *CallTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallTimes.ProtoReflect.Descriptor instead.
 func (*CallTimes) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CallTimes) GetLoadUs() int64 {
@@ -1419,13 +1559,15 @@ var File_limpet_v1_stored_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\n" +
-	"\x16limpet/v1/stored.proto\x12\tlimpet.v1\"^\n" +
+	"\x16limpet/v1/stored.proto\x12\tlimpet.v1\"}\n" +
 	"\fClassOptions\x12\x16\n" +
 	"\x06stored\x18\x01 \x01(\bR\x06stored\x12\x1e\n" +
 	"\n" +
 	"unrecorded\x18\x02 \x01(\bR\n" +
 	"unrecorded\x12\x16\n" +
-	"\x06shared\x18\x03 \x01(\bR\x06shared\"a\n" +
+	"\x06shared\x18\x03 \x01(\bR\x06shared\x12\x1d\n" +
+	"\n" +
+	"timer_only\x18\x04 \x01(\bR\ttimerOnly\"a\n" +
 	"\rWorkerClasses\x120\n" +
 	"\aclasses\x18\x01 \x03(\v2\x16.limpet.v1.WorkerClassR\aclasses\x12\x1e\n" +
 	"\n" +
@@ -1526,7 +1668,7 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12)\n" +
 	"\x06commit\x18\x03 \x01(\v2\x11.limpet.v1.CommitR\x06commit\x12&\n" +
 	"\x0fexpires_unix_ms\x18\x04 \x01(\x03R\rexpiresUnixMs\x12-\n" +
-	"\x06upload\x18\x05 \x01(\v2\x15.limpet.v1.UploadPartR\x06upload\"\x9a\x02\n" +
+	"\x06upload\x18\x05 \x01(\v2\x15.limpet.v1.UploadPartR\x06upload\"\xcc\x02\n" +
 	"\n" +
 	"MethodStep\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
@@ -1536,13 +1678,24 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\x05error\x18\x05 \x01(\tR\x05error\x12\x1a\n" +
 	"\bstreamed\x18\x06 \x01(\tR\bstreamed\x12\x1f\n" +
 	"\vduration_us\x18\a \x01(\x03R\n" +
-	"durationUs\"C\n" +
+	"durationUs\x12\x14\n" +
+	"\x05order\x18\b \x01(\x03R\x05order\"_\n" +
 	"\x06Status\x12\x16\n" +
 	"\x12STATUS_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aSTARTED\x10\x01\x12\b\n" +
 	"\x04DONE\x10\x02\x12\n" +
 	"\n" +
-	"\x06FAILED\x10\x03\"Z\n" +
+	"\x06FAILED\x10\x03\x12\n" +
+	"\n" +
+	"\x06RAISED\x10\x04\x12\x0e\n" +
+	"\n" +
+	"UNSTORABLE\x10\x05\"4\n" +
+	"\bStepName\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x05R\x05count\"@\n" +
+	"\bLateStep\x12\x1b\n" +
+	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x17\n" +
+	"\acall_id\x18\x02 \x01(\tR\x06callId\"Z\n" +
 	"\tCallTimes\x12\x17\n" +
 	"\aload_us\x18\x01 \x01(\x03R\x06loadUs\x12\x1b\n" +
 	"\tmethod_us\x18\x02 \x01(\x03R\bmethodUs\x12\x17\n" +
@@ -1561,7 +1714,7 @@ func file_limpet_v1_stored_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_stored_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_limpet_v1_stored_proto_goTypes = []any{
 	(FieldChange_Operation)(0), // 0: limpet.v1.FieldChange.Operation
 	(MethodStep_Status)(0),     // 1: limpet.v1.MethodStep.Status
@@ -1579,7 +1732,9 @@ var file_limpet_v1_stored_proto_goTypes = []any{
 	(*TimerInfo)(nil),          // 13: limpet.v1.TimerInfo
 	(*ImportedKey)(nil),        // 14: limpet.v1.ImportedKey
 	(*MethodStep)(nil),         // 15: limpet.v1.MethodStep
-	(*CallTimes)(nil),          // 16: limpet.v1.CallTimes
+	(*StepName)(nil),           // 16: limpet.v1.StepName
+	(*LateStep)(nil),           // 17: limpet.v1.LateStep
+	(*CallTimes)(nil),          // 18: limpet.v1.CallTimes
 }
 var file_limpet_v1_stored_proto_depIdxs = []int32{
 	4,  // 0: limpet.v1.WorkerClasses.classes:type_name -> limpet.v1.WorkerClass
@@ -1612,7 +1767,7 @@ func file_limpet_v1_stored_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_stored_proto_rawDesc), len(file_limpet_v1_stored_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   15,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -559,6 +559,7 @@ export interface ClassOptions {
   stored: boolean;
   unrecorded: boolean;
   shared: boolean;
+  timerOnly: boolean;
 }
 
 export interface PutClassWorkflowResponse {
@@ -749,12 +750,14 @@ export interface LoadStepsRequest {
   proof: string;
   after: number;
   onlyCheck: boolean;
+  withErrors: boolean;
 }
 
 export interface LoadStepsResponse {
   isStale: boolean;
   steps: MethodStep[];
   next: number;
+  storesErrors: boolean;
 }
 
 export interface MethodStep {
@@ -765,6 +768,7 @@ export interface MethodStep {
   error: string;
   streamed: string;
   durationUs: number;
+  order: number;
 }
 
 export interface PutStepRequest {
@@ -772,6 +776,12 @@ export interface PutStepRequest {
   attempt: number;
   proof: string;
   step?: MethodStep;
+  late?: LateStep;
+}
+
+export interface LateStep {
+  workerId: string;
+  callId: string;
 }
 
 export interface PutStepResponse {
@@ -808,6 +818,39 @@ export interface ReadListResponse {
   start: number;
   length: number;
   generation: string;
+}
+
+export interface ReportUnusedStepsRequest {
+  taskRunId: string;
+  attempt: number;
+  proof: string;
+  steps: StepName[];
+}
+
+export interface StepName {
+  name: string;
+  count: number;
+}
+
+export interface ReportUnusedStepsResponse {
+}
+
+export interface LoadChildKeysRequest {
+  taskRunId: string;
+  attempt: number;
+  proof: string;
+  after: string;
+}
+
+export interface LoadChildKeysResponse {
+  isStale: boolean;
+  children: ChildKeyInfo[];
+  next: string;
+}
+
+export interface ChildKeyInfo {
+  workflow: string;
+  key: string;
 }
 
 export interface Methods {
@@ -849,6 +892,8 @@ export interface Methods {
   PutStep: [PutStepRequest, PutStepResponse];
   LoadItems: [LoadItemsRequest, LoadItemsResponse];
   ReadList: [ReadListRequest, ReadListResponse];
+  ReportUnusedSteps: [ReportUnusedStepsRequest, ReportUnusedStepsResponse];
+  LoadChildKeys: [LoadChildKeysRequest, LoadChildKeysResponse];
 }
 
 export const methods = {
@@ -890,6 +935,8 @@ export const methods = {
   PutStep: ['/limpet.v1.Member/PutStep', 'PutStepRequest', 'PutStepResponse'],
   LoadItems: ['/limpet.v1.Member/LoadItems', 'LoadItemsRequest', 'LoadItemsResponse'],
   ReadList: ['/limpet.v1.Member/ReadList', 'ReadListRequest', 'ReadListResponse'],
+  ReportUnusedSteps: ['/limpet.v1.Member/ReportUnusedSteps', 'ReportUnusedStepsRequest', 'ReportUnusedStepsResponse'],
+  LoadChildKeys: ['/limpet.v1.Member/LoadChildKeys', 'LoadChildKeysRequest', 'LoadChildKeysResponse'],
 } as const;
 
 export const fields: Record<string, [number: number, name: string, kind: string, label: string][]> = {
@@ -1393,6 +1440,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [1, 'stored', 'bool', 'single'],
     [2, 'unrecorded', 'bool', 'single'],
     [3, 'shared', 'bool', 'single'],
+    [4, 'timerOnly', 'bool', 'single'],
   ],
   PutClassWorkflowResponse: [
   ],
@@ -1556,11 +1604,13 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [3, 'proof', 'string', 'single'],
     [4, 'after', 'int', 'single'],
     [5, 'onlyCheck', 'bool', 'single'],
+    [6, 'withErrors', 'bool', 'single'],
   ],
   LoadStepsResponse: [
     [1, 'isStale', 'bool', 'single'],
     [2, 'steps', 'MethodStep', 'repeated'],
     [3, 'next', 'int', 'single'],
+    [4, 'storesErrors', 'bool', 'single'],
   ],
   MethodStep: [
     [1, 'name', 'string', 'single'],
@@ -1570,12 +1620,18 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [5, 'error', 'string', 'single'],
     [6, 'streamed', 'string', 'single'],
     [7, 'durationUs', 'int', 'single'],
+    [8, 'order', 'int', 'single'],
   ],
   PutStepRequest: [
     [1, 'taskRunId', 'string', 'single'],
     [2, 'attempt', 'int', 'single'],
     [3, 'proof', 'string', 'single'],
     [4, 'step', 'MethodStep', 'optional'],
+    [5, 'late', 'LateStep', 'optional'],
+  ],
+  LateStep: [
+    [1, 'workerId', 'string', 'single'],
+    [2, 'callId', 'string', 'single'],
   ],
   PutStepResponse: [
     [1, 'isStale', 'bool', 'single'],
@@ -1607,5 +1663,32 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [2, 'start', 'int', 'single'],
     [3, 'length', 'int', 'single'],
     [4, 'generation', 'string', 'single'],
+  ],
+  ReportUnusedStepsRequest: [
+    [1, 'taskRunId', 'string', 'single'],
+    [2, 'attempt', 'int', 'single'],
+    [3, 'proof', 'string', 'single'],
+    [4, 'steps', 'StepName', 'repeated'],
+  ],
+  StepName: [
+    [1, 'name', 'string', 'single'],
+    [2, 'count', 'int', 'single'],
+  ],
+  ReportUnusedStepsResponse: [
+  ],
+  LoadChildKeysRequest: [
+    [1, 'taskRunId', 'string', 'single'],
+    [2, 'attempt', 'int', 'single'],
+    [3, 'proof', 'string', 'single'],
+    [4, 'after', 'string', 'single'],
+  ],
+  LoadChildKeysResponse: [
+    [1, 'isStale', 'bool', 'single'],
+    [2, 'children', 'ChildKeyInfo', 'repeated'],
+    [3, 'next', 'string', 'single'],
+  ],
+  ChildKeyInfo: [
+    [1, 'workflow', 'string', 'single'],
+    [2, 'key', 'string', 'single'],
   ],
 };

@@ -2,7 +2,16 @@
 // source: limpet/v1/command.proto
 
 /* eslint-disable */
-import type { CallTimes, ClassOptions, Commit, ImportedKey, ListPart, MethodStep, WorkerClass } from "./stored";
+import type {
+  CallTimes,
+  ClassOptions,
+  Commit,
+  ImportedKey,
+  LateStep,
+  ListPart,
+  MethodStep,
+  WorkerClass,
+} from "./stored";
 
 /**
  * The commands in Limpet's replicated log.
@@ -1664,7 +1673,11 @@ export interface PutStep {
   taskRunId: string;
   attempt: number;
   era: string;
-  step?: MethodStep | undefined;
+  step?:
+    | MethodStep
+    | undefined;
+  /** Since level 10. */
+  late?: LateStep | undefined;
 }
 
 /** RenewFence gives the sticky key of a task run a higher fence, if the key still has the given one. Since level 8. */

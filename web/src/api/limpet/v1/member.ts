@@ -3,7 +3,16 @@
 
 /* eslint-disable */
 import type { DrainKeys } from "./command";
-import type { ClassOptions, Commit, ListInfo, MethodStep, StateField, StoredKeyInfo } from "./stored";
+import type {
+  ClassOptions,
+  Commit,
+  LateStep,
+  ListInfo,
+  MethodStep,
+  StateField,
+  StepName,
+  StoredKeyInfo,
+} from "./stored";
 import type { CreateTicketRequest, CreateTicketResponse, WatchKeyRequest, WatchKeyResponse } from "./watch";
 
 /**
@@ -371,6 +380,8 @@ export interface LoadStepsRequest {
   after: string;
   /** True to check the attempt, and return no steps. */
   onlyCheck: boolean;
+  /** True if the library knows the statuses RAISED and UNSTORABLE. Otherwise, the answer omits them. */
+  withErrors: boolean;
 }
 
 export interface LoadStepsResponse {
@@ -380,6 +391,8 @@ export interface LoadStepsResponse {
   steps: MethodStep[];
   /** 0 on the last page. */
   next: string;
+  /** True if PutStep accepts the statuses RAISED and UNSTORABLE. */
+  storesErrors: boolean;
 }
 
 export interface PutStepRequest {
@@ -387,17 +400,57 @@ export interface PutStepRequest {
   taskRunId: string;
   attempt: number;
   proof: string;
-  step?: MethodStep | undefined;
+  step?:
+    | MethodStep
+    | undefined;
+  /** If it is set, the status DONE can be stored although the attempt is over. The answer has is_stale all the same. */
+  late?: LateStep | undefined;
 }
 
 export interface PutStepResponse {
-  /** True if the attempt is over, so that nothing was stored. The worker must stop it, and report nothing. */
+  /** True if the attempt is over, so that nothing was stored but a late result. The worker must stop it, and report nothing. */
   isStale: boolean;
   /**
    * Set if the step had an outcome already, for example from a request whose answer was lost. Only the first outcome counts,
    * so the library must give this one to the method.
    */
   earlier?: MethodStep | undefined;
+}
+
+export interface ReportUnusedStepsRequest {
+  /** These fields are as in CommitCallRequest. */
+  taskRunId: string;
+  attempt: number;
+  proof: string;
+  /** 1 to 1,000 steps. A library omits further ones. */
+  steps: StepName[];
+}
+
+export interface ReportUnusedStepsResponse {
+}
+
+export interface LoadChildKeysRequest {
+  /** These fields are as in CommitCallRequest. */
+  taskRunId: string;
+  attempt: number;
+  proof: string;
+  /** The field next of the previous page, or empty. */
+  after: string;
+}
+
+export interface LoadChildKeysResponse {
+  /** True if the attempt is over. The worker must stop it, and report nothing. */
+  isStale: boolean;
+  children: ChildKeyInfo[];
+  /** Empty on the last page. */
+  next: string;
+}
+
+export interface ChildKeyInfo {
+  /** The name of the called workflow, with its namespace. */
+  workflow: string;
+  /** The child_key of its trigger. */
+  key: string;
 }
 
 export interface LoadStateRequest {
@@ -562,6 +615,10 @@ export interface Member {
    * the library must try again, because the function of the step has already run.
    */
   PutStep(request: PutStepRequest): Promise<PutStepResponse>;
+  /** Reports the steps of earlier attempts that a method hasn't asked for, after it has returned and before its call completes. */
+  ReportUnusedSteps(request: ReportUnusedStepsRequest): Promise<ReportUnusedStepsResponse>;
+  /** Returns the child keys of the calls that an attempt can find again. A library needs it only if its keys depend on their order. */
+  LoadChildKeys(request: LoadChildKeysRequest): Promise<LoadChildKeysResponse>;
   /** Returns the state of the key of a task run that the calling worker holds. It includes all earlier commits. */
   LoadState(request: LoadStateRequest): Promise<LoadStateResponse>;
   /**

@@ -19,6 +19,8 @@ export interface ClassOptions {
    * node replaces its limit, and lets it use the slots of the type "limpet.shared".
    */
   shared: boolean;
+  /** True if only the timers of its key can call the method. It must be stored, and can't be shared. Since level 10. */
+  timerOnly: boolean;
 }
 
 /** WorkerClasses is the value of the header limpet-classes-bin. */
@@ -233,16 +235,25 @@ export interface MethodStep {
   count: number;
   status: MethodStep_Status;
   /**
-   * JSON of up to 1 MiB. For DONE, it is the result. For FAILED, it is empty, or describes the error for the library that
+   * JSON of up to 1 MiB. For DONE, it is the result. For an error, it is empty, or describes the error for the library that
    * has stored it.
    */
   value: string;
-  /** For FAILED, the error for people. The node cuts it off after 4 KiB. */
+  /** The error for people. The node cuts it off after 4 KiB. */
   error: string;
-  /** The chunks that the function has streamed, as a JSON array of up to 2 MiB, or empty. A string in it is text. */
+  /**
+   * The chunks that the function has streamed, as a JSON array of up to 2 MiB, or empty. A string in it is text.
+   * RAISED and UNSTORABLE have none.
+   */
   streamed: string;
   /** The microseconds for which the function has run. Nodes don't return it. */
   durationUs: string;
+  /**
+   * The position among the results and errors of the call's steps, in the order in which the method gets them. The library counts
+   * from 1, and a later attempt continues after the highest stored number. It is 0 for STARTED, for older libraries, and below
+   * level 10. RAISED and UNSTORABLE need it, because it tells the errors of one step apart.
+   */
+  order: string;
 }
 
 export const MethodStep_Status = {
@@ -252,6 +263,15 @@ export const MethodStep_Status = {
   DONE: "DONE",
   /** FAILED - The function of a step that runs at most once has raised an error. */
   FAILED: "FAILED",
+  /**
+   * RAISED - The following two are errors of an ordinary step. They are not its outcome: the step keeps its count and its ID, and can have
+   * several errors before its outcome. A later attempt gets one of them for each use of the step, in their order. Since level 10.
+   *
+   * The function has raised an error, and the method has gone on. The cluster forgets it when an attempt fails.
+   */
+  RAISED: "RAISED",
+  /** UNSTORABLE - The function has returned, but its result can't be stored. Only an operator removes this error. */
+  UNSTORABLE: "UNSTORABLE",
 } as const;
 
 export type MethodStep_Status = typeof MethodStep_Status[keyof typeof MethodStep_Status];
@@ -261,6 +281,24 @@ export namespace MethodStep_Status {
   export type STARTED = typeof MethodStep_Status.STARTED;
   export type DONE = typeof MethodStep_Status.DONE;
   export type FAILED = typeof MethodStep_Status.FAILED;
+  export type RAISED = typeof MethodStep_Status.RAISED;
+  export type UNSTORABLE = typeof MethodStep_Status.UNSTORABLE;
+}
+
+/** StepName identifies a step of a call, like the same fields of MethodStep. */
+export interface StepName {
+  name: string;
+  count: number;
+}
+
+/**
+ * LateStep lets an attempt store the result of a function that has returned after a timeout or a cancellation. A library sends it only
+ * while the attempt still holds its key at the worker, so that the key's next attempt at this worker finds the result. Since level 10.
+ */
+export interface LateStep {
+  workerId: string;
+  /** The entry limpet.pin.call of the assignment, or empty. */
+  callId: string;
 }
 
 /** CallTimes contains the microseconds that a worker has spent on the parts of one attempt of a call, or of a free run. */
