@@ -254,14 +254,14 @@ func checkHooks(t reflect.Type, isStored bool) error {
 	return errors.Join(problems...)
 }
 
-// MethodOption configures a method of a class. It is [WithSave], [WithShared], [WithAtMostOnce] or a [TaskOption], such as
-// [WithRetries], [WithBackoff], [WithExecutionTimeout] and [WithScheduleTimeout].
+// MethodOption configures a method of a class. It is [WithSave], [WithShared], [WithAtMostOnce], [WithTimerOnly] or a
+// [TaskOption], such as [WithRetries], [WithBackoff], [WithExecutionTimeout] and [WithScheduleTimeout].
 type MethodOption interface{ applyToMethod(m *methodSettings) }
 
 type methodSettings struct {
-	workflow                     *workflow
-	task                         *compatv1.CreateTaskOpts
-	save, isShared, isAtMostOnce bool
+	workflow                                  *workflow
+	task                                      *compatv1.CreateTaskOpts
+	save, isShared, isAtMostOnce, isTimerOnly bool
 	// checkArgument returns an error if the argument of a call doesn't fit the method.
 	checkArgument func(callInput) error
 }
@@ -298,6 +298,14 @@ func WithAtMostOnce() MethodOption {
 	return methodOption(func(m *methodSettings) { m.isAtMostOnce = true })
 }
 
+// WithTimerOnly lets only the timers of its key call a method, so that no caller can skip the checks of the method that sets the
+// timer. The cluster refuses all other calls. The code of the class can still call the Go method directly.
+//
+// The class must embed [Stored], and the method can't have [WithShared] or [WithAtMostOnce]. Nodes up to release 0.3.0 refuse its class.
+func WithTimerOnly() MethodOption {
+	return methodOption(func(m *methodSettings) { m.isTimerOnly = true })
+}
+
 // executeOnce returns a handler that calls run once, and then repeats its outcome, because an interceptor can call it again.
 func executeOnce(run handler) handler {
 	var once sync.Once
@@ -319,6 +327,10 @@ func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Con
 	WithStickyKey(c.name, "input.key").applyToWorkflow(m.workflow)
 	warn := c.client.changeWarning(m.workflow.request.GetName())
 	m.task = addTask(m.workflow, name, func(ctx Context, call callInput) (callOutput, error) {
+		// The call may have been queued before the method got the option, or an older worker has registered the class again.
+		if m.isTimerOnly && ctx.Metadata()[limpetv1.MetadataPinCall] == nil {
+			return callOutput{}, NonRetryable(fmt.Errorf("%s.%s has WithTimerOnly: only the timers of its key can call this method", c.name, name))
+		}
 		in, err := decodeArgument[In](call, warn)
 		if err != nil {
 			return callOutput{}, badArgumentError{fmt.Errorf("invalid argument of %s.%s: %w", c.name, name, err)}
@@ -352,8 +364,10 @@ func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Con
 
 func (c *class) addMethod(name string, m *methodSettings) {
 	c.problems = append(c.problems, checkName("the name of a method", name))
-	m.workflow.classOptions = &limpetv1.ClassOptions{Stored: c.stateType != nil, Unrecorded: c.options.Unrecorded, Shared: m.isShared}
-	m.workflow.newFeatures = usedFeatures(map[string]bool{"Stored": c.stateType != nil, "Unrecorded": c.options.Unrecorded, "WithShared": m.isShared})
+	m.workflow.classOptions = &limpetv1.ClassOptions{Stored: c.stateType != nil, Unrecorded: c.options.Unrecorded, Shared: m.isShared, TimerOnly: m.isTimerOnly}
+	m.workflow.newFeatures = usedFeatures(map[string]bool{
+		"Stored": c.stateType != nil, "Unrecorded": c.options.Unrecorded, "WithShared": m.isShared, "WithTimerOnly": m.isTimerOnly,
+	})
 	if c.stateType != nil { // the plain action stays, for the calls from before the class was stored
 		m.workflow.handlers[m.task.GetAction()+limpetv1.StoredActionSuffix] = m.workflow.handlers[m.task.GetAction()]
 		m.task.Action += limpetv1.StoredActionSuffix
@@ -378,6 +392,12 @@ func (c *class) checkMethodOptions(m *methodSettings) error {
 		return errors.New("remove WithSave, because each call of a stored class commits")
 	case m.save && !c.hasSave:
 		return errors.New("WithSave needs a method Save(limpet.Context) error")
+	case m.isTimerOnly && c.stateType == nil:
+		return errors.New("WithTimerOnly needs a class that embeds limpet.Stored, because other classes have no timers")
+	case m.isTimerOnly && m.isShared:
+		return errors.New("remove WithTimerOnly or WithShared, because a method for timers can't be shared")
+	case m.isTimerOnly && m.isAtMostOnce:
+		return errors.New("remove WithTimerOnly or WithAtMostOnce, because a timer can't call a method with WithAtMostOnce")
 	case m.isAtMostOnce && m.task.GetRetries() > 0:
 		return fmt.Errorf("WithRetries is %d: must be 0 together with WithAtMostOnce", m.task.GetRetries())
 	case m.isAtMostOnce && m.task.GetMaxReassignmentsAllowed() > 0:

@@ -168,6 +168,10 @@ func (w *workflow) registerWithClassOptions(ctx context.Context, conn grpc.Clien
 	if status.Code(err) == codes.Unimplemented {
 		return fmt.Errorf("classes with %s need newer nodes: %w", strings.Join(w.newFeatures, " and "), err)
 	}
+	// Older nodes refuse an unknown option as an invalid argument, and can't name it.
+	if status.Code(err) == codes.InvalidArgument && w.classOptions.GetTimerOnly() {
+		return fmt.Errorf("the method has WithTimerOnly, which nodes up to release 0.3.0 refuse: %w", err)
+	}
 	return err
 }
 

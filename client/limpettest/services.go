@@ -86,6 +86,9 @@ func (s adminService) CancelTasks(_ context.Context, request *compatv1.CancelTas
 }
 
 func (s workflowService) TriggerWorkflow(_ context.Context, request *compatv1.TriggerWorkflowRequest) (*compat.TriggerWorkflowResponse, error) {
+	if s.read(func() bool { return s.classOptions[request.GetName()].GetTimerOnly() }) {
+		return nil, status.Errorf(codes.InvalidArgument, "limpettest: %s has WithTimerOnly: only the timers of its key can call this method", request.GetName())
+	}
 	child := childName{parent: request.GetParentId(), key: request.GetChildKey()}
 	if child.key == "" {
 		child.index = request.GetChildIndex()
