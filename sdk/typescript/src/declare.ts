@@ -37,6 +37,8 @@ export interface MethodOptions<Argument = unknown> {
   shared?: boolean;
   /** If the worker is lost, the call fails with the code 'limpet.worker_lost', and doesn't run again. */
   atMostOnce?: boolean;
+  /** Only the timers of its key can call the method, and the cluster refuses all callers. It needs a stored class. */
+  timerOnly?: boolean;
   /** Checks the argument. Without a schema, the method receives any JSON that a caller sends. */
   input?: Schema<Argument>;
 }
@@ -142,6 +144,7 @@ const methodRules: Record<keyof MethodOptions, Rule> = {
   save: aBoolean,
   shared: aBoolean,
   atMostOnce: aBoolean,
+  timerOnly: aBoolean,
   input: aSchema,
 };
 
@@ -258,6 +261,9 @@ function defineMethods(
     if (method.save && isStored) {
       throw new TypeError(`${where}.${name}: save is true: remove it, because each call of a stored class commits`);
     }
+    if (method.timerOnly && !isStored) {
+      throw new TypeError(`${where}.${name}: timerOnly is true, but the class has no timers: extend Stored`);
+    }
     if (method.save && !members.has('save')) {
       throw new TypeError(`${where}.${name}: save is true, but the class has no save hook`);
     }
@@ -300,6 +306,7 @@ function defineMethod(
     save = base?.save ?? false,
     shared = base?.shared ?? false,
     atMostOnce = base?.atMostOnce ?? false,
+    timerOnly = base?.timerOnly ?? false,
     backoff,
     startTimeout,
     input,
@@ -307,6 +314,16 @@ function defineMethod(
   if (backoff && retries === 0) throw new TypeError(`${where} has the option backoff, but no retries: set retries too`);
   if (shared && save) {
     throw new TypeError(`${where}: shared and save are both true: set one to false, because a shared call can't save`);
+  }
+  if (timerOnly && shared) {
+    throw new TypeError(
+      `${where}: timerOnly and shared are both true: set shared to false, because a timer's call commits`,
+    );
+  }
+  if (timerOnly && atMostOnce) {
+    throw new TypeError(
+      `${where}: timerOnly and atMostOnce are both true: set atMostOnce to false, because timers repeat`,
+    );
   }
   if (atMostOnce && retries > 0) throw invalid(where, 'retries', retries, '0, because atMostOnce is true');
   // fn.length doesn't count a parameter with a default value, so only the source shows that there is no parameter.
@@ -325,6 +342,7 @@ function defineMethod(
     save,
     shared,
     atMostOnce,
+    timerOnly,
     input,
     warnOfChange(problem) {
       if (!hasWarned) warn(`a value of ${where} changes on its way: ${problem}`);

@@ -20,6 +20,7 @@ export interface Method {
   readonly save: boolean;
   readonly shared: boolean;
   readonly atMostOnce: boolean;
+  readonly timerOnly: boolean;
   readonly input: Schema | undefined;
   /** Logs the first loss in an argument, a result or a streamed value of this method. */
   readonly warnOfChange: (problem: string) => void;
@@ -52,6 +53,11 @@ export interface Definition {
 /** titleOf names a key in messages, such as Chat 'k'. */
 export function titleOf({ title }: Definition, key: string): string {
   return `${title} ${show(key)}`;
+}
+
+/** describeTimerOnly returns the reason why a call of a method with the option timerOnly is refused. Nodes use the same words. */
+export function describeTimerOnly({ title }: Method): string {
+  return `${title} has the option timerOnly: only the timers of its key can call this method`;
 }
 
 /** encodeArgument returns the JSON values for the argument of a method, or undefined if there is none. */

@@ -21,6 +21,7 @@ export {
   StateError,
   StepInterrupted,
 } from './errors.js';
+export { type CurrentCall, currentCall, type RunningStep } from './instances/current-call.js';
 export { type StepOptions, step, stepId } from './instances/steps.js';
 export type { ListPage, ReadListOptions } from './list-page.js';
 export { currentCallId, log } from './scope.js';

@@ -1,6 +1,7 @@
 import { AsyncLocalStorage, executionAsyncId, executionAsyncResource } from 'node:async_hooks';
 import { randomInt } from 'node:crypto';
 import { format } from 'node:util';
+import type { Log } from './base/log.js';
 import type { Context } from './base/sdk-types.js';
 import type { CallTimes } from './base/times.js';
 import { type Definition, titleOf } from './definition.js';
@@ -59,7 +60,7 @@ export interface Task extends FencedKey {
   readonly steps?: StepStore;
   /** Only calls and free runs have it. */
   readonly items?: ItemStore;
-  /** Wraps each method, hook and function of a step. */
+  /** Wraps each method, hook and function of a step. A handle enters the same scope again. */
   enter?<T>(scope: ChildCounter, fn: () => T): T;
 }
 
@@ -110,6 +111,9 @@ export function storeOf({ store }: Task, { title }: Definition): TaskStore {
   throw new NonRetryableError(`${title} is stored, but the task has no version: upgrade the nodes`);
 }
 
+/** maxWarnings limits the warnings of one scope, because a loop can use any number of step names. */
+const maxWarnings = 20;
+
 /** Scope is one execution of a method or hook. Promises and timers that it starts inherit the scope, and can outlive it. */
 export class Scope implements ChildCounter {
   hasEnded = false;
@@ -121,9 +125,11 @@ export class Scope implements ChildCounter {
   storedVersion: string | undefined;
   takeChildIndex: () => number;
   onEnd: () => void = () => {};
+  #warned: Set<string> | undefined;
 
   constructor(
     readonly definition: Definition,
+    private readonly log: Pick<Log, 'warn'>,
     readonly key: string,
     /** Undefined during close. */
     readonly task: Task | undefined,
@@ -140,6 +146,15 @@ export class Scope implements ChildCounter {
 
   run<T>(fn: () => T): T {
     return storage.run(this, () => (this.task?.enter ? this.task.enter(this, fn) : fn()));
+  }
+
+  /** warnOnce writes the first warning about a topic to the logs of the worker and of the call. */
+  warnOnce(topic: string, message: string): void {
+    this.#warned ??= new Set();
+    if (this.#warned.has(topic) || this.#warned.size >= maxWarnings) return;
+    this.#warned.add(topic);
+    this.log.warn(`${titleOf(this.definition, this.key)}, run ${this.task?.runId}: ${message}`);
+    if (!this.hasEnded) this.owner?.log?.('WARN', message);
   }
 
   end(): void {
@@ -197,10 +212,15 @@ export class StepScope implements ChildCounter {
 /** A string names a user's code that is neither a method nor a hook. A second storage would slow down each promise. */
 const storage = new AsyncLocalStorage<Scope | StepScope | string>();
 
-export function currentScope(): Scope | undefined {
+/** currentPlace returns the method, hook or step that has started the calling code, also if it has ended. */
+export function currentPlace(): Scope | StepScope | undefined {
   const origin = storage.getStore();
-  if (origin instanceof StepScope) return origin.scope;
   return typeof origin === 'string' ? undefined : origin;
+}
+
+export function currentScope(): Scope | undefined {
+  const place = currentPlace();
+  return place instanceof StepScope ? place.scope : place;
 }
 
 /** currentStep returns the step whose unfinished function the calling code is part of. */

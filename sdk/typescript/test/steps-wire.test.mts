@@ -47,7 +47,7 @@ function setUp(...answers: object[]) {
     stream: async (text: string, isJson?: boolean) => void chunks.push(isJson ? JSON.parse(text) : text),
     steps: new ClusterStepStore(nodes, {} as Loose, signal, () => controller.abort()),
   };
-  const scope = new Scope({} as Loose, 'k', task, false);
+  const scope = new Scope({} as Loose, console, 'k', task, false);
   const take = (name: string, fn: () => unknown, atMostOnce = false) => scope.run(() => step(name, fn, { atMostOnce }));
   return { requests, chunks, take, scope };
 }

@@ -1,3 +1,4 @@
+import type { AsyncLocalStorage } from 'node:async_hooks';
 import { readFileSync } from 'node:fs';
 import { Agent } from 'node:https';
 import { createSecureContext, rootCertificates } from 'node:tls';
@@ -63,7 +64,7 @@ function requireMembers(title: string, owner: object | undefined, names: readonl
 
 const sdk = loadSdk();
 const parents = sdk.parents.parentRunContextManager;
-requireMembers('the manager of parents', parents, ['getContext', 'runWithContext', 'incrementChildIndex']);
+requireMembers('the manager of parents', parents, ['getContext', 'runWithContext', 'incrementChildIndex', 'storage']);
 requireMembers('InternalWorker', sdk.workers.InternalWorker?.prototype, ['handleAction']);
 requireMembers('Context', sdk.Context?.prototype, ['_incrementStreamIndex', 'abortController']);
 requireMembers('the module of actions', sdk.actions, ['createAction']);
@@ -145,12 +146,18 @@ function takeChildIndex(parent: Parents.ParentRunContext): number {
   return parent.childIndex - 1;
 }
 
+const parentsOfScopes = new WeakMap<ChildCounter, object>();
+
 /** asParent calls a method, hook or step so that the SDK finds its task. The SDK and the scope number their children together. */
 export function asParent<T>({ action, signal }: Assignment, scope: ChildCounter, workerId: string, fn: () => T): T {
+  const entered = parentsOfScopes.get(scope);
+  // runWithContext would copy the context, and the copy would number its children again.
+  if (entered) return (parents as unknown as { storage: AsyncLocalStorage<object> }).storage.run(entered, fn);
   const ids = { parentId: action.workflowRunId, parentTaskRunExternalId: action.taskRunExternalId };
   const fields = { ...ids, desiredWorkerId: workerId, signal, childIndex: scope.takeChildIndex() };
   return parents.runWithContext(fields, () => {
     const parent = parents.getContext() ?? fields;
+    parentsOfScopes.set(scope, parent);
     scope.takeChildIndex = () => takeChildIndex(parent);
     // Work that outlives the method must not stay its child, or fail with its signal.
     scope.onEnd = () => {

@@ -67,11 +67,13 @@ export function registrationOf(space: string, definition: Definition, method: Me
     stored: !!(method && definition.stateType),
     unrecorded: !definition.isRecorded,
     shared: !!method?.shared,
+    timerOnly: !!method?.timerOnly,
   };
   // Nodes of release 0.1.0 know only PutWorkflow. They must refuse a class whose options they would ignore.
   const features = [
     (options.stored || options.unrecorded) && 'stored classes and the option record',
     options.shared && 'shared methods',
+    options.timerOnly && 'methods with timerOnly',
     ...(method ? [] : workerFeaturesOf(definition)),
   ].filter(Boolean);
   if (features.length === 0) return ['PutWorkflow', workflow];

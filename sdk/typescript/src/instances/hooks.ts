@@ -156,7 +156,7 @@ export class Hooks {
   async during<T>(entry: Entry, task: Task | undefined, code: Method | Hook, fn: () => T): Promise<Awaited<T>> {
     const isHook = typeof code === 'string';
     entry.task = code === 'close' ? undefined : task;
-    const scope = new Scope(this.definition, entry.key, entry.task, isHook);
+    const scope = new Scope(this.definition, this.log, entry.key, entry.task, isHook);
     scope.owner = task;
     scope.state = entry.state;
     if ((code === 'save' || code === 'close') && task?.key === entry.key) {

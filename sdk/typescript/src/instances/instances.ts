@@ -1,7 +1,8 @@
 import { type Log, warnOnce } from '../base/log.js';
 import type { Envelope } from '../base/values.js';
 import { untilAborted } from '../base/waiting.js';
-import { type Definition, type Method, titleOf } from '../definition.js';
+import { type Definition, describeTimerOnly, type Method, titleOf } from '../definition.js';
+import { NonRetryableError } from '../errors.js';
 import { type Task, throwIfAborted } from '../scope.js';
 import { type Stateful, withText } from '../stateful.js';
 import { parseArgument } from '../validation.js';
@@ -92,6 +93,8 @@ export class Instances {
 
   /** call runs a method, after loading the instance if necessary, and returns the envelope of the result. */
   call(method: Method, input: Envelope, task: Task): Promise<Envelope> {
+    // Such a call was queued before the method got the option, or an older worker has registered the class again.
+    if (method.timerOnly && !task.callId) return Promise.reject(new NonRetryableError(describeTimerOnly(method)));
     return withText(task, method, () =>
       method.shared ? this.#shared.call(method, input, task) : this.#callInTurn(method, input, task),
     );

@@ -53,7 +53,7 @@ export class SharedCalls {
 
   constructor(
     private readonly definition: Definition,
-    private readonly log: Pick<Log, 'error'>,
+    private readonly log: Pick<Log, 'warn' | 'error'>,
     private readonly host: Host,
   ) {}
 
@@ -118,7 +118,7 @@ export class SharedCalls {
     const { entry } = call;
     const state = await this.#stateFor(entry, task);
     task.signal.throwIfAborted();
-    const scope = new Scope(this.definition, task.key, task, false, { binding: entry, state });
+    const scope = new Scope(this.definition, this.log, task.key, task, false, { binding: entry, state });
     call.scope = scope;
     const run = async () => scope.run(() => method.fn.call(entry.instance as Stateful, argument));
     task.times?.begin('method');

@@ -5,7 +5,7 @@ import { aBoolean, checkOptions, invalid, isText, show } from '../base/options.j
 import { addNote } from '../base/stack.js';
 import { untilAborted, within } from '../base/waiting.js';
 import { codes, isError, messageOf, NonRetryableError, StateError, StepInterrupted } from '../errors.js';
-import { currentScope, currentStep, type Scope, StepScope, type StepStore, stepStatuses, type Task } from '../scope.js';
+import { currentPlace, currentStep, type Scope, StepScope, type StepStore, stepStatuses, type Task } from '../scope.js';
 import { decodeExactly, encodeExactly, splitJson } from '../state/json.js';
 import { maxStepStreamedBytes, maxSteps, maxStepValueBytes } from '../state/limits.js';
 import { StepGuard } from '../state/step-guard.js';
@@ -23,7 +23,7 @@ export interface StepOptions {
 }
 
 // biome-ignore lint/suspicious/noConfusingVoidType: functions without a result return void
-type StepResult<T> = unknown extends T ? T : T extends undefined | void ? null : T;
+export type StepResult<T> = unknown extends T ? T : T extends undefined | void ? null : T;
 
 /** A function starts only if the cluster has confirmed the attempt in answer to a request that is at most this old. */
 const confirmedMs = 500;
@@ -43,6 +43,17 @@ const tasksWithCancelledSteps = new WeakSet<Task>();
  * call other keys. It gets a copy from `this.state`, and must not change the state, set timers or publish.
  */
 export function step<T>(name: string, fn: () => T, options?: StepOptions): Promise<StepResult<Awaited<T>>> {
+  return takeStep(currentPlace(), name, fn, options, false) as Promise<StepResult<Awaited<T>>>;
+}
+
+/** takeStep takes a step for the code of a place. With passesId, fn gets an object with the step's ID. */
+export function takeStep(
+  place: Scope | StepScope | undefined,
+  name: string,
+  fn: (...args: never[]) => unknown,
+  options: StepOptions | undefined,
+  passesId: boolean,
+): Promise<unknown> {
   let steps: Steps;
   try {
     if (!isText(name, 256)) throw invalid('step', 'name', name, 'a text of 1 to 256 bytes without NUL');
@@ -54,18 +65,21 @@ export function step<T>(name: string, fn: () => T, options?: StepOptions): Promi
       );
     }
     if (options !== undefined) checkOptions(titleOfStep(name), options, stepRules);
-    steps = currentSteps(name);
+    steps = stepsAt(place, name);
   } catch (error) {
     return Promise.reject(error);
   }
-  const result: Promise<unknown> = steps.take(name, fn, options?.atMostOnce ?? false).catch(async (error: unknown) => {
-    if (!steps.isOver && !steps.hasMethodFailed) throw error;
-    if (steps.task.signal.aborted) tasksWithCancelledSteps.add(steps.task);
-    result.catch(() => {}); // the method may never await this step
-    await yieldToLoop(); // a loop that swallows the cancellation must not block the worker
-    throw error;
-  });
-  return result as Promise<StepResult<Awaited<T>>>;
+  const invoke = passesId ? () => fn({ id: stepId() } as never) : fn;
+  const result: Promise<unknown> = steps
+    .take(name, invoke, options?.atMostOnce ?? false)
+    .catch(async (error: unknown) => {
+      if (!steps.isOver && !steps.hasMethodFailed) throw error;
+      if (steps.task.signal.aborted) tasksWithCancelledSteps.add(steps.task);
+      result.catch(() => {}); // the method may never await this step
+      await yieldToLoop(); // a loop that swallows the cancellation must not block the worker
+      throw error;
+    });
+  return result;
 }
 
 /**
@@ -92,15 +106,16 @@ function titleOfStep(name: string): string {
   return `the step ${show(name)}`;
 }
 
-function currentSteps(name: string): Steps {
-  const scope = currentScope();
+function stepsAt(place: Scope | StepScope | undefined, name: string): Steps {
+  const scope = place instanceof StepScope ? place.scope : place;
   const refuse = (problem: string) => new NonRetryableError(`${titleOfStep(name)} ${problem}`);
   if (!scope) throw refuse('is outside of a method; take steps only in the methods of a class');
   if (scope.isHook) throw refuse('is in a hook, or in work that a hook has started; take it in a method');
   if (scope.shared) throw refuse("is in a shared method; use a method that isn't shared");
   if (scope.hasEnded) throw refuse('is in work that has outlived its method; let the method await that work');
-  const outer = currentStep();
-  if (outer) throw refuse(`is inside ${titleOfStep(outer.name)}; take both steps in the method, one after the other`);
+  if (place instanceof StepScope && !place.hasEnded) {
+    throw refuse(`is inside ${titleOfStep(place.name)}; take both steps in the method, one after the other`);
+  }
   let steps = stepsOfScopes.get(scope);
   if (!steps) {
     const task = scope.task as Task;
@@ -246,7 +261,7 @@ class Steps {
       const message = `${titleOfStep(name)} would exceed the limit of ${maxSteps} steps in a call`;
       throw new StateError(`${message}; continue in another call, for example with a timer`, codes.stateLimit);
     }
-    const empty = { name, count, value: '', error: '', streamed: '', durationUs: 0 };
+    const empty = { name, count, value: '', error: '', streamed: '', durationUs: 0, order: 0 };
     let isStored = false;
     this.#stored.set(key, undefined);
     try {

@@ -29,7 +29,7 @@ import {
   type StoredClass,
   sortMembers,
 } from '../caller.js';
-import type { Definition, Method } from '../definition.js';
+import { type Definition, describeTimerOnly, type Method } from '../definition.js';
 import { CallError, ClusterError, codes } from '../errors.js';
 import { describeFailure } from '../instances/failure.js';
 import { currentScope, currentStep } from '../scope.js';
@@ -301,6 +301,8 @@ export class FakeCluster {
 
   /** startOrFindChild starts a call. A method's next attempt gets its earlier call, whatever order the argument's members have. */
   #startOrFindChild(request: FakeRequest): FakeCall {
+    const { method } = request;
+    if (method.timerOnly) throw new ClusterError(`can't call ${method.title}: ${describeTimerOnly(method)}`, 400);
     const scope = currentScope();
     const isInMethod = scope !== undefined && !scope.isHook && !scope.hasEnded;
     if (!isInMethod) return this.#startOnce(request);

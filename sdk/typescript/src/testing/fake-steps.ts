@@ -33,7 +33,7 @@ export class FakeSteps {
     return {
       load: async ({ onlyCheck }) => {
         const steps = onlyCheck ? [] : [...(this.#calls.get(callId)?.steps.values() ?? [])];
-        return { isStale: false, steps, next: 0 };
+        return { isStale: false, steps, next: 0, storesErrors: false };
       },
       put: async (step) => {
         const kill = this.#takeKill(step);

@@ -1,0 +1,88 @@
+import { show } from '../base/options.js';
+import { currentPlace, currentStep, type Scope, StepScope, type Task } from '../scope.js';
+import { type StepOptions, type StepResult, takeStep } from './steps.js';
+
+// The free functions, such as step and stepId, find their call in the asynchronous context. Many queues start a job in the
+// context of the job before it, which can belong to another key. No library can see that, so a handle keeps its own scope.
+//
+// `run` restores only the contexts of this library and of Hatchet's SDK. A snapshot of all contexts would also take a step
+// out of the program's own database transaction or span.
+
+/** RunningStep is the argument of a function that `CurrentCall.step` runs. */
+export interface RunningStep {
+  /** A UUID that is the same in each attempt, like `stepId()`. Pass it to another service as an idempotency key. */
+  readonly id: string;
+}
+
+/** CurrentCall stands for the method or step in which `currentCall` was called, wherever it is used. */
+export interface CurrentCall {
+  /** The result of `currentCallId()`. */
+  readonly id: string;
+  /** The result of `currentUser()`. */
+  readonly user: string | undefined;
+  /**
+   * Is like the function `step`, but always belongs to this call, and passes the step's ID to fn. The compiler refuses a
+   * result that can't be stored, such as a Response or a Date.
+   */
+  step<T>(
+    name: string,
+    fn: ((step: RunningStep) => T) & StorableCheck<Awaited<T>>,
+    options?: StepOptions,
+  ): Promise<StepResult<Awaited<T>>>;
+  /** Calls fn as this call: its calls of other keys, its text, its log lines and its use of the state belong to this call. */
+  run<T>(fn: () => T): T;
+}
+
+/** Storable is T with never in place of each part that can't be stored. The methods of a class rule out its instances. */
+// biome-ignore lint/suspicious/noConfusingVoidType: functions without a result return void
+type Storable<T> = T extends string | number | boolean | null | undefined | void | Uint8Array
+  ? T
+  : // biome-ignore lint/complexity/noBannedTypes: it must match all functions and classes
+    T extends Function | bigint | symbol
+    ? never
+    : T extends readonly (infer Item)[]
+      ? readonly Storable<Item>[]
+      : T extends object
+        ? { [K in keyof T]: Storable<T[K]> }
+        : T;
+
+type StorableCheck<T> = [T] extends [Storable<T>]
+  ? unknown
+  : { error: 'the result of a step must consist of plain objects, arrays, JSON values and Uint8Arrays' };
+
+/**
+ * currentCall returns a handle of the running call. Take it at the top of a method, and use it in code that a shared queue
+ * or rate limiter runs, where `step`, `stepId` and `currentUser` can find another call. It throws outside of a call.
+ */
+export function currentCall(): CurrentCall {
+  const place = currentPlace();
+  const scope = place instanceof StepScope ? place.scope : place;
+  if (!place || !scope?.task || scope.hasEnded) {
+    throw new Error('currentCall is available only during a call, load or save');
+  }
+  return createHandle(place, scope, scope.task);
+}
+
+function createHandle(place: Scope | StepScope, scope: Scope, { callId, runId, user }: Task): CurrentCall {
+  return {
+    id: callId ?? runId,
+    user,
+    step: (name, fn, options) => takeStep(place, name, fn, options, true) as Promise<never>,
+    run(fn) {
+      if (typeof fn !== 'function') {
+        throw new TypeError(
+          'run needs a function; pass it without calling it, as in call.run(() => wallet.charge(900))',
+        );
+      }
+      const ambient = currentStep();
+      if (place === scope && ambient?.scope === scope) {
+        scope.warnOnce(
+          'run',
+          `the method's handle is used inside the step ${show(ambient.name)}, so the work in its run belongs to the ` +
+            "method, and not to the step; call currentCall() inside the step's function",
+        );
+      }
+      return place.run(fn);
+    },
+  };
+}
