@@ -24,6 +24,7 @@ from limpet._errors import (
     StateError,
     StepInterrupted,
 )
+from limpet._instances._current_call import CurrentCall, current_call
 from limpet._instances._steps import step, step_id
 from limpet._read_list import ListPage, read_list
 from limpet._stateful import Stateful
@@ -42,6 +43,7 @@ __all__ = [
     "CallError",
     "Chunk",
     "ClusterError",
+    "CurrentCall",
     "HookError",
     "InstanceInfo",
     "ListPage",
@@ -58,6 +60,7 @@ __all__ = [
     "WorkerLabel",
     "attach",
     "create_ticket",
+    "current_call",
     "current_call_id",
     "current_user",
     "delete_key",

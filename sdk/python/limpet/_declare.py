@@ -35,6 +35,7 @@ class MethodOptions:
     start_timeout: timedelta | None = None
     shared: bool | None = None
     at_most_once: bool | None = None
+    timer_only: bool | None = None
 
     def check(self, title: str) -> None:
         """Raises an error if two options exclude each other."""
@@ -42,10 +43,16 @@ class MethodOptions:
             raise ValueError(f"{title} has shared=True and save=True: remove one, because a shared call can't save")
         if self.at_most_once and self.retries:
             raise ValueError(f"{title} has at_most_once=True and retries={self.retries}: remove one of them")
+        if self.timer_only and self.shared:
+            raise ValueError(f"{title} has timer_only=True and shared=True: remove one of them")
+        if self.timer_only and self.at_most_once:
+            raise ValueError(
+                f"{title} has timer_only=True and at_most_once=True: remove one, because timers repeat their calls"
+            )
 
 
 # An overriding method keeps these options unless it sets them.
-_KEPT_OPTIONS = ("save", "shared", "at_most_once")
+_KEPT_OPTIONS = ("save", "shared", "at_most_once", "timer_only")
 
 
 class _Inherited:
@@ -67,6 +74,7 @@ def method(
     start_timeout: _options.Duration | None = None,
     shared: bool = _INHERITED,
     at_most_once: bool = _INHERITED,
+    timer_only: bool = _INHERITED,
 ) -> Callable[[F], F]:
     """Sets the options of a method.
 
@@ -79,9 +87,10 @@ def method(
     A `shared` method runs at once, beside the other calls of its key. It can use the instance's memory, and read the
     committed `state`. If it goes on for 2 s after a cancellation, it is abandoned: `save` and `close` don't wait.
     With `at_most_once`, a call whose worker is lost fails with the code "limpet.worker_lost", and doesn't run again.
+    With `timer_only`, only the timers of its key can call the method, and the class's own code as `self.name()`.
 
-    An overriding method without this decorator keeps all options. With it, the method keeps `save`, `shared` and
-    `at_most_once` unless it sets them.
+    An overriding method without this decorator keeps all options. With it, the method keeps `save`, `shared`,
+    `at_most_once` and `timer_only` unless it sets them.
     """
     options = MethodOptions(
         _options.whole_number("retries", retries, 0, 1000),
@@ -91,6 +100,7 @@ def method(
         None if start_timeout is None else _options.duration("start_timeout", start_timeout, 365),
         None if shared is _INHERITED else _options.boolean("shared", shared),
         None if at_most_once is _INHERITED else _options.boolean("at_most_once", at_most_once),
+        None if timer_only is _INHERITED else _options.boolean("timer_only", timer_only),
     )
     if options.backoff and not options.retries:
         raise ValueError(f"backoff is {backoff!r}, but the method has no retries: set retries too")
@@ -164,6 +174,9 @@ class Method:
             return Codec(substitute(annotation, self._type_arguments), root)
         except PydanticUserError:  # the variable can stand for a protocol, for example
             return Codec(annotation, root)
+
+    def describe_timer_only(self) -> str:
+        return f"{self.title} has timer_only=True: only the timers of its key can call this method"
 
     def warn_of_change(self, problem: str) -> None:
         """Logs the first change of an argument, a result or a streamed value that the program hasn't requested."""
@@ -311,6 +324,10 @@ def find_methods(cls: type[Any], base: type[Any], *, is_stored: bool) -> dict[st
             raise TypeError(f"{found.title} and {twin} differ only in case: rename one of them")
         if found.options.save and is_stored:
             raise TypeError(f"{found.title} has save=True: remove it, because each call of a stored class commits")
+        if found.options.timer_only and not is_stored:
+            raise TypeError(
+                f"{found.title} has timer_only=True, but the class has no timers: inherit from limpet.Stored"
+            )
         if found.options.save and cls.save is base.save:
             raise TypeError(f"{found.title} has save=True, but the class has no hook: add async def save(self)")
         _warn_of_inherited_options(found, function)

@@ -94,7 +94,7 @@ class Task(Protocol):
     key: str
     fence: int
     run_id: str
-    call_id: str
+    call_id: str  # differs from `run_id` only in the call of a timer
     method: Method | None  # None for a free run
     is_last_attempt: bool
     stored_version: str | None  # of the key's state when the task was assigned; None unless the class is stored

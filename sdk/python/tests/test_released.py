@@ -21,7 +21,7 @@ import pytest
 
 RECORDS = sorted(Path(__file__).with_name("released").glob("*.txt"))
 # Programs get the instances of these classes from the library, so their constructors aren't public.
-CREATED_BY_LIBRARY = ("Call", "FakeTimer", "Updates", "Worker", "WorkerProcess")
+CREATED_BY_LIBRARY = ("Call", "CurrentCall", "FakeTimer", "Updates", "Worker", "WorkerProcess")
 PROTOCOLS = ("__iter__", "__next__", "__aiter__", "__anext__", "__enter__", "__exit__", "__aenter__", "__aexit__")
 POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)

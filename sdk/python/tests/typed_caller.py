@@ -91,5 +91,12 @@ async def steps() -> None:
     assert_type(await limpet.step("a", lambda: ask("hello"), returns=Message | None), Message)
     assert_type(await limpet.step("a", lambda: [], returns=list[int]), list[int])
     assert_type(limpet.step_id(), str)
+    call = assert_type(limpet.current_call(), limpet.CurrentCall)
+    assert_type((call.id, call.user), tuple[str, str | None])
+    assert_type(await call.step("a", ask, "hello"), Message)
+    assert_type(await call.step("a", lambda: [], returns=list[int]), list[int])
+    assert_type(await call.run(Chat.key("k").count), int)
+    assert_type(await call.run(count, "hello", start=1), int)
+    await call.step("a", ask, 5)  # type: ignore[arg-type]
     await limpet.step("a", ask, 5)  # type: ignore[arg-type]
     await limpet.step("a", count, "hello")  # type: ignore[arg-type]

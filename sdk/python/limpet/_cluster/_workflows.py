@@ -12,7 +12,12 @@ SHARED_SLOTS = 100
 
 _GROUP_ROUND_ROBIN = 3
 _STORED_SUFFIX = ":stored"
-_FEATURES = {"stored": "limpet.Stored", "unrecorded": "record=False", "shared": "shared=True"}
+_FEATURES = {
+    "stored": "limpet.Stored",
+    "unrecorded": "record=False",
+    "shared": "shared=True",
+    "timer_only": "timer_only=True",
+}
 
 
 def label(space: str, cls: Class) -> tuple[str, str]:
@@ -84,6 +89,7 @@ def register(cls: Class, workflow: Message, method: Method | None) -> tuple[Regi
         "stored": method is not None and cls.state_type is not None,
         "unrecorded": not cls.is_recorded,
         "shared": method is not None and bool(method.options.shared),
+        "timer_only": method is not None and bool(method.options.timer_only),
     }
     features = [_FEATURES[name] for name, is_set in options.items() if is_set]
     if method is None:  # nodes of release 0.1.0 would ignore the worker's options, so they must refuse this workflow

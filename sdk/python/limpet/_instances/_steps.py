@@ -51,7 +51,7 @@ class _FromAnnotation:
         return "<the function's annotation>"
 
 
-_FROM_ANNOTATION = _FromAnnotation()
+FROM_ANNOTATION = _FromAnnotation()
 
 
 @overload
@@ -93,7 +93,7 @@ async def step(
     /,
     *arguments: *Arguments,
     at_most_once: bool = False,
-    returns: object = _FROM_ANNOTATION,
+    returns: object = FROM_ANNOTATION,
 ) -> Any:
     """Runs a function, stores its result with the call, and returns it: `await limpet.step("plan", ask_model, text)`.
 
@@ -121,7 +121,7 @@ async def step(
         )
     steps = _current_steps(name)
     try:
-        result_type = find_result_type(function) if returns is _FROM_ANNOTATION else step_type_of(returns)
+        result_type = find_result_type(function) if returns is FROM_ANNOTATION else step_type_of(returns)
     except TypeError as error:
         raise TypeError(f"the step {name!r} needs another type for its value: pass it as returns=; {error}") from None
     return await steps.take(name, lambda: call_function(function, arguments), result_type, at_most_once)

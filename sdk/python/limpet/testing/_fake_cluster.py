@@ -598,6 +598,8 @@ class _Transport:
         return await self.output(await self.start(request))
 
     async def start(self, request: Request) -> str:
+        if request.method.options.timer_only:
+            raise ClusterError(f"INVALID_ARGUMENT: {request.method.describe_timer_only()}")
         run_id = self._find_or_start(request)
         await asyncio.sleep(0)  # lets the run take its place in the queue of its key
         return run_id

@@ -1,0 +1,152 @@
+"""`limpet.current_call`: a handle for code that runs outside of its call's context.
+
+The free functions find their call in a context variable, which a task inherits from the code that has created it. So
+the consumer task of a shared queue runs every job as the call that has started the consumer. No library can notice
+that. A handle keeps the whole context in which it was taken, because the published SDK and tracing have variables too.
+"""
+
+import asyncio
+import contextvars
+import inspect
+import types
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from typing import Any, ParamSpec, TypeVar, TypeVarTuple, overload
+
+from limpet._base import _log
+from limpet._instances._steps import FROM_ANNOTATION, step
+from limpet._task import Scope, StepScope, current_scope
+
+P = ParamSpec("P")
+R = TypeVar("R")
+Arguments = TypeVarTuple("Arguments")
+
+
+def current_call() -> "CurrentCall":
+    """Returns a handle for the running call. Take it at the top of a method, and pass it to the jobs of a queue."""
+    scope = current_scope()
+    if scope is None or not scope.is_open or scope.task is None:
+        raise RuntimeError("current_call is available only during a call, load or save")
+    return CurrentCall(scope)
+
+
+class CurrentCall:
+    """Stands for the method, step or hook in which `limpet.current_call` has returned it, in any task."""
+
+    def __init__(self, scope: Scope) -> None:
+        assert scope.task
+        self._scope = scope
+        self._id, self._user = scope.task.call_id, scope.task.user
+        self._context = contextvars.copy_context()
+        self._has_warned = False
+
+    @property
+    def id(self) -> str:
+        """The result of `limpet.current_call_id` in this call."""
+        return self._id
+
+    @property
+    def user(self) -> str | None:
+        """The result of `limpet.current_user` in this call."""
+        return self._user
+
+    @overload
+    async def step(
+        self,
+        name: str,
+        function: Callable[[*Arguments], object],
+        /,
+        *arguments: *Arguments,
+        at_most_once: bool = False,
+        returns: type[R],
+    ) -> R: ...
+
+    @overload
+    async def step(
+        self,
+        name: str,
+        function: Callable[[*Arguments], Awaitable[R]],
+        /,
+        *arguments: *Arguments,
+        at_most_once: bool = False,
+        returns: object = ...,
+    ) -> R: ...
+
+    @overload
+    async def step(
+        self,
+        name: str,
+        function: Callable[[*Arguments], R],
+        /,
+        *arguments: *Arguments,
+        at_most_once: bool = False,
+        returns: object = ...,
+    ) -> R: ...
+
+    async def step(
+        self,
+        name: str,
+        function: Callable[[*Arguments], Any],
+        /,
+        *arguments: *Arguments,
+        at_most_once: bool = False,
+        returns: object = FROM_ANNOTATION,
+    ) -> Any:
+        """Like `limpet.step`, for this call."""
+        return await self.run(lambda: step(name, function, *arguments, at_most_once=at_most_once, returns=returns))
+
+    @overload
+    async def run(self, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+
+    @overload
+    async def run(self, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+
+    async def run(self, function: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """Runs a function as this call, and awaits its result: `await call.run(Wallet.key(k).charge, 900)`.
+
+        The function's calls of other keys, streamed text, log lines and use of the state belong to this call. It runs
+        in the event loop, so pass blocking code as `call.run(limpet.to_thread, function)`.
+        """
+        if not callable(function):
+            if asyncio.iscoroutine(function):
+                function.close()  # otherwise, Python also warns that it was never awaited
+            raise TypeError(
+                f"run needs a function, but its first argument has the type {type(function).__name__}: "
+                "pass the function and its arguments without calling it, as in call.run(function, argument)"
+            )
+        scope, ambient = self._scope, current_scope()
+
+        async def call() -> Any:
+            if ambient is not scope and scope.is_open and scope.task:
+                scope.task.enter(scope)  # the program may have imported the SDK after it took the handle
+                self._warn_if_in_step(ambient)
+            result = function(*args, **kwargs)
+            return await result if inspect.isawaitable(result) else result
+
+        # In its own call, the function also keeps the variables that were set after the handle was taken.
+        return await (call() if ambient is scope else _await_in(self._context.copy(), call()))
+
+    def _warn_if_in_step(self, ambient: Scope | None) -> None:
+        if isinstance(ambient, StepScope) and ambient.is_open and ambient.method is self._scope:
+            if not self._has_warned:
+                _log.warning(
+                    f"the step {ambient.name!r} uses the handle of its method, in call {self._id}, so this work counts "
+                    "for the method, although a later attempt skips it: take the handle inside the step"
+                )
+            self._has_warned = True
+
+
+@types.coroutine
+def _await_in(context: contextvars.Context, work: Coroutine[Any, Any, R]) -> Generator[Any, Any, R]:
+    """Awaits work in another context. A task of its own would delay the work and its cancellation, and reorder both."""
+    resume: Callable[[Any], Any] = work.send
+    value: Any = None
+    while True:
+        try:
+            awaited = context.run(resume, value)
+        except StopIteration as end:
+            result: R = end.value
+            return result
+        try:
+            resume, value = work.send, (yield awaited)
+        except BaseException as error:
+            resume, value = work.throw, error

@@ -1,0 +1,148 @@
+"""The handle `limpet.current_call()` belongs to its call in any task."""
+
+import asyncio
+import contextvars
+import uuid
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import limpet
+import pytest
+from limpet.testing import FakeCluster
+from scripted import keys_of
+
+USERS = ["ann", "bob", "dan"]
+
+
+class JobQueue:
+    """Runs jobs in a consumer task that the first job starts, so all jobs get the context of that job's call."""
+
+    def __init__(self) -> None:
+        self._jobs: asyncio.Queue[tuple[Callable[[], Awaitable[Any]], asyncio.Future[Any]]] = asyncio.Queue()
+        self.consumer: asyncio.Task[None] | None = None
+
+    async def add(self, job: Callable[[], Awaitable[Any]]) -> Any:
+        self.consumer = self.consumer or asyncio.create_task(self._consume())
+        self._jobs.put_nowait((job, outcome := asyncio.Future()))
+        return await outcome
+
+    async def _consume(self) -> None:
+        while True:
+            job, outcome = await self._jobs.get()
+            try:
+                settle, value = outcome.set_result, await job()
+            except Exception as error:
+                settle, value = outcome.set_exception, error
+            if not outcome.done():
+                settle(value)
+
+
+async def test_three_keys_behind_one_queue_keep_their_identities() -> None:
+    app, queue, payments, bookings, failed = limpet.App(), JobQueue(), [], [], set()
+    all_queued = asyncio.Barrier(len(USERS))
+
+    @app.stateful()
+    class Ledger(limpet.Stateful):
+        async def book(self, user: str) -> None:
+            bookings.append(user)
+
+    @app.stateful()
+    class Shop(limpet.Stored[dict[str, str]]):
+        @limpet.method(retries=1)
+        async def order(self) -> str:
+            call = limpet.current_call()
+
+            async def pay() -> str:
+                payments.append((self.key, limpet.current_user(), limpet.step_id()))
+                return f"receipt of {self.key}"
+
+            async def job() -> None:
+                receipt = await call.step("pay", pay, at_most_once=True)
+                await call.run(Ledger.key("all").book, call.user)
+                await call.run(lambda: self.state.update(receipt=receipt))
+                await call.run(self.stream, receipt)
+
+            await all_queued.wait()
+            await queue.add(job)
+            if self.key not in failed:
+                failed.add(self.key)
+                raise ValueError("the first attempt fails")
+            return call.id
+
+    async with FakeCluster(app) as cluster:
+        calls = []
+        for user in USERS:
+            with cluster.as_user(user):
+                calls.append(await limpet.start(Shop.key(user).order))
+        for user, call in zip(USERS, calls, strict=True):
+            assert await call.result() == call.run_id
+            assert await limpet.read_state(Shop, user) == {"receipt": f"receipt of {user}"}
+            assert {chunk.text async for chunk in call} == {"", f"receipt of {user}"}
+    ids = [str(uuid.uuid5(uuid.UUID(call.run_id), "1:pay")) for call in calls]
+    assert (sorted(payments), sorted(bookings)) == (list(zip(USERS, USERS, ids, strict=True)), USERS)
+
+
+async def test_handle_from_a_step_belongs_to_that_step() -> None:
+    queue = JobQueue()
+
+    async def pay() -> str:
+        call = limpet.current_call()
+        with pytest.raises(RuntimeError, match="inside the step 'pay'"):
+            await queue.add(lambda: call.step("nested", str))
+        assert await queue.add(lambda: call.run(limpet.step_id)) == limpet.step_id()
+        return limpet.step_id()
+
+    async with keys_of(dict) as keys:
+        assert len({await keys.run(lambda _: limpet.step("pay", pay), user) for user in USERS}) == len(USERS)
+
+
+async def test_handle_of_the_method_warns_once_inside_a_step(caplog: pytest.LogCaptureFixture) -> None:
+    async def method(_: Any) -> None:
+        call = limpet.current_call()
+
+        async def pay() -> None:
+            for _ in range(2):
+                with pytest.raises(RuntimeError, match="only in the function of a step"):
+                    await call.run(limpet.step_id)
+
+        await call.step("pay", pay)
+
+    async with keys_of(dict) as keys:
+        await keys.run(method)
+    assert ["'pay'" in line and "take the handle inside the step" in line for line in caplog.messages] == [True]
+
+
+async def test_handle_outlives_its_method() -> None:
+    with pytest.raises(RuntimeError, match="only during a call"):
+        limpet.current_call()
+    async with keys_of(dict) as keys:
+        with keys.cluster.as_user("ann"):
+            call, call_id = await keys.run(lambda _: (limpet.current_call(), limpet.current_call_id()))
+        assert (call.id, call.user) == (call_id, "ann")
+        with pytest.raises(limpet.CallError, match="the step 'late' has outlived its method"):
+            await keys.run(lambda _: call.step("late", pytest.fail))
+
+
+async def test_run_passes_on_variables_errors_and_cancellations() -> None:
+    variable = contextvars.ContextVar("variable", default="consumer")
+    queue = JobQueue()
+
+    async def hang(call: limpet.CurrentCall) -> None:
+        async with asyncio.timeout(0):
+            await call.run(asyncio.Event().wait)
+
+    async def method(_: Any) -> None:
+        variable.set("before the handle")
+        call = limpet.current_call()
+        variable.set("after the handle")
+        assert await call.run(variable.get) == "after the handle"
+        assert await queue.add(lambda: call.run(variable.get)) == "before the handle"
+        assert await queue.add(lambda: asyncio.sleep(0, variable.get())) == "consumer"
+        with pytest.raises(TimeoutError):
+            await queue.add(lambda: hang(call))
+        with pytest.raises(TypeError, match="without calling it"):
+            await call.run(asyncio.sleep(0))
+
+    await queue.add(lambda: asyncio.sleep(0))
+    async with keys_of(dict) as keys:
+        await keys.run(method)
