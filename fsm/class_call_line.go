@@ -112,6 +112,9 @@ func frontReason(v state.View, t *state.TaskRun) cause.Reason {
 		}
 		return cause.Because(cause.FrontRuns, elapsed)
 	}
+	if isInCrashPause(t) {
+		return cause.Because(cause.FrontInCrashPause, formatDuration(t.Deadline.Sub(v.Now())))
+	}
 	if t.Status == state.Backoff {
 		return cause.Because(cause.FrontInBackoff, formatDuration(t.Deadline.Sub(v.Now())))
 	}

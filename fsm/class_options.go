@@ -188,7 +188,7 @@ func nextMethodCheck(t *state.TaskRun, now state.Instant) state.Instant {
 	return max(t.QueuedAt.Add(wait), now.Add(1))
 }
 
-// The following functions apply the options of a definition, which are Stored, SharedMethod and Unrecorded.
+// The following functions apply the options of a definition, which are Stored, SharedMethod, TimerOnly and Unrecorded.
 //
 // In a deploy that makes a class stored, old workers would complete calls without storing them. So a stored method has an
 // action of its own, which only new workers register. They register the old action too, for the calls that wait already. An
@@ -251,6 +251,15 @@ func staysStored(s state.View, flow *state.Workflow, latest *state.Version) bool
 func checkMethodIsStored(s state.View, v *state.Version) *Refusal {
 	if !v.Stored && v.IsMethod() && s.HasStoredKeys(v.Tenant, v.KeySpace) {
 		return refuse(CodeConflict, "name", v.Name, cause.MethodNotStored, v.KeySpace)
+	}
+	return nil
+}
+
+// checkNotTimerOnly refuses a run that no timer starts, if v or the latest version of its method has the option timer_only. An old
+// worker that registers the method again removes the option, so the libraries check it too.
+func checkNotTimerOnly(s state.View, v *state.Version) *Refusal {
+	if v.IsMethod() && s.Has(feature.TimerOnlyMethods) && (v.TimerOnly || s.MustVersion(s.MustWorkflow(v.Workflow).Latest).TimerOnly) {
+		return refuse(CodeInvalid, "name", v.Name, cause.MethodTimerOnly)
 	}
 	return nil
 }

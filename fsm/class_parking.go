@@ -63,16 +63,16 @@ const maxParkedBytes = 2 << 20
 
 // CanPark reports whether a resident key may leave the memory.
 func CanPark(v state.View, id state.KeyID) bool {
-	if k, _ := v.StoredKey(id); v.HasStickyKey(id) || k.Memory() > maxParkedBytes {
+	if k, _ := v.StoredKey(id); v.HasStickyKey(id) || k.Memory() > maxParkedBytes || keepsUnfinishedCall(k) {
 		return false
 	}
 	_, isLive := v.LiveTenant(id.Tenant())
 	return isLive
 }
 
-// KeysToRead returns the keys whose heads an import or a deletion needs, and nil for other commands.
+// KeysToRead returns the keys whose heads a command needs: those of an import, of a deletion, or of a timer whose step is forgotten.
 func KeysToRead(c Command) []state.KeyID {
-	return append(keysOfImport(c.GetImportStoredKeys()), keysOfDeletion(c.GetDeleteStoredKeys())...)
+	return slices.Concat(keysOfImport(c.GetImportStoredKeys()), keysOfDeletion(c.GetDeleteStoredKeys()), keysOfForgottenStep(c.GetForgetStep()))
 }
 
 func keysOfImport(c *limpetv1.ImportStoredKeys) (ids []state.KeyID) {

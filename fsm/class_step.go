@@ -6,6 +6,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -22,11 +23,16 @@ import (
 //	                           +---------------> failed
 //	                               has raised
 //
+// An ordinary step can also have errors before its outcome, each in an entry of its own. A method that has caught an error and has
+// gone on must take the same path after a lost worker, or it would pay with both the card and the wallet. But a retry must really
+// try the function again. So the errors that functions have raised stay only until an attempt fails.
+//
 // # Invariants
 //
-//   - Only the current attempt changes a step, and an outcome is never replaced.
+//   - Only the current attempt changes a step, except for a late result (class_step_late.go). An outcome is never replaced.
 //   - Only the attempt that has opened a step can end it. For all later attempts, it is interrupted.
-//   - Steps leave the state only with their run. Neither a retry nor a replay removes one.
+//   - Outcomes leave the state only with their run, or by an operator's command (class_step_forget.go). Neither a retry nor a replay
+//     removes one.
 //   - Each try of a timer is a run of its own. Between two tries, the timer stores the steps, so they are deleted with the timer.
 
 // timerStepAllowance is how many bytes the steps of a timer can exceed the tenant's quota for stored keys. The quota applies
@@ -34,17 +40,19 @@ import (
 // of the log's meaning.
 const timerStepAllowance = 64 << 10
 
-// putStep stores the start or the outcome of a step. The result is Ignored if the step had an outcome already.
+// putStep stores the start, an error or the outcome of a step. The result is Ignored if the step had an outcome already. It
+// has an ID only if a late result was stored, so that the attempt is over.
 func (m *Machine) putStep(c *limpetv1.PutStep) (Result, *Refusal) {
 	s, step := m.st, c.GetStep()
-	t, refusal := m.findReportedTaskRun(c)
-	switch {
-	case refusal != nil:
+	if m.putLateStep(c) {
+		return Result{IDs: []string{c.GetTaskRunId()}}, nil
+	}
+	t, refusal := m.findRunningCall(c)
+	if refusal != nil {
 		return Result{}, refusal
-	case t == nil:
-		return Result{}, refuse(CodeStale, "attempt", itoa(c.GetAttempt()), cause.AttemptLost)
-	case !s.IsCall(t):
-		return Result{}, refuse(CodeInvalid, "task_run_id", string(t.ID), cause.StepOutsideOfCall)
+	}
+	if stepErrorKind(s.View, step) != 0 {
+		return Result{}, m.putStepError(t, step)
 	}
 	old, exists := s.NamedStep(t.ID, step.GetName(), step.GetCount())
 	switch {
@@ -62,8 +70,86 @@ func (m *Machine) putStep(c *limpetv1.PutStep) (Result, *Refusal) {
 	}
 	m.markTaskStarted(t.ID)
 	s.SetMethodStep(x)
+	if x.State == state.StepOpen {
+		m.markCallsAbove(s.MustRun(t.Run))
+	}
 	m.addRunChangedEffect(t)
 	return Result{}, nil
+}
+
+// findRunningCall returns the call whose current attempt has sent a command about its steps.
+func (m *Machine) findRunningCall(c reportMessage) (*state.TaskRun, *Refusal) {
+	t, refusal := m.findReportedTaskRun(c)
+	switch {
+	case refusal != nil:
+		return nil, refusal
+	case t == nil:
+		return nil, refuse(CodeStale, "attempt", itoa(c.GetAttempt()), cause.AttemptLost)
+	case !m.st.IsCall(t):
+		return nil, refuse(CodeInvalid, "task_run_id", string(t.ID), cause.StepOutsideOfCall)
+	}
+	return t, nil
+}
+
+// stepErrorKind returns 0 unless a message contains the error of an ordinary step.
+func stepErrorKind(s state.View, step *limpetv1.MethodStep) state.StepErrorKind {
+	switch status := step.GetStatus(); {
+	case !s.Has(feature.StepHistory) || step.GetOrder() <= 0:
+	case status == limpetv1.MethodStep_RAISED:
+		return state.StepRaised
+	case status == limpetv1.MethodStep_UNSTORABLE:
+		return state.StepUnstorable
+	}
+	return 0
+}
+
+// putStepError stores the error of an ordinary step, unless the request is repeated.
+func (m *Machine) putStepError(t *state.TaskRun, step *limpetv1.MethodStep) *Refusal {
+	s := m.st
+	if _, isRepeated := s.StepError(t.ID, step.GetName(), step.GetCount(), step.GetOrder()); isRepeated {
+		return nil
+	}
+	x := newMethodStep(s.View, t, step, nil)
+	if refusal := checkRoomForMethodStep(s.View, t, x, nil); refusal != nil {
+		return refusal
+	}
+	m.markTaskStarted(t.ID)
+	s.SetMethodStep(x)
+	m.addRunChangedEffect(t)
+	return nil
+}
+
+// forgetRaisedErrors is called when an attempt has failed, so that the next one runs the functions of these steps again.
+func (m *Machine) forgetRaisedErrors(t state.TaskRunID) {
+	m.st.DeleteMethodSteps(t, func(x *state.DurableStep) bool { return x.ErrorKind == state.StepRaised })
+}
+
+// markUnusedSteps records the steps that a method hasn't asked for. No rule reads the marks. The result is Ignored if none is new.
+func (m *Machine) markUnusedSteps(c *limpetv1.MarkUnusedSteps) (Result, *Refusal) {
+	t, refusal := m.findRunningCall(c)
+	if refusal != nil {
+		return Result{}, refusal
+	}
+	type identity struct {
+		name  string
+		count int32
+	}
+	isListed := map[identity]bool{} // never iterated, because the order of a map is random
+	for _, x := range c.GetSteps() {
+		isListed[identity{x.GetName(), x.GetCount()}] = true
+	}
+	res := Result{Ignored: true}
+	for _, old := range slices.Collect(m.st.MethodSteps(t.ID, 0)) {
+		if isListed[identity{old.Name, old.Count}] && old.ErrorKind != state.StepRaised && old.UnusedBy != t.Attempt+1 {
+			x := *old
+			x.UnusedBy, res.Ignored = t.Attempt+1, false
+			m.st.SetMethodStep(&x)
+		}
+	}
+	if !res.Ignored {
+		m.addRunChangedEffect(t)
+	}
+	return res, nil
 }
 
 // newMethodStep returns the step that a command stores for the current attempt of t. open is its stored start, or nil.
@@ -78,7 +164,10 @@ func newMethodStep(s state.View, t *state.TaskRun, step *limpetv1.MethodStep, op
 	if open != nil {
 		x.Node, x.Wall, x.IsAtMostOnce = open.Node, open.Wall, true
 	}
-	if step.GetStatus() == limpetv1.MethodStep_FAILED {
+	if s.Has(feature.StepHistory) {
+		x.Turn, x.ErrorKind = step.GetOrder(), stepErrorKind(s, step)
+	}
+	if step.GetStatus() == limpetv1.MethodStep_FAILED || x.ErrorKind != 0 {
 		x.State, x.Error = state.StepFailed, step.GetError()
 	}
 	x.Results, x.Streamed = []state.StepResult{{Data: []byte(step.GetValue())}}, []byte(step.GetStreamed())
@@ -97,11 +186,18 @@ func checkRoomForMethodStep(s state.View, t *state.TaskRun, x, open *state.Durab
 	if open != nil {
 		steps, more = steps-1, more-open.Size()
 	}
+	// Errors have limits of their own, so that they don't fail a call whose outcomes fit. Counting them reads all steps.
+	var errors, errorBytes int
+	if x.ErrorKind != 0 || steps >= limpetv1.MaxCallSteps || bytes+more > limpetv1.MaxCallStepBytes {
+		errors, errorBytes = countStepErrors(s, t.ID)
+	}
 	withExtra := func(limit int) int { return limit + limit/awaitedEventMemoryDivisor }
 	switch r := s.MustRun(t.Run); {
-	case steps >= limpetv1.MaxCallSteps:
+	case x.ErrorKind != 0 && (errors >= limpetv1.MaxCallStepErrors || errorBytes+more > limpetv1.MaxCallStepErrorBytes):
+		return refuse(CodeInvalid, field, x.Name, cause.CallStepErrorsTooMany, itoa(limpetv1.MaxCallStepErrors), itoa(limpetv1.MaxCallStepErrorBytes>>20))
+	case x.ErrorKind == 0 && steps-errors >= limpetv1.MaxCallSteps:
 		return refuse(CodeInvalid, field, x.Name, cause.CallStepsTooMany, itoa(limpetv1.MaxCallSteps))
-	case bytes+more > limpetv1.MaxCallStepBytes:
+	case x.ErrorKind == 0 && bytes-errorBytes+more > limpetv1.MaxCallStepBytes:
 		return refuse(CodeInvalid, field, x.Name, cause.CallStepsTooLarge, itoa(limpetv1.MaxCallStepBytes>>20))
 	case s.PayloadBytes()+more > withExtra(s.MaxPayloadBytes()):
 		return refuse(CodeExhausted, field, x.Name, cause.NoRoomForPayloads, itoa(s.PayloadBytes()), itoa(s.MaxPayloadBytes()))
@@ -119,6 +215,15 @@ func checkRoomForMethodStep(s state.View, t *state.TaskRun, x, open *state.Durab
 	return nil
 }
 
+func countStepErrors(s state.View, t state.TaskRunID) (n, bytes int) {
+	for x := range s.MethodSteps(t, 0) {
+		if x.ErrorKind != 0 {
+			n, bytes = n+1, bytes+x.Size()
+		}
+	}
+	return n, bytes
+}
+
 // hasAtMostOnceStep reports whether a call has begun a step that must not run twice.
 func hasAtMostOnceStep(s state.View, t state.TaskRunID) bool {
 	for x := range s.MethodSteps(t, 0) {
@@ -133,24 +238,25 @@ func hasAtMostOnceStep(s state.View, t state.TaskRunID) bool {
 func stepsForNextTry(s state.View, t state.TaskRunID) (steps []state.DurableStep) {
 	for x := range s.MethodSteps(t, 0) {
 		kept := *x
-		kept.Task, kept.Attempt = "", state.EarlierTry
+		kept.Task, kept.Attempt, kept.UnusedBy = "", state.EarlierTry, 0
 		steps = append(steps, kept)
 	}
 	return slices.Clip(steps)
 }
 
-// passStepsToTry moves the steps of a timer to its new run. If the run has ended at once, the timer keeps them.
+// passStepsToTry moves the steps of a timer and their calls to its new run. If the run has ended at once, the timer keeps them.
 func (m *Machine) passStepsToTry(id state.KeyID, run state.RunID) {
 	k, _ := m.st.StoredKey(id)
 	i := findTimerOfRun(k, run)
-	if i < 0 || len(k.Timers[i].Steps) == 0 {
+	if i < 0 || len(k.Timers[i].Steps)+len(k.Timers[i].Calls) == 0 {
 		return
 	}
-	t := k.Timers[i]
+	t, try := k.Timers[i], m.st.MustTaskRun(m.st.MustRun(run).Tasks[0])
 	for _, x := range t.Steps {
-		x.Task = m.st.MustRun(run).Tasks[0]
+		x.Task = try.ID
 		m.st.SetMethodStep(&x)
 	}
-	t.Steps = nil
+	m.passCallsToTry(t.Calls, try)
+	t.Steps, t.Calls = nil, nil
 	m.setKeyTimer(id, i, t)
 }

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -74,6 +75,7 @@ func (m *Machine) leaveStoredKey(r *state.Run) {
 		if s.CountMethodSteps(r.Tasks[0]) > 0 {
 			t.Steps = stepsForNextTry(s.View, r.Tasks[0])
 		}
+		t.Calls = slices.Concat(t.Calls, m.keepCallsOfTry(r, t.CallID))
 		if m.runsAtMostOnce(s.MustTaskRun(r.Tasks[0])) {
 			haltTimer(&t)
 		} else {

@@ -151,7 +151,7 @@ func (m *Machine) planTimerRun(id state.KeyID, t *state.KeyTimer) (runPlan, *Ref
 	// Between two tries of timers with one name, there is a command or a failure. So each try has an ID of its own, whatever
 	// the wall clock does.
 	runID := ids.DeriveAt(s.Wall(), "timer/"+itoa(s.Seq())+"/"+itoa(t.Failures)+"/"+string(id)+"\x00"+t.Name)
-	p, refusal := m.planRun(tenant, &limpetv1.RunSpec{RunId: runID, Workflow: name, Input: []byte(input + "}"), Verdict: verdict})
+	p, refusal := m.planRunOfAnyCaller(tenant, &limpetv1.RunSpec{RunId: runID, Workflow: name, Input: []byte(input + "}"), Verdict: verdict})
 	if refusal == nil && p.existingRun != "" { // a trigger has chosen this ID
 		refusal = refuse(CodeBusy, "run_id", runID, cause.VerdictOld)
 	}

@@ -111,6 +111,8 @@ var commandTable = []commandInfo{ //nolint:gochecknoglobals // a table that is n
 	newReportInfo[*limpetv1.Command_ReportFailed](End, Command.GetReportFailed, (*Machine).reportFailed),
 	newReportInfo[*limpetv1.Command_ReportCancelled](End, Command.GetReportCancelled, (*Machine).reportCancelled),
 	newCommandInfo[*limpetv1.Command_PutStep](Traits{Needs: feature.MethodSteps}, Command.GetPutStep, (*Machine).putStep),
+	newCommandInfo[*limpetv1.Command_MarkUnusedSteps](Traits{Needs: feature.StepHistory}, Command.GetMarkUnusedSteps, (*Machine).markUnusedSteps),
+	newCommandInfo[*limpetv1.Command_ForgetStep](Traits{Needs: feature.ForgottenSteps, Remembered: true}, Command.GetForgetStep, (*Machine).forgetStep),
 	newCommandInfo[*limpetv1.Command_PutLogs](Traits{Output: true, Remembered: true}, Command.GetPutLogs, (*Machine).putLogs),
 	newCommandInfo[*limpetv1.Command_PutChunks](Traits{Output: true}, Command.GetPutChunks, (*Machine).putChunks),
 	newCommandInfo[*limpetv1.Command_PublishMessages](Traits{Needs: feature.Topics, Output: true}, Command.GetPublishMessages, (*Machine).publishMessages),

@@ -6,6 +6,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -87,7 +88,9 @@ func PlanReplay(s state.View, a *state.Archived, chosen []int, c *limpetv1.Repla
 	if p.worker, refusal = planWorkerOfReplay(own, p.Record.Run, field); refusal != nil {
 		return nil, refusal
 	}
-	p.countTasksAndFindChildren(own, isRetry && !p.Restarts)
+	// The replay of a call keeps its steps, so it continues its calls as a retry does.
+	continuesCall := s.Has(feature.KeptCalls) && own.IsCall(p.Record.Tasks[0]) && (r.Status == state.Failed || r.Status == state.Cancelled)
+	p.countTasksAndFindChildren(own, continuesCall || isRetry && !p.Restarts)
 	return p, nil
 }
 
@@ -99,13 +102,13 @@ func PlanChildRetry(s state.View, a *state.Archived, c *limpetv1.ReplayTasks) (*
 
 // IsReplacedInRetry reports whether a retried parent starts a new run in place of a child that can't be retried. If the child is
 // in the history, the command must contain its record. A new run would repeat a step that runs at most once, so a child with
-// such a step is never replaced.
+// such a step, or with such work below it, is never replaced.
 func IsReplacedInRetry(child *state.Archived) bool {
 	r := child.Run
 	if !r.Unrecorded || len(r.Tasks) != 1 || (r.Status != state.Failed && r.Status != state.Cancelled) {
 		return false
 	}
-	return !slices.ContainsFunc(child.Steps, func(x *state.DurableStep) bool { return x.IsAtMostOnce })
+	return !r.HasSpentChild && !slices.ContainsFunc(child.Steps, func(x *state.DurableStep) bool { return x.IsAtMostOnce })
 }
 
 // chooseFailedTasks chooses the tasks of a retry. own contains the planned run, and s all runs in the state.

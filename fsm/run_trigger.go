@@ -112,6 +112,15 @@ func (m *Machine) startPlannedRuns(tenant state.TenantID, plans []runPlan) Resul
 
 // planRun checks a run that a command wants to start, and looks for an existing run with the same ID or key.
 func (m *Machine) planRun(tenant state.TenantID, spec *limpetv1.RunSpec) (runPlan, *Refusal) {
+	p, refusal := m.planRunOfAnyCaller(tenant, spec)
+	if refusal == nil && p.existingRun == "" {
+		refusal = cmp.Or(checkNotTimerOnly(m.st.View, p.version), checkTryHasNotEnded(m.st.View, spec))
+	}
+	return p, refusal
+}
+
+// planRunOfAnyCaller is planRun without the checks that depend on who starts the run.
+func (m *Machine) planRunOfAnyCaller(tenant state.TenantID, spec *limpetv1.RunSpec) (runPlan, *Refusal) {
 	s, p := m.st, runPlan{spec: spec}
 	if !ids.Valid(spec.GetRunId()) {
 		return p, refuse(CodeInvalid, "run_id", spec.GetRunId(), cause.MustBeUUID)

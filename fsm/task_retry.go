@@ -1,12 +1,12 @@
 package fsm
 
 import (
-	"slices"
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -17,6 +17,7 @@ func (m *Machine) failAttempt(t *state.TaskRun, why endReason, noRetry bool, ret
 	def := s.Task(t)
 	started := *t
 	started.MarkStarted(s.Wall())
+	m.forgetRaisedErrors(t.ID)
 	if m.runsAtMostOnce(t) {
 		// An ordinary error is the method's own statement that it has failed, so a parent can ask again. The definition can have
 		// retries if it comes from other code than the worker's.
@@ -53,7 +54,31 @@ func (m *Machine) requeue(t *state.TaskRun, why endReason) {
 	}
 	counted := *t
 	counted.Requeues++
+	if why.cause == cause.LeaseLost && m.st.Has(feature.CrashPauses) && m.st.IsCall(t) {
+		if counted.LostWorkers = min(t.LostWorkers+1, maxLostWorkers); counted.LostWorkers > 1 {
+			m.returnAfterPause(&counted, why, crashPause(&counted))
+			return
+		}
+	}
 	m.returnToQueue(&counted, why)
+}
+
+// A call that crashes its process would kill one worker after the other. No node can tell it from the other calls of these
+// workers, so all calls pause from their second lost worker on. The constants are part of the log's meaning.
+const (
+	maxCrashPause  = time.Minute
+	maxLostWorkers = 8 // the pause has reached its maximum by then
+)
+
+func isInCrashPause(t *state.TaskRun) bool {
+	return t.Status == state.Backoff && t.Cause == cause.LeaseLost
+}
+
+// crashPause returns a second, and twice as much for each further lost worker. It adds up to half of that, differently for each call,
+// so that harmless calls don't return at the same moment as the call that crashes their worker.
+func crashPause(t *state.TaskRun) time.Duration {
+	pause := time.Second << (t.LostWorkers - 2)
+	return min(pause+pause/2048*time.Duration(ids.Hash(string(t.ID))%1024), maxCrashPause)
 }
 
 // reassignmentLimit returns the task's own limit on lost attempts, if it has one.
@@ -82,15 +107,6 @@ func (m *Machine) runsAtMostOnce(t *state.TaskRun) bool {
 // isDeclaredAtMostOnce reports whether the definition of a method allows neither a lost nor a failed attempt.
 func isDeclaredAtMostOnce(method *definition.Task) bool {
 	return method.MaxReassignments != nil && *method.MaxReassignments == 0 && method.Retries == 0
-}
-
-// hasSpentWork reports whether t is a call with a child or a step that must not start again. A new run in the place of t would
-// start it.
-func hasSpentWork(s state.View, t *state.TaskRun) bool {
-	if !s.Has(feature.SpentCalls) || !s.IsCall(t) || s.MustRun(t.Run).ParentTaskRun == "" {
-		return false
-	}
-	return hasAtMostOnceStep(s, t.ID) || slices.ContainsFunc(s.SpawnedTaskRuns(t.ID), (*state.TaskRun).MustNotStartAgain)
 }
 
 // countReassignment returns the task run with a lost attempt counted towards the task's own limit, if it has one. The

@@ -329,7 +329,7 @@ func (m *Machine) storeAssigned(accepted acceptedTask, a *assignment, batch []ac
 	next.Output, next.Error, next.Cause, next.Why = nil, "", cause.EndNone, nil
 	// A durable task forgets its failed children in retryTaskRun instead, because not each of its attempts is a retry.
 	// The first attempt after a retry of the run must get the results of the children that were retried with it.
-	if t.Attempt > 0 && !m.hasDurableLog(t) && !s.IsFirstAttemptAfterReplay(t) {
+	if t.Attempt > 0 && !m.hasDurableLog(t) && !s.IsFirstAttemptAfterReplay(t) && !keepsFailedCalls(s.View, t) {
 		m.forgetFailedChildren(t.ID)
 	}
 	if a.lender != nil && t.ID == leader.ID {
@@ -472,6 +472,15 @@ func (m *Machine) returnToQueue(t *state.TaskRun, why endReason) {
 	m.endAttempt(t, &next, attemptLost)
 }
 
+// returnAfterPause is like returnToQueue for a call, which is queued only after the pause.
+func (m *Machine) returnAfterPause(t *state.TaskRun, why endReason, pause time.Duration) {
+	next := *t
+	m.st.NextAttempt(&next, why.event(taskevent.Reassigned, t.Worker))
+	next.Status, next.Cause, next.Error, next.Why = state.Backoff, why.cause, why.text, why.detail
+	next.ExecuteBy, next.Deadline = 0, m.st.Now().Add(pause)
+	m.endAttempt(t, &next, attemptLost)
+}
+
 // evictTaskRun takes a durable task away from its worker. If mustWait is true, the task run has no timeout and waits
 // until one of its steps ends, or until checkAt if that isn't 0. Otherwise, it is queued at once.
 func (m *Machine) evictTaskRun(t *state.TaskRun, why taskevent.Event, mustWait bool, checkAt state.Instant) {
@@ -499,15 +508,15 @@ func (m *Machine) resetTaskRun(t *state.TaskRun, why taskevent.Event) {
 	}
 	// A restart after a lost worker must not renew the task's own limit on such losses.
 	if why.Cause == cause.PinLost {
-		next.Reassignments = t.Reassignments
+		next.Reassignments, next.LostWorkers = t.Reassignments, t.LostWorkers
 	}
 	// Conditions of the last attempt may still wait for the leader's evaluation.
 	s.DeleteCases(t.ID)
 	m.closeStream(t)
-	// A durable task continues with the child runs in its log.
+	// A durable task continues with the child runs in its log, and a call with its calls.
 	if m.hasDurableLog(t) {
 		m.prepareStepsForReplay(t)
-	} else {
+	} else if !s.KeepsCalls(t) {
 		s.DeleteChildKeys(t.ID, nil)
 	}
 	m.endAttempt(t, next, attemptFinal)
@@ -544,9 +553,7 @@ func (m *Machine) endTaskRunWithOutput(t *state.TaskRun, status state.Status, wh
 		if final.Status == state.Completed {
 			final.MarkStarted(s.Wall())
 		}
-		if final.Status == state.Failed && hasSpentWork(s.View, end.task) {
-			final.IsSpent = true
-		}
+		final.IsSpent = final.IsSpent || endsSpent(s.View, &final)
 		m.endAttempt(end.task, &final, attemptFinal)
 		m.noteKeysOfAbandonedCalls(final.ID)
 		m.countEndedTask(&final)
@@ -598,6 +605,7 @@ func (m *Machine) endRun(r *state.Run) {
 	m.releaseIdempotencyKeyAtEnd(r)
 	s.SetRun(r)
 	m.endChildSteps(r)
+	m.endCallOfAnotherKey(r)
 	if len(s.MustVersion(r.Version).Limits) > 0 {
 		m.limits.RunEnded(r.ID)
 	}

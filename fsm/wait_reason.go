@@ -71,6 +71,8 @@ func WaitCode(t *state.TaskRun) cause.Code {
 		return cause.ConditionsPending
 	case t.Status == state.Blocked:
 		return cause.FailurePending
+	case isInCrashPause(t):
+		return cause.CrashPause
 	case t.Status == state.Backoff:
 		return cause.RetryBackoff
 	case t.Status == state.Assigned:
@@ -103,7 +105,7 @@ func unqueuedReason(v state.View, t *state.TaskRun) cause.Reason {
 	case cause.StepsPending:
 		waits, event := openStepReasons(v, t)
 		return cause.Because(code, event...).From(waits...)
-	case cause.RetryBackoff:
+	case cause.RetryBackoff, cause.CrashPause:
 		return cause.Because(code, itoa(t.Attempt-1), formatDuration(t.Deadline.Sub(v.Now()))).From(lastEndReason(t).reason())
 	case cause.DispatchedNotStarted:
 		return cause.Because(code, string(t.Worker))

@@ -84,7 +84,7 @@ const (
 	loadsWithoutMemory = 2
 )
 
-// ProposeWithHeads proposes an import or a deletion together with the heads of its parked keys. ids must come from
+// ProposeWithHeads proposes a command together with the heads of its parked keys. ids must come from
 // [fsm.KeysToRead]. If the heads don't fit into the command, the first ones are loaded before it. Any node can call this function.
 func ProposeWithHeads(ctx context.Context, n Node, cmd fsm.Command, ids []state.KeyID, propose func(fsm.Command) (fsm.Result, error)) (fsm.Result, error) {
 	for began, loads := time.Now(), 0; ; {
@@ -115,9 +115,12 @@ func ProposeWithHeads(ctx context.Context, n Node, cmd fsm.Command, ids []state.
 }
 
 func setRead(cmd fsm.Command, read *limpetv1.HeadsRead) {
-	if c := cmd.GetImportStoredKeys(); c != nil {
-		c.Read = read
-	} else {
-		cmd.GetDeleteStoredKeys().Read = read
+	switch c := cmd.GetKind().(type) {
+	case *limpetv1.Command_ImportStoredKeys:
+		c.ImportStoredKeys.Read = read
+	case *limpetv1.Command_DeleteStoredKeys:
+		c.DeleteStoredKeys.Read = read
+	case *limpetv1.Command_ForgetStep:
+		c.ForgetStep.Read = read
 	}
 }

@@ -87,6 +87,7 @@ const (
 	WorkflowPaused       Code = "WORKFLOW_PAUSED"
 	PausedUntil          Code = "WORKFLOW_PAUSED/UNTIL"
 	RetryBackoff         Code = "RETRY_BACKOFF"
+	CrashPause           Code = "RETRY_BACKOFF/LOST_WORKERS"
 	DispatchedNotStarted Code = "DISPATCHED_NOT_STARTED"
 	WorkerSuspect        Code = "WORKER_SUSPECT"
 
@@ -546,10 +547,17 @@ const (
 
 // Codes for the steps of methods.
 const (
-	StepOutsideOfCall  Code = "STEP_OUTSIDE_OF_CALL"
-	StepWasInterrupted Code = "STEP_WAS_INTERRUPTED" //nolint:gosec // a code, and no credential
-	CallStepsTooMany   Code = "STEPS_TOO_MANY/CALL"
-	CallStepsTooLarge  Code = "STEPS_TOO_LARGE/CALL"
+	StepOutsideOfCall     Code = "STEP_OUTSIDE_OF_CALL"
+	StepWasInterrupted    Code = "STEP_WAS_INTERRUPTED" //nolint:gosec // a code, and no credential
+	CallStepsTooMany      Code = "STEPS_TOO_MANY/CALL"
+	CallStepsTooLarge     Code = "STEPS_TOO_LARGE/CALL"
+	CallStepErrorsTooMany Code = "STEPS_TOO_MANY/ERRORS"
+	StepCallAfterTry      Code = "STEP_CALL_AFTER_TRY"
+	MethodTimerOnly       Code = "METHOD_IS_TIMER_ONLY"
+	ForgottenStepUnknown  Code = "STEP_UNKNOWN/NAME"
+	ForgottenStepInUse    Code = "STEP_IN_USE"
+	ForgottenStepOfTry    Code = "STEP_OF_TIMER"
+	TimerUnknown          Code = "TIMER_UNKNOWN"
 )
 
 // Codes for the line of calls of a key. CallsInLine has one of the codes for the call at the front as its cause.
@@ -558,6 +566,7 @@ const (
 	FrontRuns           Code = "FRONT_CALL/RUNS"
 	FrontLoads          Code = "FRONT_CALL/LOADS"
 	FrontInBackoff      Code = "FRONT_CALL/BACKOFF"
+	FrontInCrashPause   Code = "FRONT_CALL/LOST_WORKERS"
 	FrontWaitsForSlot   Code = "FRONT_CALL/SLOT"
 	FrontWaitsForWorker Code = "FRONT_CALL/WORKER"
 	FrontWaitsToStart   Code = "FRONT_CALL/QUEUED"

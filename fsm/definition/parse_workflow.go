@@ -36,6 +36,8 @@ type Spec struct {
 	Stored, Unrecorded bool
 	// SharedMethod is true for a method whose calls run beside the other calls of their key.
 	SharedMethod bool
+	// TimerOnly is true for a method that only the timers of its key can call.
+	TimerOnly bool
 	// GatedFeatures lists the features of the definition that clusters support only from a certain level of their rules
 	// on. [GatedFeature] returns the feature for a name.
 	GatedFeatures []string
@@ -58,7 +60,7 @@ func (s *Spec) Read(d *limpetv1.WorkflowDefinition) *refusal.Refusal {
 	}
 	s.KeySpace, s.KeyExpression = d.GetStickyKey().GetSpace(), d.GetStickyKey().GetExpression()
 	s.Stored, s.Unrecorded = d.GetClassOptions().GetStored(), d.GetClassOptions().GetUnrecorded()
-	s.SharedMethod = d.GetClassOptions().GetShared()
+	s.SharedMethod, s.TimerOnly = d.GetClassOptions().GetShared(), d.GetClassOptions().GetTimerOnly()
 	s.Idempotency = nil
 	if x := d.GetIdempotency(); x != nil {
 		s.Idempotency = &Idempotency{Expression: x.GetExpression(), TTL: time.Duration(x.GetTtl()), WhileLive: x.GetMethod() == IdempotencyStatus}

@@ -283,8 +283,20 @@ var (
 	// StoredLists are lists beside the state of a key. They grow on the disks, and are read in pages.
 	StoredLists = Feature{9, "stored lists"}
 
-	// Level 10. No release has it, so new rows belong here. With the first row, let addUpgrades in faults/sim also begin
-	// scenarios at level 9.
+	// Level 10. No release has it, so new rows belong here.
+
+	// StepHistory stores the errors of ordinary steps, the order of all outcomes, late results, and which steps were unused.
+	StepHistory = Feature{10, "errors, order and late results of steps"}
+	// ForgottenSteps lets operators remove a stored step.
+	ForgottenSteps = Feature{10, "forgetting a step"}
+	// KeptCalls lets a call find its calls of other keys again after a lost worker, in a replay, and in the next try of a timer.
+	KeptCalls = Feature{10, "calls that later attempts and tries find again"}
+	// SpentDescendants keeps a failed call from starting anew if any call below it must not run twice.
+	SpentDescendants = Feature{10, "at-most-once work at any depth"}
+	// TimerOnlyMethods can be called only by the timers of their key.
+	TimerOnlyMethods = Feature{10, "the method option timer_only"}
+	// CrashPauses delays the next attempt of a call that has lost several workers.
+	CrashPauses = Feature{10, "pauses of calls that have lost several workers"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

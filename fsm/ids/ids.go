@@ -3,9 +3,12 @@
 package ids
 
 import (
+	"crypto/sha1" //nolint:gosec // for UUIDs of version 5
 	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
 	"hash/fnv"
+	"strings"
 )
 
 // Identifiers are UUIDs in text form. Separate types let the compiler notice when they are mixed up.
@@ -84,4 +87,16 @@ func DeriveAt(wall int64, what string) string {
 	sum := sha256.Sum256([]byte(what))
 	text := fmt.Sprintf("%012x7%03x8%x", uint64(wall/1_000_000)&(1<<48-1), uint16(sum[0])<<4|uint16(sum[1]>>4), sum[2:10])
 	return text[:8] + "-" + text[8:12] + "-" + text[12:16] + "-" + text[16:20] + "-" + text[20:32]
+}
+
+// ForStep returns the ID that the libraries give to the step of a call: the UUID of version 5 of "COUNT:NAME" in the namespace of
+// the call's ID. It returns an empty string if that ID isn't a UUID.
+func ForStep(call, name string, count int32) string {
+	namespace, err := hex.DecodeString(strings.ReplaceAll(call, "-", ""))
+	if err != nil || !Valid(call) {
+		return ""
+	}
+	sum := sha1.Sum(fmt.Appendf(namespace, "%d:%s", count, name)) //nolint:gosec // version 5 requires SHA-1
+	sum[6], sum[8] = sum[6]&0x0f|0x50, sum[8]&0x3f|0x80
+	return fmt.Sprintf("%x-%x-%x-%x-%x", sum[:4], sum[4:6], sum[6:8], sum[8:10], sum[10:16])
 }

@@ -99,6 +99,8 @@ func LineAdvice(line cause.Reason) []string {
 		advice = []string{"a method that only reads needn't wait, if it has the option shared", "the option timeout of `{2}` limits how long it can run", cancel}
 	case cause.FrontInBackoff:
 		advice = []string{"the options retries and backoff of `{2}` decide how long the other calls wait", cancel}
+	case cause.FrontInCrashPause:
+		advice = []string{"the call may be what crashes its workers, so read the last lines in their logs", cancel}
 	case cause.FrontWaitsForSlot:
 		advice = []string{"calls of other keys use all slots of the worker; raise its option slots, or add a worker and lower max_keys"}
 	}

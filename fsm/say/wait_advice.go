@@ -153,6 +153,10 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 		Wait, "the last attempt failed, and the next attempt starts in {2}", "the pause between attempts has ended", diagnosticCommand("limpet run get {run} --events"),
 		"The last attempt failed, and the task has retries left. The task sets the pause between attempts. Check the error of the attempt.",
 	},
+	cause.CrashPause: {
+		Wait, "the call has lost several workers, and the next attempt starts in {2}", "the pause between attempts has ended", diagnosticCommand("limpet run get {run} --events"),
+		"A call may be what crashes its workers, so it pauses from its second lost worker on, for longer each time. Read the last lines in the logs of these workers.",
+	},
 	cause.WorkflowPaused: {
 		Blocked, "the workflow {1q} is paused", "somebody unpauses the workflow", solvingCommand("limpet workflow unpause {1}"),
 		"Somebody paused the workflow, so none of its waiting tasks start. `limpet audit` shows who did it. With a queue TTL, tasks that have been queued for longer are cancelled.",

@@ -1,8 +1,10 @@
 package state
 
 import (
+	"iter"
 	"strings"
 
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 )
 
@@ -33,6 +35,57 @@ func (x *ChildKey) Parent() TaskRunID {
 func (x *ChildKey) Unmarked() string {
 	parent, rest, _ := strings.Cut(x.Key, "/")
 	return parent + "/" + strings.TrimPrefix(rest, failedMark)
+}
+
+// IsMarked reports whether the key belongs to a failed run that has left the state.
+func (x *ChildKey) IsMarked() bool { return x.Key != x.Unmarked() }
+
+// Split returns the run's workflow, and the part of the key that the parent has chosen.
+func (x *ChildKey) Split() (workflow WorkflowID, given string) {
+	_, rest, _ := strings.Cut(x.Unmarked(), "/")
+	flow, given, _ := strings.Cut(rest, "/")
+	return WorkflowID(flow), given
+}
+
+// ChildKeys iterates in their order over the keys of a task run's child runs that follow the key after, which can be empty. The
+// state must not change during the iteration.
+func (v View) ChildKeys(parent TaskRunID, after string) iter.Seq[ChildKey] {
+	return func(yield func(ChildKey) bool) {
+		prefix := string(parent) + "/"
+		tablesOf(v).runsByDedupeKey.Ascend(max(prefix, after+"\x00"), func(k string, run RunID) bool {
+			return strings.HasPrefix(k, prefix) && yield(ChildKey{k, run})
+		})
+	}
+}
+
+// HasChildKeys reports whether [View.ChildKeys] finds any key.
+func (v View) HasChildKeys(parent TaskRunID) (found bool) {
+	v.visitSpawnedRuns(parent, func(string, RunID) { found = true })
+	return found
+}
+
+// KeepsCalls reports whether a task run follows the rules in fsm/class_kept_call.go.
+func (v View) KeepsCalls(t *TaskRun) bool { return v.Has(feature.KeptCalls) && v.IsCall(t) }
+
+// MoveChildRun gives a run another parent, which finds it by the same key, and can lend it its slots. The IDs of both parents must
+// have the same length, because the sizes in the state don't change.
+func (s *State) MoveChildRun(old *Run, parent *TaskRun) {
+	r := *old
+	r.ParentRun, r.ParentTaskRun, r.KeptBy = parent.Run, parent.ID, ""
+	r.ChildKey = string(parent.ID) + strings.TrimPrefix(old.ChildKey, string(old.ParentTaskRun))
+	s.eachQueuedTask(old, s.leaveQueue)
+	tablesOf(s.View).indexChildRun(old, false)
+	s.SetRun(&r)
+	tablesOf(s.View).indexChildRun(&r, true)
+	s.eachQueuedTask(&r, s.enterQueue)
+}
+
+func (s *State) eachQueuedTask(r *Run, visit func(*TaskRun)) {
+	for _, id := range r.Tasks {
+		if t, ok := s.TaskRun(id); ok && t.Status == Queued {
+			visit(t)
+		}
+	}
 }
 
 // GivenChildKey returns the part of a run's dedupe key that its parent has chosen.

@@ -13,6 +13,16 @@ import (
 // EarlierTry is the attempt of a step that an earlier try of its timer has run.
 const EarlierTry = -1
 
+// StepErrorKind tells why an ordinary step has given the method an error.
+type StepErrorKind uint8
+
+const (
+	// StepRaised means that the function has raised the error, and that the method has gone on.
+	StepRaised StepErrorKind = iota + 1
+	// StepUnstorable means that the function has returned a result that can't be stored.
+	StepUnstorable
+)
+
 // Value returns the result of a method's step as JSON, or the details of its error.
 func (x *DurableStep) Value() []byte {
 	if len(x.Results) == 0 {
@@ -26,27 +36,37 @@ type namedStepKey struct {
 	task  TaskRunID
 	name  string
 	count int32
+	turn  int64 // 0 for the start or the outcome
 	node  int64
 }
 
 func lessNamedStep(a, b namedStepKey) bool {
-	return cmp.Or(cmp.Compare(a.task, b.task), cmp.Compare(a.name, b.name), cmp.Compare(a.count, b.count)) < 0
+	return cmp.Or(cmp.Compare(a.task, b.task), cmp.Compare(a.name, b.name), cmp.Compare(a.count, b.count), cmp.Compare(a.turn, b.turn)) < 0
 }
 
 func namedStepKeyOf(x *DurableStep) namedStepKey {
-	return namedStepKey{x.Task, x.Name, x.Count, x.Node}
+	k := namedStepKey{task: x.Task, name: x.Name, count: x.Count, node: x.Node}
+	if x.ErrorKind != 0 {
+		k.turn = x.Turn
+	}
+	return k
 }
 
-// NamedStep returns the step of a call with a name and a count.
+// NamedStep returns the start or the outcome of the step of a call with a name and a count.
 func (v View) NamedStep(t TaskRunID, name string, count int32) (*DurableStep, bool) {
-	k, ok := tablesOf(v).namedSteps.Get(namedStepKey{task: t, name: name, count: count})
+	return v.StepError(t, name, count, 0)
+}
+
+// StepError returns the error of an ordinary step that has the given turn.
+func (v View) StepError(t TaskRunID, name string, count int32, turn int64) (*DurableStep, bool) {
+	k, ok := tablesOf(v).namedSteps.Get(namedStepKey{task: t, name: name, count: count, turn: turn})
 	if !ok {
 		return nil, false
 	}
 	return v.DurableStep(t, 1, k.node)
 }
 
-// CountMethodSteps returns the number of steps of a call. It is 0 for other task runs.
+// CountMethodSteps returns the number of steps of a call, with their errors. It is 0 for other task runs.
 func (v View) CountMethodSteps(t TaskRunID) int32 {
 	if l, ok := v.StepLog(t); ok && l.IsOfMethod {
 		return l.Steps
@@ -76,6 +96,23 @@ func (s *State) SetMethodStep(x *DurableStep) {
 	x.Kind, x.Branch, x.Node = StepOfMethod, 1, cmp.Or(x.Node, int64(l.Steps)+1)
 	l.Attempt = max(l.Attempt, x.Attempt)
 	s.SetDurableStep(&l, x)
+}
+
+// DeleteMethodSteps deletes the steps of a call for which matches returns true, and returns their number. The other steps move up,
+// so no attempt may be reading pages of them.
+func (s *State) DeleteMethodSteps(t TaskRunID, matches func(*DurableStep) bool) int {
+	all := slices.Collect(s.MethodSteps(t, 0))
+	kept := slices.DeleteFunc(all, matches)
+	if len(kept) == len(all) {
+		return 0
+	}
+	s.countDurableBytes(t, -s.deleteDurableLog(t))
+	for _, old := range kept {
+		x := *old
+		x.Node = 0
+		s.SetMethodStep(&x)
+	}
+	return len(all) - len(kept)
 }
 
 // stepsWithoutContents returns the log and the steps of an unrecorded call for the history, without values, errors and text.

@@ -116,6 +116,24 @@ type KeyTimer struct {
 	WasTriedBeforeImport bool
 	// Steps contains the steps of the earlier tries. While a try is running, its task run has them instead.
 	Steps []DurableStep
+	// Calls is like Steps, for the calls of other keys that steps without an outcome have made; see fsm/class_kept_call.go.
+	Calls []TimerCall
+}
+
+// TimerCall is a call that a step has made in an earlier try of a timer.
+type TimerCall struct {
+	// Key is the call's [ChildKey], without the task run at its beginning.
+	Key string
+	Run RunID
+	// IsUnfinished is true until the run has ended. Until then, the run names the timer's key, and the key isn't parked.
+	IsUnfinished bool
+}
+
+// Fields implements codec.Object.
+func (x *TimerCall) Fields(c *codec.Codec) {
+	codec.Str(c, 1, &x.Key)
+	codec.Str(c, 2, &x.Run)
+	codec.Flag(c, 3, &x.IsUnfinished)
 }
 
 // IsHalted reports whether the timer has no further try, because its method runs at most once.
@@ -142,6 +160,7 @@ func (t *KeyTimer) Fields(c *codec.Codec) {
 	codec.Str(c, 11, &t.CallID)
 	codec.Flag(c, 12, &t.WasTriedBeforeImport)
 	codec.Subs(c, 13, &t.Steps)
+	codec.Subs(c, 14, &t.Calls)
 }
 
 // deadlines returns the cluster time and the date at which the timer must start a run. Each is 0 if it doesn't apply.
@@ -218,7 +237,7 @@ func (k *StoredKey) ValueBytes() (n int) {
 
 // Cost returns the approximate size of the key with its values, in bytes. It is 0 for nil.
 func (k *StoredKey) Cost() int {
-	const eachKey, eachField, eachList, eachTimer = 320, 80, 96, 256
+	const eachKey, eachField, eachList, eachTimer, eachCall = 320, 80, 96, 256, 80
 	if k == nil {
 		return 0
 	}
@@ -229,6 +248,9 @@ func (k *StoredKey) Cost() int {
 	for i := range k.Timers {
 		for j := range k.Timers[i].Steps {
 			n += k.Timers[i].Steps[j].Size()
+		}
+		for _, call := range k.Timers[i].Calls {
+			n += eachCall + len(call.Key)
 		}
 	}
 	return n

@@ -182,6 +182,12 @@ type DurableStep struct {
 	Count        int32
 	IsAtMostOnce bool
 	Streamed     []byte // a JSON array of the chunks that the function has streamed
+	// Turn is the position in which the method has got the outcome or the error, or 0. The library chooses it.
+	Turn int64
+	// ErrorKind is set for an error of an ordinary step. Such an entry is no outcome, and Turn is part of its identity.
+	ErrorKind StepErrorKind
+	// UnusedBy is one more than the attempt that has returned without asking for the step, or 0.
+	UnusedBy int32
 }
 
 // Values of [DurableStep.Unasked].
@@ -246,6 +252,9 @@ func (x *DurableStep) Fields(c *codec.Codec) {
 	codec.Num(c, 23, &x.Count)
 	codec.Flag(c, 24, &x.IsAtMostOnce)
 	codec.Raw(c, 25, &x.Streamed)
+	codec.Num(c, 26, &x.Turn)
+	codec.Num(c, 27, &x.ErrorKind)
+	codec.Num(c, 28, &x.UnusedBy)
 }
 
 // StepResult is the value of a memo, or the output of one task of a child run.

@@ -114,11 +114,7 @@ func (s *State) SetPin(run RunID, p *Pin) {
 		return
 	}
 	r, _ := tablesOf(s.View).runs().Get(run)
-	for _, id := range r.Tasks {
-		if t, ok := tablesOf(s.View).tasks().Get(id); ok && t.Status == Queued {
-			s.leaveQueue(t)
-		}
-	}
+	s.eachQueuedTask(r, s.leaveQueue)
 	if had {
 		s.indexPin(old, false)
 	}
@@ -128,10 +124,6 @@ func (s *State) SetPin(run RunID, p *Pin) {
 		tablesOf(s.View).pins().Set(run, p)
 		s.indexPin(p, !r.Status.Final())
 	}
-	for _, id := range r.Tasks {
-		if t, ok := tablesOf(s.View).tasks().Get(id); ok && t.Status == Queued {
-			s.enterQueue(t)
-		}
-	}
+	s.eachQueuedTask(r, s.enterQueue)
 	s.setClaimWorkers(r, p)
 }

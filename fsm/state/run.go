@@ -121,6 +121,10 @@ type Run struct {
 	Cleanup bool
 	// Unrecorded is true if the history keeps no contents of the run; see [Archived.WithoutContents].
 	Unrecorded bool
+	// HasSpentChild is true if a call below this call has done work that must not be done twice.
+	HasSpentChild bool
+	// KeptBy is the key whose timer keeps this unfinished call between two tries, or empty; see [TimerCall].
+	KeptBy KeyID
 	// CleanupRun is the latest run that frees the state of this run, or empty.
 	CleanupRun RunID
 	// ReleasedFrom is the worker that may have state of the run although the pin was removed. It is empty after the
@@ -191,6 +195,8 @@ func (r *Run) Fields(c *codec.Codec) {
 	codec.Num(c, 82, &r.ReplayedWall)
 	codec.Num(c, 83, &r.EarlierEnd)
 	codec.Flag(c, 84, &r.Unrecorded)
+	codec.Flag(c, 85, &r.HasSpentChild)
+	codec.Str(c, 86, &r.KeptBy)
 }
 
 // RequirementsKey returns two texts that are equal for runs with the same requirements. A worker that can run all
@@ -275,15 +281,19 @@ func (s *State) DeleteRun(r *Run) *Archived {
 	_, durable := s.DurableLog(r.ParentTaskRun)
 	hasParent := ok && p.Tenant == r.Tenant
 	mayStartAgain := r.Status == Failed && !durable && !slices.ContainsFunc(a.Tasks, (*TaskRun).MustNotStartAgain)
-	if r.ChildKey != "" && (!hasParent || mayStartAgain) {
+	isKept := hasParent && s.KeepsCalls(p)
+	// The next try of a timer must learn from the mark that it needs a new call.
+	isCancelledInTry := isKept && r.Status == Cancelled && !a.Tasks[0].IsSpent && s.MustRun(p.Run).IsTimerCall()
+	if r.ChildKey != "" && (!hasParent || mayStartAgain || isCancelledInTry) {
 		if child, _ := tablesOf(s.View).runsByDedupeKey.Get(r.ChildKey); child == id {
 			isMarked := hasParent && s.Has(feature.RunRetries)
 			if isMarked {
 				s.deleteChildKey(markedChildKey(r.ChildKey))
 				s.AddChildKey(markedChildKey(r.ChildKey), id)
 			}
-			// A retried parent may not have asked for the child yet that was retried with it.
-			if !isMarked || !s.IsFirstAttemptAfterReplay(p) {
+			// A retried parent may not have asked for the child yet that was retried with it. A call gets the failure again
+			// after a lost worker.
+			if !isKept && (!isMarked || !s.IsFirstAttemptAfterReplay(p)) {
 				s.deleteChildKey(r.ChildKey)
 			}
 		}

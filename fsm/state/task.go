@@ -39,8 +39,10 @@ type TaskRun struct {
 	// HasNewFence is true if no run had completed with Fence before the latest attempt; see [Binding.HasNewFence].
 	HasNewFence bool
 	// IsSpent is true if a call that runs at most once has failed, although its method may have had its effect. The calls
-	// above it inherit this when they fail.
+	// above it inherit this when they fail or are cancelled.
 	IsSpent bool
+	// LostWorkers counts the attempts of a call that have ended with their worker's lease, up to a small limit. Since level 10.
+	LostWorkers uint8
 	// KeyState tells the latest attempt whether its worker has the state of the sticky key. It is 0 without a key.
 	KeyState KeyState
 	// Cause is the reason why the task run has failed, or was cancelled or skipped.
@@ -173,6 +175,7 @@ func (t *TaskRun) Fields(c *codec.Codec) {
 	codec.Flag(c, 43, &t.HasNewFence)
 	codec.Opt(c, 44, &t.Times)
 	codec.Flag(c, 45, &t.IsSpent)
+	codec.Num(c, 46, &t.LostWorkers)
 }
 
 // Task returns the definition of the task that a task run executes.

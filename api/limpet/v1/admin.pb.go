@@ -5198,7 +5198,8 @@ type StepInfo struct {
 	// WAIT, RUN or MEMO, or STEP for the step of a method.
 	Kind string `protobuf:"bytes,6,opt,name=kind,proto3" json:"kind,omitempty"`
 	// OPEN, DONE, FAILED, or WITHDRAWN for a failed step that the next attempt takes anew. A step of a method is never OPEN, but
-	// RUNNING, or INTERRUPTED if its attempt has ended without an outcome.
+	// RUNNING, or INTERRUPTED if its attempt has ended without an outcome. An ordinary step of a method can also have errors, each
+	// in an entry of its own: RAISED if the method has gone on after it, or UNSTORABLE if the function's result couldn't be stored.
 	Status string `protobuf:"bytes,7,opt,name=status,proto3" json:"status,omitempty"`
 	// What the step does, for example: sleep 1h0m0s or event "approved".
 	Text string `protobuf:"bytes,8,opt,name=text,proto3" json:"text,omitempty"`
@@ -5220,7 +5221,9 @@ type StepInfo struct {
 	// True if the latest attempt of a method has not run the step itself, but gets it from an earlier attempt.
 	IsFromEarlierAttempt bool `protobuf:"varint,18,opt,name=is_from_earlier_attempt,json=isFromEarlierAttempt,proto3" json:"is_from_earlier_attempt,omitempty"`
 	// The result of step_id in the step of a method. For the call of a timer, it is empty once the timer has gone or has a later try.
-	StepId        string `protobuf:"bytes,19,opt,name=step_id,json=stepId,proto3" json:"step_id,omitempty"`
+	StepId string `protobuf:"bytes,19,opt,name=step_id,json=stepId,proto3" json:"step_id,omitempty"`
+	// True if the call has completed without asking for this step of an earlier attempt.
+	IsUnused      bool `protobuf:"varint,20,opt,name=is_unused,json=isUnused,proto3" json:"is_unused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5388,6 +5391,146 @@ func (x *StepInfo) GetStepId() string {
 	return ""
 }
 
+func (x *StepInfo) GetIsUnused() bool {
+	if x != nil {
+		return x.IsUnused
+	}
+	return false
+}
+
+type ForgetStepRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name that the method has given to the step.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// 2 for the second step with this name, and so on. 0 means 1.
+	Count int32 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	// ID or unique prefix of the ID of a call's run.
+	Run string `protobuf:"bytes,3,opt,name=run,proto3" json:"run,omitempty"`
+	// The class, the key and the name of a timer, if run is empty.
+	Space         string `protobuf:"bytes,4,opt,name=space,proto3" json:"space,omitempty"`
+	Key           string `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
+	Timer         string `protobuf:"bytes,6,opt,name=timer,proto3" json:"timer,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForgetStepRequest) Reset() {
+	*x = ForgetStepRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[61]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForgetStepRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForgetStepRequest) ProtoMessage() {}
+
+func (x *ForgetStepRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[61]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForgetStepRequest.ProtoReflect.Descriptor instead.
+func (*ForgetStepRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{61}
+}
+
+func (x *ForgetStepRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ForgetStepRequest) GetCount() int32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *ForgetStepRequest) GetRun() string {
+	if x != nil {
+		return x.Run
+	}
+	return ""
+}
+
+func (x *ForgetStepRequest) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *ForgetStepRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *ForgetStepRequest) GetTimer() string {
+	if x != nil {
+		return x.Timer
+	}
+	return ""
+}
+
+type ForgetStepResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ID of the run, or empty for a timer.
+	Run           string `protobuf:"bytes,1,opt,name=run,proto3" json:"run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForgetStepResponse) Reset() {
+	*x = ForgetStepResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[62]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForgetStepResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForgetStepResponse) ProtoMessage() {}
+
+func (x *ForgetStepResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[62]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForgetStepResponse.ProtoReflect.Descriptor instead.
+func (*ForgetStepResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{62}
+}
+
+func (x *ForgetStepResponse) GetRun() string {
+	if x != nil {
+		return x.Run
+	}
+	return ""
+}
+
 type RestoreRunRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID or unique prefix of the ID of a run.
@@ -5400,7 +5543,7 @@ type RestoreRunRequest struct {
 
 func (x *RestoreRunRequest) Reset() {
 	*x = RestoreRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[61]
+	mi := &file_limpet_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5412,7 +5555,7 @@ func (x *RestoreRunRequest) String() string {
 func (*RestoreRunRequest) ProtoMessage() {}
 
 func (x *RestoreRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[61]
+	mi := &file_limpet_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5425,7 +5568,7 @@ func (x *RestoreRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRunRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RestoreRunRequest) GetId() string {
@@ -5452,7 +5595,7 @@ type RestoreRunResponse struct {
 
 func (x *RestoreRunResponse) Reset() {
 	*x = RestoreRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[62]
+	mi := &file_limpet_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5464,7 +5607,7 @@ func (x *RestoreRunResponse) String() string {
 func (*RestoreRunResponse) ProtoMessage() {}
 
 func (x *RestoreRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[62]
+	mi := &file_limpet_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5477,7 +5620,7 @@ func (x *RestoreRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRunResponse.ProtoReflect.Descriptor instead.
 func (*RestoreRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RestoreRunResponse) GetTaskRuns() []string {
@@ -5499,7 +5642,7 @@ type ReleaseKeyRequest struct {
 
 func (x *ReleaseKeyRequest) Reset() {
 	*x = ReleaseKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[63]
+	mi := &file_limpet_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5511,7 +5654,7 @@ func (x *ReleaseKeyRequest) String() string {
 func (*ReleaseKeyRequest) ProtoMessage() {}
 
 func (x *ReleaseKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[63]
+	mi := &file_limpet_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5524,7 +5667,7 @@ func (x *ReleaseKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeyRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ReleaseKeyRequest) GetRun() string {
@@ -5552,7 +5695,7 @@ type ReleaseKeyResponse struct {
 
 func (x *ReleaseKeyResponse) Reset() {
 	*x = ReleaseKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[64]
+	mi := &file_limpet_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5564,7 +5707,7 @@ func (x *ReleaseKeyResponse) String() string {
 func (*ReleaseKeyResponse) ProtoMessage() {}
 
 func (x *ReleaseKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[64]
+	mi := &file_limpet_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5577,7 +5720,7 @@ func (x *ReleaseKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeyResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ReleaseKeyResponse) GetKey() string {
@@ -5610,7 +5753,7 @@ type ListPinsRequest struct {
 
 func (x *ListPinsRequest) Reset() {
 	*x = ListPinsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	mi := &file_limpet_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5622,7 +5765,7 @@ func (x *ListPinsRequest) String() string {
 func (*ListPinsRequest) ProtoMessage() {}
 
 func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	mi := &file_limpet_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5635,7 +5778,7 @@ func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsRequest.ProtoReflect.Descriptor instead.
 func (*ListPinsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListPinsRequest) GetWorker() string {
@@ -5679,7 +5822,7 @@ type ListPinsResponse struct {
 
 func (x *ListPinsResponse) Reset() {
 	*x = ListPinsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	mi := &file_limpet_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5691,7 +5834,7 @@ func (x *ListPinsResponse) String() string {
 func (*ListPinsResponse) ProtoMessage() {}
 
 func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	mi := &file_limpet_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5704,7 +5847,7 @@ func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsResponse.ProtoReflect.Descriptor instead.
 func (*ListPinsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ListPinsResponse) GetPins() []*PinInfo {
@@ -5768,7 +5911,7 @@ type PinInfo struct {
 
 func (x *PinInfo) Reset() {
 	*x = PinInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	mi := &file_limpet_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5780,7 +5923,7 @@ func (x *PinInfo) String() string {
 func (*PinInfo) ProtoMessage() {}
 
 func (x *PinInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	mi := &file_limpet_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5793,7 +5936,7 @@ func (x *PinInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinInfo.ProtoReflect.Descriptor instead.
 func (*PinInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *PinInfo) GetRunId() string {
@@ -5925,7 +6068,7 @@ type ReleaseRunPinRequest struct {
 
 func (x *ReleaseRunPinRequest) Reset() {
 	*x = ReleaseRunPinRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	mi := &file_limpet_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5937,7 +6080,7 @@ func (x *ReleaseRunPinRequest) String() string {
 func (*ReleaseRunPinRequest) ProtoMessage() {}
 
 func (x *ReleaseRunPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	mi := &file_limpet_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5950,7 +6093,7 @@ func (x *ReleaseRunPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRunPinRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRunPinRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ReleaseRunPinRequest) GetRunId() string {
@@ -5976,7 +6119,7 @@ type ReleaseRunPinResponse struct {
 
 func (x *ReleaseRunPinResponse) Reset() {
 	*x = ReleaseRunPinResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[69]
+	mi := &file_limpet_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5988,7 +6131,7 @@ func (x *ReleaseRunPinResponse) String() string {
 func (*ReleaseRunPinResponse) ProtoMessage() {}
 
 func (x *ReleaseRunPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[69]
+	mi := &file_limpet_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6001,7 +6144,7 @@ func (x *ReleaseRunPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRunPinResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseRunPinResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ReleaseRunPinResponse) GetRunId() string {
@@ -6023,7 +6166,7 @@ type MoveRunPinRequest struct {
 
 func (x *MoveRunPinRequest) Reset() {
 	*x = MoveRunPinRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[70]
+	mi := &file_limpet_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6035,7 +6178,7 @@ func (x *MoveRunPinRequest) String() string {
 func (*MoveRunPinRequest) ProtoMessage() {}
 
 func (x *MoveRunPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[70]
+	mi := &file_limpet_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6048,7 +6191,7 @@ func (x *MoveRunPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRunPinRequest.ProtoReflect.Descriptor instead.
 func (*MoveRunPinRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *MoveRunPinRequest) GetRunId() string {
@@ -6082,7 +6225,7 @@ type MoveRunPinResponse struct {
 
 func (x *MoveRunPinResponse) Reset() {
 	*x = MoveRunPinResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[71]
+	mi := &file_limpet_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6094,7 +6237,7 @@ func (x *MoveRunPinResponse) String() string {
 func (*MoveRunPinResponse) ProtoMessage() {}
 
 func (x *MoveRunPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[71]
+	mi := &file_limpet_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6107,7 +6250,7 @@ func (x *MoveRunPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRunPinResponse.ProtoReflect.Descriptor instead.
 func (*MoveRunPinResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *MoveRunPinResponse) GetRunId() string {
@@ -6144,7 +6287,7 @@ type ListStickyKeysRequest struct {
 
 func (x *ListStickyKeysRequest) Reset() {
 	*x = ListStickyKeysRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[72]
+	mi := &file_limpet_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6156,7 +6299,7 @@ func (x *ListStickyKeysRequest) String() string {
 func (*ListStickyKeysRequest) ProtoMessage() {}
 
 func (x *ListStickyKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[72]
+	mi := &file_limpet_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6169,7 +6312,7 @@ func (x *ListStickyKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStickyKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListStickyKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ListStickyKeysRequest) GetSpace() string {
@@ -6240,7 +6383,7 @@ type ListStickyKeysResponse struct {
 
 func (x *ListStickyKeysResponse) Reset() {
 	*x = ListStickyKeysResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[73]
+	mi := &file_limpet_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6252,7 +6395,7 @@ func (x *ListStickyKeysResponse) String() string {
 func (*ListStickyKeysResponse) ProtoMessage() {}
 
 func (x *ListStickyKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[73]
+	mi := &file_limpet_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6265,7 +6408,7 @@ func (x *ListStickyKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStickyKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListStickyKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListStickyKeysResponse) GetKeys() []*StickyKeyInfo {
@@ -6366,7 +6509,7 @@ type StickyKeyInfo struct {
 
 func (x *StickyKeyInfo) Reset() {
 	*x = StickyKeyInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[74]
+	mi := &file_limpet_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6378,7 +6521,7 @@ func (x *StickyKeyInfo) String() string {
 func (*StickyKeyInfo) ProtoMessage() {}
 
 func (x *StickyKeyInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[74]
+	mi := &file_limpet_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6391,7 +6534,7 @@ func (x *StickyKeyInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StickyKeyInfo.ProtoReflect.Descriptor instead.
 func (*StickyKeyInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *StickyKeyInfo) GetName() string {
@@ -6531,7 +6674,7 @@ type KeySpaceCount struct {
 
 func (x *KeySpaceCount) Reset() {
 	*x = KeySpaceCount{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[75]
+	mi := &file_limpet_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6543,7 +6686,7 @@ func (x *KeySpaceCount) String() string {
 func (*KeySpaceCount) ProtoMessage() {}
 
 func (x *KeySpaceCount) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[75]
+	mi := &file_limpet_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6556,7 +6699,7 @@ func (x *KeySpaceCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeySpaceCount.ProtoReflect.Descriptor instead.
 func (*KeySpaceCount) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *KeySpaceCount) GetSpace() string {
@@ -6600,7 +6743,7 @@ type WorkerKeySpace struct {
 
 func (x *WorkerKeySpace) Reset() {
 	*x = WorkerKeySpace{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[76]
+	mi := &file_limpet_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6612,7 +6755,7 @@ func (x *WorkerKeySpace) String() string {
 func (*WorkerKeySpace) ProtoMessage() {}
 
 func (x *WorkerKeySpace) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[76]
+	mi := &file_limpet_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6625,7 +6768,7 @@ func (x *WorkerKeySpace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkerKeySpace.ProtoReflect.Descriptor instead.
 func (*WorkerKeySpace) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *WorkerKeySpace) GetWorker() string {
@@ -6722,7 +6865,7 @@ type GetStickyKeyRequest struct {
 
 func (x *GetStickyKeyRequest) Reset() {
 	*x = GetStickyKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[77]
+	mi := &file_limpet_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6734,7 +6877,7 @@ func (x *GetStickyKeyRequest) String() string {
 func (*GetStickyKeyRequest) ProtoMessage() {}
 
 func (x *GetStickyKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[77]
+	mi := &file_limpet_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6747,7 +6890,7 @@ func (x *GetStickyKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStickyKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetStickyKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *GetStickyKeyRequest) GetName() string {
@@ -6774,7 +6917,7 @@ type GetStickyKeyResponse struct {
 
 func (x *GetStickyKeyResponse) Reset() {
 	*x = GetStickyKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[78]
+	mi := &file_limpet_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6786,7 +6929,7 @@ func (x *GetStickyKeyResponse) String() string {
 func (*GetStickyKeyResponse) ProtoMessage() {}
 
 func (x *GetStickyKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[78]
+	mi := &file_limpet_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6799,7 +6942,7 @@ func (x *GetStickyKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStickyKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetStickyKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *GetStickyKeyResponse) GetKey() *StickyKeyInfo {
@@ -6847,7 +6990,7 @@ type DescribeKeyRequest struct {
 
 func (x *DescribeKeyRequest) Reset() {
 	*x = DescribeKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	mi := &file_limpet_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6859,7 +7002,7 @@ func (x *DescribeKeyRequest) String() string {
 func (*DescribeKeyRequest) ProtoMessage() {}
 
 func (x *DescribeKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	mi := &file_limpet_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6872,7 +7015,7 @@ func (x *DescribeKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeKeyRequest.ProtoReflect.Descriptor instead.
 func (*DescribeKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DescribeKeyRequest) GetName() string {
@@ -6914,7 +7057,7 @@ type DescribeKeyResponse struct {
 
 func (x *DescribeKeyResponse) Reset() {
 	*x = DescribeKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	mi := &file_limpet_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6926,7 +7069,7 @@ func (x *DescribeKeyResponse) String() string {
 func (*DescribeKeyResponse) ProtoMessage() {}
 
 func (x *DescribeKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	mi := &file_limpet_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6939,7 +7082,7 @@ func (x *DescribeKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeKeyResponse.ProtoReflect.Descriptor instead.
 func (*DescribeKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DescribeKeyResponse) GetInUse() *GetStickyKeyResponse {
@@ -7049,7 +7192,7 @@ type KeyDeparture struct {
 
 func (x *KeyDeparture) Reset() {
 	*x = KeyDeparture{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7061,7 +7204,7 @@ func (x *KeyDeparture) String() string {
 func (*KeyDeparture) ProtoMessage() {}
 
 func (x *KeyDeparture) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7074,7 +7217,7 @@ func (x *KeyDeparture) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyDeparture.ProtoReflect.Descriptor instead.
 func (*KeyDeparture) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *KeyDeparture) GetReason() string {
@@ -7139,7 +7282,7 @@ type CallMethodRequest struct {
 
 func (x *CallMethodRequest) Reset() {
 	*x = CallMethodRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7151,7 +7294,7 @@ func (x *CallMethodRequest) String() string {
 func (*CallMethodRequest) ProtoMessage() {}
 
 func (x *CallMethodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7164,7 +7307,7 @@ func (x *CallMethodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallMethodRequest.ProtoReflect.Descriptor instead.
 func (*CallMethodRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *CallMethodRequest) GetName() string {
@@ -7197,7 +7340,7 @@ type CallMethodResponse struct {
 
 func (x *CallMethodResponse) Reset() {
 	*x = CallMethodResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7209,7 +7352,7 @@ func (x *CallMethodResponse) String() string {
 func (*CallMethodResponse) ProtoMessage() {}
 
 func (x *CallMethodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7222,7 +7365,7 @@ func (x *CallMethodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallMethodResponse.ProtoReflect.Descriptor instead.
 func (*CallMethodResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *CallMethodResponse) GetRunId() string {
@@ -7244,7 +7387,7 @@ type ReleaseStickyKeyRequest struct {
 
 func (x *ReleaseStickyKeyRequest) Reset() {
 	*x = ReleaseStickyKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7256,7 +7399,7 @@ func (x *ReleaseStickyKeyRequest) String() string {
 func (*ReleaseStickyKeyRequest) ProtoMessage() {}
 
 func (x *ReleaseStickyKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7269,7 +7412,7 @@ func (x *ReleaseStickyKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseStickyKeyRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseStickyKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ReleaseStickyKeyRequest) GetName() string {
@@ -7300,7 +7443,7 @@ type ReleaseStickyKeyResponse struct {
 
 func (x *ReleaseStickyKeyResponse) Reset() {
 	*x = ReleaseStickyKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7312,7 +7455,7 @@ func (x *ReleaseStickyKeyResponse) String() string {
 func (*ReleaseStickyKeyResponse) ProtoMessage() {}
 
 func (x *ReleaseStickyKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7325,7 +7468,7 @@ func (x *ReleaseStickyKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseStickyKeyResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseStickyKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ReleaseStickyKeyResponse) GetKey() *StickyKeyInfo {
@@ -7363,7 +7506,7 @@ type ImportStoredKeysRequest struct {
 
 func (x *ImportStoredKeysRequest) Reset() {
 	*x = ImportStoredKeysRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7375,7 +7518,7 @@ func (x *ImportStoredKeysRequest) String() string {
 func (*ImportStoredKeysRequest) ProtoMessage() {}
 
 func (x *ImportStoredKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7388,7 +7531,7 @@ func (x *ImportStoredKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportStoredKeysRequest.ProtoReflect.Descriptor instead.
 func (*ImportStoredKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ImportStoredKeysRequest) GetKeys() []*ImportedKey {
@@ -7420,7 +7563,7 @@ type ImportStoredKeysResponse struct {
 
 func (x *ImportStoredKeysResponse) Reset() {
 	*x = ImportStoredKeysResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7432,7 +7575,7 @@ func (x *ImportStoredKeysResponse) String() string {
 func (*ImportStoredKeysResponse) ProtoMessage() {}
 
 func (x *ImportStoredKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7445,7 +7588,7 @@ func (x *ImportStoredKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportStoredKeysResponse.ProtoReflect.Descriptor instead.
 func (*ImportStoredKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 type UploadListPartRequest struct {
@@ -7460,7 +7603,7 @@ type UploadListPartRequest struct {
 
 func (x *UploadListPartRequest) Reset() {
 	*x = UploadListPartRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7472,7 +7615,7 @@ func (x *UploadListPartRequest) String() string {
 func (*UploadListPartRequest) ProtoMessage() {}
 
 func (x *UploadListPartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7485,7 +7628,7 @@ func (x *UploadListPartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadListPartRequest.ProtoReflect.Descriptor instead.
 func (*UploadListPartRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *UploadListPartRequest) GetPart() *ListPart {
@@ -7510,7 +7653,7 @@ type UploadListPartResponse struct {
 
 func (x *UploadListPartResponse) Reset() {
 	*x = UploadListPartResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7522,7 +7665,7 @@ func (x *UploadListPartResponse) String() string {
 func (*UploadListPartResponse) ProtoMessage() {}
 
 func (x *UploadListPartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7535,7 +7678,7 @@ func (x *UploadListPartResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadListPartResponse.ProtoReflect.Descriptor instead.
 func (*UploadListPartResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 type DeleteStoredKeysRequest struct {
@@ -7552,7 +7695,7 @@ type DeleteStoredKeysRequest struct {
 
 func (x *DeleteStoredKeysRequest) Reset() {
 	*x = DeleteStoredKeysRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7564,7 +7707,7 @@ func (x *DeleteStoredKeysRequest) String() string {
 func (*DeleteStoredKeysRequest) ProtoMessage() {}
 
 func (x *DeleteStoredKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7577,7 +7720,7 @@ func (x *DeleteStoredKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeysRequest.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *DeleteStoredKeysRequest) GetSpace() string {
@@ -7611,7 +7754,7 @@ type DeleteStoredKeysResponse struct {
 
 func (x *DeleteStoredKeysResponse) Reset() {
 	*x = DeleteStoredKeysResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7623,7 +7766,7 @@ func (x *DeleteStoredKeysResponse) String() string {
 func (*DeleteStoredKeysResponse) ProtoMessage() {}
 
 func (x *DeleteStoredKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7636,7 +7779,7 @@ func (x *DeleteStoredKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeysResponse.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *DeleteStoredKeysResponse) GetDeleted() []string {
@@ -7660,7 +7803,7 @@ type ListFiltersRequest struct {
 
 func (x *ListFiltersRequest) Reset() {
 	*x = ListFiltersRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7672,7 +7815,7 @@ func (x *ListFiltersRequest) String() string {
 func (*ListFiltersRequest) ProtoMessage() {}
 
 func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7685,7 +7828,7 @@ func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersRequest.ProtoReflect.Descriptor instead.
 func (*ListFiltersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ListFiltersRequest) GetWorkflow() string {
@@ -7720,7 +7863,7 @@ type ListFiltersResponse struct {
 
 func (x *ListFiltersResponse) Reset() {
 	*x = ListFiltersResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7732,7 +7875,7 @@ func (x *ListFiltersResponse) String() string {
 func (*ListFiltersResponse) ProtoMessage() {}
 
 func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7745,7 +7888,7 @@ func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersResponse.ProtoReflect.Descriptor instead.
 func (*ListFiltersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ListFiltersResponse) GetFilters() []*FilterInfo {
@@ -7781,7 +7924,7 @@ type FilterInfo struct {
 
 func (x *FilterInfo) Reset() {
 	*x = FilterInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7793,7 +7936,7 @@ func (x *FilterInfo) String() string {
 func (*FilterInfo) ProtoMessage() {}
 
 func (x *FilterInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7806,7 +7949,7 @@ func (x *FilterInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilterInfo.ProtoReflect.Descriptor instead.
 func (*FilterInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *FilterInfo) GetId() string {
@@ -7864,7 +8007,7 @@ type CreateFilterRequest struct {
 
 func (x *CreateFilterRequest) Reset() {
 	*x = CreateFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7876,7 +8019,7 @@ func (x *CreateFilterRequest) String() string {
 func (*CreateFilterRequest) ProtoMessage() {}
 
 func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7889,7 +8032,7 @@ func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterRequest.ProtoReflect.Descriptor instead.
 func (*CreateFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *CreateFilterRequest) GetWorkflow() string {
@@ -7929,7 +8072,7 @@ type CreateFilterResponse struct {
 
 func (x *CreateFilterResponse) Reset() {
 	*x = CreateFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7941,7 +8084,7 @@ func (x *CreateFilterResponse) String() string {
 func (*CreateFilterResponse) ProtoMessage() {}
 
 func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7954,7 +8097,7 @@ func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterResponse.ProtoReflect.Descriptor instead.
 func (*CreateFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *CreateFilterResponse) GetFilter() *FilterInfo {
@@ -7974,7 +8117,7 @@ type DeleteFilterRequest struct {
 
 func (x *DeleteFilterRequest) Reset() {
 	*x = DeleteFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7986,7 +8129,7 @@ func (x *DeleteFilterRequest) String() string {
 func (*DeleteFilterRequest) ProtoMessage() {}
 
 func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7999,7 +8142,7 @@ func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterRequest.ProtoReflect.Descriptor instead.
 func (*DeleteFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *DeleteFilterRequest) GetFilter() string {
@@ -8019,7 +8162,7 @@ type DeleteFilterResponse struct {
 
 func (x *DeleteFilterResponse) Reset() {
 	*x = DeleteFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8031,7 +8174,7 @@ func (x *DeleteFilterResponse) String() string {
 func (*DeleteFilterResponse) ProtoMessage() {}
 
 func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8044,7 +8187,7 @@ func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterResponse.ProtoReflect.Descriptor instead.
 func (*DeleteFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *DeleteFilterResponse) GetFilter() *FilterInfo {
@@ -8064,7 +8207,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8076,7 +8219,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8089,7 +8232,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ListWebhooksRequest) GetLimit() int32 {
@@ -8110,7 +8253,7 @@ type ListWebhooksResponse struct {
 
 func (x *ListWebhooksResponse) Reset() {
 	*x = ListWebhooksResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8122,7 +8265,7 @@ func (x *ListWebhooksResponse) String() string {
 func (*ListWebhooksResponse) ProtoMessage() {}
 
 func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8135,7 +8278,7 @@ func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksResponse.ProtoReflect.Descriptor instead.
 func (*ListWebhooksResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ListWebhooksResponse) GetWebhooks() []*WebhookInfo {
@@ -8175,7 +8318,7 @@ type WebhookInfo struct {
 
 func (x *WebhookInfo) Reset() {
 	*x = WebhookInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8187,7 +8330,7 @@ func (x *WebhookInfo) String() string {
 func (*WebhookInfo) ProtoMessage() {}
 
 func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8200,7 +8343,7 @@ func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookInfo.ProtoReflect.Descriptor instead.
 func (*WebhookInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *WebhookInfo) GetName() string {
@@ -8283,7 +8426,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8295,7 +8438,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8308,7 +8451,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -8404,7 +8547,7 @@ type CreateWebhookResponse struct {
 
 func (x *CreateWebhookResponse) Reset() {
 	*x = CreateWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8416,7 +8559,7 @@ func (x *CreateWebhookResponse) String() string {
 func (*CreateWebhookResponse) ProtoMessage() {}
 
 func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8429,7 +8572,7 @@ func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookResponse.ProtoReflect.Descriptor instead.
 func (*CreateWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *CreateWebhookResponse) GetWebhook() *WebhookInfo {
@@ -8448,7 +8591,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8460,7 +8603,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8473,7 +8616,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -8493,7 +8636,7 @@ type DeleteWebhookResponse struct {
 
 func (x *DeleteWebhookResponse) Reset() {
 	*x = DeleteWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8505,7 +8648,7 @@ func (x *DeleteWebhookResponse) String() string {
 func (*DeleteWebhookResponse) ProtoMessage() {}
 
 func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8518,7 +8661,7 @@ func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookResponse.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *DeleteWebhookResponse) GetWebhook() *WebhookInfo {
@@ -8542,7 +8685,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8554,7 +8697,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8567,7 +8710,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ListSchedulesRequest) GetKind() string {
@@ -8602,7 +8745,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8614,7 +8757,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8627,7 +8770,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*ScheduleInfo {
@@ -8675,7 +8818,7 @@ type ScheduleInfo struct {
 
 func (x *ScheduleInfo) Reset() {
 	*x = ScheduleInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8687,7 +8830,7 @@ func (x *ScheduleInfo) String() string {
 func (*ScheduleInfo) ProtoMessage() {}
 
 func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8700,7 +8843,7 @@ func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleInfo.ProtoReflect.Descriptor instead.
 func (*ScheduleInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ScheduleInfo) GetId() string {
@@ -8805,7 +8948,7 @@ type CreateScheduleRequest struct {
 
 func (x *CreateScheduleRequest) Reset() {
 	*x = CreateScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8817,7 +8960,7 @@ func (x *CreateScheduleRequest) String() string {
 func (*CreateScheduleRequest) ProtoMessage() {}
 
 func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8830,7 +8973,7 @@ func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleRequest.ProtoReflect.Descriptor instead.
 func (*CreateScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *CreateScheduleRequest) GetWorkflow() string {
@@ -8891,7 +9034,7 @@ type CreateScheduleResponse struct {
 
 func (x *CreateScheduleResponse) Reset() {
 	*x = CreateScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8903,7 +9046,7 @@ func (x *CreateScheduleResponse) String() string {
 func (*CreateScheduleResponse) ProtoMessage() {}
 
 func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8916,7 +9059,7 @@ func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleResponse.ProtoReflect.Descriptor instead.
 func (*CreateScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *CreateScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -8938,7 +9081,7 @@ type SetScheduleRequest struct {
 
 func (x *SetScheduleRequest) Reset() {
 	*x = SetScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8950,7 +9093,7 @@ func (x *SetScheduleRequest) String() string {
 func (*SetScheduleRequest) ProtoMessage() {}
 
 func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8963,7 +9106,7 @@ func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleRequest.ProtoReflect.Descriptor instead.
 func (*SetScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *SetScheduleRequest) GetSchedule() string {
@@ -8996,7 +9139,7 @@ type SetScheduleResponse struct {
 
 func (x *SetScheduleResponse) Reset() {
 	*x = SetScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9008,7 +9151,7 @@ func (x *SetScheduleResponse) String() string {
 func (*SetScheduleResponse) ProtoMessage() {}
 
 func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9021,7 +9164,7 @@ func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleResponse.ProtoReflect.Descriptor instead.
 func (*SetScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *SetScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -9041,7 +9184,7 @@ type DeleteScheduleRequest struct {
 
 func (x *DeleteScheduleRequest) Reset() {
 	*x = DeleteScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9053,7 +9196,7 @@ func (x *DeleteScheduleRequest) String() string {
 func (*DeleteScheduleRequest) ProtoMessage() {}
 
 func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9066,7 +9209,7 @@ func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *DeleteScheduleRequest) GetSchedule() string {
@@ -9086,7 +9229,7 @@ type DeleteScheduleResponse struct {
 
 func (x *DeleteScheduleResponse) Reset() {
 	*x = DeleteScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9098,7 +9241,7 @@ func (x *DeleteScheduleResponse) String() string {
 func (*DeleteScheduleResponse) ProtoMessage() {}
 
 func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9111,7 +9254,7 @@ func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *DeleteScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -9133,7 +9276,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9145,7 +9288,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9158,7 +9301,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *ListTopicsRequest) GetSearch() string {
@@ -9186,7 +9329,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9198,7 +9341,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9211,7 +9354,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*TopicInfo {
@@ -9246,7 +9389,7 @@ type TopicInfo struct {
 
 func (x *TopicInfo) Reset() {
 	*x = TopicInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9258,7 +9401,7 @@ func (x *TopicInfo) String() string {
 func (*TopicInfo) ProtoMessage() {}
 
 func (x *TopicInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9271,7 +9414,7 @@ func (x *TopicInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicInfo.ProtoReflect.Descriptor instead.
 func (*TopicInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *TopicInfo) GetNamespace() string {
@@ -9326,7 +9469,7 @@ type DeleteTopicRequest struct {
 
 func (x *DeleteTopicRequest) Reset() {
 	*x = DeleteTopicRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9338,7 +9481,7 @@ func (x *DeleteTopicRequest) String() string {
 func (*DeleteTopicRequest) ProtoMessage() {}
 
 func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9351,7 +9494,7 @@ func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTopicRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *DeleteTopicRequest) GetNamespace() string {
@@ -9378,7 +9521,7 @@ type DeleteTopicResponse struct {
 
 func (x *DeleteTopicResponse) Reset() {
 	*x = DeleteTopicResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9390,7 +9533,7 @@ func (x *DeleteTopicResponse) String() string {
 func (*DeleteTopicResponse) ProtoMessage() {}
 
 func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9403,7 +9546,7 @@ func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTopicResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *DeleteTopicResponse) GetTopic() *TopicInfo {
@@ -9425,7 +9568,7 @@ type ListRateLimitsRequest struct {
 
 func (x *ListRateLimitsRequest) Reset() {
 	*x = ListRateLimitsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9437,7 +9580,7 @@ func (x *ListRateLimitsRequest) String() string {
 func (*ListRateLimitsRequest) ProtoMessage() {}
 
 func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9450,7 +9593,7 @@ func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsRequest.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *ListRateLimitsRequest) GetSearch() string {
@@ -9478,7 +9621,7 @@ type ListRateLimitsResponse struct {
 
 func (x *ListRateLimitsResponse) Reset() {
 	*x = ListRateLimitsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9490,7 +9633,7 @@ func (x *ListRateLimitsResponse) String() string {
 func (*ListRateLimitsResponse) ProtoMessage() {}
 
 func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9503,7 +9646,7 @@ func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsResponse.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ListRateLimitsResponse) GetRateLimits() []*RateLimitInfo {
@@ -9542,7 +9685,7 @@ type RateLimitInfo struct {
 
 func (x *RateLimitInfo) Reset() {
 	*x = RateLimitInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9554,7 +9697,7 @@ func (x *RateLimitInfo) String() string {
 func (*RateLimitInfo) ProtoMessage() {}
 
 func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9567,7 +9710,7 @@ func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimitInfo.ProtoReflect.Descriptor instead.
 func (*RateLimitInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *RateLimitInfo) GetKey() string {
@@ -9638,7 +9781,7 @@ type PutRateLimitRequest struct {
 
 func (x *PutRateLimitRequest) Reset() {
 	*x = PutRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9650,7 +9793,7 @@ func (x *PutRateLimitRequest) String() string {
 func (*PutRateLimitRequest) ProtoMessage() {}
 
 func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9663,7 +9806,7 @@ func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PutRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *PutRateLimitRequest) GetKey() string {
@@ -9696,7 +9839,7 @@ type PutRateLimitResponse struct {
 
 func (x *PutRateLimitResponse) Reset() {
 	*x = PutRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9708,7 +9851,7 @@ func (x *PutRateLimitResponse) String() string {
 func (*PutRateLimitResponse) ProtoMessage() {}
 
 func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9721,7 +9864,7 @@ func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PutRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *PutRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -9740,7 +9883,7 @@ type DeleteRateLimitRequest struct {
 
 func (x *DeleteRateLimitRequest) Reset() {
 	*x = DeleteRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9752,7 +9895,7 @@ func (x *DeleteRateLimitRequest) String() string {
 func (*DeleteRateLimitRequest) ProtoMessage() {}
 
 func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9765,7 +9908,7 @@ func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *DeleteRateLimitRequest) GetKey() string {
@@ -9785,7 +9928,7 @@ type DeleteRateLimitResponse struct {
 
 func (x *DeleteRateLimitResponse) Reset() {
 	*x = DeleteRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9797,7 +9940,7 @@ func (x *DeleteRateLimitResponse) String() string {
 func (*DeleteRateLimitResponse) ProtoMessage() {}
 
 func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9810,7 +9953,7 @@ func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *DeleteRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -9831,7 +9974,7 @@ type PauseRateLimitRequest struct {
 
 func (x *PauseRateLimitRequest) Reset() {
 	*x = PauseRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9843,7 +9986,7 @@ func (x *PauseRateLimitRequest) String() string {
 func (*PauseRateLimitRequest) ProtoMessage() {}
 
 func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9856,7 +9999,7 @@ func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *PauseRateLimitRequest) GetKey() string {
@@ -9882,7 +10025,7 @@ type PauseRateLimitResponse struct {
 
 func (x *PauseRateLimitResponse) Reset() {
 	*x = PauseRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9894,7 +10037,7 @@ func (x *PauseRateLimitResponse) String() string {
 func (*PauseRateLimitResponse) ProtoMessage() {}
 
 func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9907,7 +10050,7 @@ func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *PauseRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -9927,7 +10070,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9939,7 +10082,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9952,7 +10095,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *ListAuditRequest) GetLimit() int32 {
@@ -9971,7 +10114,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[130]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9983,7 +10126,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[130]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9996,7 +10139,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *ListAuditResponse) GetActs() []*AuditInfo {
@@ -10027,7 +10170,7 @@ type AuditInfo struct {
 
 func (x *AuditInfo) Reset() {
 	*x = AuditInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[131]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10039,7 +10182,7 @@ func (x *AuditInfo) String() string {
 func (*AuditInfo) ProtoMessage() {}
 
 func (x *AuditInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[131]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10052,7 +10195,7 @@ func (x *AuditInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditInfo.ProtoReflect.Descriptor instead.
 func (*AuditInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *AuditInfo) GetSeq() uint64 {
@@ -10128,7 +10271,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[132]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10140,7 +10283,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[132]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10153,7 +10296,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -10202,7 +10345,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[133]
+	mi := &file_limpet_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10214,7 +10357,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[133]
+	mi := &file_limpet_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10227,7 +10370,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -10261,7 +10404,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[134]
+	mi := &file_limpet_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10273,7 +10416,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[134]
+	mi := &file_limpet_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10286,7 +10429,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *RevokeTokenRequest) GetToken() string {
@@ -10338,7 +10481,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[135]
+	mi := &file_limpet_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10350,7 +10493,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[135]
+	mi := &file_limpet_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10363,7 +10506,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *RevokeTokenResponse) GetId() string {
@@ -10397,7 +10540,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[136]
+	mi := &file_limpet_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10409,7 +10552,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[136]
+	mi := &file_limpet_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10422,7 +10565,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *ListTokensRequest) GetTenant() string {
@@ -10441,7 +10584,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[137]
+	mi := &file_limpet_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10453,7 +10596,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[137]
+	mi := &file_limpet_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10466,7 +10609,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenInfo {
@@ -10498,7 +10641,7 @@ type TokenInfo struct {
 
 func (x *TokenInfo) Reset() {
 	*x = TokenInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[138]
+	mi := &file_limpet_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10510,7 +10653,7 @@ func (x *TokenInfo) String() string {
 func (*TokenInfo) ProtoMessage() {}
 
 func (x *TokenInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[138]
+	mi := &file_limpet_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10523,7 +10666,7 @@ func (x *TokenInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenInfo.ProtoReflect.Descriptor instead.
 func (*TokenInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *TokenInfo) GetId() string {
@@ -10604,7 +10747,7 @@ type GetCallerRequest struct {
 
 func (x *GetCallerRequest) Reset() {
 	*x = GetCallerRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[139]
+	mi := &file_limpet_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10616,7 +10759,7 @@ func (x *GetCallerRequest) String() string {
 func (*GetCallerRequest) ProtoMessage() {}
 
 func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[139]
+	mi := &file_limpet_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10629,7 +10772,7 @@ func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerRequest.ProtoReflect.Descriptor instead.
 func (*GetCallerRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 type GetCallerResponse struct {
@@ -10644,7 +10787,7 @@ type GetCallerResponse struct {
 
 func (x *GetCallerResponse) Reset() {
 	*x = GetCallerResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[140]
+	mi := &file_limpet_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10656,7 +10799,7 @@ func (x *GetCallerResponse) String() string {
 func (*GetCallerResponse) ProtoMessage() {}
 
 func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[140]
+	mi := &file_limpet_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10669,7 +10812,7 @@ func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerResponse.ProtoReflect.Descriptor instead.
 func (*GetCallerResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *GetCallerResponse) GetToken() *TokenInfo {
@@ -10701,7 +10844,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[141]
+	mi := &file_limpet_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10713,7 +10856,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[141]
+	mi := &file_limpet_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10726,7 +10869,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 type ListTenantsResponse struct {
@@ -10739,7 +10882,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[142]
+	mi := &file_limpet_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10751,7 +10894,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[142]
+	mi := &file_limpet_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10764,7 +10907,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *ListTenantsResponse) GetTenants() []*TenantInfo {
@@ -10805,7 +10948,7 @@ type TenantInfo struct {
 
 func (x *TenantInfo) Reset() {
 	*x = TenantInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[143]
+	mi := &file_limpet_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10817,7 +10960,7 @@ func (x *TenantInfo) String() string {
 func (*TenantInfo) ProtoMessage() {}
 
 func (x *TenantInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[143]
+	mi := &file_limpet_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10830,7 +10973,7 @@ func (x *TenantInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantInfo.ProtoReflect.Descriptor instead.
 func (*TenantInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *TenantInfo) GetId() string {
@@ -10941,7 +11084,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[144]
+	mi := &file_limpet_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10953,7 +11096,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[144]
+	mi := &file_limpet_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10966,7 +11109,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -10992,7 +11135,7 @@ type CreateTenantResponse struct {
 
 func (x *CreateTenantResponse) Reset() {
 	*x = CreateTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[145]
+	mi := &file_limpet_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11004,7 +11147,7 @@ func (x *CreateTenantResponse) String() string {
 func (*CreateTenantResponse) ProtoMessage() {}
 
 func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[145]
+	mi := &file_limpet_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11017,7 +11160,7 @@ func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantResponse.ProtoReflect.Descriptor instead.
 func (*CreateTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *CreateTenantResponse) GetTenant() *TenantInfo {
@@ -11041,7 +11184,7 @@ type SetTenantRequest struct {
 
 func (x *SetTenantRequest) Reset() {
 	*x = SetTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[146]
+	mi := &file_limpet_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11053,7 +11196,7 @@ func (x *SetTenantRequest) String() string {
 func (*SetTenantRequest) ProtoMessage() {}
 
 func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[146]
+	mi := &file_limpet_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11066,7 +11209,7 @@ func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantRequest.ProtoReflect.Descriptor instead.
 func (*SetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *SetTenantRequest) GetTenant() string {
@@ -11099,7 +11242,7 @@ type SetTenantResponse struct {
 
 func (x *SetTenantResponse) Reset() {
 	*x = SetTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[147]
+	mi := &file_limpet_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11111,7 +11254,7 @@ func (x *SetTenantResponse) String() string {
 func (*SetTenantResponse) ProtoMessage() {}
 
 func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[147]
+	mi := &file_limpet_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11124,7 +11267,7 @@ func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantResponse.ProtoReflect.Descriptor instead.
 func (*SetTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *SetTenantResponse) GetTenant() *TenantInfo {
@@ -11146,7 +11289,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[148]
+	mi := &file_limpet_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11158,7 +11301,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[148]
+	mi := &file_limpet_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11171,7 +11314,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *DeleteTenantRequest) GetTenant() string {
@@ -11198,7 +11341,7 @@ type DeleteTenantResponse struct {
 
 func (x *DeleteTenantResponse) Reset() {
 	*x = DeleteTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[149]
+	mi := &file_limpet_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11210,7 +11353,7 @@ func (x *DeleteTenantResponse) String() string {
 func (*DeleteTenantResponse) ProtoMessage() {}
 
 func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[149]
+	mi := &file_limpet_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11223,7 +11366,7 @@ func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *DeleteTenantResponse) GetTenant() *TenantInfo {
@@ -11241,7 +11384,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[150]
+	mi := &file_limpet_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11253,7 +11396,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[150]
+	mi := &file_limpet_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11266,7 +11409,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 type SaveSnapshotResponse struct {
@@ -11280,7 +11423,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[151]
+	mi := &file_limpet_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11292,7 +11435,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[151]
+	mi := &file_limpet_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11305,7 +11448,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *SaveSnapshotResponse) GetPiece() []byte {
@@ -11337,7 +11480,7 @@ type SnapshotInfo struct {
 
 func (x *SnapshotInfo) Reset() {
 	*x = SnapshotInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[152]
+	mi := &file_limpet_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11349,7 +11492,7 @@ func (x *SnapshotInfo) String() string {
 func (*SnapshotInfo) ProtoMessage() {}
 
 func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[152]
+	mi := &file_limpet_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11362,7 +11505,7 @@ func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotInfo.ProtoReflect.Descriptor instead.
 func (*SnapshotInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *SnapshotInfo) GetLevel() int32 {
@@ -11416,7 +11559,7 @@ type UploadSnapshotRequest struct {
 
 func (x *UploadSnapshotRequest) Reset() {
 	*x = UploadSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[153]
+	mi := &file_limpet_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11428,7 +11571,7 @@ func (x *UploadSnapshotRequest) String() string {
 func (*UploadSnapshotRequest) ProtoMessage() {}
 
 func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[153]
+	mi := &file_limpet_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11441,7 +11584,7 @@ func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *UploadSnapshotRequest) GetPiece() []byte {
@@ -11460,7 +11603,7 @@ type UploadSnapshotResponse struct {
 
 func (x *UploadSnapshotResponse) Reset() {
 	*x = UploadSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[154]
+	mi := &file_limpet_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11472,7 +11615,7 @@ func (x *UploadSnapshotResponse) String() string {
 func (*UploadSnapshotResponse) ProtoMessage() {}
 
 func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[154]
+	mi := &file_limpet_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11485,7 +11628,7 @@ func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *UploadSnapshotResponse) GetInfo() *SnapshotInfo {
@@ -11509,7 +11652,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[155]
+	mi := &file_limpet_v1_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11521,7 +11664,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[155]
+	mi := &file_limpet_v1_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11534,7 +11677,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *RestoreSnapshotRequest) GetSha256() []byte {
@@ -11573,7 +11716,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[156]
+	mi := &file_limpet_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11585,7 +11728,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[156]
+	mi := &file_limpet_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11598,7 +11741,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{156}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *RestoreSnapshotResponse) GetLiveRuns() int64 {
@@ -12098,7 +12241,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x06cursor\x18\x04 \x01(\tR\x06cursor\"R\n" +
 	"\x11ListStepsResponse\x12)\n" +
 	"\x05steps\x18\x01 \x03(\v2\x13.limpet.v1.StepInfoR\x05steps\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next\"\x88\x04\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"\xa5\x04\n" +
 	"\bStepInfo\x12\x19\n" +
 	"\btask_run\x18\x01 \x01(\tR\ataskRun\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\tR\x04task\x12\x16\n" +
@@ -12120,7 +12263,17 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\tchild_run\x18\x10 \x01(\tR\bchildRun\x12\x18\n" +
 	"\aattempt\x18\x11 \x01(\x05R\aattempt\x125\n" +
 	"\x17is_from_earlier_attempt\x18\x12 \x01(\bR\x14isFromEarlierAttempt\x12\x17\n" +
-	"\astep_id\x18\x13 \x01(\tR\x06stepId\"7\n" +
+	"\astep_id\x18\x13 \x01(\tR\x06stepId\x12\x1b\n" +
+	"\tis_unused\x18\x14 \x01(\bR\bisUnused\"\x8d\x01\n" +
+	"\x11ForgetStepRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x05R\x05count\x12\x10\n" +
+	"\x03run\x18\x03 \x01(\tR\x03run\x12\x14\n" +
+	"\x05space\x18\x04 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\x05 \x01(\tR\x03key\x12\x14\n" +
+	"\x05timer\x18\x06 \x01(\tR\x05timer\"&\n" +
+	"\x12ForgetStepResponse\x12\x10\n" +
+	"\x03run\x18\x01 \x01(\tR\x03run\"7\n" +
 	"\x11RestoreRunRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\tR\x04task\"1\n" +
@@ -12583,7 +12736,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\aworkers\x18\x03 \x01(\x03R\aworkers\x12\x10\n" +
 	"\x03seq\x18\x04 \x01(\x04R\x03seq\x12\x1f\n" +
 	"\vstored_keys\x18\x05 \x01(\x03R\n" +
-	"storedKeys2\x82/\n" +
+	"storedKeys2\xcd/\n" +
 	"\x05Admin\x12[\n" +
 	"\x10GetClusterStatus\x12\".limpet.v1.GetClusterStatusRequest\x1a#.limpet.v1.GetClusterStatusResponse\x12I\n" +
 	"\n" +
@@ -12616,6 +12769,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\tReplayRun\x12\x1b.limpet.v1.ReplayRunRequest\x1a\x1c.limpet.v1.ReplayRunResponse\x12F\n" +
 	"\tRetryRuns\x12\x1b.limpet.v1.RetryRunsRequest\x1a\x1c.limpet.v1.RetryRunsResponse\x12F\n" +
 	"\tListSteps\x12\x1b.limpet.v1.ListStepsRequest\x1a\x1c.limpet.v1.ListStepsResponse\x12I\n" +
+	"\n" +
+	"ForgetStep\x12\x1c.limpet.v1.ForgetStepRequest\x1a\x1d.limpet.v1.ForgetStepResponse\x12I\n" +
 	"\n" +
 	"RestoreRun\x12\x1c.limpet.v1.RestoreRunRequest\x1a\x1d.limpet.v1.RestoreRunResponse\x12I\n" +
 	"\n" +
@@ -12683,7 +12838,7 @@ func file_limpet_v1_admin_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_admin_proto_rawDescData
 }
 
-var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 157)
+var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 159)
 var file_limpet_v1_admin_proto_goTypes = []any{
 	(*GetClusterStatusRequest)(nil),    // 0: limpet.v1.GetClusterStatusRequest
 	(*GetClusterStatusResponse)(nil),   // 1: limpet.v1.GetClusterStatusResponse
@@ -12746,154 +12901,156 @@ var file_limpet_v1_admin_proto_goTypes = []any{
 	(*ListStepsRequest)(nil),           // 58: limpet.v1.ListStepsRequest
 	(*ListStepsResponse)(nil),          // 59: limpet.v1.ListStepsResponse
 	(*StepInfo)(nil),                   // 60: limpet.v1.StepInfo
-	(*RestoreRunRequest)(nil),          // 61: limpet.v1.RestoreRunRequest
-	(*RestoreRunResponse)(nil),         // 62: limpet.v1.RestoreRunResponse
-	(*ReleaseKeyRequest)(nil),          // 63: limpet.v1.ReleaseKeyRequest
-	(*ReleaseKeyResponse)(nil),         // 64: limpet.v1.ReleaseKeyResponse
-	(*ListPinsRequest)(nil),            // 65: limpet.v1.ListPinsRequest
-	(*ListPinsResponse)(nil),           // 66: limpet.v1.ListPinsResponse
-	(*PinInfo)(nil),                    // 67: limpet.v1.PinInfo
-	(*ReleaseRunPinRequest)(nil),       // 68: limpet.v1.ReleaseRunPinRequest
-	(*ReleaseRunPinResponse)(nil),      // 69: limpet.v1.ReleaseRunPinResponse
-	(*MoveRunPinRequest)(nil),          // 70: limpet.v1.MoveRunPinRequest
-	(*MoveRunPinResponse)(nil),         // 71: limpet.v1.MoveRunPinResponse
-	(*ListStickyKeysRequest)(nil),      // 72: limpet.v1.ListStickyKeysRequest
-	(*ListStickyKeysResponse)(nil),     // 73: limpet.v1.ListStickyKeysResponse
-	(*StickyKeyInfo)(nil),              // 74: limpet.v1.StickyKeyInfo
-	(*KeySpaceCount)(nil),              // 75: limpet.v1.KeySpaceCount
-	(*WorkerKeySpace)(nil),             // 76: limpet.v1.WorkerKeySpace
-	(*GetStickyKeyRequest)(nil),        // 77: limpet.v1.GetStickyKeyRequest
-	(*GetStickyKeyResponse)(nil),       // 78: limpet.v1.GetStickyKeyResponse
-	(*DescribeKeyRequest)(nil),         // 79: limpet.v1.DescribeKeyRequest
-	(*DescribeKeyResponse)(nil),        // 80: limpet.v1.DescribeKeyResponse
-	(*KeyDeparture)(nil),               // 81: limpet.v1.KeyDeparture
-	(*CallMethodRequest)(nil),          // 82: limpet.v1.CallMethodRequest
-	(*CallMethodResponse)(nil),         // 83: limpet.v1.CallMethodResponse
-	(*ReleaseStickyKeyRequest)(nil),    // 84: limpet.v1.ReleaseStickyKeyRequest
-	(*ReleaseStickyKeyResponse)(nil),   // 85: limpet.v1.ReleaseStickyKeyResponse
-	(*ImportStoredKeysRequest)(nil),    // 86: limpet.v1.ImportStoredKeysRequest
-	(*ImportStoredKeysResponse)(nil),   // 87: limpet.v1.ImportStoredKeysResponse
-	(*UploadListPartRequest)(nil),      // 88: limpet.v1.UploadListPartRequest
-	(*UploadListPartResponse)(nil),     // 89: limpet.v1.UploadListPartResponse
-	(*DeleteStoredKeysRequest)(nil),    // 90: limpet.v1.DeleteStoredKeysRequest
-	(*DeleteStoredKeysResponse)(nil),   // 91: limpet.v1.DeleteStoredKeysResponse
-	(*ListFiltersRequest)(nil),         // 92: limpet.v1.ListFiltersRequest
-	(*ListFiltersResponse)(nil),        // 93: limpet.v1.ListFiltersResponse
-	(*FilterInfo)(nil),                 // 94: limpet.v1.FilterInfo
-	(*CreateFilterRequest)(nil),        // 95: limpet.v1.CreateFilterRequest
-	(*CreateFilterResponse)(nil),       // 96: limpet.v1.CreateFilterResponse
-	(*DeleteFilterRequest)(nil),        // 97: limpet.v1.DeleteFilterRequest
-	(*DeleteFilterResponse)(nil),       // 98: limpet.v1.DeleteFilterResponse
-	(*ListWebhooksRequest)(nil),        // 99: limpet.v1.ListWebhooksRequest
-	(*ListWebhooksResponse)(nil),       // 100: limpet.v1.ListWebhooksResponse
-	(*WebhookInfo)(nil),                // 101: limpet.v1.WebhookInfo
-	(*CreateWebhookRequest)(nil),       // 102: limpet.v1.CreateWebhookRequest
-	(*CreateWebhookResponse)(nil),      // 103: limpet.v1.CreateWebhookResponse
-	(*DeleteWebhookRequest)(nil),       // 104: limpet.v1.DeleteWebhookRequest
-	(*DeleteWebhookResponse)(nil),      // 105: limpet.v1.DeleteWebhookResponse
-	(*ListSchedulesRequest)(nil),       // 106: limpet.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 107: limpet.v1.ListSchedulesResponse
-	(*ScheduleInfo)(nil),               // 108: limpet.v1.ScheduleInfo
-	(*CreateScheduleRequest)(nil),      // 109: limpet.v1.CreateScheduleRequest
-	(*CreateScheduleResponse)(nil),     // 110: limpet.v1.CreateScheduleResponse
-	(*SetScheduleRequest)(nil),         // 111: limpet.v1.SetScheduleRequest
-	(*SetScheduleResponse)(nil),        // 112: limpet.v1.SetScheduleResponse
-	(*DeleteScheduleRequest)(nil),      // 113: limpet.v1.DeleteScheduleRequest
-	(*DeleteScheduleResponse)(nil),     // 114: limpet.v1.DeleteScheduleResponse
-	(*ListTopicsRequest)(nil),          // 115: limpet.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),         // 116: limpet.v1.ListTopicsResponse
-	(*TopicInfo)(nil),                  // 117: limpet.v1.TopicInfo
-	(*DeleteTopicRequest)(nil),         // 118: limpet.v1.DeleteTopicRequest
-	(*DeleteTopicResponse)(nil),        // 119: limpet.v1.DeleteTopicResponse
-	(*ListRateLimitsRequest)(nil),      // 120: limpet.v1.ListRateLimitsRequest
-	(*ListRateLimitsResponse)(nil),     // 121: limpet.v1.ListRateLimitsResponse
-	(*RateLimitInfo)(nil),              // 122: limpet.v1.RateLimitInfo
-	(*PutRateLimitRequest)(nil),        // 123: limpet.v1.PutRateLimitRequest
-	(*PutRateLimitResponse)(nil),       // 124: limpet.v1.PutRateLimitResponse
-	(*DeleteRateLimitRequest)(nil),     // 125: limpet.v1.DeleteRateLimitRequest
-	(*DeleteRateLimitResponse)(nil),    // 126: limpet.v1.DeleteRateLimitResponse
-	(*PauseRateLimitRequest)(nil),      // 127: limpet.v1.PauseRateLimitRequest
-	(*PauseRateLimitResponse)(nil),     // 128: limpet.v1.PauseRateLimitResponse
-	(*ListAuditRequest)(nil),           // 129: limpet.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 130: limpet.v1.ListAuditResponse
-	(*AuditInfo)(nil),                  // 131: limpet.v1.AuditInfo
-	(*CreateTokenRequest)(nil),         // 132: limpet.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),        // 133: limpet.v1.CreateTokenResponse
-	(*RevokeTokenRequest)(nil),         // 134: limpet.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),        // 135: limpet.v1.RevokeTokenResponse
-	(*ListTokensRequest)(nil),          // 136: limpet.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),         // 137: limpet.v1.ListTokensResponse
-	(*TokenInfo)(nil),                  // 138: limpet.v1.TokenInfo
-	(*GetCallerRequest)(nil),           // 139: limpet.v1.GetCallerRequest
-	(*GetCallerResponse)(nil),          // 140: limpet.v1.GetCallerResponse
-	(*ListTenantsRequest)(nil),         // 141: limpet.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),        // 142: limpet.v1.ListTenantsResponse
-	(*TenantInfo)(nil),                 // 143: limpet.v1.TenantInfo
-	(*CreateTenantRequest)(nil),        // 144: limpet.v1.CreateTenantRequest
-	(*CreateTenantResponse)(nil),       // 145: limpet.v1.CreateTenantResponse
-	(*SetTenantRequest)(nil),           // 146: limpet.v1.SetTenantRequest
-	(*SetTenantResponse)(nil),          // 147: limpet.v1.SetTenantResponse
-	(*DeleteTenantRequest)(nil),        // 148: limpet.v1.DeleteTenantRequest
-	(*DeleteTenantResponse)(nil),       // 149: limpet.v1.DeleteTenantResponse
-	(*SaveSnapshotRequest)(nil),        // 150: limpet.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 151: limpet.v1.SaveSnapshotResponse
-	(*SnapshotInfo)(nil),               // 152: limpet.v1.SnapshotInfo
-	(*UploadSnapshotRequest)(nil),      // 153: limpet.v1.UploadSnapshotRequest
-	(*UploadSnapshotResponse)(nil),     // 154: limpet.v1.UploadSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 155: limpet.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 156: limpet.v1.RestoreSnapshotResponse
-	(*KeyLimitUse)(nil),                // 157: limpet.v1.KeyLimitUse
-	(*DrainInfo)(nil),                  // 158: limpet.v1.DrainInfo
-	(WorkerMode)(0),                    // 159: limpet.v1.WorkerMode
-	(DrainKeys)(0),                     // 160: limpet.v1.DrainKeys
-	(*RefusalCount)(nil),               // 161: limpet.v1.RefusalCount
-	(*RunPoint)(nil),                   // 162: limpet.v1.RunPoint
-	(*CallTimes)(nil),                  // 163: limpet.v1.CallTimes
-	(*StoredKeyInfo)(nil),              // 164: limpet.v1.StoredKeyInfo
-	(*KeyEventInfo)(nil),               // 165: limpet.v1.KeyEventInfo
-	(*ImportedKey)(nil),                // 166: limpet.v1.ImportedKey
-	(*ListPart)(nil),                   // 167: limpet.v1.ListPart
-	(*TenantLimits)(nil),               // 168: limpet.v1.TenantLimits
-	(*ListSettingsRequest)(nil),        // 169: limpet.v1.ListSettingsRequest
-	(*ChangeSettingsRequest)(nil),      // 170: limpet.v1.ChangeSettingsRequest
-	(*GetOverviewRequest)(nil),         // 171: limpet.v1.GetOverviewRequest
-	(*ListEventsRequest)(nil),          // 172: limpet.v1.ListEventsRequest
-	(*ListLogsRequest)(nil),            // 173: limpet.v1.ListLogsRequest
-	(*ListClassesRequest)(nil),         // 174: limpet.v1.ListClassesRequest
-	(*GetClassRequest)(nil),            // 175: limpet.v1.GetClassRequest
-	(*ReadListRequest)(nil),            // 176: limpet.v1.ReadListRequest
-	(*ExplainRequest)(nil),             // 177: limpet.v1.ExplainRequest
-	(*ListWaitingRequest)(nil),         // 178: limpet.v1.ListWaitingRequest
-	(*PlanDrainRequest)(nil),           // 179: limpet.v1.PlanDrainRequest
-	(*PlanRunRequest)(nil),             // 180: limpet.v1.PlanRunRequest
-	(*ListSettingsResponse)(nil),       // 181: limpet.v1.ListSettingsResponse
-	(*ChangeSettingsResponse)(nil),     // 182: limpet.v1.ChangeSettingsResponse
-	(*GetOverviewResponse)(nil),        // 183: limpet.v1.GetOverviewResponse
-	(*ListEventsResponse)(nil),         // 184: limpet.v1.ListEventsResponse
-	(*ListLogsResponse)(nil),           // 185: limpet.v1.ListLogsResponse
-	(*ListClassesResponse)(nil),        // 186: limpet.v1.ListClassesResponse
-	(*GetClassResponse)(nil),           // 187: limpet.v1.GetClassResponse
-	(*ReadListResponse)(nil),           // 188: limpet.v1.ReadListResponse
-	(*Explanation)(nil),                // 189: limpet.v1.Explanation
-	(*ListWaitingResponse)(nil),        // 190: limpet.v1.ListWaitingResponse
-	(*PlanDrainResponse)(nil),          // 191: limpet.v1.PlanDrainResponse
-	(*PlanRunResponse)(nil),            // 192: limpet.v1.PlanRunResponse
+	(*ForgetStepRequest)(nil),          // 61: limpet.v1.ForgetStepRequest
+	(*ForgetStepResponse)(nil),         // 62: limpet.v1.ForgetStepResponse
+	(*RestoreRunRequest)(nil),          // 63: limpet.v1.RestoreRunRequest
+	(*RestoreRunResponse)(nil),         // 64: limpet.v1.RestoreRunResponse
+	(*ReleaseKeyRequest)(nil),          // 65: limpet.v1.ReleaseKeyRequest
+	(*ReleaseKeyResponse)(nil),         // 66: limpet.v1.ReleaseKeyResponse
+	(*ListPinsRequest)(nil),            // 67: limpet.v1.ListPinsRequest
+	(*ListPinsResponse)(nil),           // 68: limpet.v1.ListPinsResponse
+	(*PinInfo)(nil),                    // 69: limpet.v1.PinInfo
+	(*ReleaseRunPinRequest)(nil),       // 70: limpet.v1.ReleaseRunPinRequest
+	(*ReleaseRunPinResponse)(nil),      // 71: limpet.v1.ReleaseRunPinResponse
+	(*MoveRunPinRequest)(nil),          // 72: limpet.v1.MoveRunPinRequest
+	(*MoveRunPinResponse)(nil),         // 73: limpet.v1.MoveRunPinResponse
+	(*ListStickyKeysRequest)(nil),      // 74: limpet.v1.ListStickyKeysRequest
+	(*ListStickyKeysResponse)(nil),     // 75: limpet.v1.ListStickyKeysResponse
+	(*StickyKeyInfo)(nil),              // 76: limpet.v1.StickyKeyInfo
+	(*KeySpaceCount)(nil),              // 77: limpet.v1.KeySpaceCount
+	(*WorkerKeySpace)(nil),             // 78: limpet.v1.WorkerKeySpace
+	(*GetStickyKeyRequest)(nil),        // 79: limpet.v1.GetStickyKeyRequest
+	(*GetStickyKeyResponse)(nil),       // 80: limpet.v1.GetStickyKeyResponse
+	(*DescribeKeyRequest)(nil),         // 81: limpet.v1.DescribeKeyRequest
+	(*DescribeKeyResponse)(nil),        // 82: limpet.v1.DescribeKeyResponse
+	(*KeyDeparture)(nil),               // 83: limpet.v1.KeyDeparture
+	(*CallMethodRequest)(nil),          // 84: limpet.v1.CallMethodRequest
+	(*CallMethodResponse)(nil),         // 85: limpet.v1.CallMethodResponse
+	(*ReleaseStickyKeyRequest)(nil),    // 86: limpet.v1.ReleaseStickyKeyRequest
+	(*ReleaseStickyKeyResponse)(nil),   // 87: limpet.v1.ReleaseStickyKeyResponse
+	(*ImportStoredKeysRequest)(nil),    // 88: limpet.v1.ImportStoredKeysRequest
+	(*ImportStoredKeysResponse)(nil),   // 89: limpet.v1.ImportStoredKeysResponse
+	(*UploadListPartRequest)(nil),      // 90: limpet.v1.UploadListPartRequest
+	(*UploadListPartResponse)(nil),     // 91: limpet.v1.UploadListPartResponse
+	(*DeleteStoredKeysRequest)(nil),    // 92: limpet.v1.DeleteStoredKeysRequest
+	(*DeleteStoredKeysResponse)(nil),   // 93: limpet.v1.DeleteStoredKeysResponse
+	(*ListFiltersRequest)(nil),         // 94: limpet.v1.ListFiltersRequest
+	(*ListFiltersResponse)(nil),        // 95: limpet.v1.ListFiltersResponse
+	(*FilterInfo)(nil),                 // 96: limpet.v1.FilterInfo
+	(*CreateFilterRequest)(nil),        // 97: limpet.v1.CreateFilterRequest
+	(*CreateFilterResponse)(nil),       // 98: limpet.v1.CreateFilterResponse
+	(*DeleteFilterRequest)(nil),        // 99: limpet.v1.DeleteFilterRequest
+	(*DeleteFilterResponse)(nil),       // 100: limpet.v1.DeleteFilterResponse
+	(*ListWebhooksRequest)(nil),        // 101: limpet.v1.ListWebhooksRequest
+	(*ListWebhooksResponse)(nil),       // 102: limpet.v1.ListWebhooksResponse
+	(*WebhookInfo)(nil),                // 103: limpet.v1.WebhookInfo
+	(*CreateWebhookRequest)(nil),       // 104: limpet.v1.CreateWebhookRequest
+	(*CreateWebhookResponse)(nil),      // 105: limpet.v1.CreateWebhookResponse
+	(*DeleteWebhookRequest)(nil),       // 106: limpet.v1.DeleteWebhookRequest
+	(*DeleteWebhookResponse)(nil),      // 107: limpet.v1.DeleteWebhookResponse
+	(*ListSchedulesRequest)(nil),       // 108: limpet.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 109: limpet.v1.ListSchedulesResponse
+	(*ScheduleInfo)(nil),               // 110: limpet.v1.ScheduleInfo
+	(*CreateScheduleRequest)(nil),      // 111: limpet.v1.CreateScheduleRequest
+	(*CreateScheduleResponse)(nil),     // 112: limpet.v1.CreateScheduleResponse
+	(*SetScheduleRequest)(nil),         // 113: limpet.v1.SetScheduleRequest
+	(*SetScheduleResponse)(nil),        // 114: limpet.v1.SetScheduleResponse
+	(*DeleteScheduleRequest)(nil),      // 115: limpet.v1.DeleteScheduleRequest
+	(*DeleteScheduleResponse)(nil),     // 116: limpet.v1.DeleteScheduleResponse
+	(*ListTopicsRequest)(nil),          // 117: limpet.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),         // 118: limpet.v1.ListTopicsResponse
+	(*TopicInfo)(nil),                  // 119: limpet.v1.TopicInfo
+	(*DeleteTopicRequest)(nil),         // 120: limpet.v1.DeleteTopicRequest
+	(*DeleteTopicResponse)(nil),        // 121: limpet.v1.DeleteTopicResponse
+	(*ListRateLimitsRequest)(nil),      // 122: limpet.v1.ListRateLimitsRequest
+	(*ListRateLimitsResponse)(nil),     // 123: limpet.v1.ListRateLimitsResponse
+	(*RateLimitInfo)(nil),              // 124: limpet.v1.RateLimitInfo
+	(*PutRateLimitRequest)(nil),        // 125: limpet.v1.PutRateLimitRequest
+	(*PutRateLimitResponse)(nil),       // 126: limpet.v1.PutRateLimitResponse
+	(*DeleteRateLimitRequest)(nil),     // 127: limpet.v1.DeleteRateLimitRequest
+	(*DeleteRateLimitResponse)(nil),    // 128: limpet.v1.DeleteRateLimitResponse
+	(*PauseRateLimitRequest)(nil),      // 129: limpet.v1.PauseRateLimitRequest
+	(*PauseRateLimitResponse)(nil),     // 130: limpet.v1.PauseRateLimitResponse
+	(*ListAuditRequest)(nil),           // 131: limpet.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 132: limpet.v1.ListAuditResponse
+	(*AuditInfo)(nil),                  // 133: limpet.v1.AuditInfo
+	(*CreateTokenRequest)(nil),         // 134: limpet.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),        // 135: limpet.v1.CreateTokenResponse
+	(*RevokeTokenRequest)(nil),         // 136: limpet.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),        // 137: limpet.v1.RevokeTokenResponse
+	(*ListTokensRequest)(nil),          // 138: limpet.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),         // 139: limpet.v1.ListTokensResponse
+	(*TokenInfo)(nil),                  // 140: limpet.v1.TokenInfo
+	(*GetCallerRequest)(nil),           // 141: limpet.v1.GetCallerRequest
+	(*GetCallerResponse)(nil),          // 142: limpet.v1.GetCallerResponse
+	(*ListTenantsRequest)(nil),         // 143: limpet.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),        // 144: limpet.v1.ListTenantsResponse
+	(*TenantInfo)(nil),                 // 145: limpet.v1.TenantInfo
+	(*CreateTenantRequest)(nil),        // 146: limpet.v1.CreateTenantRequest
+	(*CreateTenantResponse)(nil),       // 147: limpet.v1.CreateTenantResponse
+	(*SetTenantRequest)(nil),           // 148: limpet.v1.SetTenantRequest
+	(*SetTenantResponse)(nil),          // 149: limpet.v1.SetTenantResponse
+	(*DeleteTenantRequest)(nil),        // 150: limpet.v1.DeleteTenantRequest
+	(*DeleteTenantResponse)(nil),       // 151: limpet.v1.DeleteTenantResponse
+	(*SaveSnapshotRequest)(nil),        // 152: limpet.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 153: limpet.v1.SaveSnapshotResponse
+	(*SnapshotInfo)(nil),               // 154: limpet.v1.SnapshotInfo
+	(*UploadSnapshotRequest)(nil),      // 155: limpet.v1.UploadSnapshotRequest
+	(*UploadSnapshotResponse)(nil),     // 156: limpet.v1.UploadSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 157: limpet.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 158: limpet.v1.RestoreSnapshotResponse
+	(*KeyLimitUse)(nil),                // 159: limpet.v1.KeyLimitUse
+	(*DrainInfo)(nil),                  // 160: limpet.v1.DrainInfo
+	(WorkerMode)(0),                    // 161: limpet.v1.WorkerMode
+	(DrainKeys)(0),                     // 162: limpet.v1.DrainKeys
+	(*RefusalCount)(nil),               // 163: limpet.v1.RefusalCount
+	(*RunPoint)(nil),                   // 164: limpet.v1.RunPoint
+	(*CallTimes)(nil),                  // 165: limpet.v1.CallTimes
+	(*StoredKeyInfo)(nil),              // 166: limpet.v1.StoredKeyInfo
+	(*KeyEventInfo)(nil),               // 167: limpet.v1.KeyEventInfo
+	(*ImportedKey)(nil),                // 168: limpet.v1.ImportedKey
+	(*ListPart)(nil),                   // 169: limpet.v1.ListPart
+	(*TenantLimits)(nil),               // 170: limpet.v1.TenantLimits
+	(*ListSettingsRequest)(nil),        // 171: limpet.v1.ListSettingsRequest
+	(*ChangeSettingsRequest)(nil),      // 172: limpet.v1.ChangeSettingsRequest
+	(*GetOverviewRequest)(nil),         // 173: limpet.v1.GetOverviewRequest
+	(*ListEventsRequest)(nil),          // 174: limpet.v1.ListEventsRequest
+	(*ListLogsRequest)(nil),            // 175: limpet.v1.ListLogsRequest
+	(*ListClassesRequest)(nil),         // 176: limpet.v1.ListClassesRequest
+	(*GetClassRequest)(nil),            // 177: limpet.v1.GetClassRequest
+	(*ReadListRequest)(nil),            // 178: limpet.v1.ReadListRequest
+	(*ExplainRequest)(nil),             // 179: limpet.v1.ExplainRequest
+	(*ListWaitingRequest)(nil),         // 180: limpet.v1.ListWaitingRequest
+	(*PlanDrainRequest)(nil),           // 181: limpet.v1.PlanDrainRequest
+	(*PlanRunRequest)(nil),             // 182: limpet.v1.PlanRunRequest
+	(*ListSettingsResponse)(nil),       // 183: limpet.v1.ListSettingsResponse
+	(*ChangeSettingsResponse)(nil),     // 184: limpet.v1.ChangeSettingsResponse
+	(*GetOverviewResponse)(nil),        // 185: limpet.v1.GetOverviewResponse
+	(*ListEventsResponse)(nil),         // 186: limpet.v1.ListEventsResponse
+	(*ListLogsResponse)(nil),           // 187: limpet.v1.ListLogsResponse
+	(*ListClassesResponse)(nil),        // 188: limpet.v1.ListClassesResponse
+	(*GetClassResponse)(nil),           // 189: limpet.v1.GetClassResponse
+	(*ReadListResponse)(nil),           // 190: limpet.v1.ReadListResponse
+	(*Explanation)(nil),                // 191: limpet.v1.Explanation
+	(*ListWaitingResponse)(nil),        // 192: limpet.v1.ListWaitingResponse
+	(*PlanDrainResponse)(nil),          // 193: limpet.v1.PlanDrainResponse
+	(*PlanRunResponse)(nil),            // 194: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
 	3,   // 1: limpet.v1.GetClusterStatusResponse.limits:type_name -> limpet.v1.LimitUse
 	2,   // 2: limpet.v1.GetClusterStatusResponse.problems:type_name -> limpet.v1.WorkflowProblem
-	157, // 3: limpet.v1.GetClusterStatusResponse.fullest_keys:type_name -> limpet.v1.KeyLimitUse
+	159, // 3: limpet.v1.GetClusterStatusResponse.fullest_keys:type_name -> limpet.v1.KeyLimitUse
 	5,   // 4: limpet.v1.NodeInfo.storage:type_name -> limpet.v1.NodeStorage
 	14,  // 5: limpet.v1.ListWorkersResponse.workers:type_name -> limpet.v1.WorkerInfo
 	17,  // 6: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
-	76,  // 7: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
+	78,  // 7: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
 	14,  // 8: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
-	158, // 9: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
-	67,  // 10: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
-	159, // 11: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
-	160, // 12: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
-	158, // 13: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
+	160, // 9: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
+	69,  // 10: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
+	161, // 11: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
+	162, // 12: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
+	160, // 13: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
 	22,  // 14: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
 	26,  // 15: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
 	24,  // 16: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
@@ -12904,73 +13061,73 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	22,  // 21: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
 	22,  // 22: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
 	37,  // 23: limpet.v1.ListFailuresResponse.groups:type_name -> limpet.v1.FailureGroup
-	161, // 24: limpet.v1.ListFailuresResponse.refusals:type_name -> limpet.v1.RefusalCount
-	162, // 25: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
-	162, // 26: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
+	163, // 24: limpet.v1.ListFailuresResponse.refusals:type_name -> limpet.v1.RefusalCount
+	164, // 25: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
+	164, // 26: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
 	35,  // 27: limpet.v1.RetryRunsRequest.filter:type_name -> limpet.v1.ListRunsRequest
 	43,  // 28: limpet.v1.RetryRunsResponse.workflows:type_name -> limpet.v1.WorkflowRuns
 	44,  // 29: limpet.v1.RetryRunsResponse.skipped:type_name -> limpet.v1.RetryNote
 	44,  // 30: limpet.v1.RetryRunsResponse.notes:type_name -> limpet.v1.RetryNote
 	46,  // 31: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
 	47,  // 32: limpet.v1.RunInfo.call:type_name -> limpet.v1.CallInfo
-	163, // 33: limpet.v1.CallInfo.times:type_name -> limpet.v1.CallTimes
+	165, // 33: limpet.v1.CallInfo.times:type_name -> limpet.v1.CallTimes
 	46,  // 34: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
-	67,  // 35: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
+	69,  // 35: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
 	50,  // 36: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
 	60,  // 37: limpet.v1.GetRunResponse.steps:type_name -> limpet.v1.StepInfo
 	51,  // 38: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
 	46,  // 39: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
 	60,  // 40: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
-	67,  // 41: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
-	74,  // 42: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
-	75,  // 43: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
-	76,  // 44: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
-	74,  // 45: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	69,  // 41: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
+	76,  // 42: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
+	77,  // 43: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
+	78,  // 44: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
+	76,  // 45: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
 	46,  // 46: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
-	78,  // 47: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
-	81,  // 48: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
-	164, // 49: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	157, // 50: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
-	165, // 51: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
-	74,  // 52: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	166, // 53: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
-	167, // 54: limpet.v1.UploadListPartRequest.part:type_name -> limpet.v1.ListPart
-	94,  // 55: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
-	94,  // 56: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	94,  // 57: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	101, // 58: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
-	101, // 59: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	101, // 60: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	108, // 61: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
-	108, // 62: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	108, // 63: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	108, // 64: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	117, // 65: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
-	117, // 66: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
-	122, // 67: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
-	122, // 68: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	122, // 69: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	122, // 70: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	131, // 71: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
-	138, // 72: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
-	138, // 73: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
-	143, // 74: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
-	168, // 75: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
-	168, // 76: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	143, // 77: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	168, // 78: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	143, // 79: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	143, // 80: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	152, // 81: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	152, // 82: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	80,  // 47: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
+	83,  // 48: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
+	166, // 49: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	159, // 50: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
+	167, // 51: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
+	76,  // 52: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	168, // 53: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
+	169, // 54: limpet.v1.UploadListPartRequest.part:type_name -> limpet.v1.ListPart
+	96,  // 55: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
+	96,  // 56: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	96,  // 57: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	103, // 58: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
+	103, // 59: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	103, // 60: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	110, // 61: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
+	110, // 62: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	110, // 63: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	110, // 64: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	119, // 65: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
+	119, // 66: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
+	124, // 67: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
+	124, // 68: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	124, // 69: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	124, // 70: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	133, // 71: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
+	140, // 72: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
+	140, // 73: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
+	145, // 74: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
+	170, // 75: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
+	170, // 76: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	145, // 77: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	170, // 78: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	145, // 79: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	145, // 80: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	154, // 81: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	154, // 82: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
 	0,   // 83: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
 	6,   // 84: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
 	8,   // 85: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
 	10,  // 86: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
-	169, // 87: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
-	170, // 88: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
-	171, // 89: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
-	172, // 90: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
+	171, // 87: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
+	172, // 88: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
+	173, // 89: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
+	174, // 90: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
 	12,  // 91: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
 	15,  // 92: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
 	18,  // 93: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
@@ -12985,138 +13142,140 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	39,  // 102: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
 	48,  // 103: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
 	48,  // 104: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
-	173, // 105: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
+	175, // 105: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
 	52,  // 106: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
 	54,  // 107: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
 	56,  // 108: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
 	41,  // 109: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
 	58,  // 110: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
-	61,  // 111: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
-	63,  // 112: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
-	65,  // 113: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
-	68,  // 114: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
-	70,  // 115: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
-	72,  // 116: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
-	77,  // 117: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
-	84,  // 118: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
-	79,  // 119: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
-	82,  // 120: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
-	174, // 121: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
-	175, // 122: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
-	86,  // 123: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
-	176, // 124: limpet.v1.Admin.ReadList:input_type -> limpet.v1.ReadListRequest
-	88,  // 125: limpet.v1.Admin.UploadListPart:input_type -> limpet.v1.UploadListPartRequest
-	90,  // 126: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
-	177, // 127: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
-	178, // 128: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
-	179, // 129: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
-	180, // 130: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
-	106, // 131: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
-	109, // 132: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
-	111, // 133: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
-	113, // 134: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
-	92,  // 135: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
-	95,  // 136: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
-	97,  // 137: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
-	99,  // 138: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
-	102, // 139: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
-	104, // 140: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
-	120, // 141: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
-	123, // 142: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
-	125, // 143: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
-	127, // 144: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
-	115, // 145: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
-	118, // 146: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
-	129, // 147: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
-	132, // 148: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
-	134, // 149: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
-	141, // 150: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
-	144, // 151: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
-	146, // 152: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
-	148, // 153: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
-	136, // 154: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
-	139, // 155: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
-	150, // 156: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
-	153, // 157: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
-	155, // 158: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
-	1,   // 159: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
-	7,   // 160: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
-	9,   // 161: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
-	11,  // 162: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
-	181, // 163: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
-	182, // 164: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
-	183, // 165: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
-	184, // 166: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
-	13,  // 167: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
-	16,  // 168: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
-	19,  // 169: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
-	21,  // 170: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
-	32,  // 171: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
-	34,  // 172: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
-	28,  // 173: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
-	30,  // 174: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
-	45,  // 175: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
-	36,  // 176: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
-	38,  // 177: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
-	40,  // 178: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
-	49,  // 179: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
-	49,  // 180: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
-	185, // 181: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
-	53,  // 182: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
-	55,  // 183: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
-	57,  // 184: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
-	42,  // 185: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
-	59,  // 186: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
-	62,  // 187: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
-	64,  // 188: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
-	66,  // 189: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
-	69,  // 190: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
-	71,  // 191: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
-	73,  // 192: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
-	78,  // 193: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
-	85,  // 194: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
-	80,  // 195: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
-	83,  // 196: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
-	186, // 197: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
-	187, // 198: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
-	87,  // 199: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
-	188, // 200: limpet.v1.Admin.ReadList:output_type -> limpet.v1.ReadListResponse
-	89,  // 201: limpet.v1.Admin.UploadListPart:output_type -> limpet.v1.UploadListPartResponse
-	91,  // 202: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
-	189, // 203: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
-	190, // 204: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
-	191, // 205: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
-	192, // 206: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
-	107, // 207: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
-	110, // 208: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
-	112, // 209: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
-	114, // 210: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
-	93,  // 211: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
-	96,  // 212: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
-	98,  // 213: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
-	100, // 214: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
-	103, // 215: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
-	105, // 216: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
-	121, // 217: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
-	124, // 218: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
-	126, // 219: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
-	128, // 220: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
-	116, // 221: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
-	119, // 222: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
-	130, // 223: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
-	133, // 224: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
-	135, // 225: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
-	142, // 226: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
-	145, // 227: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
-	147, // 228: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
-	149, // 229: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
-	137, // 230: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
-	140, // 231: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
-	151, // 232: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
-	154, // 233: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
-	156, // 234: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
-	159, // [159:235] is the sub-list for method output_type
-	83,  // [83:159] is the sub-list for method input_type
+	61,  // 111: limpet.v1.Admin.ForgetStep:input_type -> limpet.v1.ForgetStepRequest
+	63,  // 112: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
+	65,  // 113: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
+	67,  // 114: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
+	70,  // 115: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
+	72,  // 116: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
+	74,  // 117: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
+	79,  // 118: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
+	86,  // 119: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
+	81,  // 120: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
+	84,  // 121: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
+	176, // 122: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
+	177, // 123: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
+	88,  // 124: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
+	178, // 125: limpet.v1.Admin.ReadList:input_type -> limpet.v1.ReadListRequest
+	90,  // 126: limpet.v1.Admin.UploadListPart:input_type -> limpet.v1.UploadListPartRequest
+	92,  // 127: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
+	179, // 128: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
+	180, // 129: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
+	181, // 130: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
+	182, // 131: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
+	108, // 132: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
+	111, // 133: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
+	113, // 134: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
+	115, // 135: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
+	94,  // 136: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
+	97,  // 137: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
+	99,  // 138: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
+	101, // 139: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
+	104, // 140: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
+	106, // 141: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
+	122, // 142: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
+	125, // 143: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
+	127, // 144: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
+	129, // 145: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
+	117, // 146: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
+	120, // 147: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
+	131, // 148: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
+	134, // 149: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
+	136, // 150: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
+	143, // 151: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
+	146, // 152: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
+	148, // 153: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
+	150, // 154: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
+	138, // 155: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
+	141, // 156: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
+	152, // 157: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
+	155, // 158: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
+	157, // 159: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
+	1,   // 160: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
+	7,   // 161: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
+	9,   // 162: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
+	11,  // 163: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
+	183, // 164: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
+	184, // 165: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
+	185, // 166: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
+	186, // 167: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
+	13,  // 168: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
+	16,  // 169: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
+	19,  // 170: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
+	21,  // 171: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
+	32,  // 172: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
+	34,  // 173: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
+	28,  // 174: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
+	30,  // 175: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
+	45,  // 176: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
+	36,  // 177: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
+	38,  // 178: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
+	40,  // 179: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
+	49,  // 180: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
+	49,  // 181: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
+	187, // 182: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
+	53,  // 183: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
+	55,  // 184: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
+	57,  // 185: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
+	42,  // 186: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
+	59,  // 187: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
+	62,  // 188: limpet.v1.Admin.ForgetStep:output_type -> limpet.v1.ForgetStepResponse
+	64,  // 189: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
+	66,  // 190: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
+	68,  // 191: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
+	71,  // 192: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
+	73,  // 193: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
+	75,  // 194: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
+	80,  // 195: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
+	87,  // 196: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
+	82,  // 197: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
+	85,  // 198: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
+	188, // 199: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
+	189, // 200: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
+	89,  // 201: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
+	190, // 202: limpet.v1.Admin.ReadList:output_type -> limpet.v1.ReadListResponse
+	91,  // 203: limpet.v1.Admin.UploadListPart:output_type -> limpet.v1.UploadListPartResponse
+	93,  // 204: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
+	191, // 205: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
+	192, // 206: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
+	193, // 207: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
+	194, // 208: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
+	109, // 209: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
+	112, // 210: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
+	114, // 211: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
+	116, // 212: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
+	95,  // 213: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
+	98,  // 214: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
+	100, // 215: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
+	102, // 216: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
+	105, // 217: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
+	107, // 218: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
+	123, // 219: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
+	126, // 220: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
+	128, // 221: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
+	130, // 222: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
+	118, // 223: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
+	121, // 224: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
+	132, // 225: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
+	135, // 226: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
+	137, // 227: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
+	144, // 228: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
+	147, // 229: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
+	149, // 230: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
+	151, // 231: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
+	139, // 232: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
+	142, // 233: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
+	153, // 234: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
+	156, // 235: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
+	158, // 236: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
+	160, // [160:237] is the sub-list for method output_type
+	83,  // [83:160] is the sub-list for method input_type
 	83,  // [83:83] is the sub-list for extension type_name
 	83,  // [83:83] is the sub-list for extension extendee
 	0,   // [0:83] is the sub-list for field type_name
@@ -13135,14 +13294,14 @@ func file_limpet_v1_admin_proto_init() {
 	file_limpet_v1_settings_proto_init()
 	file_limpet_v1_stored_proto_init()
 	file_limpet_v1_admin_proto_msgTypes[31].OneofWrappers = []any{}
-	file_limpet_v1_admin_proto_msgTypes[111].OneofWrappers = []any{}
+	file_limpet_v1_admin_proto_msgTypes[113].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_admin_proto_rawDesc), len(file_limpet_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   157,
+			NumMessages:   159,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

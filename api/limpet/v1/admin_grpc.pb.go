@@ -50,6 +50,7 @@ const (
 	Admin_ReplayRun_FullMethodName          = "/limpet.v1.Admin/ReplayRun"
 	Admin_RetryRuns_FullMethodName          = "/limpet.v1.Admin/RetryRuns"
 	Admin_ListSteps_FullMethodName          = "/limpet.v1.Admin/ListSteps"
+	Admin_ForgetStep_FullMethodName         = "/limpet.v1.Admin/ForgetStep"
 	Admin_RestoreRun_FullMethodName         = "/limpet.v1.Admin/RestoreRun"
 	Admin_ReleaseKey_FullMethodName         = "/limpet.v1.Admin/ReleaseKey"
 	Admin_ListPins_FullMethodName           = "/limpet.v1.Admin/ListPins"
@@ -153,6 +154,8 @@ type AdminClient interface {
 	RetryRuns(ctx context.Context, in *RetryRunsRequest, opts ...grpc.CallOption) (*RetryRunsResponse, error)
 	// Returns the steps of a call, or of the durable tasks of a run.
 	ListSteps(ctx context.Context, in *ListStepsRequest, opts ...grpc.CallOption) (*ListStepsResponse, error)
+	// Removes one stored step of a call or a timer, so that its function runs again in the next attempt.
+	ForgetStep(ctx context.Context, in *ForgetStepRequest, opts ...grpc.CallOption) (*ForgetStepResponse, error)
 	// Queues the evicted tasks of a run before their waits end.
 	RestoreRun(ctx context.Context, in *RestoreRunRequest, opts ...grpc.CallOption) (*RestoreRunResponse, error)
 	// Frees an idempotency key, so that another run can start with it.
@@ -520,6 +523,16 @@ func (c *adminClient) ListSteps(ctx context.Context, in *ListStepsRequest, opts 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListStepsResponse)
 	err := c.cc.Invoke(ctx, Admin_ListSteps_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) ForgetStep(ctx context.Context, in *ForgetStepRequest, opts ...grpc.CallOption) (*ForgetStepResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ForgetStepResponse)
+	err := c.cc.Invoke(ctx, Admin_ForgetStep_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -1071,6 +1084,8 @@ type AdminServer interface {
 	RetryRuns(context.Context, *RetryRunsRequest) (*RetryRunsResponse, error)
 	// Returns the steps of a call, or of the durable tasks of a run.
 	ListSteps(context.Context, *ListStepsRequest) (*ListStepsResponse, error)
+	// Removes one stored step of a call or a timer, so that its function runs again in the next attempt.
+	ForgetStep(context.Context, *ForgetStepRequest) (*ForgetStepResponse, error)
 	// Queues the evicted tasks of a run before their waits end.
 	RestoreRun(context.Context, *RestoreRunRequest) (*RestoreRunResponse, error)
 	// Frees an idempotency key, so that another run can start with it.
@@ -1247,6 +1262,9 @@ func (UnimplementedAdminServer) RetryRuns(context.Context, *RetryRunsRequest) (*
 }
 func (UnimplementedAdminServer) ListSteps(context.Context, *ListStepsRequest) (*ListStepsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListSteps not implemented")
+}
+func (UnimplementedAdminServer) ForgetStep(context.Context, *ForgetStepRequest) (*ForgetStepResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ForgetStep not implemented")
 }
 func (UnimplementedAdminServer) RestoreRun(context.Context, *RestoreRunRequest) (*RestoreRunResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RestoreRun not implemented")
@@ -1913,6 +1931,24 @@ func _Admin_ListSteps_Handler(srv interface{}, ctx context.Context, dec func(int
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).ListSteps(ctx, req.(*ListStepsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_ForgetStep_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ForgetStepRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ForgetStep(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ForgetStep_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ForgetStep(ctx, req.(*ForgetStepRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2881,6 +2917,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListSteps",
 			Handler:    _Admin_ListSteps_Handler,
+		},
+		{
+			MethodName: "ForgetStep",
+			Handler:    _Admin_ForgetStep_Handler,
 		},
 		{
 			MethodName: "RestoreRun",

@@ -889,8 +889,10 @@ type MethodInfo struct {
 	Retries        int32      `protobuf:"varint,6,opt,name=retries,proto3" json:"retries,omitempty"`
 	TimeoutSeconds float64    `protobuf:"fixed64,7,opt,name=timeout_seconds,json=timeoutSeconds,proto3" json:"timeout_seconds,omitempty"`
 	Calls          *CallStats `protobuf:"bytes,8,opt,name=calls,proto3" json:"calls,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// True if only the timers of a key can call the method.
+	TimerOnly     bool `protobuf:"varint,9,opt,name=timer_only,json=timerOnly,proto3" json:"timer_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MethodInfo) Reset() {
@@ -977,6 +979,13 @@ func (x *MethodInfo) GetCalls() *CallStats {
 		return x.Calls
 	}
 	return nil
+}
+
+func (x *MethodInfo) GetTimerOnly() bool {
+	if x != nil {
+		return x.TimerOnly
+	}
+	return false
 }
 
 // RankedKey is an entry in a list of notable keys.
@@ -1398,7 +1407,7 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\x06end_ms\x18\x01 \x01(\x03R\x05endMs\x12\x14\n" +
 	"\x05calls\x18\x02 \x01(\x03R\x05calls\x12\x16\n" +
 	"\x06failed\x18\x03 \x01(\x03R\x06failed\x12\x18\n" +
-	"\arefused\x18\x04 \x01(\x03R\arefused\"\xf5\x01\n" +
+	"\arefused\x18\x04 \x01(\x03R\arefused\"\x94\x02\n" +
 	"\n" +
 	"MethodInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
@@ -1408,7 +1417,9 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\aworkers\x18\x05 \x01(\x05R\aworkers\x12\x18\n" +
 	"\aretries\x18\x06 \x01(\x05R\aretries\x12'\n" +
 	"\x0ftimeout_seconds\x18\a \x01(\x01R\x0etimeoutSeconds\x12*\n" +
-	"\x05calls\x18\b \x01(\v2\x14.limpet.v1.CallStatsR\x05calls\"\xc3\x01\n" +
+	"\x05calls\x18\b \x01(\v2\x14.limpet.v1.CallStatsR\x05calls\x12\x1d\n" +
+	"\n" +
+	"timer_only\x18\t \x01(\bR\ttimerOnly\"\xc3\x01\n" +
 	"\tRankedKey\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05calls\x18\x02 \x01(\x03R\x05calls\x12\x14\n" +

@@ -976,6 +976,8 @@ type Command struct {
 	//	*Command_RestoreTask
 	//	*Command_BranchTask
 	//	*Command_PutStep
+	//	*Command_MarkUnusedSteps
+	//	*Command_ForgetStep
 	//	*Command_ReleasePin
 	//	*Command_MovePin
 	//	*Command_ReleaseStickyKey
@@ -1559,6 +1561,24 @@ func (x *Command) GetPutStep() *PutStep {
 	return nil
 }
 
+func (x *Command) GetMarkUnusedSteps() *MarkUnusedSteps {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_MarkUnusedSteps); ok {
+			return x.MarkUnusedSteps
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetForgetStep() *ForgetStep {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ForgetStep); ok {
+			return x.ForgetStep
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetReleasePin() *ReleasePin {
 	if x != nil {
 		if x, ok := x.Kind.(*Command_ReleasePin); ok {
@@ -1917,6 +1937,14 @@ type Command_PutStep struct {
 	PutStep *PutStep `protobuf:"bytes,530,opt,name=put_step,json=putStep,proto3,oneof"`
 }
 
+type Command_MarkUnusedSteps struct {
+	MarkUnusedSteps *MarkUnusedSteps `protobuf:"bytes,531,opt,name=mark_unused_steps,json=markUnusedSteps,proto3,oneof"`
+}
+
+type Command_ForgetStep struct {
+	ForgetStep *ForgetStep `protobuf:"bytes,532,opt,name=forget_step,json=forgetStep,proto3,oneof"`
+}
+
 type Command_ReleasePin struct {
 	ReleasePin *ReleasePin `protobuf:"bytes,600,opt,name=release_pin,json=releasePin,proto3,oneof"`
 }
@@ -2086,6 +2114,10 @@ func (*Command_RestoreTask) isCommand_Kind() {}
 func (*Command_BranchTask) isCommand_Kind() {}
 
 func (*Command_PutStep) isCommand_Kind() {}
+
+func (*Command_MarkUnusedSteps) isCommand_Kind() {}
+
+func (*Command_ForgetStep) isCommand_Kind() {}
 
 func (*Command_ReleasePin) isCommand_Kind() {}
 
@@ -9778,6 +9810,194 @@ func (x *PutStep) GetLate() *LateStep {
 	return nil
 }
 
+// MarkUnusedSteps records the stored steps that the current attempt of a call hasn't asked for. Since level 10.
+type MarkUnusedSteps struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TenantId      string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	TaskRunId     string                 `protobuf:"bytes,2,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	Attempt       int32                  `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Era           int64                  `protobuf:"varint,4,opt,name=era,proto3" json:"era,omitempty"`
+	Steps         []*StepName            `protobuf:"bytes,5,rep,name=steps,proto3" json:"steps,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MarkUnusedSteps) Reset() {
+	*x = MarkUnusedSteps{}
+	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MarkUnusedSteps) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MarkUnusedSteps) ProtoMessage() {}
+
+func (x *MarkUnusedSteps) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MarkUnusedSteps.ProtoReflect.Descriptor instead.
+func (*MarkUnusedSteps) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{90}
+}
+
+func (x *MarkUnusedSteps) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *MarkUnusedSteps) GetTaskRunId() string {
+	if x != nil {
+		return x.TaskRunId
+	}
+	return ""
+}
+
+func (x *MarkUnusedSteps) GetAttempt() int32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *MarkUnusedSteps) GetEra() int64 {
+	if x != nil {
+		return x.Era
+	}
+	return 0
+}
+
+func (x *MarkUnusedSteps) GetSteps() []*StepName {
+	if x != nil {
+		return x.Steps
+	}
+	return nil
+}
+
+// ForgetStep removes one step of a call or a timer, with its errors and its calls of other keys. Since level 10.
+type ForgetStep struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	TenantId string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	Step     *StepName              `protobuf:"bytes,2,opt,name=step,proto3" json:"step,omitempty"`
+	Actor    string                 `protobuf:"bytes,3,opt,name=actor,proto3" json:"actor,omitempty"`
+	// The call. past has its record if it has left the state.
+	RunId string    `protobuf:"bytes,4,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
+	Past  *PastRuns `protobuf:"bytes,5,opt,name=past,proto3" json:"past,omitempty"`
+	// The timer, if run_id is empty. The node sets read.
+	Space         string     `protobuf:"bytes,6,opt,name=space,proto3" json:"space,omitempty"`
+	Key           string     `protobuf:"bytes,7,opt,name=key,proto3" json:"key,omitempty"`
+	Timer         string     `protobuf:"bytes,8,opt,name=timer,proto3" json:"timer,omitempty"`
+	Read          *HeadsRead `protobuf:"bytes,9,opt,name=read,proto3" json:"read,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForgetStep) Reset() {
+	*x = ForgetStep{}
+	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForgetStep) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForgetStep) ProtoMessage() {}
+
+func (x *ForgetStep) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForgetStep.ProtoReflect.Descriptor instead.
+func (*ForgetStep) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{91}
+}
+
+func (x *ForgetStep) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *ForgetStep) GetStep() *StepName {
+	if x != nil {
+		return x.Step
+	}
+	return nil
+}
+
+func (x *ForgetStep) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
+}
+
+func (x *ForgetStep) GetRunId() string {
+	if x != nil {
+		return x.RunId
+	}
+	return ""
+}
+
+func (x *ForgetStep) GetPast() *PastRuns {
+	if x != nil {
+		return x.Past
+	}
+	return nil
+}
+
+func (x *ForgetStep) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *ForgetStep) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *ForgetStep) GetTimer() string {
+	if x != nil {
+		return x.Timer
+	}
+	return ""
+}
+
+func (x *ForgetStep) GetRead() *HeadsRead {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
 // RenewFence gives the sticky key of a task run a higher fence, if the key still has the given one. Since level 8.
 type RenewFence struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -9793,7 +10013,7 @@ type RenewFence struct {
 
 func (x *RenewFence) Reset() {
 	*x = RenewFence{}
-	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9805,7 +10025,7 @@ func (x *RenewFence) String() string {
 func (*RenewFence) ProtoMessage() {}
 
 func (x *RenewFence) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9818,7 +10038,7 @@ func (x *RenewFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewFence.ProtoReflect.Descriptor instead.
 func (*RenewFence) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *RenewFence) GetTenantId() string {
@@ -9874,7 +10094,7 @@ type ImportStoredKeys struct {
 
 func (x *ImportStoredKeys) Reset() {
 	*x = ImportStoredKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9886,7 +10106,7 @@ func (x *ImportStoredKeys) String() string {
 func (*ImportStoredKeys) ProtoMessage() {}
 
 func (x *ImportStoredKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9899,7 +10119,7 @@ func (x *ImportStoredKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportStoredKeys.ProtoReflect.Descriptor instead.
 func (*ImportStoredKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ImportStoredKeys) GetTenantId() string {
@@ -9955,7 +10175,7 @@ type UploadListPart struct {
 
 func (x *UploadListPart) Reset() {
 	*x = UploadListPart{}
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9967,7 +10187,7 @@ func (x *UploadListPart) String() string {
 func (*UploadListPart) ProtoMessage() {}
 
 func (x *UploadListPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9980,7 +10200,7 @@ func (x *UploadListPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadListPart.ProtoReflect.Descriptor instead.
 func (*UploadListPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *UploadListPart) GetTenantId() string {
@@ -10014,7 +10234,7 @@ type DeleteStoredKeys struct {
 
 func (x *DeleteStoredKeys) Reset() {
 	*x = DeleteStoredKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10026,7 +10246,7 @@ func (x *DeleteStoredKeys) String() string {
 func (*DeleteStoredKeys) ProtoMessage() {}
 
 func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10039,7 +10259,7 @@ func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeys.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *DeleteStoredKeys) GetTenantId() string {
@@ -10095,7 +10315,7 @@ type ParkKeys struct {
 
 func (x *ParkKeys) Reset() {
 	*x = ParkKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10107,7 +10327,7 @@ func (x *ParkKeys) String() string {
 func (*ParkKeys) ProtoMessage() {}
 
 func (x *ParkKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10120,7 +10340,7 @@ func (x *ParkKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParkKeys.ProtoReflect.Descriptor instead.
 func (*ParkKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ParkKeys) GetIds() []string {
@@ -10144,7 +10364,7 @@ type LoadKeys struct {
 
 func (x *LoadKeys) Reset() {
 	*x = LoadKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	mi := &file_limpet_v1_command_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10156,7 +10376,7 @@ func (x *LoadKeys) String() string {
 func (*LoadKeys) ProtoMessage() {}
 
 func (x *LoadKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	mi := &file_limpet_v1_command_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10169,7 +10389,7 @@ func (x *LoadKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadKeys.ProtoReflect.Descriptor instead.
 func (*LoadKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *LoadKeys) GetIds() []string {
@@ -10207,7 +10427,7 @@ type HeadsRead struct {
 
 func (x *HeadsRead) Reset() {
 	*x = HeadsRead{}
-	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	mi := &file_limpet_v1_command_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10219,7 +10439,7 @@ func (x *HeadsRead) String() string {
 func (*HeadsRead) ProtoMessage() {}
 
 func (x *HeadsRead) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	mi := &file_limpet_v1_command_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10232,7 +10452,7 @@ func (x *HeadsRead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeadsRead.ProtoReflect.Descriptor instead.
 func (*HeadsRead) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *HeadsRead) GetEra() int64 {
@@ -10267,7 +10487,7 @@ type ParkedHead struct {
 
 func (x *ParkedHead) Reset() {
 	*x = ParkedHead{}
-	mi := &file_limpet_v1_command_proto_msgTypes[97]
+	mi := &file_limpet_v1_command_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10279,7 +10499,7 @@ func (x *ParkedHead) String() string {
 func (*ParkedHead) ProtoMessage() {}
 
 func (x *ParkedHead) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[97]
+	mi := &file_limpet_v1_command_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10292,7 +10512,7 @@ func (x *ParkedHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParkedHead.ProtoReflect.Descriptor instead.
 func (*ParkedHead) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ParkedHead) GetId() string {
@@ -10326,7 +10546,7 @@ type PublishMessages struct {
 
 func (x *PublishMessages) Reset() {
 	*x = PublishMessages{}
-	mi := &file_limpet_v1_command_proto_msgTypes[98]
+	mi := &file_limpet_v1_command_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10338,7 +10558,7 @@ func (x *PublishMessages) String() string {
 func (*PublishMessages) ProtoMessage() {}
 
 func (x *PublishMessages) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[98]
+	mi := &file_limpet_v1_command_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10351,7 +10571,7 @@ func (x *PublishMessages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishMessages.ProtoReflect.Descriptor instead.
 func (*PublishMessages) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *PublishMessages) GetTenantId() string {
@@ -10407,7 +10627,7 @@ type TopicMessage struct {
 
 func (x *TopicMessage) Reset() {
 	*x = TopicMessage{}
-	mi := &file_limpet_v1_command_proto_msgTypes[99]
+	mi := &file_limpet_v1_command_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10419,7 +10639,7 @@ func (x *TopicMessage) String() string {
 func (*TopicMessage) ProtoMessage() {}
 
 func (x *TopicMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[99]
+	mi := &file_limpet_v1_command_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10432,7 +10652,7 @@ func (x *TopicMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMessage.ProtoReflect.Descriptor instead.
 func (*TopicMessage) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *TopicMessage) GetPayload() []byte {
@@ -10466,7 +10686,7 @@ type UploadPayload struct {
 
 func (x *UploadPayload) Reset() {
 	*x = UploadPayload{}
-	mi := &file_limpet_v1_command_proto_msgTypes[100]
+	mi := &file_limpet_v1_command_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10478,7 +10698,7 @@ func (x *UploadPayload) String() string {
 func (*UploadPayload) ProtoMessage() {}
 
 func (x *UploadPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[100]
+	mi := &file_limpet_v1_command_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10491,7 +10711,7 @@ func (x *UploadPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPayload.ProtoReflect.Descriptor instead.
 func (*UploadPayload) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *UploadPayload) GetTenantId() string {
@@ -10545,7 +10765,7 @@ type ResetTopic struct {
 
 func (x *ResetTopic) Reset() {
 	*x = ResetTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[101]
+	mi := &file_limpet_v1_command_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10557,7 +10777,7 @@ func (x *ResetTopic) String() string {
 func (*ResetTopic) ProtoMessage() {}
 
 func (x *ResetTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[101]
+	mi := &file_limpet_v1_command_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10570,7 +10790,7 @@ func (x *ResetTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetTopic.ProtoReflect.Descriptor instead.
 func (*ResetTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ResetTopic) GetTenantId() string {
@@ -10621,7 +10841,7 @@ type DeleteTopic struct {
 
 func (x *DeleteTopic) Reset() {
 	*x = DeleteTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[102]
+	mi := &file_limpet_v1_command_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10633,7 +10853,7 @@ func (x *DeleteTopic) String() string {
 func (*DeleteTopic) ProtoMessage() {}
 
 func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[102]
+	mi := &file_limpet_v1_command_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10646,7 +10866,7 @@ func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopic.ProtoReflect.Descriptor instead.
 func (*DeleteTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *DeleteTopic) GetTenantId() string {
@@ -10686,7 +10906,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x18\n" +
 	"\ainstant\x18\x02 \x01(\x03R\ainstant\x12\x12\n" +
 	"\x04wall\x18\x03 \x01(\x03R\x04wall\x12.\n" +
-	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\xc9#\n" +
+	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\xcf$\n" +
 	"\aCommand\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -10760,7 +10980,10 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\frestore_task\x18\x8d\x04 \x01(\v2\x16.limpet.v1.RestoreTaskH\x00R\vrestoreTask\x129\n" +
 	"\vbranch_task\x18\x8e\x04 \x01(\v2\x15.limpet.v1.BranchTaskH\x00R\n" +
 	"branchTask\x120\n" +
-	"\bput_step\x18\x92\x04 \x01(\v2\x12.limpet.v1.PutStepH\x00R\aputStep\x129\n" +
+	"\bput_step\x18\x92\x04 \x01(\v2\x12.limpet.v1.PutStepH\x00R\aputStep\x12I\n" +
+	"\x11mark_unused_steps\x18\x93\x04 \x01(\v2\x1a.limpet.v1.MarkUnusedStepsH\x00R\x0fmarkUnusedSteps\x129\n" +
+	"\vforget_step\x18\x94\x04 \x01(\v2\x15.limpet.v1.ForgetStepH\x00R\n" +
+	"forgetStep\x129\n" +
 	"\vrelease_pin\x18\xd8\x04 \x01(\v2\x15.limpet.v1.ReleasePinH\x00R\n" +
 	"releasePin\x120\n" +
 	"\bmove_pin\x18\xd9\x04 \x01(\v2\x12.limpet.v1.MovePinH\x00R\amovePin\x12L\n" +
@@ -11491,7 +11714,24 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\aattempt\x18\x03 \x01(\x05R\aattempt\x12\x10\n" +
 	"\x03era\x18\x04 \x01(\x03R\x03era\x12)\n" +
 	"\x04step\x18\x05 \x01(\v2\x15.limpet.v1.MethodStepR\x04step\x12'\n" +
-	"\x04late\x18\x06 \x01(\v2\x13.limpet.v1.LateStepR\x04late\"\x97\x01\n" +
+	"\x04late\x18\x06 \x01(\v2\x13.limpet.v1.LateStepR\x04late\"\xa5\x01\n" +
+	"\x0fMarkUnusedSteps\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
+	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
+	"\aattempt\x18\x03 \x01(\x05R\aattempt\x12\x10\n" +
+	"\x03era\x18\x04 \x01(\x03R\x03era\x12)\n" +
+	"\x05steps\x18\x05 \x03(\v2\x13.limpet.v1.StepNameR\x05steps\"\x90\x02\n" +
+	"\n" +
+	"ForgetStep\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12'\n" +
+	"\x04step\x18\x02 \x01(\v2\x13.limpet.v1.StepNameR\x04step\x12\x14\n" +
+	"\x05actor\x18\x03 \x01(\tR\x05actor\x12\x15\n" +
+	"\x06run_id\x18\x04 \x01(\tR\x05runId\x12'\n" +
+	"\x04past\x18\x05 \x01(\v2\x13.limpet.v1.PastRunsR\x04past\x12\x14\n" +
+	"\x05space\x18\x06 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\a \x01(\tR\x03key\x12\x14\n" +
+	"\x05timer\x18\b \x01(\tR\x05timer\x12(\n" +
+	"\x04read\x18\t \x01(\v2\x14.limpet.v1.HeadsReadR\x04read\"\x97\x01\n" +
 	"\n" +
 	"RenewFence\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
@@ -11650,7 +11890,7 @@ func file_limpet_v1_command_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 15)
-var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 103)
+var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 105)
 var file_limpet_v1_command_proto_goTypes = []any{
 	(Strategy)(0),                // 0: limpet.v1.Strategy
 	(ConditionKind)(0),           // 1: limpet.v1.ConditionKind
@@ -11757,27 +11997,30 @@ var file_limpet_v1_command_proto_goTypes = []any{
 	(*ReleaseStickyKey)(nil),     // 102: limpet.v1.ReleaseStickyKey
 	(*EvictStickyKey)(nil),       // 103: limpet.v1.EvictStickyKey
 	(*PutStep)(nil),              // 104: limpet.v1.PutStep
-	(*RenewFence)(nil),           // 105: limpet.v1.RenewFence
-	(*ImportStoredKeys)(nil),     // 106: limpet.v1.ImportStoredKeys
-	(*UploadListPart)(nil),       // 107: limpet.v1.UploadListPart
-	(*DeleteStoredKeys)(nil),     // 108: limpet.v1.DeleteStoredKeys
-	(*ParkKeys)(nil),             // 109: limpet.v1.ParkKeys
-	(*LoadKeys)(nil),             // 110: limpet.v1.LoadKeys
-	(*HeadsRead)(nil),            // 111: limpet.v1.HeadsRead
-	(*ParkedHead)(nil),           // 112: limpet.v1.ParkedHead
-	(*PublishMessages)(nil),      // 113: limpet.v1.PublishMessages
-	(*TopicMessage)(nil),         // 114: limpet.v1.TopicMessage
-	(*UploadPayload)(nil),        // 115: limpet.v1.UploadPayload
-	(*ResetTopic)(nil),           // 116: limpet.v1.ResetTopic
-	(*DeleteTopic)(nil),          // 117: limpet.v1.DeleteTopic
-	(*ClassOptions)(nil),         // 118: limpet.v1.ClassOptions
-	(*WorkerClass)(nil),          // 119: limpet.v1.WorkerClass
-	(*Commit)(nil),               // 120: limpet.v1.Commit
-	(*CallTimes)(nil),            // 121: limpet.v1.CallTimes
-	(*MethodStep)(nil),           // 122: limpet.v1.MethodStep
-	(*LateStep)(nil),             // 123: limpet.v1.LateStep
-	(*ImportedKey)(nil),          // 124: limpet.v1.ImportedKey
-	(*ListPart)(nil),             // 125: limpet.v1.ListPart
+	(*MarkUnusedSteps)(nil),      // 105: limpet.v1.MarkUnusedSteps
+	(*ForgetStep)(nil),           // 106: limpet.v1.ForgetStep
+	(*RenewFence)(nil),           // 107: limpet.v1.RenewFence
+	(*ImportStoredKeys)(nil),     // 108: limpet.v1.ImportStoredKeys
+	(*UploadListPart)(nil),       // 109: limpet.v1.UploadListPart
+	(*DeleteStoredKeys)(nil),     // 110: limpet.v1.DeleteStoredKeys
+	(*ParkKeys)(nil),             // 111: limpet.v1.ParkKeys
+	(*LoadKeys)(nil),             // 112: limpet.v1.LoadKeys
+	(*HeadsRead)(nil),            // 113: limpet.v1.HeadsRead
+	(*ParkedHead)(nil),           // 114: limpet.v1.ParkedHead
+	(*PublishMessages)(nil),      // 115: limpet.v1.PublishMessages
+	(*TopicMessage)(nil),         // 116: limpet.v1.TopicMessage
+	(*UploadPayload)(nil),        // 117: limpet.v1.UploadPayload
+	(*ResetTopic)(nil),           // 118: limpet.v1.ResetTopic
+	(*DeleteTopic)(nil),          // 119: limpet.v1.DeleteTopic
+	(*ClassOptions)(nil),         // 120: limpet.v1.ClassOptions
+	(*WorkerClass)(nil),          // 121: limpet.v1.WorkerClass
+	(*Commit)(nil),               // 122: limpet.v1.Commit
+	(*CallTimes)(nil),            // 123: limpet.v1.CallTimes
+	(*MethodStep)(nil),           // 124: limpet.v1.MethodStep
+	(*LateStep)(nil),             // 125: limpet.v1.LateStep
+	(*StepName)(nil),             // 126: limpet.v1.StepName
+	(*ImportedKey)(nil),          // 127: limpet.v1.ImportedKey
+	(*ListPart)(nil),             // 128: limpet.v1.ListPart
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
 	16,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
@@ -11838,99 +12081,105 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	98,  // 55: limpet.v1.Command.restore_task:type_name -> limpet.v1.RestoreTask
 	99,  // 56: limpet.v1.Command.branch_task:type_name -> limpet.v1.BranchTask
 	104, // 57: limpet.v1.Command.put_step:type_name -> limpet.v1.PutStep
-	100, // 58: limpet.v1.Command.release_pin:type_name -> limpet.v1.ReleasePin
-	101, // 59: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
-	102, // 60: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
-	103, // 61: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
-	105, // 62: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
-	106, // 63: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
-	108, // 64: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
-	109, // 65: limpet.v1.Command.park_keys:type_name -> limpet.v1.ParkKeys
-	110, // 66: limpet.v1.Command.load_keys:type_name -> limpet.v1.LoadKeys
-	107, // 67: limpet.v1.Command.upload_list_part:type_name -> limpet.v1.UploadListPart
-	113, // 68: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
-	115, // 69: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
-	116, // 70: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
-	117, // 71: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
-	27,  // 72: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
-	21,  // 73: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
-	27,  // 74: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
-	31,  // 75: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
-	31,  // 76: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
-	0,   // 77: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
-	45,  // 78: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	48,  // 79: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
-	49,  // 80: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
-	30,  // 81: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
-	118, // 82: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
-	42,  // 83: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
-	44,  // 84: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
-	46,  // 85: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
-	45,  // 86: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	47,  // 87: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
-	32,  // 88: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
-	1,   // 89: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
-	2,   // 90: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
-	3,   // 91: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
-	4,   // 92: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
-	34,  // 93: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
-	0,   // 94: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
-	5,   // 95: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
-	41,  // 96: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
-	6,   // 97: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
-	7,   // 98: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
-	8,   // 99: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
-	43,  // 100: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
-	9,   // 101: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
-	42,  // 102: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
-	43,  // 103: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
-	119, // 104: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
-	53,  // 105: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
-	53,  // 106: limpet.v1.Why.of:type_name -> limpet.v1.Why
-	53,  // 107: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
-	10,  // 108: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
-	53,  // 109: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
-	43,  // 110: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
-	11,  // 111: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
-	12,  // 112: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
-	61,  // 113: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
-	44,  // 114: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
-	3,   // 115: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 116: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
-	63,  // 117: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
-	66,  // 118: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
-	13,  // 119: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
-	3,   // 120: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 121: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	67,  // 122: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	14,  // 123: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	71,  // 124: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	73,  // 125: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 126: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 127: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	120, // 128: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
-	121, // 129: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
-	121, // 130: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
-	88,  // 131: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	90,  // 132: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	93,  // 133: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	61,  // 134: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	53,  // 135: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	66,  // 136: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
-	122, // 137: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
-	123, // 138: limpet.v1.PutStep.late:type_name -> limpet.v1.LateStep
-	124, // 139: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
-	111, // 140: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	125, // 141: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
-	111, // 142: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	111, // 143: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
-	112, // 144: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
-	114, // 145: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	146, // [146:146] is the sub-list for method output_type
-	146, // [146:146] is the sub-list for method input_type
-	146, // [146:146] is the sub-list for extension type_name
-	146, // [146:146] is the sub-list for extension extendee
-	0,   // [0:146] is the sub-list for field type_name
+	105, // 58: limpet.v1.Command.mark_unused_steps:type_name -> limpet.v1.MarkUnusedSteps
+	106, // 59: limpet.v1.Command.forget_step:type_name -> limpet.v1.ForgetStep
+	100, // 60: limpet.v1.Command.release_pin:type_name -> limpet.v1.ReleasePin
+	101, // 61: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
+	102, // 62: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
+	103, // 63: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
+	107, // 64: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
+	108, // 65: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
+	110, // 66: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
+	111, // 67: limpet.v1.Command.park_keys:type_name -> limpet.v1.ParkKeys
+	112, // 68: limpet.v1.Command.load_keys:type_name -> limpet.v1.LoadKeys
+	109, // 69: limpet.v1.Command.upload_list_part:type_name -> limpet.v1.UploadListPart
+	115, // 70: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
+	117, // 71: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
+	118, // 72: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
+	119, // 73: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
+	27,  // 74: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
+	21,  // 75: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
+	27,  // 76: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
+	31,  // 77: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
+	31,  // 78: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
+	0,   // 79: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
+	45,  // 80: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	48,  // 81: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
+	49,  // 82: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
+	30,  // 83: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
+	120, // 84: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
+	42,  // 85: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
+	44,  // 86: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
+	46,  // 87: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
+	45,  // 88: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	47,  // 89: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
+	32,  // 90: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
+	1,   // 91: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
+	2,   // 92: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
+	3,   // 93: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
+	4,   // 94: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
+	34,  // 95: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
+	0,   // 96: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
+	5,   // 97: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
+	41,  // 98: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
+	6,   // 99: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
+	7,   // 100: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
+	8,   // 101: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
+	43,  // 102: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
+	9,   // 103: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
+	42,  // 104: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
+	43,  // 105: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
+	121, // 106: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
+	53,  // 107: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
+	53,  // 108: limpet.v1.Why.of:type_name -> limpet.v1.Why
+	53,  // 109: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
+	10,  // 110: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
+	53,  // 111: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
+	43,  // 112: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
+	11,  // 113: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
+	12,  // 114: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
+	61,  // 115: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
+	44,  // 116: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
+	3,   // 117: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 118: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
+	63,  // 119: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
+	66,  // 120: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
+	13,  // 121: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
+	3,   // 122: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 123: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	67,  // 124: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	14,  // 125: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	71,  // 126: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	73,  // 127: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 128: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 129: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	122, // 130: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
+	123, // 131: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
+	123, // 132: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
+	88,  // 133: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	90,  // 134: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	93,  // 135: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	61,  // 136: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	53,  // 137: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	66,  // 138: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
+	124, // 139: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
+	125, // 140: limpet.v1.PutStep.late:type_name -> limpet.v1.LateStep
+	126, // 141: limpet.v1.MarkUnusedSteps.steps:type_name -> limpet.v1.StepName
+	126, // 142: limpet.v1.ForgetStep.step:type_name -> limpet.v1.StepName
+	66,  // 143: limpet.v1.ForgetStep.past:type_name -> limpet.v1.PastRuns
+	113, // 144: limpet.v1.ForgetStep.read:type_name -> limpet.v1.HeadsRead
+	127, // 145: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
+	113, // 146: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	128, // 147: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
+	113, // 148: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	113, // 149: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
+	114, // 150: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
+	116, // 151: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	152, // [152:152] is the sub-list for method output_type
+	152, // [152:152] is the sub-list for method input_type
+	152, // [152:152] is the sub-list for extension type_name
+	152, // [152:152] is the sub-list for extension extendee
+	0,   // [0:152] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
@@ -11997,6 +12246,8 @@ func file_limpet_v1_command_proto_init() {
 		(*Command_RestoreTask)(nil),
 		(*Command_BranchTask)(nil),
 		(*Command_PutStep)(nil),
+		(*Command_MarkUnusedSteps)(nil),
+		(*Command_ForgetStep)(nil),
 		(*Command_ReleasePin)(nil),
 		(*Command_MovePin)(nil),
 		(*Command_ReleaseStickyKey)(nil),
@@ -12028,7 +12279,7 @@ func file_limpet_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_command_proto_rawDesc), len(file_limpet_v1_command_proto_rawDesc)),
 			NumEnums:      15,
-			NumMessages:   103,
+			NumMessages:   105,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,209 @@
+package fsm
+
+import (
+	"slices"
+	"strings"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/ids"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// A call of another key commits by itself, so a method that starts again must find its earlier calls, or they take effect twice. It
+// finds them by their [state.ChildKey]. This file decides which of these keys stay:
+//
+//	the method starts again after     completed or unfinished calls    failed calls
+//	a lost worker                     are found                        are found, so the method takes the same path
+//	a failed attempt                  are found                        start anew, unless they are spent
+//	a retry or replay by an operator  are found                        are continued; see run_replay.go
+//	a failed try of a timer           are found if a step made them    start anew, unless they are spent and a step made them
+//
+// A call is spent if a new run in its place would repeat work that must not be done twice, at any depth below it.
+//
+// Each try of a timer is a run of its own, so the timer stores the keys between two tries, as it does with the steps. It keeps only
+// the calls of steps, because timers poll other keys, and would otherwise get the first answer for ever. For the same reason, it
+// doesn't keep the calls of shared methods, which only read.
+//
+// A kept call can fail while the timer pauses, and leave the state before the next try. So an unfinished call names the timer's
+// key, and removes itself from the timer when it fails. No rule can change a parked key, so the key stays in memory until then.
+
+// firstChildIndexOfSteps is the lowest child index that the libraries give to a call inside a step.
+const firstChildIndexOfSteps = 1 << 30
+
+// keepsFailedCalls reports whether the next attempt of t must get the failures of its calls again. Only a failed attempt leaves
+// another cause in a queued task run than a lost worker.
+func keepsFailedCalls(s state.View, t *state.TaskRun) bool {
+	return s.KeepsCalls(t) && (t.Cause == cause.EndNone || t.Cause == cause.LeaseLost)
+}
+
+// endsSpent reports whether a call with a parent must not be replaced. t has its final status, but isn't stored yet.
+func endsSpent(s state.View, t *state.TaskRun) bool {
+	isReplaceable := t.Status == state.Failed || t.Status == state.Cancelled && s.Has(feature.SpentDescendants)
+	if !isReplaceable || !s.Has(feature.SpentCalls) || !s.IsCall(t) || s.MustRun(t.Run).ParentTaskRun == "" {
+		return false
+	}
+	if !s.Has(feature.SpentDescendants) {
+		return hasAtMostOnceStep(s, t.ID) || slices.ContainsFunc(s.SpawnedTaskRuns(t.ID), (*state.TaskRun).MustNotStartAgain)
+	}
+	// Children that have ended have left their mark in their parent, so only the unfinished ones need a visit.
+	isVisited := map[state.TaskRunID]bool{t.ID: true} // never iterated, because the order of a map is random
+	for todo := []*state.TaskRun{t}; len(todo) > 0; todo = todo[1:] {
+		call := todo[0]
+		mayRunOnce := (call != t || t.Status == state.Cancelled && t.Worker != "") && isDeclaredAtMostOnce(s.Task(call))
+		if mayRunOnce || s.MustRun(call.Run).HasSpentChild || hasAtMostOnceStep(s, call.ID) {
+			return true
+		}
+		for _, child := range s.SpawnedTaskRuns(call.ID) {
+			if child.MustNotStartAgain() {
+				return true
+			}
+			if !child.Status.Final() && s.IsCall(child) && !isVisited[child.ID] {
+				isVisited[child.ID], todo = true, append(todo, child)
+			}
+		}
+	}
+	return false
+}
+
+// endCallOfAnotherKey is called when the run r has ended.
+func (m *Machine) endCallOfAnotherKey(r *state.Run) {
+	s := m.st
+	if r.ParentTaskRun == "" || !s.Has(feature.KeptCalls) {
+		return
+	}
+	t := s.MustTaskRun(r.Tasks[0])
+	if r.KeptBy != "" {
+		m.settleKeptCall(r.KeptBy, t)
+	}
+	hasRunOnce := t.Status == state.Completed && m.runsAtMostOnce(t)
+	if s.IsCall(t) && (hasRunOnce || t.IsSpent || t.MustNotStartAgain() || r.HasSpentChild || hasAtMostOnceStep(s.View, t.ID)) {
+		m.markCallsAbove(r)
+	}
+}
+
+// markCallsAbove tells the calls above r that it does work which must not be done twice. A call that has failed meanwhile becomes
+// spent, in case its own parent hasn't replaced it yet.
+func (m *Machine) markCallsAbove(r *state.Run) {
+	s := m.st
+	for s.Has(feature.SpentDescendants) {
+		parent, ok := s.TaskRun(r.ParentTaskRun)
+		if !ok || parent.Tenant != r.Tenant || !s.IsCall(parent) {
+			return
+		}
+		if r = new(*s.MustRun(parent.Run)); r.HasSpentChild || r.ParentTaskRun == "" {
+			return
+		}
+		r.HasSpentChild = true
+		s.SetRun(r)
+		if parent.Status == state.Failed || parent.Status == state.Cancelled {
+			spent := *parent
+			spent.IsSpent = true
+			s.SetTaskRun(&spent)
+		}
+	}
+}
+
+// stepOfChildKey returns the ID of the step that has made a call, or an empty string. In all libraries, the key that a step gives to
+// a call begins with the step's ID and a hyphen.
+func stepOfChildKey(given string) string {
+	const idBytes = 36
+	if len(given) <= idBytes || given[idBytes] != '-' || !ids.Valid(given[:idBytes]) {
+		return ""
+	}
+	return given[:idBytes]
+}
+
+// needsNewCall reports whether the next try of a timer must replace the call t.
+func needsNewCall(t *state.TaskRun) bool {
+	return (t.Status == state.Failed || t.Status == state.Cancelled) && !t.IsSpent && !t.MustNotStartAgain()
+}
+
+// keepCallsOfTry returns the calls that a timer keeps after its try r has ended without a commit.
+func (m *Machine) keepCallsOfTry(r *state.Run, callID string) (kept []state.TimerCall) {
+	s, try := m.st, r.Tasks[0]
+	if !s.Has(feature.KeptCalls) {
+		return nil
+	}
+	children := slices.Collect(s.ChildKeys(try, ""))
+	if len(children) == 0 {
+		return nil
+	}
+	hasOutcome, hasMark := map[string]bool{}, map[state.RunID]bool{} // never iterated, because the order of a map is random
+	for x := range s.MethodSteps(try, 0) {
+		if x.ErrorKind == 0 { // the function of an interrupted step doesn't run again either
+			hasOutcome[ids.ForStep(callID, x.Name, x.Count)] = true
+		}
+	}
+	for _, child := range children {
+		hasMark[child.Run] = hasMark[child.Run] || child.IsMarked()
+	}
+	for _, child := range children {
+		workflow, given := child.Split()
+		flow, exists := s.WorkflowByID(workflow)
+		if step := stepOfChildKey(given); step == "" || hasOutcome[step] || hasMark[child.Run] || !exists || s.MustVersion(flow.Latest).SharedMethod {
+			continue
+		}
+		call := state.TimerCall{Key: strings.TrimPrefix(child.Key, string(try)), Run: child.Run}
+		if run, isInState := s.Run(child.Run); isInState {
+			if needsNewCall(s.MustTaskRun(run.Tasks[0])) {
+				continue
+			}
+			if call.IsUnfinished = !run.Status.Final(); call.IsUnfinished {
+				named := *run
+				named.KeptBy = r.Sticky.ID
+				s.SetRun(&named)
+			}
+		}
+		kept = append(kept, call)
+	}
+	return kept
+}
+
+// settleKeptCall tells a timer of the key id that the call t has ended. The timer can have been removed.
+func (m *Machine) settleKeptCall(id state.KeyID, t *state.TaskRun) {
+	k, ok := m.st.StoredKey(id)
+	for i := 0; ok && i < len(k.Timers); i++ {
+		timer := k.Timers[i]
+		at := slices.IndexFunc(timer.Calls, func(c state.TimerCall) bool { return c.Run == t.Run })
+		if at < 0 {
+			continue
+		}
+		timer.Calls = slices.Clone(timer.Calls)
+		if timer.Calls[at].IsUnfinished = false; needsNewCall(t) {
+			timer.Calls = slices.Delete(timer.Calls, at, at+1)
+		}
+		m.setKeyTimer(id, i, timer)
+	}
+}
+
+// keepsUnfinishedCall reports whether settleKeptCall still needs a key, which can be nil.
+func keepsUnfinishedCall(k *state.StoredKey) bool {
+	return k != nil && slices.ContainsFunc(k.Timers, func(t state.KeyTimer) bool {
+		return slices.ContainsFunc(t.Calls, func(c state.TimerCall) bool { return c.IsUnfinished })
+	})
+}
+
+// passCallsToTry makes the calls that a timer has kept the children of its new try.
+func (m *Machine) passCallsToTry(calls []state.TimerCall, try *state.TaskRun) {
+	for _, call := range calls {
+		m.st.RestoreChildKey(string(try.ID)+call.Key, call.Run)
+		if r, isInState := m.st.Run(call.Run); isInState {
+			m.st.MoveChildRun(r, try)
+		}
+	}
+}
+
+// checkTryHasNotEnded refuses a call that a step makes after the try of its timer has failed. The timer has taken over the try's
+// calls by then, so the next try wouldn't find this one.
+func checkTryHasNotEnded(s state.View, spec *limpetv1.RunSpec) *Refusal {
+	if spec.GetChildIndex() < firstChildIndexOfSteps || !s.Has(feature.KeptCalls) || stepOfChildKey(spec.GetChildKey()) == "" {
+		return nil
+	}
+	try, ok := s.TaskRun(state.TaskRunID(spec.GetParentTaskRunId()))
+	if ok && (try.Status == state.Failed || try.Status == state.Cancelled) && s.MustRun(try.Run).IsTimerCall() {
+		return refuse(CodeConflict, "parent_task_run_external_id", string(try.ID), cause.StepCallAfterTry)
+	}
+	return nil
+}

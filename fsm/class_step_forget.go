@@ -1,0 +1,180 @@
+package fsm
+
+import (
+	"slices"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/ids"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// A stored step can make all later attempts fail: its result couldn't be stored, its value no longer fits its type, or a call that
+// it has made is spent. An operator can then remove the step, with its errors and its calls. Its ID stays the same, so a service
+// with idempotency keys still recognizes a repeated request.
+//
+// An attempt reads all steps once, so none can be removed while an attempt runs.
+
+// forgetStep removes a step of a call or of a timer.
+func (m *Machine) forgetStep(c *limpetv1.ForgetStep) (Result, *Refusal) {
+	refusal := m.checkTenantExists(c.GetTenantId())
+	target := c.GetRunId()
+	switch {
+	case refusal != nil:
+	case target != "":
+		refusal = m.forgetStepOfRun(c)
+	default:
+		refusal, target = m.forgetStepOfTimer(c), c.GetSpace()+"/"+c.GetKey()
+	}
+	if refusal != nil {
+		return Result{}, refusal
+	}
+	what := "step " + jsonString(c.GetStep().GetName()) + " #" + itoa(c.GetStep().GetCount())
+	if c.GetRunId() == "" {
+		what += " of the timer " + jsonString(c.GetTimer())
+	}
+	m.addAuditRecord(&state.Audit{Tenant: state.TenantID(c.GetTenantId()), Actor: c.GetActor(), Action: "step forget", Target: target, Reason: what})
+	return Result{}, nil
+}
+
+func keysOfForgottenStep(c *limpetv1.ForgetStep) []state.KeyID {
+	if c == nil || c.GetRunId() != "" {
+		return nil
+	}
+	return []state.KeyID{state.NewKeyID(state.TenantID(c.GetTenantId()), c.GetSpace(), c.GetKey())}
+}
+
+// forgottenStep recognizes the entries and the calls of one step.
+type forgottenStep struct {
+	*limpetv1.StepName
+	id string
+}
+
+func newForgottenStep(step *limpetv1.StepName, callID string) forgottenStep {
+	return forgottenStep{step, ids.ForStep(callID, step.GetName(), step.GetCount())}
+}
+
+func (f forgottenStep) hasEntry(x *state.DurableStep) bool {
+	return x.Name == f.GetName() && x.Count == f.GetCount()
+}
+
+func (f forgottenStep) hasCall(child *state.ChildKey) bool {
+	_, given := child.Split()
+	return f.id != "" && stepOfChildKey(given) == f.id
+}
+
+// checkIsIn returns a refusal unless the step has an entry or a call in a record.
+func (f forgottenStep) checkIsIn(a *state.Archived) *Refusal {
+	if t := a.Tasks[0]; t.Status.Held() {
+		return refuse(CodeConflict, "name", f.GetName(), cause.ForgottenStepInUse, string(t.Run))
+	}
+	if !slices.ContainsFunc(a.Steps, f.hasEntry) && !slices.ContainsFunc(a.Children, f.hasCall) {
+		return f.refuseUnknown()
+	}
+	return nil
+}
+
+func (f forgottenStep) refuseUnknown() *Refusal {
+	return refuse(CodeNotFound, "name", f.GetName(), cause.ForgottenStepUnknown, itoa(f.GetCount()))
+}
+
+// removeStep removes a step from a call that is in the state.
+func (m *Machine) removeStep(r *state.Run, f forgottenStep) {
+	s, t := m.st, m.st.MustTaskRun(r.Tasks[0])
+	s.DeleteMethodSteps(t.ID, f.hasEntry)
+	for _, child := range slices.Collect(s.ChildKeys(t.ID, "")) {
+		if f.hasCall(&child) {
+			s.ForgetChildKey(child.Unmarked(), child.Run)
+		}
+	}
+	m.addRunChangedEffect(t)
+}
+
+func (m *Machine) forgetStepOfRun(c *limpetv1.ForgetStep) *Refusal {
+	s := m.st
+	past, refusal := m.readPastRuns(c.GetTenantId(), c.GetPast())
+	if refusal != nil {
+		return refusal
+	}
+	r := past.findRun(s.View, c.GetTenantId(), c.GetRunId())
+	switch {
+	case r == nil:
+		return refuse(CodeNotFound, "run", c.GetRunId(), cause.ReplayedUnknown)
+	case r.IsTimerCall() && r.Status.Final():
+		return refuse(CodeConflict, "run", c.GetRunId(), cause.ForgottenStepOfTry, r.Sticky.Timer)
+	}
+	a, callID := past.recordOf(s.View, r), string(r.ID)
+	if r.IsTimerCall() {
+		callID = TimerCallID(s.View, r)
+	}
+	f := newForgottenStep(c.GetStep(), callID)
+	if refusal := f.checkIsIn(a); refusal != nil {
+		return refusal
+	}
+	if r.Status.Final() {
+		if refusal := m.keepForRetry(a); refusal != nil {
+			return refusal
+		}
+	}
+	m.removeStep(r, f)
+	return nil
+}
+
+// keepForRetry refuses a finished call that can't run again. It returns a call from the history to the state, where it stays as long
+// as a run that has just ended. That is what a later command with the old record relies on; see run_replay.go.
+func (m *Machine) keepForRetry(a *state.Archived) *Refusal {
+	p, refusal := PlanReplay(m.st.View, a, allTaskIndexes(a.Run), nil, "run")
+	if refusal != nil || !p.isPast {
+		return refusal
+	}
+	if refusal := m.checkRoomForReplays(a.Run.Tenant, []*ReplayPlan{p}); refusal != nil {
+		return refusal
+	}
+	returned := *p.Record
+	returned.Run = new(*returned.Run)
+	returned.Run.EarlierEnd, returned.Run.FinishedAt = int64(a.Run.FinishedAt), m.st.Now()
+	m.st.ReturnRun(&returned)
+	return nil
+}
+
+func (m *Machine) forgetStepOfTimer(c *limpetv1.ForgetStep) *Refusal {
+	s, keys := m.st, keysOfForgottenStep(c)
+	read, refusal := verifyRead(s.View, keys, c.GetRead())
+	if refusal != nil {
+		return refusal
+	}
+	k, i := read.storedKey(s.View, keys[0]), -1
+	if k != nil {
+		i = slices.IndexFunc(k.Timers, func(t state.KeyTimer) bool { return t.Name == c.GetTimer() })
+	}
+	if i < 0 {
+		return refuse(CodeNotFound, "timer", c.GetTimer(), cause.TimerUnknown)
+	}
+	t := k.Timers[i]
+	f := newForgottenStep(c.GetStep(), t.CallID)
+	if t.IsRunning {
+		try := s.MustRun(t.Run)
+		if refusal := f.checkIsIn(s.Archive(try)); refusal != nil {
+			return refusal
+		}
+		m.removeStep(try, f)
+		return nil
+	}
+	before := len(t.Steps) + len(t.Calls)
+	t.Steps = slices.DeleteFunc(slices.Clone(t.Steps), func(x state.DurableStep) bool { return f.hasEntry(&x) })
+	t.Calls = slices.DeleteFunc(slices.Clone(t.Calls), func(x state.TimerCall) bool { return f.hasCall(&state.ChildKey{Key: x.Key}) })
+	if len(t.Steps)+len(t.Calls) == before {
+		return f.refuseUnknown()
+	}
+	for n := range t.Steps {
+		t.Steps[n].Node = int64(n) + 1
+	}
+	s.UnparkKeys(read.heads)
+	m.setKeyTimer(k.ID, i, t)
+	if len(read.heads) > 0 && s.KeyHasRuns(k.ID) {
+		changed, _ := s.StoredKey(k.ID)
+		m.catchUpBeforeRuns(changed)
+	}
+	m.admitRunsOfRead(read)
+	return nil
+}
