@@ -194,6 +194,9 @@ func methodRow(m *limpetv1.MethodInfo) []string {
 	if m.GetShared() {
 		notes = append(notes, "shared")
 	}
+	if m.GetTimerOnly() {
+		notes = append(notes, "only for timers")
+	}
 	if m.GetPaused() {
 		notes = append(notes, "paused")
 	}

@@ -196,8 +196,8 @@ func (c *client) getRun(ctx context.Context, id string, events bool) error {
 			return err
 		}
 		if i := slices.IndexFunc(res.GetSteps(), failsInLaterAttempts); i >= 0 {
-			c.warn(fmt.Sprintf("the step %q runs at most once, so a retry gets the same error from it; a new call runs all steps again, also the finished ones",
-				res.GetSteps()[i].GetText()))
+			c.warn(fmt.Sprintf("the function of the step %q doesn't run again, so a retry gets the same error from it; "+
+				"`limpet step forget` lets it run again, and a new call runs all steps again, also the finished ones", res.GetSteps()[i].GetText()))
 		}
 		goal := "continue at the failed task"
 		if run.GetCall() != nil {

@@ -50,6 +50,8 @@ func newListSteps(c *client) *cobra.Command {
 
 A step of a call is a function that its method has run with limpet.step. An ordinary step appears when it has returned. A step that runs at most once appears as RUNNING when it begins, and becomes INTERRUPTED if its attempt ends without an outcome. The JSON has the step_id.
 
+An ordinary step can also have errors, each in a line of its own. RAISED means that its function has raised the error, and that the method has gone on. UNSTORABLE means that its function has returned a result that can't be stored.
+
 A step of a durable task is a wait, a child run, or a value that the task remembers.
 
 REPLACED steps belong to an earlier branch: the task ran again from an earlier step, and does not receive their results any more.`,
@@ -110,7 +112,7 @@ func (c *client) showMethodSteps(res *limpetv1.GetRunResponse) error {
 
 // failsInLaterAttempts reports whether all later attempts get an error from the step of a method.
 func failsInLaterAttempts(x *limpetv1.StepInfo) bool {
-	return x.GetStatus() == "INTERRUPTED" || x.GetStatus() == "FAILED"
+	return x.GetStatus() == "INTERRUPTED" || x.GetStatus() == "FAILED" || x.GetStatus() == "UNSTORABLE"
 }
 
 // stepAttempt names the attempt that has run the step of a method.
@@ -136,6 +138,8 @@ func stepDuration(x *limpetv1.StepInfo) string {
 // stepDetails returns the result of a step, or when an open one will end.
 func stepDetails(x *limpetv1.StepInfo) string {
 	switch {
+	case x.GetIsUnused():
+		return "unused: the call has completed without asking for this step"
 	case x.GetError() != "":
 		return failureMessage(x.GetError())
 	case x.GetStatus() == "WITHDRAWN":

@@ -154,7 +154,8 @@ func (c *classCensus) classInfo(class state.Class, room classstats.Room, backlog
 func (c *classCensus) methodInfo(class state.Class, m state.Method, stats *classstats.CallStats) *limpetv1.MethodInfo {
 	task := &m.Version.Tasks[0]
 	out := &limpetv1.MethodInfo{
-		Name: m.Name, Workflow: m.Workflow.Name, Shared: m.Version.SharedMethod, Paused: m.Workflow.Pause != nil, Retries: task.Retries,
+		Name: m.Name, Workflow: m.Workflow.Name, Shared: m.Version.SharedMethod, TimerOnly: m.Version.TimerOnly,
+		Paused: m.Workflow.Pause != nil, Retries: task.Retries,
 		TimeoutSeconds: cmp.Or(task.ExecutionTimeout, c.view.Settings().ExecutionTimeout).Seconds(),
 		Calls:          c.callStats(cmp.Or(stats, &classstats.CallStats{})),
 	}

@@ -1,15 +1,17 @@
 package admin
 
 import (
+	"cmp"
 	"context"
-	"fmt"
 	"strconv"
-
-	"github.com/google/uuid"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 )
 
 // lastMethodSteps returns the last steps of a call, without large results. It returns nil for other task runs.
@@ -36,10 +38,13 @@ func describeMethodStep(out *limpetv1.StepInfo, v state.View, t *state.TaskRun, 
 		out.Label = "at most once"
 	}
 	out.IsFromEarlierAttempt = x.Attempt < t.Attempt
-	if callID, err := uuid.Parse(callIDOf(v, v.MustRun(t.Run))); err == nil {
-		out.StepId = uuid.NewSHA1(callID, fmt.Appendf(nil, "%d:%s", x.Count, x.Name)).String()
-	}
+	out.StepId = ids.ForStep(callIDOf(v, v.MustRun(t.Run)), x.Name, x.Count)
+	out.IsUnused = t.Status == state.Completed && x.UnusedBy == t.Attempt+1
 	switch isAttemptOver := x.Attempt < t.Attempt || !t.Status.Held(); {
+	case x.ErrorKind == state.StepRaised:
+		out.Status = "RAISED"
+	case x.ErrorKind == state.StepUnstorable:
+		out.Status = "UNSTORABLE"
 	case x.State == state.StepDone:
 		out.Result = string(x.Value())
 	case x.State == state.StepOpen && isAttemptOver:
@@ -63,4 +68,32 @@ func (s *Service) addTimerOfRun(ctx context.Context, v state.View, r *state.Run)
 		return v, nil
 	}
 	return s.calls.AddParkedKey(ctx, v, r.Sticky.ID)
+}
+
+// ForgetStep removes one stored step of a call or a timer.
+func (s *Service) ForgetStep(ctx context.Context, r *limpetv1.ForgetStepRequest) (*limpetv1.ForgetStepResponse, error) {
+	tenant, err := call.Tenant(ctx)
+	step := &limpetv1.StepName{Name: r.GetName(), Count: cmp.Or(r.GetCount(), 1)}
+	if err := cmp.Or(err, class.CheckStepName("", step.GetName(), step.GetCount())); err != nil {
+		return nil, err
+	}
+	c := &limpetv1.ForgetStep{TenantId: string(tenant), Step: step, Actor: call.CallerActor(ctx), Space: r.GetSpace(), Key: r.GetKey(), Timer: r.GetTimer()}
+	switch isOfTimer := r.GetSpace()+r.GetKey()+r.GetTimer() != ""; {
+	case isOfTimer == (r.GetRun() != ""):
+		err = input.Invalid("run", r.GetRun(), "must be set for the step of a call, and empty for the step of a timer", "a timer needs space, key and timer")
+	case isOfTimer:
+		err = cmp.Or(class.CheckStoredKey(r.GetSpace(), r.GetKey()), input.Text("timer", r.GetTimer(), limpetv1.MaxStoredNameBytes))
+	default:
+		var run *state.Run
+		if _, run, err = s.findRunInStateOrHistory(ctx, tenant, r.GetRun()); err == nil {
+			c.RunId = string(run.ID)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := s.calls.ForgetStep(ctx, c); err != nil {
+		return nil, err
+	}
+	return &limpetv1.ForgetStepResponse{Run: c.GetRunId()}, nil
 }

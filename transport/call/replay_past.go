@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 
+	"google.golang.org/protobuf/proto"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -199,4 +201,26 @@ func versionText(v state.View, r *state.Run) string {
 	own := v.MustVersion(r.Version)
 	latest := v.MustVersion(v.MustWorkflow(r.Workflow).Latest)
 	return fmt.Sprintf("the run keeps version %d of the workflow %q with its tasks and timeouts, but the latest version is %d", own.Order, own.Name, latest.Order)
+}
+
+// ForgetStep proposes the command c. It adds the record of a call that has left the state.
+func (d *Cluster) ForgetStep(ctx context.Context, c *limpetv1.ForgetStep) error {
+	_, err := d.proposeWithPast(ctx, state.TenantID(c.GetTenantId()), "forget the step", func(past *pastCollector) (fsm.Command, []string, error) {
+		complete := proto.CloneOf(c)
+		if c.GetRunId() != "" {
+			a, err := past.find(ctx, c.GetRunId())
+			if err != nil {
+				return nil, nil, err
+			}
+			if a != nil && !past.isInState(a) && a.Size() > maxRecordBytes {
+				return nil, nil, refusal.New(fsm.CodeConflict, "run", c.GetRunId(), cause.Because(cause.RecordTooLarge, strconv.Itoa(a.Size()), strconv.Itoa(maxRecordBytes)))
+			}
+			if a != nil {
+				past.addRecord(a)
+			}
+			complete.Past = past.message()
+		}
+		return &limpetv1.Command{Kind: &limpetv1.Command_ForgetStep{ForgetStep: complete}}, []string{c.GetRunId()}, nil
+	})
+	return err
 }

@@ -1,13 +1,14 @@
 // Package class serves classes on a node, for the packages rpc, rest and admin. fsm/state/class.go defines what a class is, and
 // the files fsm/class_*.go have the rules.
 //
-// Seven files follow the life of a call:
+// Eight files follow the life of a call:
 //
 //	register.go    a worker registers its classes, and their methods as workflows
 //	method.go      a caller names a method, and its key and argument become the input of a run
 //	start.go       [Start] starts the run, or finds the run of a repeated call
 //	attempt.go     the worker loads the key's state, renews its fence, reports the calls that it waits for, and finds stale attempts
 //	step.go        the worker stores the steps of the method, and a later attempt loads them
+//	earlier_attempts.go  a later attempt loads the keys of earlier calls, and reports the steps that it has left unused
 //	commit.go      the worker ends the call with its result and its changes
 //	wait.go        [Waiter] waits for the end of the run
 //
@@ -28,6 +29,7 @@ import (
 	"context"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/transport/call"
 )
 
@@ -37,6 +39,8 @@ type Service struct {
 	Cluster  *call.Cluster
 	Reporter *call.Reporter
 	Watchers *Watchers
+	// CountUnusedSteps is called for the steps that a call has left unused. It can be nil.
+	CountUnusedSteps func(tenant state.TenantID, class, method string, steps int)
 	// Tickets is empty if the cluster has no port for browsers.
 	Tickets TicketConfig
 	// FindCircles returns the waits of a worker that close a circle. If it is nil, none are found.

@@ -27,6 +27,10 @@ func CheckOptions(d *call.Cluster, workflow string, options *limpetv1.ClassOptio
 		return input.Invalid("options", workflow, "has an option that this version doesn't know", "upgrade the nodes")
 	}
 	switch {
+	case options.GetTimerOnly() && (!options.GetStored() || options.GetShared()):
+		return input.Invalid("options", workflow, "can have timer_only only in a stored class, and not together with shared", "")
+	case options.GetTimerOnly():
+		return d.Require(feature.TimerOnlyMethods)
 	case options.GetStored():
 		return d.Require(feature.StoredClasses)
 	case options.GetShared():

@@ -207,15 +207,16 @@ func warnOfChangedCall(ctx context.Context, d *call.Cluster, spec *limpetv1.RunS
 	if !isNew || !child.UsesKey() {
 		return
 	}
-	line := &limpetv1.LogLine{
-		TaskRunId: parent, Attempt: call.UnnumberedAttempt, Wall: time.Now().UnixNano(), Level: "WARN",
-		Message: fmt.Sprintf("the method, key or argument of a call differs from an earlier attempt's, so both can take effect: %s instead of %s. "+
-			"To get the earlier result, use the same order, key and argument in each attempt", describeCall(view, child), describeCall(view, earlier)),
-	}
-	by := call.CallerForTaskRun(ctx, view, parent)
-	// The call has started, so a lost warning must not fail it.
-	_, _ = d.Propose(ctx, "store a warning for task run "+parent, &limpetv1.Command{Kind: &limpetv1.Command_PutLogs{
-		PutLogs: &limpetv1.PutLogs{TenantId: string(child.Tenant), Lines: []*limpetv1.LogLine{line}, Token: by.Token, Incarnation: by.Incarnation},
+	warnInLog(ctx, d, child.Tenant, parent, fmt.Sprintf("the method, key or argument of a call differs from an earlier attempt's, so both can take effect: "+
+		"%s instead of %s. To get the earlier result, use the same order, key and argument in each attempt", describeCall(view, child), describeCall(view, earlier)))
+}
+
+// warnInLog adds a warning to the log of a task run. It ignores errors, because a lost warning must not fail the request that it is about.
+func warnInLog(ctx context.Context, d *call.Cluster, tenant state.TenantID, task, message string) {
+	line := &limpetv1.LogLine{TaskRunId: task, Attempt: call.UnnumberedAttempt, Wall: time.Now().UnixNano(), Level: "WARN", Message: message}
+	by := call.CallerForTaskRun(ctx, d.Backend.View(), task)
+	_, _ = d.Propose(ctx, "store a warning for task run "+task, &limpetv1.Command{Kind: &limpetv1.Command_PutLogs{
+		PutLogs: &limpetv1.PutLogs{TenantId: string(tenant), Lines: []*limpetv1.LogLine{line}, Token: by.Token, Incarnation: by.Incarnation},
 	}})
 }
 

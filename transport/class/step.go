@@ -21,32 +21,29 @@ const (
 	// maxStepPageBytes limits the steps in one answer. Its first step can be larger.
 	maxStepPageBytes  = 1 << 20
 	maxStepErrorBytes = 4 << 10
+	// maxStepOrder is the highest whole number that JavaScript can hold.
+	maxStepOrder = 1<<53 - 1
 )
 
 // LoadSteps checks that an attempt is current, and returns one page of the steps of its call.
 func (s *Service) LoadSteps(ctx context.Context, r *limpetv1.LoadStepsRequest) (*limpetv1.LoadStepsResponse, error) {
 	tenant, attempt, err := parseAttempt(ctx, r)
-	if err := cmp.Or(err, input.Range("after", r.GetAfter(), 0, limpetv1.MaxCallSteps)); err != nil {
+	if err := cmp.Or(err, input.Range("after", r.GetAfter(), 0, limpetv1.MaxCallSteps+limpetv1.MaxCallStepErrors)); err != nil {
 		return nil, err
 	}
-	// Without this, a node that is cut off together with the worker would confirm an attempt that the leader has ended.
-	if err := s.Cluster.WaitUpToDate(ctx); err != nil {
+	view, t, err := s.currentCall(ctx, tenant, attempt)
+	if err := cmp.Or(err, s.Cluster.Require(feature.MethodSteps)); err != nil {
 		return nil, err
 	}
-	if err := s.Cluster.Require(feature.MethodSteps); err != nil {
-		return nil, err
-	}
-	era, err := s.Reporter.EraOf(ctx, tenant, attempt)
-	if err != nil {
-		return nil, err
-	}
-	view, out := s.Cluster.Backend.View(), &limpetv1.LoadStepsResponse{}
-	t, isCurrent := findCurrentAttempt(view, tenant, attempt, era)
-	if out.IsStale = !isCurrent; out.GetIsStale() || r.GetOnlyCheck() {
+	out := &limpetv1.LoadStepsResponse{IsStale: t == nil, StoresErrors: view.Has(feature.StepHistory)}
+	if out.GetIsStale() || r.GetOnlyCheck() {
 		return out, nil
 	}
 	size := 0
 	for x := range view.MethodSteps(t.ID, r.GetAfter()) {
+		if x.ErrorKind != 0 && !r.GetWithErrors() {
+			continue
+		}
 		if size += x.Size(); size > maxStepPageBytes && len(out.GetSteps()) > 0 {
 			out.Next = x.Node - 1
 			break
@@ -56,20 +53,27 @@ func (s *Service) LoadSteps(ctx context.Context, r *limpetv1.LoadStepsRequest) (
 	return out, nil
 }
 
-// PutStep stores the start or the outcome of a step.
+// PutStep stores the start, an error or the outcome of a step.
 func (s *Service) PutStep(ctx context.Context, r *limpetv1.PutStepRequest) (*limpetv1.PutStepResponse, error) {
 	tenant, attempt, err := parseAttempt(ctx, r)
-	if err := cmp.Or(err, checkStep(r.GetStep())); err != nil {
+	if err := cmp.Or(err, checkStep(r.GetStep()), checkLateStep(r.GetLate())); err != nil {
 		return nil, err
+	}
+	if isStepError(r.GetStep()) {
+		if err := s.Cluster.Require(feature.StepHistory); err != nil {
+			return nil, err
+		}
 	}
 	era, err := s.Reporter.EraOf(ctx, tenant, attempt)
 	if err != nil {
 		return nil, err
 	}
 	res, err := s.Cluster.Propose(ctx, "store a step of task run "+string(attempt.TaskRun), &limpetv1.Command{Kind: &limpetv1.Command_PutStep{
-		PutStep: &limpetv1.PutStep{TenantId: string(tenant), TaskRunId: string(attempt.TaskRun), Attempt: attempt.Attempt, Era: era, Step: r.GetStep()},
+		PutStep: &limpetv1.PutStep{
+			TenantId: string(tenant), TaskRunId: string(attempt.TaskRun), Attempt: attempt.Attempt, Era: era, Step: r.GetStep(), Late: r.GetLate(),
+		},
 	}})
-	if no, ok := apierror.RefusalOf(err); ok && (no.Code == fsm.CodeStale || no.Code == fsm.CodeNotFound) {
+	if isLate := len(res.IDs) > 0; isLate || isAttemptOver(err) {
 		return &limpetv1.PutStepResponse{IsStale: true}, nil
 	}
 	if err != nil || !res.Ignored {
@@ -82,15 +86,27 @@ func (s *Service) PutStep(ctx context.Context, r *limpetv1.PutStepRequest) (*lim
 	return &limpetv1.PutStepResponse{Earlier: stepMessage(earlier)}, nil
 }
 
+func isAttemptOver(err error) bool {
+	no, ok := apierror.RefusalOf(err)
+	return ok && (no.Code == fsm.CodeStale || no.Code == fsm.CodeNotFound)
+}
+
+func isStepError(x *limpetv1.MethodStep) bool {
+	return x.GetStatus() == limpetv1.MethodStep_RAISED || x.GetStatus() == limpetv1.MethodStep_UNSTORABLE
+}
+
 func stepMessage(x *state.DurableStep) *limpetv1.MethodStep {
 	out := &limpetv1.MethodStep{
 		Name: x.Name, Count: x.Count, Status: limpetv1.MethodStep_STARTED, Value: string(x.Value()), Error: x.Error, Streamed: string(x.Streamed),
+		Order: x.Turn,
 	}
 	switch x.State {
 	case state.StepDone:
 		out.Status = limpetv1.MethodStep_DONE
 	case state.StepFailed:
-		out.Status = limpetv1.MethodStep_FAILED
+		out.Status = [...]limpetv1.MethodStep_Status{
+			limpetv1.MethodStep_FAILED, state.StepRaised: limpetv1.MethodStep_RAISED, state.StepUnstorable: limpetv1.MethodStep_UNSTORABLE,
+		}[x.ErrorKind]
 	case state.StepOpen, state.StepWithdrawn:
 	}
 	return out
@@ -98,12 +114,9 @@ func stepMessage(x *state.DurableStep) *limpetv1.MethodStep {
 
 // checkStep returns an error unless a step is well formed. It shortens its error. The state machine depends on these checks.
 func checkStep(x *limpetv1.MethodStep) error {
-	if x.GetName() == "" {
-		return input.Invalid("step.name", "", "must not be empty", "")
-	}
 	err := cmp.Or(
-		input.Text("step.name", x.GetName(), limpetv1.MaxStoredNameBytes),
-		input.Range("step.count", x.GetCount(), 1, limpetv1.MaxCallSteps),
+		CheckStepName("step.", x.GetName(), x.GetCount()),
+		input.Range("step.order", x.GetOrder(), 0, maxStepOrder),
 		input.Range("step.duration_us", x.GetDurationUs(), 0, input.MaxDuration.Microseconds()),
 		checkStepJSON("step.value", x.GetValue(), limpetv1.MaxStepValueBytes),
 		checkStepJSON("step.streamed", x.GetStreamed(), limpetv1.MaxStepStreamedBytes),
@@ -120,10 +133,30 @@ func checkStep(x *limpetv1.MethodStep) error {
 		return input.Invalid("step.status", status.String(), "can't be used with a value, an error or streamed chunks", "")
 	case status == limpetv1.MethodStep_DONE && (x.GetValue() == "" || x.GetError() != ""):
 		return input.Invalid("step.status", status.String(), "needs a value, and can't be used with an error", "use the value null for a function without a result")
-	case status < limpetv1.MethodStep_STARTED || status > limpetv1.MethodStep_FAILED:
-		return input.Invalid("step.status", status.String(), "must be STARTED, DONE or FAILED", "")
+	case isStepError(x) && (x.GetOrder() == 0 || x.GetStreamed() != ""):
+		return input.Invalid("step.status", status.String(), "needs an order, and can't be used with streamed chunks", "")
+	case status < limpetv1.MethodStep_STARTED || status > limpetv1.MethodStep_UNSTORABLE:
+		return input.Invalid("step.status", status.String(), "must be STARTED, DONE, FAILED, RAISED or UNSTORABLE", "")
 	}
 	return nil
+}
+
+// CheckStepName returns an error unless a name and a count can identify a step. prefix comes before the names of the fields.
+func CheckStepName(prefix, name string, count int32) error {
+	if name == "" {
+		return input.Invalid(prefix+"name", "", "must not be empty", "")
+	}
+	return cmp.Or(input.Text(prefix+"name", name, limpetv1.MaxStoredNameBytes), input.Range(prefix+"count", count, 1, limpetv1.MaxCallSteps))
+}
+
+// checkLateStep accepts nil.
+func checkLateStep(late *limpetv1.LateStep) error {
+	if late == nil {
+		return nil
+	}
+	_, err := input.ID("late.worker_id", late.GetWorkerId())
+	_, callErr := input.OptionalID("late.call_id", late.GetCallId())
+	return cmp.Or(err, callErr)
 }
 
 // checkStepJSON checks a text that is empty or JSON. The text is stored as it is, so that all attempts decode the same bytes.

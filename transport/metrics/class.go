@@ -21,7 +21,7 @@ const (
 
 // methodSeries contains the counters and the times of calls, by method and by class. It is safe for concurrent use.
 type methodSeries struct {
-	calls                *prometheus.CounterVec
+	calls, unusedSteps   *prometheus.CounterVec
 	methodTime, stepTime *prometheus.HistogramVec
 
 	mu              sync.Mutex
@@ -39,6 +39,7 @@ type tenantMethod struct {
 // methodCounters contains the series that the calls of one method change. Runs that free a key change only save.
 type methodCounters struct {
 	completed, failed, cancelled prometheus.Counter
+	unusedSteps                  prometheus.Counter
 	wait, load, method, save     prometheus.Observer
 }
 
@@ -50,6 +51,7 @@ func (m *Metrics) newMethodSeries() *methodSeries {
 	}
 	s := &methodSeries{
 		calls:           m.newCounterVec("limpet_method_calls_total", "Finished calls of classes, by method and status.", "method", "status"),
+		unusedSteps:     m.newCounterVec("limpet_unused_steps_total", "Stored steps of earlier attempts that a method has returned without asking for.", "method"),
 		methodTime:      histograms("limpet_method_duration_seconds", "Time that the last attempt of a call has spent in its method.", "method"),
 		stepTime:        histograms("limpet_class_step_duration_seconds", "Time that calls have spent outside their method, by class and step: wait, load or save.", "class", "step"),
 		methods:         map[tenantMethod]*methodCounters{},
@@ -68,6 +70,7 @@ func (s *methodSeries) newCounters(class, method string) *methodCounters {
 		c.completed = s.calls.WithLabelValues(method, "completed")
 		c.failed = s.calls.WithLabelValues(method, "failed")
 		c.cancelled = s.calls.WithLabelValues(method, "cancelled")
+		c.unusedSteps = s.unusedSteps.WithLabelValues(method)
 		c.method = s.methodTime.WithLabelValues(method)
 	}
 	return c
@@ -115,6 +118,11 @@ func hasWorker(v state.View, tenant state.TenantID, class string) bool {
 		}
 	}
 	return false
+}
+
+// CountUnusedSteps counts the steps that a call of a method has left unused.
+func (m *Metrics) CountUnusedSteps(tenant state.TenantID, class, method string, steps int) {
+	m.methods.countersOf(tenantMethod{tenant, class, method}).unusedSteps.Add(float64(steps))
 }
 
 // CountCall counts a finished call, or a run that has freed a key of a class. It ignores runs that the node learns of late.

@@ -87,7 +87,7 @@ func (s *Services) Register(r *grpcserver.Server) {
 	compatv1.RegisterV1DispatcherServer(r, &durableService{Services: s})
 	compatv1.RegisterV1StreamsServer(r, &topicService{Services: s})
 	limpetv1.RegisterMemberServer(r, &memberService{Services: s, server: r, Service: &class.Service{
-		Cluster: s.cluster, Reporter: s.reports, Tickets: s.cfg.Tickets, FindCircles: s.cfg.ReportWaits,
+		Cluster: s.cluster, Reporter: s.reports, Tickets: s.cfg.Tickets, FindCircles: s.cfg.ReportWaits, CountUnusedSteps: s.cfg.Metrics.CountUnusedSteps,
 		Watchers: class.NewWatchers(class.WatchConfig{Cluster: s.cluster, Hub: s.cfg.Hub, Metrics: s.cfg.Metrics}),
 	}})
 }

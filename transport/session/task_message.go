@@ -131,12 +131,15 @@ func newTaskMessage(view state.View, run *state.Run, task *definition.Task, t *s
 // taskMetadata returns the metadata of the run, with the entries of the sticky key and the user of a ticket. It leaves out limpet.key,
 // limpet.release and limpet.worker, because some SDKs copy the metadata to the children of the task.
 func taskMetadata(view state.View, run *state.Run, t *state.TaskRun) []byte {
-	const maxPinEntries = 7
+	const maxPinEntries = 9
 	pin := make([]keymeta.Entry, 0, maxPinEntries)
 	add := func(name, value string) { pin = append(pin, keymeta.Entry{Name: name, Value: value}) }
 	if run.UsesKey() && t.KeyState != 0 { // the entries are sorted by name
 		if id := fsm.TimerCallID(view, run); id != "" {
 			add(limpetv1.MetadataPinCall, id)
+		}
+		if view.HasChildKeys(t.ID) && view.IsCall(t) {
+			add(limpetv1.MetadataPinChildren, "true")
 		}
 		if t.Commits {
 			add(limpetv1.MetadataPinCursor, view.CursorForCall(run).String())
@@ -146,6 +149,9 @@ func taskMetadata(view state.View, run *state.Run, t *state.TaskRun) []byte {
 		}
 		add(limpetv1.MetadataPinKey, run.Sticky.ID.Key())
 		add(limpetv1.MetadataPinState, t.KeyState.String())
+		if view.CountMethodSteps(t.ID) > 0 {
+			add(limpetv1.MetadataPinSteps, "true")
+		}
 		if run.Sticky.User != "" {
 			add(limpetv1.MetadataPinUser, run.Sticky.User)
 		}

@@ -15,6 +15,8 @@ const signs: Record<string, [Tone, IconName, string]> = {
   DONE: ['ok', 'done', 'done'],
   FAILED: ['bad', 'failed', 'failed'],
   INTERRUPTED: ['bad', 'alert', 'interrupted'],
+  RAISED: ['idle', 'failed', 'raised an error'],
+  UNSTORABLE: ['bad', 'alert', 'result not stored'],
   REFUSED: ['idle', 'info', 'refused'],
   CANCELLED: ['idle', 'cancelled', 'cancelled'],
   SKIPPED: ['idle', 'skipped', 'skipped'],

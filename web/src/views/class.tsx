@@ -152,7 +152,7 @@ const methodColumns: Column<MethodInfo>[] = [
     title: 'Method', class: 'main', cell: (m) => (
       <>
         <a href={href(['workflows', m.workflow])}>{m.name}</a> {m.paused && <Status value="paused" />}
-        <small class="muted">{[m.shared && 'shared', `timeout ${duration(m.timeoutSeconds * 1000)}`, m.retries && plural(m.retries, 'retry', 'retries')].filter(Boolean).join(', ')}</small>
+        <small class="muted">{[m.shared && 'shared', m.timerOnly && 'only for timers', `timeout ${duration(m.timeoutSeconds * 1000)}`, m.retries && plural(m.retries, 'retry', 'retries')].filter(Boolean).join(', ')}</small>
       </>
     ),
   },

@@ -34,7 +34,7 @@ function Row({ run, s }: { run: RunInfo; s: StepInfo }) {
   const isOfMethod = s.kind === 'STEP';
   const left = num(s.sleepsUntilMs) - now.value;
   return (
-    <li class={s.status === 'FAILED' || isInterrupted ? 'bad' : ''}>
+    <li class={s.status === 'FAILED' || s.status === 'UNSTORABLE' || isInterrupted || s.isUnused ? 'bad' : ''}>
       <span class="nowrap"><Status value={s.status} bare /> {s.number}</span>
       <span class="what">
         {s.label && !isOfMethod && <b>{s.label}: </b>}
@@ -42,6 +42,9 @@ function Row({ run, s }: { run: RunInfo; s: StepInfo }) {
         {s.label && isOfMethod && <span class="muted">, {s.label}</span>}
         {s.isFromEarlierAttempt && <span class="muted">, from {s.attempt ? `attempt ${s.attempt}` : 'an earlier try of the timer'}</span>}
         {isInterrupted && <span class="result">It has begun, but its outcome is unknown. It doesn’t run again.</span>}
+        {s.isUnused && <span class="result">Unused: the call has completed without asking for this step, so its effect may have happened twice.</span>}
+        {s.status === 'RAISED' && <span class="muted">, has raised an error, and the method has gone on</span>}
+        {s.status === 'UNSTORABLE' && <span class="muted">, has returned a result that can’t be stored</span>}
         {s.stepId && s.label && <code class="result">ID {s.stepId}</code>}
         {open && num(s.sleepsUntilMs) > 0 && <span class="muted">, {left > 0 ? `${duration(left)} left` : 'ends now'}</span>}
         {s.status === 'WITHDRAWN' && <span class="muted">, failed and is taken again</span>}

@@ -945,7 +945,8 @@ export interface StepInfo {
   kind: string;
   /**
    * OPEN, DONE, FAILED, or WITHDRAWN for a failed step that the next attempt takes anew. A step of a method is never OPEN, but
-   * RUNNING, or INTERRUPTED if its attempt has ended without an outcome.
+   * RUNNING, or INTERRUPTED if its attempt has ended without an outcome. An ordinary step of a method can also have errors, each
+   * in an entry of its own: RAISED if the method has gone on after it, or UNSTORABLE if the function's result couldn't be stored.
    */
   status: string;
   /** What the step does, for example: sleep 1h0m0s or event "approved". */
@@ -969,6 +970,26 @@ export interface StepInfo {
   isFromEarlierAttempt: boolean;
   /** The result of step_id in the step of a method. For the call of a timer, it is empty once the timer has gone or has a later try. */
   stepId: string;
+  /** True if the call has completed without asking for this step of an earlier attempt. */
+  isUnused: boolean;
+}
+
+export interface ForgetStepRequest {
+  /** The name that the method has given to the step. */
+  name: string;
+  /** 2 for the second step with this name, and so on. 0 means 1. */
+  count: number;
+  /** ID or unique prefix of the ID of a call's run. */
+  run: string;
+  /** The class, the key and the name of a timer, if run is empty. */
+  space: string;
+  key: string;
+  timer: string;
+}
+
+export interface ForgetStepResponse {
+  /** The ID of the run, or empty for a timer. */
+  run: string;
 }
 
 export interface RestoreRunRequest {
@@ -1893,6 +1914,8 @@ export interface Admin {
   RetryRuns(request: RetryRunsRequest): Promise<RetryRunsResponse>;
   /** Returns the steps of a call, or of the durable tasks of a run. */
   ListSteps(request: ListStepsRequest): Promise<ListStepsResponse>;
+  /** Removes one stored step of a call or a timer, so that its function runs again in the next attempt. */
+  ForgetStep(request: ForgetStepRequest): Promise<ForgetStepResponse>;
   /** Queues the evicted tasks of a run before their waits end. */
   RestoreRun(request: RestoreRunRequest): Promise<RestoreRunResponse>;
   /** Frees an idempotency key, so that another run can start with it. */

@@ -165,7 +165,11 @@ export interface MethodInfo {
   workers: number;
   retries: number;
   timeoutSeconds: number;
-  calls?: CallStats | undefined;
+  calls?:
+    | CallStats
+    | undefined;
+  /** True if only the timers of a key can call the method. */
+  timerOnly: boolean;
 }
 
 /** RankedKey is an entry in a list of notable keys. */

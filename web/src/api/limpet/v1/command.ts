@@ -10,6 +10,7 @@ import type {
   LateStep,
   ListPart,
   MethodStep,
+  StepName,
   WorkerClass,
 } from "./stored";
 
@@ -372,6 +373,8 @@ export interface Command {
   restoreTask?: RestoreTask | undefined;
   branchTask?: BranchTask | undefined;
   putStep?: PutStep | undefined;
+  markUnusedSteps?: MarkUnusedSteps | undefined;
+  forgetStep?: ForgetStep | undefined;
   releasePin?: ReleasePin | undefined;
   movePin?: MovePin | undefined;
   releaseStickyKey?: ReleaseStickyKey | undefined;
@@ -1678,6 +1681,32 @@ export interface PutStep {
     | undefined;
   /** Since level 10. */
   late?: LateStep | undefined;
+}
+
+/** MarkUnusedSteps records the stored steps that the current attempt of a call hasn't asked for. Since level 10. */
+export interface MarkUnusedSteps {
+  tenantId: string;
+  taskRunId: string;
+  attempt: number;
+  era: string;
+  steps: StepName[];
+}
+
+/** ForgetStep removes one step of a call or a timer, with its errors and its calls of other keys. Since level 10. */
+export interface ForgetStep {
+  tenantId: string;
+  step?: StepName | undefined;
+  actor: string;
+  /** The call. past has its record if it has left the state. */
+  runId: string;
+  past?:
+    | PastRuns
+    | undefined;
+  /** The timer, if run_id is empty. The node sets read. */
+  space: string;
+  key: string;
+  timer: string;
+  read?: HeadsRead | undefined;
 }
 
 /** RenewFence gives the sticky key of a task run a higher fence, if the key still has the given one. Since level 8. */
