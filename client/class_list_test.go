@@ -458,3 +458,32 @@ func TestGoroutinesAndSharedCallsUseAListTogether(t *testing.T) {
 		wantNoError(t, s.run(s.expectLast(99, strings.Split("a"+strings.Repeat("bc", goroutines), "")...)))
 	})
 }
+
+func TestCommitToOneListKeepsTheOtherLists(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := startDiary(t)
+		wantBoth := func(lines, entries string) {
+			t.Helper()
+			wantNoError(t, s.run(func(ctx limpet.Context) error {
+				gotLines, linesErr := s.diary.Lines.Last(ctx, 10)
+				gotEntries, entriesErr := s.diary.Entries.Last(ctx, 10)
+				if fmt.Sprint(gotLines) != lines || fmt.Sprint(gotEntries) != entries {
+					t.Errorf("got the lists %v and %v, want %s and %s", gotLines, gotEntries, lines, entries)
+				}
+				return errors.Join(linesErr, entriesErr)
+			}))
+		}
+		s.add("a")
+		wantNoError(t, s.run(func(ctx limpet.Context) error { return s.diary.Entries.Append(ctx, diaryEntry{Extra: "x"}) }))
+		wantBoth("[a]", "[{[] [] x}]")
+		s.release() // the next commit changes a list of a loaded state
+		s.add("b")
+		wantBoth("[a b]", "[{[] [] x}]")
+		wantNoError(t, s.run(func(limpet.Context) error { s.diary.State.Ratio = 1; return nil }))
+		wantBoth("[a b]", "[{[] [] x}]")
+		wantNoError(t, s.run(func(ctx limpet.Context) error { return s.diary.Entries.Clear(ctx) }))
+		wantBoth("[a b]", "[]")
+		s.release()
+		wantBoth("[a b]", "[]")
+	})
+}
