@@ -189,9 +189,11 @@ func TestCallKeepsTheRequestIDOfItsProgram(t *testing.T) {
 // The agent has no stream for calls, so libraries send their commits and steps as separate calls.
 func TestCommitsAndStepsReachTheNodeUnchanged(t *testing.T) {
 	for method, request := range map[string]proto.Message{
-		"CommitCall": &limpetv1.CommitCallRequest{TaskRunId: "r", Attempt: 1, Proof: "p", Output: "{}"},
-		"LoadSteps":  &limpetv1.LoadStepsRequest{TaskRunId: "r", Attempt: 1, Proof: "p", After: 2},
-		"PutStep":    &limpetv1.PutStepRequest{TaskRunId: "r", Attempt: 1, Proof: "p", Step: &limpetv1.MethodStep{Name: "pay", Value: "1"}},
+		"CommitCall":        &limpetv1.CommitCallRequest{TaskRunId: "r", Attempt: 1, Proof: "p", Output: "{}"},
+		"LoadSteps":         &limpetv1.LoadStepsRequest{TaskRunId: "r", Attempt: 1, Proof: "p", After: 2},
+		"PutStep":           &limpetv1.PutStepRequest{TaskRunId: "r", Attempt: 1, Proof: "p", Step: &limpetv1.MethodStep{Name: "pay", Value: "1"}, Late: &limpetv1.LateStep{WorkerId: "w"}},
+		"ReportUnusedSteps": &limpetv1.ReportUnusedStepsRequest{TaskRunId: "r", Attempt: 1, Proof: "p", Steps: []*limpetv1.StepName{{Name: "pay", Count: 1}}},
+		"LoadChildKeys":     &limpetv1.LoadChildKeysRequest{TaskRunId: "r", Attempt: 1, Proof: "p", After: "a"},
 	} {
 		testkit.AtOnce(t, func(t *testing.T) {
 			b := newTestBed(t)
