@@ -33,8 +33,9 @@ const (
 	// CodeCircle means that the caller is a method, and that the called key waits for the caller's key.
 	CodeCircle = taskerror.Circle
 	// CodeBadState means that the stored state doesn't fit its type, that the method has left a state that can't be stored,
-	// or that a shared method or a step has tried to change the state or the timers, or to publish an event. It also means that
-	// the result of a step or an item of a list can't be stored, or doesn't fit its type.
+	// that a shared method has tried to change the state, or that a shared method or a step has tried to change lists or
+	// timers, or to publish an event. It also means that the result of a step or an item of a list can't be stored, or
+	// doesn't fit its type.
 	CodeBadState = taskerror.BadState
 	// CodeStateLimit means that the changes or the steps of the call exceed a limit or a quota.
 	CodeStateLimit = taskerror.StateLimit
@@ -64,9 +65,8 @@ type AppError struct {
 func (e *AppError) Error() string { return e.Message }
 
 // StateError means that the state of a stored class doesn't fit its type or can't be stored, or that a shared method has tried
-// to change it, or that a call publishes too much. [Step] returns it if the step's function changes the state, if the result
-// can't be stored or no longer fits its type, or if a limit for steps is exceeded. A [StoredList] returns it for the same problems
-// with its items. It ends a call without a retry.
+// to change it, or that a call publishes too much. [Step] returns it if the result can't be stored or no longer fits its type, or
+// if a limit for steps is exceeded. A [StoredList] returns it for the same problems with its items. It ends a call without a retry.
 type StateError struct {
 	// Code is [CodeBadState] or [CodeStateLimit].
 	Code string

@@ -55,11 +55,9 @@ func AtMostOnce() StepOption { return func(o *stepOptions) { o.isAtMostOnce = tr
 // attempts. Its calls of other keys belong to the step. Goroutines that fn starts must use its context, not the method's context.
 //
 // Later attempts skip fn, so it must not change [Stored.State], lists or timers, publish events, or destroy the key. Return a value, and
-// make the change in the method. Otherwise, the change or the step fails with [CodeBadState].
-//
-// To find a change of State, Step reads it without a lock before and after fn. It does so only in the method's own goroutine,
-// and only until another goroutine calls Step. So parallel steps aren't checked, and their goroutines can change State afterwards,
-// under a mutex. If a goroutine changes State without having called Step, run concurrent steps in new goroutines too.
+// make the change in the method. Step doesn't notice a change of State: it never reads State, because other goroutines of the
+// method may be changing it under a lock of their own. Such a change is stored if this attempt completes, and is lost otherwise.
+// The other changes fail with [CodeBadState].
 func Step[T any](ctx context.Context, name string, fn func(ctx context.Context) (T, error), opts ...StepOption) (T, error) {
 	var options stepOptions
 	for _, o := range opts {
@@ -99,7 +97,6 @@ func takeStep(ctx context.Context, name string, options stepOptions, fn stepFunc
 	if err != nil {
 		return "", err
 	}
-	steps.noteGoroutine()
 	if name == "" || input.Text("name", name, limpetv1.MaxStoredNameBytes) != nil {
 		return "", NonRetryable(fmt.Errorf("limpet: the name of the step is %.300q: must be a text of 1 to %d bytes without NUL", name, limpetv1.MaxStoredNameBytes))
 	}
@@ -190,14 +187,11 @@ func (s *methodSteps) begin(ctx context.Context, step *methodStep, options stepO
 //
 //nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func (s *methodSteps) runAndStore(ctx context.Context, step *methodStep, options stepOptions, fn stepFunc) (string, error) {
-	began, findChange := time.Now(), s.checkpointState()
+	began := time.Now()
 	result, streamed, failure := s.runFunction(ctx, step, fn)
 	outcome := &limpetv1.MethodStep{Status: limpetv1.MethodStep_DONE, Streamed: streamed, DurationUs: time.Since(began).Microseconds()}
 	if err := s.checkAttempt(); err != nil {
 		return "", err
-	}
-	if path := findChange(); path != "" {
-		return "", &StateError{CodeBadState, fmt.Sprintf("the step %q has changed %s: %s", step.name, path, adviceForChangeInStep)}
 	}
 	var err error
 	switch {

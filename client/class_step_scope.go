@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"reflect"
 	"runtime"
-	"slices"
 	"sync"
 
 	"github.com/google/uuid"
@@ -21,7 +20,8 @@ import (
 //
 // The function gets a context of its own. But it is usually a closure, and can use the method's context by mistake, for example
 // for Stream. A later attempt would silently lose such chunks and timers. So in the goroutine of a running function, the method's
-// context stands for the function's context.
+// context stands for the function's context. Each execution of a method has its own table of goroutines, which is reached only
+// through that method's context. So a goroutine that works for several calls, as in a pool, can't mix them up.
 
 const adviceForChangeInStep = "later attempts skip the step, so return a value from it, and make the change in the method"
 
@@ -92,43 +92,6 @@ func goroutineID() string {
 	var line [40]byte
 	id, _, _ := bytes.Cut(bytes.TrimPrefix(line[:runtime.Stack(line[:], false)], []byte("goroutine ")), []byte(" "))
 	return string(id)
-}
-
-// isMethodGoroutine reports whether the worker has called a method in this goroutine. It returns false for a very deep stack.
-func isMethodGoroutine() bool {
-	var callers [128]uintptr
-	entry := reflect.ValueOf(runInScope).Pointer()
-	return slices.ContainsFunc(callers[:runtime.Callers(0, callers[:])], func(pc uintptr) bool { return runtime.FuncForPC(pc-1).Entry() == entry })
-}
-
-// noteGoroutine ends the checks of the state if another goroutine than the method's takes a step. It waits for a running check,
-// so this goroutine can change the state afterwards.
-func (s *methodSteps) noteGoroutine() {
-	if s.task.scope.call == nil {
-		return
-	}
-	s.stateMu.Lock()
-	defer s.stateMu.Unlock()
-	s.isConcurrent = s.isConcurrent || !isMethodGoroutine()
-}
-
-// checkpointState returns a function that returns the path of a field which has changed since now. That function returns "" if
-// nothing has changed, or if the state can't be read safely.
-func (s *methodSteps) checkpointState() (findChange func() string) {
-	s.stateMu.Lock()
-	defer s.stateMu.Unlock()
-	if s.task.scope.call == nil || s.isConcurrent {
-		return func() string { return "" }
-	}
-	compare := s.task.scope.call.state.Checkpoint()
-	return func() string {
-		s.stateMu.Lock()
-		defer s.stateMu.Unlock()
-		if s.isConcurrent {
-			return ""
-		}
-		return compare()
-	}
 }
 
 // numberChunk returns the index of a complete chunk in the attempt. In a step, it also records the chunk.

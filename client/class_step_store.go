@@ -49,11 +49,6 @@ type methodSteps struct {
 	confirmed time.Time
 	// byGoroutine contains the contexts of the running functions.
 	byGoroutine map[string]*taskContext
-
-	// stateMu is locked while a step reads the state. It protects isConcurrent, which is true once a goroutine other than the
-	// method's has called Step.
-	stateMu      sync.Mutex
-	isConcurrent bool
 }
 
 // reservation describes an unfinished call of Step.

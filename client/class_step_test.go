@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/uuid"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -390,7 +391,7 @@ func TestParallelStepsCanChangeTheStateAfterwards(t *testing.T) {
 				}
 			}
 			defer others.Wait()
-			// The other goroutines begin during a step that has read the state, and change the state before this step ends.
+			// The other goroutines begin during a step, and change the state before this step ends.
 			begun, hasChanged := make(chan struct{}), make(chan struct{})
 			begin := sync.OnceFunc(func() { close(begun) })
 			others.Go(func() { <-begun; branch("fast"); close(hasChanged) })
@@ -410,17 +411,81 @@ func TestParallelStepsCanChangeTheStateAfterwards(t *testing.T) {
 	})
 }
 
-func TestStepCannotChangeTheStateThatItsMethodHasChanged(t *testing.T) {
+// The race detector checks this test. The writer takes no step, and the method takes all steps in its own goroutine.
+func TestGoroutineCanChangeTheStateDuringAStep(t *testing.T) {
+	const steps = 50
 	testkit.AtOnce(t, func(t *testing.T) {
-		wantCode(t, newStepBed(t).call(func(ctx limpet.Context, s *stepper) error {
-			counts := s.State.Counts
-			counts["a"] = 1
-			if _, err := limpet.Step(ctx, "reads", s.Cursor); err != nil {
-				return err
+		b := newStepBed(t)
+		wantNoError(t, b.call(func(ctx limpet.Context, s *stepper) (err error) {
+			var writer sync.WaitGroup
+			for i := range steps {
+				writer.Go(func() { s.State.Counts[strconv.Itoa(i)]++ })
+				err = errors.Join(err, do(ctx, "wait", func(context.Context) error { writer.Wait(); return nil }))
 			}
-			return do(ctx, "writes", func(context.Context) error { counts["a"]++; return nil })
-		}), limpet.CodeBadState, `"writes"`, "state.counts")
+			return err
+		}))
+		if state, _, err := limpet.ReadState[tally](t.Context(), b.cluster.Client(), "stepper", "k"); len(state.Counts) != steps {
+			t.Errorf("got the state %v and the error %v, want all changes", state, err)
+		}
 	})
+}
+
+// A pool has one goroutine for all keys. Each job also runs the next job inside its own step, as a pool does that helps while it waits.
+//
+//nolint:contextcheck // the functions of the steps use the context of their method on purpose
+func TestGoroutineOfAPoolTakesStepsForSeveralKeys(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		type job struct {
+			ctx    limpet.Context
+			answer chan string
+		}
+		cluster, jobs := limpettest.New(t), make(chan job, 3)
+		var work func()
+		work = func() {
+			j := <-jobs
+			_, outside := limpet.StepID(j.ctx)
+			got, err := limpet.Step(j.ctx, "pay", func(context.Context) (string, error) {
+				if len(jobs) > 0 {
+					work()
+				}
+				id, err := limpet.StepID(j.ctx)
+				return id + " " + limpet.User(j.ctx), errors.Join(err, j.ctx.Stream([]byte(limpet.User(j.ctx))))
+			})
+			if outside == nil || err != nil {
+				t.Errorf("got the errors %v outside of the step and %v from it, want only the first", outside, err)
+			}
+			j.answer <- got
+		}
+		class := limpet.NewClass(cluster.Client(), "payer", func() *stepper { return &stepper{} }, limpet.ClassOptions{})
+		pay := limpet.NewMethod(class, "pay", func(_ *stepper, ctx limpet.Context, _ struct{}) (string, error) {
+			j := job{ctx, make(chan string)}
+			jobs <- j
+			return <-j.answer, failFirstAttempt(ctx)
+		}, limpet.WithRetries(1))
+		cluster.StartWorker(limpet.WithClasses(class))
+		calls := map[string]*limpet.Call[string]{}
+		for _, user := range []string{"ann", "bob", "dan"} {
+			call, err := pay.Start(t.Context(), user, struct{}{}, limpettest.AsUser(user))
+			wantNoError(t, err)
+			calls[user] = call
+		}
+		for synctest.Wait(); len(jobs) > 0; synctest.Wait() {
+			work()
+		}
+		for user, call := range calls {
+			got, err := call.Result(t.Context())
+			if want := stepID(call.RunID(), "1:pay") + " " + user; got != want || err != nil {
+				t.Errorf("got %q and the error %v, want %q", got, err, want)
+			}
+			if got, want := readChunks(t, call), []limpet.Chunk{{Text: user}, {NewAttempt: true}, {Text: user}}; !slices.Equal(got, want) {
+				t.Errorf("got the chunks %v, want %v", got, want)
+			}
+		}
+	})
+}
+
+func stepID(callID, countAndName string) string {
+	return uuid.NewSHA1(uuid.MustParse(callID), []byte(countAndName)).String()
 }
 
 //nolint:contextcheck // the function of the step ignores its context on purpose

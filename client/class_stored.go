@@ -54,8 +54,8 @@ type Stored[S any] struct {
 
 	// State is the state of the key. Only ordinary methods can change it. A change in Load fails the call. Any other change
 	// between two methods is logged and undone. The worker can't tell which goroutine has made a change during a method, and
-	// it reads State without a lock. So shared methods, and goroutines that outlive their method, must not even read State.
-	// They use [Stored.CopyState]. [Step] has the rules for steps.
+	// it reads State without a lock before and after each method. So shared methods, and goroutines that outlive their method, must
+	// not even read State. They use [Stored.CopyState]. During a method, only the method's own code uses State, also in a [Step].
 	State S
 
 	state *keystate.State

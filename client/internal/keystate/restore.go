@@ -1,9 +1,7 @@
 package keystate
 
 import (
-	"maps"
 	"reflect"
-	"slices"
 
 	"github.com/limpet-dev/limpet/client/internal/keystate/guesses"
 	"github.com/limpet-dev/limpet/client/internal/statejson"
@@ -113,28 +111,4 @@ func refill(old, fresh reflect.Value, mayWrite func(object reflect.Value) bool) 
 		old.Set(fresh)
 	}
 	return true
-}
-
-// Checkpoint records the state in the middle of a method. The returned function returns the path of a field that has changed
-// since then, or "". It finds nothing if the state can't be encoded at the checkpoint, because the method may still repair it.
-func (s *State) Checkpoint() (findChange func() string) {
-	if s.FindChange() == "" {
-		return s.FindChange
-	}
-	before, err := statejson.Encode(s.value)
-	return func() string {
-		if err != nil {
-			return ""
-		}
-		after, err := statejson.Encode(s.value)
-		if err != nil {
-			return "state"
-		}
-		for _, name := range slices.Concat(slices.Sorted(maps.Keys(before)), slices.Sorted(maps.Keys(after))) {
-			if before[name] != after[name] {
-				return "state." + name
-			}
-		}
-		return ""
-	}
 }
