@@ -328,7 +328,7 @@ func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Con
 	warn := c.client.changeWarning(m.workflow.request.GetName())
 	m.task = addTask(m.workflow, name, func(ctx Context, call callInput) (callOutput, error) {
 		// The call may have been queued before the method got the option, or an older worker has registered the class again.
-		if m.isTimerOnly && ctx.Metadata()[limpetv1.MetadataPinCall] == nil {
+		if m.isTimerOnly && timerCallID(ctx) == "" {
 			return callOutput{}, NonRetryable(fmt.Errorf("%s.%s has WithTimerOnly: only the timers of its key can call this method", c.name, name))
 		}
 		in, err := decodeArgument[In](call, warn)

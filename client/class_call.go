@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"iter"
@@ -146,21 +147,22 @@ type callCounter struct {
 	stepID string
 
 	mu     sync.Mutex
-	counts map[[sha256.Size]byte]int
+	counts map[string]int // by the hash in the child key
 }
 
 func (c *callCounter) nextKey(workflow, key string, argument []byte) string {
-	hash := sha256.Sum256(fmt.Appendf(nil, "%s %s %q %s", c.prefix, workflow, key, argument))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s %s %q %s", c.prefix, workflow, key, argument))
+	hash := hex.EncodeToString(sum[:16])
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.counts == nil {
-		c.counts = map[[sha256.Size]byte]int{}
+		c.counts = map[string]int{}
 	}
 	c.counts[hash]++
 	if c.stepID != "" {
-		return fmt.Sprintf("%s-%d-%x", c.stepID, c.counts[hash]-1, hash[:16])
+		return fmt.Sprintf("%s-%d-%s", c.stepID, c.counts[hash]-1, hash)
 	}
-	return fmt.Sprintf("%x-%d", hash[:16], c.counts[hash])
+	return fmt.Sprintf("%s-%d", hash, c.counts[hash])
 }
 
 // Call is a call of a method that was started.

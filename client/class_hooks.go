@@ -92,10 +92,17 @@ func runInScope(task *taskContext, instance Stateful, method func(Context, State
 		out, err = method(task, instance)
 		return err
 	})
-	if steps := task.scope.steps.Load(); steps != nil {
+	steps := task.scope.steps.Load()
+	if steps == nil && err == nil && hasStoredSteps(task) {
+		steps = methodStepsOf(task)
+	}
+	if steps != nil {
 		steps.endMethod(err != nil)
 		if err == nil && steps.wasCancelled.Load() {
 			err = steps.checkAttempt() // the method has ignored the cancellation, so its result lacks a step
+		}
+		if err == nil {
+			steps.reportUnused()
 		}
 	}
 	if err == nil {

@@ -1,6 +1,7 @@
 package limpet
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,9 +16,11 @@ import (
 // This file has the API for the steps of methods. Step works in this order:
 //
 //  1. Reserve the name, and load the steps of earlier attempts (class_step_store.go).
-//  2. If the step has no outcome, make sure that the attempt is current. Storing the start of an at-most-once step does that too.
-//  3. Run the function with a context that records its chunks and counts its calls (class_step_scope.go). Store the outcome.
-//  4. Decode the stored outcome, so that the first attempt returns the same value as later ones.
+//  2. If an earlier attempt has got an error at this point, return it again (class_step_history.go).
+//  3. If the step has no outcome, store the errors of other steps, and make sure that the attempt is current. Storing the start of an
+//     at-most-once step does that too.
+//  4. Run the function with a context that records its chunks and counts its calls (class_step_scope.go). Store the outcome.
+//  5. Decode the stored outcome, so that the first attempt returns the same value as later ones.
 //
 // The steps of durable tasks are another mechanism; see durable_steps.go.
 
@@ -28,13 +31,11 @@ type stepOptions struct{ isAtMostOnce bool }
 
 // AtMostOnce makes [Step] store the start of its function, which then never runs again for this call.
 //
-// An error of the function is stored too. Later attempts get an error with the same message, up to 32 KiB. [errors.As] and
-// [errors.Is] find the errors of this package and of package context in it, but no other errors.
+// An error of the function is stored too. Later attempts get a copy with the same message, up to 32 KiB. If the copy isn't exact
+// (see [Step]), the first attempt logs a warning.
 //
 // The function leaves no outcome if its worker is lost, if it panics, if it fails after its context has ended, or if its result
 // can't be stored. From then on, the step returns a [*StepInterruptedError].
-//
-// If the method fails while such a step runs in another goroutine, the attempt waits up to 10 seconds for the step.
 func AtMostOnce() StepOption { return func(o *stepOptions) { o.isAtMostOnce = true } }
 
 // Step calls fn, stores its result with the call, and then returns the result. Once Step has returned a result, fn never runs
@@ -44,12 +45,21 @@ func AtMostOnce() StepOption { return func(o *stepOptions) { o.isAtMostOnce = tr
 // Steps are found by their name, which has 1 to 256 bytes. So goroutines can run steps with different names in parallel. A name
 // that is used again after a stored outcome identifies a new step. In a loop over different things, put their IDs into the names.
 //
-// An error of fn is returned and not stored, so fn can run again. It also runs again if the worker dies before the result is
-// stored; see [StepID] and [AtMostOnce]. If the cluster has taken the attempt back, Step returns the cause of the cancellation,
-// and the result of the method is discarded.
+// An error of fn is returned, and the next use of the name runs fn again. fn also runs again if the worker dies before the result is
+// stored; see [StepID] and [AtMostOnce].
+//
+// If the method goes on to a step with another name or to a call, the error is stored first. After a lost worker, the next attempt
+// gets a copy of it, and so takes the same fallback. After a failed attempt, fn runs again. An error after the end of ctx isn't
+// stored. Neither is an error whose copy wouldn't be exact; Step logs a warning instead. A copy is exact if the chain has only errors
+// from [errors.New], [errors.Join], [fmt.Errorf], this package and package context. Check it with [errors.Is] or [errors.As], not with ==.
+//
+// If the cluster has taken the attempt back, Step returns the cause of the cancellation, and the result of the method is discarded.
+// A result that fn still returns is stored for later attempts, unless one of them has begun at another worker. If the method fails or
+// is cancelled while steps run in other goroutines, the attempt waits up to 10 seconds for them.
 //
 // T follows the rules for the state of [Stored]; use struct{} for no result. A call can have 10,000 steps with 16 MiB together,
-// and a step 1 MiB for its result and 2 MiB for its chunks. Otherwise, Step returns a [*StateError].
+// and a step 1 MiB for its result and 2 MiB for its chunks. Otherwise, Step returns a [*StateError]. If fn has run by then, later
+// attempts get this error without running it, until `limpet step forget` removes the error.
 //
 // The context of fn is also a [Context]. Chunks that fn streams, for example with [StreamValue], are streamed again in later
 // attempts. Its calls of other keys belong to the step. Goroutines that fn starts must use its context, not the method's context.
@@ -64,15 +74,13 @@ func Step[T any](ctx context.Context, name string, fn func(ctx context.Context) 
 		o(&options)
 	}
 	var out, none T
-	text, err := takeStep(ctx, name, options, func(ctx context.Context) (reflect.Value, error) {
+	decode := func(text string) error { return statejson.DecodeValue(text, reflect.ValueOf(&out).Elem()) }
+	err := takeStep(ctx, name, options, decode, func(ctx context.Context) (reflect.Value, error) {
 		result, err := fn(ctx)
 		return reflect.ValueOf(&result).Elem(), err
 	})
 	if err != nil {
 		return none, err
-	}
-	if err := statejson.DecodeValue(text, reflect.ValueOf(&out).Elem()); err != nil {
-		return none, &StateError{CodeBadState, fmt.Sprintf("the stored result of the step %q doesn't fit its type: %v; give the changed step a new name", name, err)}
 	}
 	return out, nil
 }
@@ -89,33 +97,44 @@ func StepID(ctx context.Context) (string, error) {
 // stepFunc is the function of a step. It returns a variable with the result.
 type stepFunc func(context.Context) (reflect.Value, error)
 
-// takeStep returns the stored JSON of a step's result, and calls fn if the step has no outcome.
+// takeStep passes the stored JSON of a step's result to decode, and first calls fn if the step has no outcome.
 //
 //nolint:contextcheck // requests use the context of the method; see class_step_store.go
-func takeStep(ctx context.Context, name string, options stepOptions, fn stepFunc) (string, error) {
+func takeStep(ctx context.Context, name string, options stepOptions, decode func(text string) error, fn stepFunc) (err error) {
 	steps, err := stepsOf(ctx, name)
 	if err != nil {
-		return "", err
+		return err
 	}
 	if name == "" || input.Text("name", name, limpetv1.MaxStoredNameBytes) != nil {
-		return "", NonRetryable(fmt.Errorf("limpet: the name of the step is %.300q: must be a text of 1 to %d bytes without NUL", name, limpetv1.MaxStoredNameBytes))
+		return NonRetryable(fmt.Errorf("limpet: the name of the step is %.300q: must be a text of 1 to %d bytes without NUL", name, limpetv1.MaxStoredNameBytes))
 	}
-	if err := steps.checkAttempt(); err != nil {
-		return "", err
+	hasRun := false
+	defer func() { // a deferred step that cleans up often has no caller that looks at its error
+		if err != nil && !hasRun && (steps.isCancelled() || errors.Is(err, errStepAfterMethod)) {
+			steps.warnOnce("refused", name, fmt.Sprintf("the step %q didn't run, because its attempt is over. "+
+				"To clean up after a timeout or a cancellation, use a timer or another call", name))
+		}
+	}()
+	if err := cmp.Or(steps.checkAttempt(), context.Cause(ctx)); err != nil {
+		return err
 	}
-	if ctx.Err() != nil {
-		return "", context.Cause(ctx)
-	}
-	step, err := steps.reserve(ctx, name, options)
+	step, err := steps.reserve(ctx, name)
 	if err != nil {
-		return "", err
+		return err
 	}
 	defer steps.release(step)
-	text, err := steps.resolve(ctx, step, options, fn)
-	if ended := steps.checkAttempt(); ended != nil {
-		return "", ended
+	text, err := steps.resolve(ctx, step, options, func(ctx context.Context) (reflect.Value, error) {
+		hasRun = true
+		return fn(ctx)
+	})
+	if err := cmp.Or(steps.checkAttempt(), err); err != nil {
+		return err
 	}
-	return text, err
+	if err := decode(text); err != nil {
+		return &StateError{CodeBadState, fmt.Sprintf("the stored result of the step %q doesn't fit its type: %v; use a type that can read the stored value, "+
+			"or remove the step with %s, after which its function runs again", name, err, steps.forgetCommand(step.stepKey))}
+	}
+	return nil
 }
 
 // stepsOf returns the steps of the method to which ctx belongs, or an error if ctx can't have a step.
@@ -131,10 +150,7 @@ func stepsOf(ctx context.Context, name string) (*methodSteps, error) {
 	case task.step != nil:
 		problem = fmt.Sprintf("is inside the step %q: call its function directly, or move it into the method", task.step.name)
 	default:
-		if task.scope.steps.Load() == nil {
-			task.scope.steps.CompareAndSwap(nil, newMethodSteps(task))
-		}
-		return task.scope.steps.Load(), nil
+		return methodStepsOf(task), nil
 	}
 	return nil, NonRetryable(fmt.Errorf("limpet: the step %.300q %s", name, problem))
 }
@@ -143,6 +159,12 @@ func stepsOf(ctx context.Context, name string) (*methodSteps, error) {
 //
 //nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func (s *methodSteps) resolve(ctx context.Context, step *methodStep, options stepOptions, fn stepFunc) (string, error) {
+	if err := s.load(s.task); err != nil {
+		return "", err
+	}
+	if err := s.takeStoredError(step); err != nil {
+		return "", err
+	}
 	stored, err := s.find(step)
 	if err == nil && stored == nil {
 		stored, err = s.begin(ctx, step, options)
@@ -167,7 +189,7 @@ func (s *methodSteps) resolve(ctx context.Context, step *methodStep, options ste
 //
 //nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func (s *methodSteps) begin(ctx context.Context, step *methodStep, options stepOptions) (earlier *limpetv1.MethodStep, err error) {
-	if !options.isAtMostOnce {
+	if err = s.storeKeptErrors(step); err == nil && !options.isAtMostOnce {
 		err = s.confirmAttempt()
 	}
 	// The method or the step's context can have ended while the step was waiting for a node.
@@ -183,29 +205,30 @@ func (s *methodSteps) begin(ctx context.Context, step *methodStep, options stepO
 	return earlier, err
 }
 
-// runAndStore calls the function of a step. It stores a result, and also an error if the step runs at most once.
+// runAndStore calls the function of a step, and stores its result. It stores the error of a step that runs at most once, and keeps the
+// error of an ordinary step.
 //
 //nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func (s *methodSteps) runAndStore(ctx context.Context, step *methodStep, options stepOptions, fn stepFunc) (string, error) {
 	began := time.Now()
 	result, streamed, failure := s.runFunction(ctx, step, fn)
-	outcome := &limpetv1.MethodStep{Status: limpetv1.MethodStep_DONE, Streamed: streamed, DurationUs: time.Since(began).Microseconds()}
-	if err := s.checkAttempt(); err != nil {
-		return "", err
-	}
+	outcome := &limpetv1.MethodStep{Status: limpetv1.MethodStep_DONE, Streamed: streamed, DurationUs: time.Since(began).Microseconds(), Order: s.takeOrder()}
+	var earlier *limpetv1.MethodStep
 	var err error
 	switch {
 	case failure == nil:
-		if outcome.Value, err = statejson.EncodeValue(result); err != nil {
-			return "", &StateError{CodeBadState, fmt.Sprintf("the result of the step %q can't be stored: %v", step.name, err)}
+		earlier, err = s.storeResult(step, outcome, result)
+		if unstorable, ok := errors.AsType[*StateError](err); ok && !options.isAtMostOnce {
+			err = s.storeUnstorable(step, outcome, unstorable)
 		}
-	case !options.isAtMostOnce, ctx.Err() != nil: // a cancelled function doesn't know whether it took effect
+	case ctx.Err() != nil: // a cancelled function doesn't know whether it took effect
 		return "", failure
+	case options.isAtMostOnce:
+		earlier, err = s.storeFailure(step, outcome, failure)
 	default:
-		outcome.Status = limpetv1.MethodStep_FAILED
-		outcome.Error, outcome.Value = encodeStepError(failure)
+		s.keepError(step, outcome, failure)
+		return "", failure
 	}
-	earlier, err := s.put(step, outcome)
 	switch {
 	case err != nil:
 		return "", err
@@ -216,6 +239,29 @@ func (s *methodSteps) runAndStore(ctx context.Context, step *methodStep, options
 	return outcome.GetValue(), failure
 }
 
+// storeResult adds the result of a function to its outcome, and stores it. It returns a [*StateError] if the result can't be stored.
+func (s *methodSteps) storeResult(step *methodStep, outcome *limpetv1.MethodStep, result reflect.Value) (earlier *limpetv1.MethodStep, err error) {
+	if outcome.Value, err = statejson.EncodeValue(result); err != nil {
+		return nil, &StateError{CodeBadState, fmt.Sprintf("the result of the step %q can't be stored: %v", step.name, err)}
+	}
+	if earlier, err = s.put(step, outcome); err != nil && s.isCancelled() {
+		s.putLate(step, outcome)
+	}
+	return earlier, err
+}
+
+// storeFailure makes an error the outcome of a step that runs at most once.
+func (s *methodSteps) storeFailure(step *methodStep, outcome *limpetv1.MethodStep, failure error) (earlier *limpetv1.MethodStep, err error) {
+	var lacks string
+	outcome.Status = limpetv1.MethodStep_FAILED
+	outcome.Error, outcome.Value, lacks = encodeStepError(failure, nil)
+	if lacks != "" {
+		s.warnOnce("inexact", step.name, fmt.Sprintf("later attempts get a copy of the error of the step %q, and this copy lacks %s. "+
+			"Catch the error inside the function, and return a value that describes it", step.name, lacks))
+	}
+	return s.put(step, outcome)
+}
+
 // useOutcome returns the result or the error of a stored step.
 func (s *methodSteps) useOutcome(step *methodStep, stored *limpetv1.MethodStep) (string, error) {
 	if stored.GetStatus() == limpetv1.MethodStep_STARTED {
@@ -223,9 +269,8 @@ func (s *methodSteps) useOutcome(step *methodStep, stored *limpetv1.MethodStep) 
 	}
 	s.advance(step)
 	if stored.GetStatus() == limpetv1.MethodStep_FAILED {
-		s.task.worker.log.Warn(fmt.Sprintf("limpet: stored error of the step %q from an earlier attempt; its function didn't run again", step.name),
-			"key", s.task.scope.key, "run", s.task.RunID())
-		return "", decodeStepError(stored)
+		s.logStoredError(step)
+		return "", readStoredError(stored).rebuild()
 	}
 	return stored.GetValue(), nil
 }

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"runtime"
 	"sync"
@@ -44,6 +45,33 @@ func (step *methodStep) setID(call uuid.UUID) {
 	step.id = uuid.NewSHA1(call, fmt.Appendf(nil, "%d:%s", step.count, step.name))
 	step.childCount.Store(firstNumber + int32(binary.BigEndian.Uint32(step.id[:])%numbers))
 	step.calls.stepID = step.id.String()
+}
+
+// wasReserved reports whether the method has asked for the step. The mutex of the steps must be locked.
+func (step *methodStep) wasReserved() bool { return step.id != uuid.Nil }
+
+// childCounters is the position of a step in its child runs. The counters continue in each run of the function, so a stored error
+// needs them: a later attempt skips the failed run, and the next run must still find its own children.
+type childCounters struct {
+	NextIndex int32          `json:"next_index"`
+	Calls     map[string]int `json:"calls,omitempty"`
+}
+
+func (step *methodStep) counters() *childCounters {
+	step.calls.mu.Lock()
+	defer step.calls.mu.Unlock()
+	return &childCounters{step.childCount.Load(), maps.Clone(step.calls.counts)}
+}
+
+// restoreCounters does nothing for nil, which stands for an error that another language has stored.
+func (step *methodStep) restoreCounters(c *childCounters) {
+	if c == nil {
+		return
+	}
+	step.calls.mu.Lock()
+	defer step.calls.mu.Unlock()
+	step.childCount.Store(c.NextIndex)
+	step.calls.counts = c.Calls
 }
 
 // runFunction calls the function of a step. It also returns the function's chunks, as a JSON array or "".

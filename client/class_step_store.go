@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -24,7 +26,7 @@ import (
 // maxConfirmationAge is how long after a successful request the function of a step can start without another check of the attempt.
 const maxConfirmationAge = 500 * time.Millisecond
 
-// stepGrace is how long a failed method waits for its running steps with AtMostOnce.
+// stepGrace is how long a failed or cancelled method waits for its running steps. It also limits the request for a late result.
 const stepGrace = 10 * time.Second
 
 // methodSteps contains the steps of one execution of a method. The first step creates it.
@@ -32,12 +34,24 @@ type methodSteps struct {
 	task     *taskContext  // the context of the method
 	loading  chan struct{} // locked during the load; it protects isLoaded
 	isLoaded bool
+	// storingErrors is locked while a goroutine stores the kept errors.
+	storingErrors chan struct{}
+	// storesErrors is true if the cluster knows the errors of ordinary steps, the order of steps, and late results.
+	storesErrors atomic.Bool
 	// wasCancelled is true if a step has returned the cancellation of the attempt.
 	wasCancelled atomic.Bool
 
 	mu sync.Mutex
 	// stored contains the steps of earlier attempts, and the starts of this attempt. A step leaves it when its count advances.
 	stored map[stepKey]*limpetv1.MethodStep
+	// storedErrors contains the errors of earlier attempts that the method hasn't got yet, in order. kept contains the errors of
+	// this attempt that aren't stored yet. See class_step_history.go.
+	storedErrors map[stepKey][]*limpetv1.MethodStep
+	kept         map[*methodStep]*keptErrors
+	// lastOrder is the highest number of a result or an error so far.
+	lastOrder int64
+	// warned contains the names of the steps that have had a warning, by topic.
+	warned map[string][]string
 	// total counts the stored steps of the call, and the running steps that would add to them.
 	total int
 	// next contains, by name, the step that the name identifies now.
@@ -53,14 +67,21 @@ type methodSteps struct {
 
 // reservation describes an unfinished call of Step.
 type reservation struct {
-	isAtMostOnce bool
-	contextErr   func() error // the method Err of the step's context
-	released     chan struct{}
+	contextErr func() error // the method Err of the step's context
+	released   chan struct{}
 }
 
 type stepKey struct {
 	name  string
 	count int32
+}
+
+// String returns the quoted name, and the count if the name is repeated.
+func (k stepKey) String() string {
+	if k.count == 1 {
+		return strconv.Quote(k.name)
+	}
+	return fmt.Sprintf("%q (count %d)", k.name, k.count)
 }
 
 // methodStep is a step in one attempt. Its function can run several times, until an outcome is stored.
@@ -75,19 +96,27 @@ type methodStep struct {
 	isNew bool
 }
 
-func newMethodSteps(task *taskContext) *methodSteps {
-	return &methodSteps{
-		task: task, loading: make(chan struct{}, 1), running: map[*methodStep]reservation{},
-		stored: map[stepKey]*limpetv1.MethodStep{}, next: map[string]*methodStep{}, byGoroutine: map[string]*taskContext{},
+// methodStepsOf returns the steps of the method whose context is task, and creates them if necessary.
+func methodStepsOf(task *taskContext) *methodSteps {
+	if task.scope.steps.Load() == nil {
+		task.scope.steps.CompareAndSwap(nil, &methodSteps{
+			task: task, loading: make(chan struct{}, 1), storingErrors: make(chan struct{}, 1), running: map[*methodStep]reservation{},
+			stored: map[stepKey]*limpetv1.MethodStep{}, next: map[string]*methodStep{}, byGoroutine: map[string]*taskContext{},
+			storedErrors: map[stepKey][]*limpetv1.MethodStep{}, kept: map[*methodStep]*keptErrors{}, warned: map[string][]string{},
+		})
 	}
+	return task.scope.steps.Load()
 }
+
+// isCancelled reports whether the attempt has timed out, was cancelled, or is stale.
+func (s *methodSteps) isCancelled() bool { return s.task.Err() != nil || s.wasCancelled.Load() }
 
 // checkAttempt returns an error if the method has returned, or if its attempt is cancelled.
 func (s *methodSteps) checkAttempt() error {
 	if s.task.scope.hasEnded.Load() {
 		return NonRetryable(errStepAfterMethod)
 	}
-	if s.task.Err() == nil && !s.wasCancelled.Load() {
+	if !s.isCancelled() {
 		return nil
 	}
 	s.wasCancelled.Store(true)
@@ -96,7 +125,7 @@ func (s *methodSteps) checkAttempt() error {
 }
 
 // reserve returns the step that a name identifies now. The caller must call release.
-func (s *methodSteps) reserve(ctx context.Context, name string, options stepOptions) (*methodStep, error) {
+func (s *methodSteps) reserve(ctx context.Context, name string) (*methodStep, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.hasMethodEnded {
@@ -111,14 +140,14 @@ func (s *methodSteps) reserve(ctx context.Context, name string, options stepOpti
 		return nil, NonRetryable(fmt.Errorf("limpet: the step %q is already running: give parallel steps different names; "+
 			"to retry a step, wait until it has ended, because another name gets another ID", name))
 	}
-	if step.id == uuid.Nil {
+	if !step.wasReserved() {
 		call, err := uuid.Parse(CallID(s.task))
 		if err != nil {
 			return nil, NonRetryable(fmt.Errorf("limpet: step %q: the ID of the call is %.100q: must be a UUID", name, CallID(s.task)))
 		}
 		step.setID(call)
 	}
-	s.running[step] = reservation{options.isAtMostOnce, ctx.Err, make(chan struct{})}
+	s.running[step] = reservation{ctx.Err, make(chan struct{})}
 	return step, nil
 }
 
@@ -139,30 +168,45 @@ func (s *methodSteps) release(step *methodStep) {
 	delete(s.running, step)
 }
 
-// endMethod refuses further steps. If the method has failed, it lets the running steps with AtMostOnce store their outcomes,
-// because no later attempt could run them again. Otherwise, it logs one warning if a step is running and isn't cancelled.
+// endMethod refuses further steps. If the method has failed or its attempt is cancelled, it lets the running steps store their
+// outcomes, so that a later attempt doesn't repeat their effects. Otherwise, it logs one warning if a step is running and isn't cancelled.
 func (s *methodSteps) endMethod(hasFailed bool) {
 	s.mu.Lock()
 	s.hasMethodEnded = true
 	running := maps.Clone(s.running)
 	s.mu.Unlock()
-	grace, cancel := context.WithTimeout(s.task, stepGrace)
-	defer cancel()
-	for step, r := range running {
-		switch {
-		case grace.Err() != nil:
-			return
-		case !hasFailed && r.contextErr() == nil:
-			s.task.worker.log.Warn("limpet: a method has returned while its step is running, so the step's outcome isn't stored; wait for the step before the method returns",
-				"step", step.name, "key", s.task.scope.key, "run", s.task.RunID())
-			return
-		case hasFailed && r.isAtMostOnce: // even a cancelled step may be storing its outcome
-			select {
-			case <-r.released:
-			case <-grace.Done():
+	if len(running) == 0 {
+		return
+	}
+	if !hasFailed && !s.isCancelled() {
+		for step, r := range running {
+			if r.contextErr() == nil {
+				s.task.worker.log.Warn("limpet: a method has returned while its step is running, so the step's outcome isn't stored; wait for the step before the method returns",
+					"step", step.name, "key", s.task.scope.key, "run", s.task.RunID())
+				break
 			}
 		}
+		return
 	}
+	grace, cancel := context.WithTimeout(s.task.worker.reportContext, stepGrace)
+	defer cancel()
+	for _, r := range running { // even a cancelled step may be storing its outcome
+		select {
+		case <-r.released:
+		case <-grace.Done():
+		}
+	}
+}
+
+// takeOrder returns the number of a result or an error whose function has just ended, or 0 if the cluster stores no such numbers.
+func (s *methodSteps) takeOrder() int64 {
+	if !s.storesErrors.Load() {
+		return 0
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.lastOrder++
+	return s.lastOrder
 }
 
 // advance makes the name of a step with a stored outcome identify the next step.
@@ -170,14 +214,12 @@ func (s *methodSteps) advance(step *methodStep) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.stored, step.stepKey)
+	delete(s.kept, step)
 	s.next[step.name] = &methodStep{stepKey: stepKey{step.name, step.count + 1}}
 }
 
 // find returns the stored form of a reserved step. For a new step, it returns nil, and counts the step towards the limit.
 func (s *methodSteps) find(step *methodStep) (stored *limpetv1.MethodStep, _ error) {
-	if err := s.load(); err != nil {
-		return nil, err
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if stored = s.stored[step.stepKey]; stored == nil {
@@ -192,23 +234,38 @@ func (s *methodSteps) find(step *methodStep) (stored *limpetv1.MethodStep, _ err
 }
 
 // load reads the steps of earlier attempts, unless an earlier step has read them.
-func (s *methodSteps) load() error {
-	s.loading <- struct{}{}
-	defer func() { <-s.loading }()
+func (s *methodSteps) load(ctx context.Context) error {
+	select {
+	case s.loading <- struct{}{}:
+		defer func() { <-s.loading }()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	if s.isLoaded {
+		return nil
+	}
+	var steps []*limpetv1.MethodStep
 	for after := int64(0); !s.isLoaded; {
-		page, err := s.loadPage(after, false)
+		page, err := s.loadPage(ctx, after, false)
 		if err != nil {
 			return err
 		}
-		s.mu.Lock()
-		for _, step := range page.GetSteps() {
-			s.stored[stepKey{step.GetName(), step.GetCount()}] = step
-		}
-		s.total = len(s.stored)
-		s.mu.Unlock()
-		after = page.GetNext()
+		steps, after = append(steps, page.GetSteps()...), page.GetNext()
+		s.storesErrors.Store(page.GetStoresErrors())
 		s.isLoaded = after == 0
 	}
+	slices.SortStableFunc(steps, func(a, b *limpetv1.MethodStep) int { return cmp.Compare(a.GetOrder(), b.GetOrder()) })
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, step := range steps {
+		if key, status := (stepKey{step.GetName(), step.GetCount()}), step.GetStatus(); status == limpetv1.MethodStep_RAISED || status == limpetv1.MethodStep_UNSTORABLE {
+			s.storedErrors[key] = append(s.storedErrors[key], step)
+		} else {
+			s.stored[key] = step
+		}
+		s.lastOrder = step.GetOrder()
+	}
+	s.total = len(s.stored)
 	return nil
 }
 
@@ -218,15 +275,17 @@ func (s *methodSteps) confirmAttempt() (err error) {
 	age := time.Since(s.confirmed)
 	s.mu.Unlock()
 	if age > maxConfirmationAge {
-		_, err = s.loadPage(0, true)
+		_, err = s.loadPage(s.task, 0, true)
 	}
 	return err
 }
 
-func (s *methodSteps) loadPage(after int64, onlyCheck bool) (page *limpetv1.LoadStepsResponse, _ error) {
+func (s *methodSteps) loadPage(ctx context.Context, after int64, onlyCheck bool) (page *limpetv1.LoadStepsResponse, _ error) {
 	a := s.task.action
-	request := &limpetv1.LoadStepsRequest{TaskRunId: a.GetTaskRunExternalId(), Attempt: a.GetRetryCount(), Proof: a.GetJobRunId(), After: after, OnlyCheck: onlyCheck}
-	err := s.send("load the steps of the call", func(ctx context.Context, node limpetv1.MemberClient) (isStale bool, err error) {
+	request := &limpetv1.LoadStepsRequest{
+		TaskRunId: a.GetTaskRunExternalId(), Attempt: a.GetRetryCount(), Proof: a.GetJobRunId(), After: after, OnlyCheck: onlyCheck, WithErrors: true,
+	}
+	err := s.send(ctx, "load the steps of the call", func(ctx context.Context, node limpetv1.MemberClient) (isStale bool, err error) {
 		page, err = node.LoadSteps(ctx, request)
 		return page.GetIsStale(), err
 	})
@@ -234,27 +293,65 @@ func (s *methodSteps) loadPage(after int64, onlyCheck bool) (page *limpetv1.Load
 }
 
 // put stores the start or the outcome of a step. If the step had an outcome already, put returns that outcome.
-func (s *methodSteps) put(step *methodStep, record *limpetv1.MethodStep) (earlier *limpetv1.MethodStep, _ error) {
-	record.Name, record.Count = step.name, step.count
-	a := s.task.action
-	request := &limpetv1.PutStepRequest{TaskRunId: a.GetTaskRunExternalId(), Attempt: a.GetRetryCount(), Proof: a.GetJobRunId(), Step: record}
-	if err := checkStepSize(request, s.task.worker.member.Cluster().GetMaxMessage()); err != nil {
-		return nil, err
-	}
-	err := s.send("store a step", func(ctx context.Context, node limpetv1.MemberClient) (isStale bool, _ error) {
-		res, err := node.PutStep(ctx, request)
-		if earlier = res.GetEarlier(); status.Code(err) == codes.InvalidArgument { // the library has checked everything but the total size
-			err = &StateError{CodeStateLimit, fmt.Sprintf("the step %q can't be stored: %s", step.name, status.Convert(err).Message())}
-		}
-		return res.GetIsStale(), err
-	})
-	if err != nil {
+func (s *methodSteps) put(step *methodStep, record *limpetv1.MethodStep) (earlier *limpetv1.MethodStep, err error) {
+	if earlier, err = s.sendStep(step, record); err != nil {
 		return nil, err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.stored[step.stepKey], step.isNew = cmp.Or(earlier, record), false
 	return earlier, nil
+}
+
+// sendStep sends a record of a step to a node. It returns a [*StateError] if the record exceeds a limit.
+func (s *methodSteps) sendStep(step *methodStep, record *limpetv1.MethodStep) (earlier *limpetv1.MethodStep, _ error) {
+	request, err := s.putRequest(step, record)
+	if err != nil {
+		return nil, err
+	}
+	var refusal error
+	err = s.send(s.task, "store a step", func(ctx context.Context, node limpetv1.MemberClient) (isStale bool, _ error) {
+		res, err := node.PutStep(ctx, request)
+		if earlier = res.GetEarlier(); status.Code(err) == codes.InvalidArgument { // the library has checked everything but the total size
+			refusal = &StateError{CodeStateLimit, fmt.Sprintf("the step %q can't be stored: %s", step.name, status.Convert(err).Message())}
+		}
+		return res.GetIsStale(), err
+	})
+	return earlier, cmp.Or(refusal, err)
+}
+
+func (s *methodSteps) putRequest(step *methodStep, record *limpetv1.MethodStep) (*limpetv1.PutStepRequest, error) {
+	record.Name, record.Count = step.name, step.count
+	a := s.task.action
+	request := &limpetv1.PutStepRequest{TaskRunId: a.GetTaskRunExternalId(), Attempt: a.GetRetryCount(), Proof: a.GetJobRunId(), Step: record}
+	return request, checkStepSize(request, s.task.worker.member.Cluster().GetMaxMessage())
+}
+
+// putLate offers the result of a function that has outlasted its attempt, so that a later attempt needn't run the function again.
+// It gives up when the method releases its key, because the key's next attempt at this worker may then have loaded its steps.
+func (s *methodSteps) putLate(step *methodStep, result *limpetv1.MethodStep) {
+	request, err := s.putRequest(step, result)
+	if err != nil || !s.storesErrors.Load() {
+		return
+	}
+	w := s.task.worker
+	request.Late = &limpetv1.LateStep{WorkerId: w.ID(), CallId: timerCallID(s.task)}
+	ctx, cancel := context.WithTimeout(w.reportContext, stepGrace)
+	defer cancel()
+	for b := new(backoff); ; {
+		err = w.client.call(ctx, "store a late result", func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+			if !s.task.scope.hasEnded.Load() {
+				_, err = limpetv1.NewMemberClient(conn).PutStep(w.withIncarnation(ctx), request)
+			}
+			return err
+		})
+		if status.Code(err) != codes.ResourceExhausted || !b.wait(ctx) {
+			break
+		}
+	}
+	if err != nil {
+		w.log.Warn("limpet: failed to store the result of a step whose attempt is over", "step", step.name, "key", s.task.scope.key, "run", s.task.RunID(), "error", err)
+	}
 }
 
 // checkStepSize returns an error if a step exceeds a limit. maxMessage is 0 if the cluster's limit is unknown.
@@ -274,17 +371,20 @@ func checkStepSize(request *limpetv1.PutStepRequest, maxMessage int64) error {
 	return &StateError{CodeStateLimit, fmt.Sprintf("the step %q has %s; store large data elsewhere, and return a reference", step.GetName(), problem)}
 }
 
-// send repeats a request until a node accepts or rejects it, or the attempt ends. It cancels an attempt that is stale.
-func (s *methodSteps) send(action string, request func(context.Context, limpetv1.MemberClient) (isStale bool, _ error)) error {
+// send repeats a request until a node accepts or rejects it, or ctx ends, which must end with the attempt. It cancels an attempt
+// that is stale.
+//
+//nolint:contextcheck // checkAttempt checks the context of the method
+func (s *methodSteps) send(ctx context.Context, action string, request func(context.Context, limpetv1.MemberClient) (isStale bool, _ error)) error {
 	w := s.task.worker
-	for b := new(backoff); ; b.wait(s.task) {
-		if err := s.checkAttempt(); err != nil {
+	for b := new(backoff); ; b.wait(ctx) {
+		if err := cmp.Or(s.checkAttempt(), ctx.Err()); err != nil {
 			return err
 		}
 		var sent time.Time
 		var isStale bool
-		err := w.client.call(s.task, action, func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
-			if err := s.checkAttempt(); err != nil { //nolint:contextcheck // it checks the context of the method
+		err := w.client.call(ctx, action, func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+			if err := s.checkAttempt(); err != nil {
 				return err
 			}
 			sent = time.Now()

@@ -42,11 +42,15 @@ type stepBed struct {
 	body    atomic.Pointer[func(limpet.Context, *stepper) error]
 	// runs counts the calls of draw.
 	runs atomic.Int32
+	// logs receives the warnings of the worker.
+	logs *counterService
 }
 
 func newStepBed(t *testing.T, opts ...limpet.Option) *stepBed {
 	t.Helper()
-	b := &stepBed{t: t, cluster: limpettest.New(t, append([]limpet.Option{newCounterService(t).logOption()}, opts...)...)}
+	b := &stepBed{t: t, logs: newCounterService(t)}
+	logger := slog.New(slog.NewTextHandler(b.logs, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	b.cluster = limpettest.New(t, append([]limpet.Option{limpet.WithLogger(logger)}, opts...)...)
 	class := limpet.NewClass(b.cluster.Client(), "stepper", func() *stepper { return &stepper{} }, limpet.ClassOptions{})
 	b.method = limpet.NewMethod(class, "run", func(s *stepper, ctx limpet.Context, _ struct{}) (struct{}, error) {
 		if s.Key != "k" {
@@ -139,7 +143,7 @@ func TestResultOfAStepMustFitItsType(t *testing.T) {
 				_, err = limpet.Step(ctx, "a", b.draw)
 			}
 			return errors.Join(err, errInjected)
-		}), limpet.CodeBadState, `value is "text"`)
+		}), limpet.CodeBadState, `value is "text"`, "`limpet step forget \"a\" --run ", "its function runs again")
 		b.wantRuns(0)
 	})
 }
@@ -222,7 +226,7 @@ func TestStoredErrorOfAStepIsRebuilt(t *testing.T) {
 					}
 					return got[1]
 				}), code)
-				if !errors.Is(got[0], failure) || errors.Is(got[1], failure) || describeError(got[1]) != describeError(failure) {
+				if !errors.Is(got[0], failure) || !errors.Is(got[1], failure) || errors.Is(got[1], errInjected) || describeError(got[1]) != describeError(failure) {
 					t.Errorf("got the errors %.200v and %.200s, want the original and a copy of %.200s", got[0], describeError(got[1]), describeError(failure))
 				}
 			}
@@ -584,7 +588,7 @@ func TestStepOutsideOfAMethodIsRefused(t *testing.T) {
 	b.wantRuns(0)
 }
 
-func TestFailedMethodWaitsForItsStepsWithAtMostOnce(t *testing.T) {
+func TestFailedMethodWaitsForItsSteps(t *testing.T) {
 	once := []limpet.StepOption{limpet.AtMostOnce()}
 	for name, c := range map[string]struct {
 		opts            []limpet.StepOption
@@ -592,10 +596,11 @@ func TestFailedMethodWaitsForItsStepsWithAtMostOnce(t *testing.T) {
 		isCancelled     bool
 		wantErr         error
 	}{
-		"in time":   {opts: once, takes: time.Second, wantWait: time.Second},
-		"too slow":  {opts: once, takes: 11 * time.Second, wantWait: 10 * time.Second, wantErr: limpet.ErrStepInterrupted},
-		"cancelled": {opts: once, takes: time.Second, isCancelled: true, wantWait: time.Second},
-		"plain":     {takes: time.Second},
+		"in time":            {opts: once, takes: time.Second, wantWait: time.Second},
+		"too slow":           {opts: once, takes: 11 * time.Second, wantWait: 10 * time.Second, wantErr: limpet.ErrStepInterrupted},
+		"cancelled":          {opts: once, takes: time.Second, isCancelled: true, wantWait: time.Second},
+		"plain":              {takes: time.Second, wantWait: time.Second},
+		"plain and too slow": {takes: 11 * time.Second, wantWait: 10 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testkit.Within(t, time.Minute, func(t *testing.T) {
@@ -667,7 +672,7 @@ func TestPaymentThatIsGivenUpDuringTheLoadIsMadeByTheNextAttempt(t *testing.T) {
 }
 
 func TestStepThatIsCheckingItsAttemptDoesNotBeginAfterItsMethodHasFailed(t *testing.T) {
-	testkit.Within(t, 6*time.Second, func(t *testing.T) {
+	testkit.Within(t, 7*time.Second, func(t *testing.T) {
 		b := newSlowlyLoadingBed(t)
 		wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
 			if ctx.RetryCount() > 0 {

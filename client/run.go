@@ -307,6 +307,9 @@ func (w *workflow) triggerRequest(ctx context.Context, in any, t *runOptions) (*
 		}
 		r.AdditionalMetadata = new(string(raw))
 	}
+	if err := storeErrorsBeforeCall(ctx); err != nil {
+		return nil, err
+	}
 	if parent := parentOf(ctx); parent != nil {
 		parent.addParent(r, t)
 	}

@@ -68,10 +68,12 @@ type Context interface {
 
 // CallID returns an ID that is the same in all attempts of a call, and in all tries of a timer. Use it as an idempotency key for
 // other services. It is the ID of the run, except in the call of a timer, each of whose tries is a new run.
-func CallID(ctx Context) string {
-	var id string
+func CallID(ctx Context) string { return cmp.Or(timerCallID(ctx), ctx.RunID()) }
+
+// timerCallID returns the ID that all tries of a timer share, or "" if no timer has made the call.
+func timerCallID(ctx Context) (id string) {
 	_ = json.Unmarshal(ctx.Metadata()[limpetv1.MetadataPinCall], &id) // only the calls of timers have the entry
-	return cmp.Or(id, ctx.RunID())
+	return id
 }
 
 // WorkerRef gives a task access to the worker that executes it.

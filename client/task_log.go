@@ -41,8 +41,15 @@ func (c *taskContext) Log(format string, args ...any) {
 		c.worker.log.Info(fmt.Sprintf(format, args...))
 		return
 	}
+	c.putLog("INFO", fmt.Sprintf(format, args...), func(err error) {
+		c.worker.log.Warn("failed to store a log line of a task", "task_run", c.TaskRunID(), "error", err)
+	})
+}
+
+// putLog sends a line to the task's log in the background, and calls onFailure if the line is lost.
+func (c *taskContext) putLog(level, text string, onFailure func(error)) {
 	line := &compat.PutLogRequest{
-		TaskRunExternalId: c.TaskRunID(), CreatedAt: timestamppb.Now(), Message: input.Clean(fmt.Sprintf(format, args...)), Level: new("INFO"),
+		TaskRunExternalId: c.TaskRunID(), CreatedAt: timestamppb.Now(), Message: input.Clean(text), Level: &level,
 		Metadata: "{}", TaskRetryCount: new(c.RetryCount()),
 	}
 	sent := make(sentLine)
@@ -57,7 +64,7 @@ func (c *taskContext) Log(format string, args ...any) {
 			return err
 		})
 		if err != nil {
-			c.worker.log.Warn("failed to store a log line of a task", "task_run", c.TaskRunID(), "error", err)
+			onFailure(err)
 		}
 	})
 }

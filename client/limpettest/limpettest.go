@@ -8,15 +8,18 @@
 //	answer, err := say.Call(t.Context(), "conv-17", Message{Text: "hello"})
 //	err = cluster.Release("chat", "conv-17")
 //
-// The fake has the order of calls, fences, retries, timeouts, cancellation, steps and child runs. It retries at once, and a
-// key leaves only if the test asks for it. It also executes standalone tasks, but no other workflows, events or schedules. It
-// uses no network, and works in [testing/synctest].
+// The fake has the order of calls, fences, retries, timeouts, cancellation, steps and child runs. A key leaves only if the
+// test asks for it. It also executes standalone tasks, but no other workflows, events or schedules. It uses no network, and works in
+// [testing/synctest].
+//
+// The pause of [limpet.WithBackoff] or [limpet.RetryAfter] takes no real time: the fake moves its own clock to the end of the pause.
+// Timers become due meanwhile, and the call of a timer lets the waiting calls of its key run, as in a real cluster.
 //
 // Shared calls run beside the other calls of their key. With [limpet.ClassOptions.NeverEvict], a new key waits while the worker
 // is full, until the test releases another key. The options OnStop and Version have no effect.
 //
 // For stored classes, it has the state, the lists, the timers and the limits of each key. Its clock for timers and for
-// [limpet.ClassOptions.Keep] moves only in [Cluster.Advance]. [limpet.ReadState] and [limpet.Client.ListKeys] work with its
+// [limpet.ClassOptions.Keep] moves only in such pauses, and in [Cluster.Advance]. [limpet.ReadState] and [limpet.Client.ListKeys] work with its
 // client, and so do [limpet.ReadList], [limpet.Client.DeleteKey], [limpet.Client.Watch] and [limpet.Client.CreateTicket]. It has
 // no port for browsers: use [AsUser] instead. If an instance has no hooks and no fields of its own except lists, its state is
 // decoded again from the stored JSON before every second call.
@@ -26,6 +29,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"slices"
@@ -59,10 +63,11 @@ func New(tb testing.TB, opts ...limpet.Option) *Cluster {
 	const bufferBytes, emptyObject = 1 << 20, "e30" // {} in Base64, for the three parts of a token
 	c := &Cluster{tb: tb, node: newNode(), stopped: make(chan error, 1)}
 	listener := bufconn.Listen(bufferBytes)
+	output := &testOutput{to: tb.Output()}
 	var err error
 	c.client, err = limpet.New(append([]limpet.Option{
 		limpet.WithToken(emptyObject + "." + emptyObject + "." + emptyObject), limpet.WithEndpoints("localhost:0"),
-		limpet.WithLogger(slog.New(slog.NewTextHandler(tb.Output(), &slog.HandlerOptions{Level: slog.LevelWarn}))),
+		limpet.WithLogger(slog.New(slog.NewTextHandler(output, &slog.HandlerOptions{Level: slog.LevelWarn}))),
 		limpet.WithDialOptions(
 			grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return listener.DialContext(ctx) }),
@@ -78,9 +83,29 @@ func New(tb testing.TB, opts ...limpet.Option) *Cluster {
 		c.workers.Wait()
 		_ = c.client.Close()
 		server.Stop()
+		output.close()
 		c.checkStepKill()
 	})
 	return c
+}
+
+// testOutput drops the warnings about goroutines that outlive a test, because the test's own writer would panic.
+type testOutput struct {
+	mu sync.Mutex
+	to io.Writer
+}
+
+// Write implements [io.Writer].
+func (o *testOutput) Write(line []byte) (int, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.to.Write(line)
+}
+
+func (o *testOutput) close() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.to = io.Discard
 }
 
 // Client returns the client with which the test declares its classes.

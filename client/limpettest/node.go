@@ -33,17 +33,18 @@ type node struct {
 
 	workflows  map[string]*compatv1.CreateWorkflowVersionRequest
 	runs       map[string]*run
-	children   map[childName]*run
-	unfinished []*run            // in the order in which they may start
-	fences     map[keyName]int64 // of the keys that the worker has
-	warmFences map[keyName]int64 // with which the latest ordinary call of a key has completed
+	children   map[childName]*run // the runs that later attempts of their parents find again
+	unfinished []*run             // in the order in which they may start
+	fences     map[keyName]int64  // of the keys that the worker has
+	warmFences map[keyName]int64  // with which the latest ordinary call of a key has completed
 	lastFence  int64
+	attempts   int            // counts the attempts of all runs
 	keyLimits  map[string]int // by space, for the classes that never evict
 
 	classOptions map[string]*limpetv1.ClassOptions // by the name of the workflow
 	stored       map[keyName]*storedKey
 	eventLogs    map[keyName]*eventLog
-	now          time.Time // the clock of timers and of Keep
+	now          time.Time // the clock of timers, of the pauses between attempts, and of Keep
 
 	process                 int // number of the worker's latest registration
 	isListening, isDraining bool
@@ -57,12 +58,6 @@ type node struct {
 
 type keyName struct{ space, key string }
 
-// childName identifies a child run in all attempts of its parent, by its key or else by its index.
-type childName struct {
-	parent, key string
-	index       int32
-}
-
 // run is a run with one task, which has the same id.
 type run struct {
 	id       string
@@ -75,6 +70,19 @@ type run struct {
 	commits  bool      // the run is a call of a stored class
 	timer    *keyTimer // nil unless a timer has started the run
 	parent   *run      // nil if no task has started the run
+	children []*run    // all runs that its attempts have started
+
+	// attemptNumbers has, for each attempt, its position among the attempts of all runs. It orders the tries of a timer too.
+	attemptNumbers []int
+	// isRetry is true from a failed attempt until the start of the next one.
+	isRetry bool
+	// isSpent is true if the run has ended without a result, and a new run in its place could repeat at-most-once work.
+	isSpent bool
+	// resumes is the end of the pause after a failed attempt, or zero. holdsClock is true if the attempt has started because of a pause.
+	resumes    time.Time
+	holdsClock bool
+	// wasDueInPause is true if the timer of this call has become due while another run was pausing.
+	wasDueInPause bool
 
 	attempt, failures int32
 	timeout           *time.Timer             // set while the worker executes an attempt
@@ -103,9 +111,12 @@ func (n *node) update(change func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	change()
-	n.startDueTimers()
-	n.deleteExpiredKeys()
-	n.assign()
+	for isSettled := false; !isSettled; isSettled = !n.passPause() {
+		n.startDueTimers()
+		n.resumeRuns()
+		n.deleteExpiredKeys()
+		n.assign()
+	}
 	close(n.changed)
 	n.changed = make(chan struct{})
 }
@@ -167,6 +178,8 @@ func (n *node) release(key keyName, reason string) *run {
 type keyUse struct {
 	isClosing            bool // the key has a free run
 	runsCall, runsShared bool
+	// keepsTurn is true if an ordinary call pauses between two attempts. The call of a timer lets other calls run meanwhile.
+	keepsTurn bool
 }
 
 func (u keyUse) withRunning(r *run) keyUse {
@@ -183,10 +196,11 @@ func (n *node) assign() {
 		if use.isClosing = use.isClosing || r.freesKey; r.timeout != nil {
 			use = use.withRunning(r)
 		}
+		use.keepsTurn = use.keepsTurn || r.isPaused() && r.timer == nil && !r.isShared
 		uses[r.key] = use
 	}
 	for _, r := range n.unfinished {
-		if !n.isListening || r.timeout != nil {
+		if !n.isListening || r.timeout != nil || r.isPaused() {
 			continue
 		}
 		if use := uses[r.key]; n.canStart(r, use) {
@@ -208,7 +222,7 @@ func (n *node) canStart(r *run, use keyUse) bool {
 	case n.isDraining && !isAwaited, use.isClosing, n.lacksRoom(r.key):
 		return false
 	}
-	return r.key == keyName{} || r.isShared || !use.runsCall
+	return r.key == keyName{} || r.isShared || !use.runsCall && !use.keepsTurn
 }
 
 // lacksRoom reports whether a key must wait until another key of its class has left the worker.
@@ -264,8 +278,13 @@ func (n *node) renewFence(key keyName) {
 }
 
 func (n *node) start(r *run) {
-	r.retryAfter = nil
+	n.forgetChildren(r)
+	n.attempts++
+	r.retryAfter, r.isRetry, r.holdsClock, r.attemptNumbers = nil, false, n.startsInPause(r), append(r.attemptNumbers, n.attempts)
 	metadata := maps.Clone(r.metadata)
+	if !r.stepList().isEmpty() {
+		metadata[limpetv1.MetadataPinSteps] = "true"
+	}
 	if r.key != (keyName{}) && !r.freesKey {
 		if n.fences[r.key] == 0 {
 			n.raiseFence(r.key)
@@ -299,7 +318,7 @@ func (n *node) start(r *run) {
 		n.update(func() {
 			if r.isExecuting(attempt) {
 				n.interrupt(r)
-				n.fail(r, fmt.Sprintf("TIMED_OUT: the task has timed out after %v", limit), false)
+				n.fail(r, fmt.Sprintf("TIMED_OUT: the task has timed out after %v", limit), r.runsAtMostOnce())
 			}
 		})
 	})
@@ -331,15 +350,21 @@ func (n *node) interrupt(r *run) {
 
 func (n *node) fail(r *run, message string, isFinal bool) {
 	r.endAttempt()
-	if r.failures++; isFinal || r.failures > r.task.GetRetries() {
-		r.failure = message
-		n.end(r)
+	r.stepList().forgetRaisedErrors()
+	if r.failures++; !isFinal && r.failures <= r.task.GetRetries() {
+		r.isRetry = true
+		n.pause(r)
+		return
 	}
+	// An ordinary error is the method's own statement that it has failed. After other failures, the outcome is unknown.
+	r.failure, r.isSpent = message, isFinal && r.runsAtMostOnce()
+	n.end(r)
 }
 
 func (n *node) end(r *run) {
+	isInterrupted := r.timeout != nil && r.runsAtMostOnce()
 	r.endAttempt()
-	r.hasEnded = true
+	r.hasEnded, r.isSpent = true, r.output == nil && (r.isSpent || isInterrupted || r.hasAtMostOnceWork())
 	n.announceEnd(r)
 	n.unfinished = slices.DeleteFunc(n.unfinished, func(other *run) bool { return other == r })
 	if r.timer != nil && r.output == nil {
@@ -362,6 +387,8 @@ func (n *node) end(r *run) {
 // complete ends a run whose worker has reported a result. commit is nil unless the class is stored.
 func (n *node) complete(r *run, output string, commit *limpetv1.Commit) {
 	switch {
+	case len(output) > maxMessage:
+		n.fail(r, fmt.Sprintf("the output of %d bytes is too large (max-message is %d)", len(output), maxMessage), true)
 	case n.losesNextResult && !r.freesKey:
 		n.losesNextResult = false
 		n.loseWorker()

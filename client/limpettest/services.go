@@ -26,8 +26,11 @@ import (
 
 // This file translates the gRPC calls of the client into changes of the node.
 
+// maxMessage is the default of a node's setting max-message. A node reads larger messages, so that it can explain its refusal.
+const maxMessage, maxReadMessage = 4 << 20, 16 << 20
+
 func (n *node) newServer() *grpc.Server {
-	s := grpc.NewServer(grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 1, PermitWithoutStream: true}))
+	s := grpc.NewServer(grpc.MaxRecvMsgSize(maxReadMessage), grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 1, PermitWithoutStream: true}))
 	compat.RegisterDispatcherServer(s, dispatcherService{node: n})
 	compat.RegisterWorkflowServiceServer(s, workflowService{node: n})
 	compat.RegisterEventsServiceServer(s, eventsService{node: n})
@@ -89,13 +92,12 @@ func (s workflowService) TriggerWorkflow(_ context.Context, request *compatv1.Tr
 	if s.read(func() bool { return s.classOptions[request.GetName()].GetTimerOnly() }) {
 		return nil, status.Errorf(codes.InvalidArgument, "limpettest: %s has WithTimerOnly: only the timers of its key can call this method", request.GetName())
 	}
-	child := childName{parent: request.GetParentId(), key: request.GetChildKey()}
-	if child.key == "" {
-		child.index = request.GetChildIndex()
+	if size := len(request.GetInput()); size > maxMessage {
+		return nil, status.Errorf(codes.InvalidArgument, "limpettest: the input of %d bytes is too large (max-message is %d)", size, maxMessage)
 	}
 	var r *run
 	s.update(func() {
-		w := s.workflows[request.GetName()]
+		w, child := s.workflows[request.GetName()], s.childNameOf(request)
 		if r = s.children[child]; r != nil || w == nil {
 			return
 		}
@@ -107,7 +109,10 @@ func (s workflowService) TriggerWorkflow(_ context.Context, request *compatv1.Tr
 			r.key = keyName{space, input.Key}
 		}
 		if child.parent != "" {
-			s.children[child], r.parent = r, s.runs[child.parent]
+			s.children[child], r.parent = r, s.runs[request.GetParentId()]
+		}
+		if r.parent != nil {
+			r.parent.children = append(r.parent.children, r)
 		}
 		s.unfinished = append(s.unfinished, r)
 	})
@@ -130,6 +135,11 @@ func (s memberService) StartCall(ctx context.Context, request *limpetv1.StartCal
 		err = status.Errorf(codes.FailedPrecondition, "limpettest: an earlier call with the idempotency key %q had another input", request.GetIdempotencyKey())
 	}
 	return &limpetv1.StartCallResponse{RunId: res.GetWorkflowRunId()}, err
+}
+
+// GetNodes lists no nodes, so the worker keeps its connection.
+func (memberService) GetNodes(context.Context, *limpetv1.GetNodesRequest) (*limpetv1.GetNodesResponse, error) {
+	return &limpetv1.GetNodesResponse{MaxMessage: maxMessage}, nil
 }
 
 // GetCall returns no code, so that the client reads it from the error.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -67,7 +68,7 @@ func (c *Cluster) checkStepKill() {
 }
 
 func (k *stepKill) matches(step *limpetv1.MethodStep) bool {
-	if k == nil || step.GetStatus() == limpetv1.MethodStep_STARTED {
+	if k == nil || step.GetStatus() == limpetv1.MethodStep_STARTED || isError(step) {
 		return false
 	}
 	return k.name == "" || k.name == step.GetName() && k.count == int(step.GetCount())
@@ -78,6 +79,39 @@ type stepList struct {
 	steps     []*limpetv1.MethodStep // in the order in which they were first stored
 	positions map[stepName]int
 	bytes     int
+	// errors contains the errors of ordinary steps, which aren't outcomes, and have limits of their own.
+	errors []*limpetv1.MethodStep
+	// lastWriter is the number of the latest attempt that has stored a step. See [run.attemptNumbers].
+	lastWriter int
+	// hasAtMostOnceStep is true once the start of a step is stored.
+	hasAtMostOnceStep bool
+}
+
+func isError(step *limpetv1.MethodStep) bool {
+	return step.GetStatus() == limpetv1.MethodStep_RAISED || step.GetStatus() == limpetv1.MethodStep_UNSTORABLE
+}
+
+func (l *stepList) isEmpty() bool { return len(l.steps)+len(l.errors) == 0 }
+
+// putError stores an error, unless the request is a repetition.
+func (l *stepList) putError(step *limpetv1.MethodStep) error {
+	bytes := sizeOfStep(step)
+	for _, other := range l.errors {
+		if other.GetOrder() == step.GetOrder() && other.GetName() == step.GetName() && other.GetCount() == step.GetCount() {
+			return nil
+		}
+		bytes += sizeOfStep(other)
+	}
+	if len(l.errors) >= limpetv1.MaxCallStepErrors || bytes > limpetv1.MaxCallStepErrorBytes {
+		return status.Errorf(codes.InvalidArgument, "a call can store only %d errors of steps, with %d bytes together", limpetv1.MaxCallStepErrors, limpetv1.MaxCallStepErrorBytes)
+	}
+	l.errors = append(l.errors, step)
+	return nil
+}
+
+// forgetRaisedErrors lets the retry of a failed attempt run the failed steps again.
+func (l *stepList) forgetRaisedErrors() {
+	l.errors = slices.DeleteFunc(l.errors, func(step *limpetv1.MethodStep) bool { return step.GetStatus() == limpetv1.MethodStep_RAISED })
 }
 
 type stepName struct {
@@ -99,6 +133,9 @@ func sizeOfStep(step *limpetv1.MethodStep) int {
 // put stores a step, unless it has an outcome already. In that case, put returns this outcome.
 func (l *stepList) put(step *limpetv1.MethodStep) (earlier *limpetv1.MethodStep, _ error) {
 	step.Error, step.DurationUs = input.Cut(step.GetError(), maxStepErrorBytes), 0
+	if isError(step) {
+		return nil, l.putError(step)
+	}
 	name, bytes := stepName{step.GetName(), step.GetCount()}, l.bytes+sizeOfStep(step)
 	position, exists := l.positions[name]
 	if exists {
@@ -117,23 +154,24 @@ func (l *stepList) put(step *limpetv1.MethodStep) (earlier *limpetv1.MethodStep,
 		position, l.steps = len(l.steps), append(l.steps, nil)
 	}
 	l.steps[position], l.positions[name], l.bytes = step, position, bytes
+	l.hasAtMostOnceStep = l.hasAtMostOnceStep || step.GetStatus() == limpetv1.MethodStep_STARTED
 	return earlier, nil
 }
 
-// page returns the steps from a position on, and the position of the next page, or 0.
+// page returns the steps from a position on, and the position of the next page, or 0. The last page also has the errors.
 func (l *stepList) page(first int) (steps []*limpetv1.MethodStep, next int64) {
 	end := first
 	for bytes := 0; end < len(l.steps) && bytes < stepPageBytes; end++ {
 		bytes += sizeOfStep(l.steps[end])
 	}
 	if end < len(l.steps) {
-		next = int64(end)
+		return slices.Clone(l.steps[first:end]), int64(end)
 	}
-	return slices.Clone(l.steps[first:end]), next
+	return slices.Concat(l.steps[first:], l.errors), 0
 }
 
 func (s memberService) LoadSteps(_ context.Context, request *limpetv1.LoadStepsRequest) (*limpetv1.LoadStepsResponse, error) {
-	res := &limpetv1.LoadStepsResponse{}
+	res := &limpetv1.LoadStepsResponse{StoresErrors: true}
 	s.update(func() {
 		r := s.runs[request.GetTaskRunId()]
 		if res.IsStale = !r.isExecuting(request.GetAttempt()); !res.GetIsStale() && !request.GetOnlyCheck() {
@@ -147,12 +185,13 @@ func (s memberService) PutStep(_ context.Context, request *limpetv1.PutStepReque
 	res = &limpetv1.PutStepResponse{}
 	s.update(func() {
 		r := s.runs[request.GetTaskRunId()]
-		if res.IsStale = !r.isExecuting(request.GetAttempt()); res.GetIsStale() {
+		if res.IsStale = !r.isExecuting(request.GetAttempt()); res.GetIsStale() && !s.acceptsLateResult(r, request) {
 			return
 		}
 		kills := s.stepKill.matches(request.GetStep())
 		if !kills || !s.stepKill.isBeforeStoring {
 			res.Earlier, err = r.stepList().put(request.GetStep())
+			r.stepList().lastWriter = r.attemptNumbers[request.GetAttempt()]
 		}
 		if kills && err == nil {
 			s.stepKill, res.IsStale = nil, true
@@ -160,4 +199,16 @@ func (s memberService) PutStep(_ context.Context, request *limpetv1.PutStepReque
 		}
 	})
 	return res, err
+}
+
+// acceptsLateResult reports whether an attempt that is over can still store a result. A killed worker can't, because a real process
+// would be dead.
+func (n *node) acceptsLateResult(r *run, request *limpetv1.PutStepRequest) bool {
+	isAlive := !n.isLost && request.GetLate().GetWorkerId() == strconv.Itoa(n.process)
+	return isAlive && request.GetStep().GetStatus() == limpetv1.MethodStep_DONE && r.stepList().lastWriter <= r.attemptNumbers[request.GetAttempt()]
+}
+
+// ReportUnusedSteps does nothing, because the worker logs these steps too.
+func (memberService) ReportUnusedSteps(context.Context, *limpetv1.ReportUnusedStepsRequest) (*limpetv1.ReportUnusedStepsResponse, error) {
+	return &limpetv1.ReportUnusedStepsResponse{}, nil
 }

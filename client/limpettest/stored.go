@@ -40,7 +40,8 @@ func (c *Cluster) Now() (now time.Time) {
 }
 
 // Advance moves the cluster's clock. It stops at each timer that becomes due, and waits until its call has ended. It also
-// deletes the keys that expire. Advance(0) only waits for the timers that are due already.
+// deletes the keys that expire. Advance(0) only waits for the timers that are due already. If the call of a timer pauses between two
+// attempts, the clock can move further than d.
 func (c *Cluster) Advance(d time.Duration) {
 	c.tb.Helper()
 	c.requireWorker()
@@ -53,7 +54,11 @@ func (c *Cluster) Advance(d time.Duration) {
 		if !c.Now().Before(end) {
 			return
 		}
-		n.update(func() { n.moveClock(n.nextDeadline(end)) })
+		n.update(func() {
+			if n.now.Before(end) { // the pause of a call can move the clock too
+				n.moveClock(n.nextDeadline(end))
+			}
+		})
 	}
 }
 
@@ -256,7 +261,7 @@ func (n *node) startDueTimers() {
 					Input json.RawMessage `json:"input,omitempty"`
 					Hints json.RawMessage `json:"hints,omitempty"`
 				}{key.key, t.Argument, t.hints}))
-				t.run.key, t.run.timer = key, t
+				t.run.key, t.run.timer, t.run.wasDueInPause = key, t, slices.ContainsFunc(n.unfinished, (*run).isPaused)
 				t.run.metadata[limpetv1.MetadataPinCall] = t.callID
 				due = append(due, t.run)
 			}
@@ -275,12 +280,15 @@ func (n *node) deleteExpiredKeys() {
 	}
 }
 
-// nextDeadline returns the earliest future time at which a timer is due or a key expires, but at most limit.
+// nextDeadline returns the earliest future time at which a timer is due, a pause ends or a key expires, but at most limit.
 func (n *node) nextDeadline(limit time.Time) time.Time {
 	consider := func(t time.Time) {
 		if t.After(n.now) && t.Before(limit) {
 			limit = t
 		}
+	}
+	for _, r := range n.unfinished {
+		consider(r.resumes)
 	}
 	for _, k := range n.stored {
 		consider(k.expires)

@@ -1,0 +1,267 @@
+package limpet
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+)
+
+// This file makes a later attempt take the same path as the earlier one, and reports an attempt that hasn't.
+//
+// A method can react to the error of an ordinary step, for example by paying with a wallet after the card has failed. If its worker
+// then dies, the next attempt must get the same error, or it charges the card too. Storing each error at once would cost a write
+// in each round of a retry loop. So errors stay in memory until the method goes on to other work: a step with another name, or a
+// call. The cluster forgets these errors when an attempt fails, so a retry of the method still retries the step.
+//
+// A stored error isn't an outcome. The step keeps its count and its ID, so a retry keeps its idempotency key. A later attempt gets
+// one error for each use of the step, and then the outcome.
+
+const (
+	// maxUnusedReportTime limits how long the report of unused steps delays the completion of a call.
+	maxUnusedReportTime = 5 * time.Second
+	// maxStepWarnings limits the warnings of one attempt, because a loop can have many names.
+	maxStepWarnings = 20
+	// maxNamesInWarning limits the unused steps that a warning lists.
+	maxNamesInWarning = 10
+)
+
+// keptErrors contains the errors of one step that aren't stored yet.
+type keptErrors struct {
+	records []*limpetv1.MethodStep
+	bytes   int
+	// problem is the reason why an error is missing from records, or "".
+	problem string
+}
+
+// keepError remembers the error of an ordinary step's function for storeKeptErrors.
+func (s *methodSteps) keepError(step *methodStep, outcome *limpetv1.MethodStep, failure error) {
+	record := &limpetv1.MethodStep{Status: limpetv1.MethodStep_RAISED, DurationUs: outcome.GetDurationUs(), Order: outcome.GetOrder()}
+	var lacks string
+	record.Error, record.Value, lacks = encodeStepError(failure, step.counters())
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	kept := cmp.Or(s.kept[step], new(keptErrors))
+	s.kept[step] = kept
+	switch {
+	case lacks != "":
+		kept.problem = fmt.Sprintf("its copy would lack %s", lacks)
+	case len(kept.records) >= limpetv1.MaxCallStepErrors || kept.bytes > limpetv1.MaxCallStepErrorBytes:
+		kept.problem = fmt.Sprintf("a call can store only %d errors, with %d bytes together", limpetv1.MaxCallStepErrors, limpetv1.MaxCallStepErrorBytes)
+	default:
+		kept.records, kept.bytes = append(kept.records, record), kept.bytes+len(record.GetValue())
+	}
+}
+
+// storeKeptErrors stores the kept errors of all steps but next, which can be nil. It warns of errors that can't be stored.
+func (s *methodSteps) storeKeptErrors(next *methodStep) error {
+	// A goroutine must also wait for the errors that another goroutine is storing, because its own work may depend on them.
+	s.storingErrors <- struct{}{}
+	defer func() { <-s.storingErrors }()
+	for {
+		step, record, problem := s.firstKeptError(next)
+		if step == nil {
+			return nil
+		}
+		if record == nil {
+			s.warnOfUnstoredError(step, problem)
+			continue
+		}
+		if err := s.storeError(step, record); err != nil {
+			return err
+		}
+		s.mu.Lock()
+		if kept := s.kept[step]; kept != nil { // nil if another goroutine has retried the step with success
+			kept.records = kept.records[1:]
+		}
+		s.mu.Unlock()
+	}
+}
+
+// firstKeptError returns a step other than except, with its oldest kept error. The error stays kept, so that it isn't lost if its
+// request fails. If the step has only errors that can't be stored, firstKeptError removes them, and returns the reason.
+func (s *methodSteps) firstKeptError(except *methodStep) (_ *methodStep, _ *limpetv1.MethodStep, problem string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for step, kept := range s.kept {
+		switch {
+		case step == except:
+		case len(kept.records) > 0:
+			return step, kept.records[0], ""
+		default:
+			if delete(s.kept, step); kept.problem != "" {
+				return step, nil, kept.problem
+			}
+		}
+	}
+	return nil, nil, ""
+}
+
+// storeErrorsBeforeCall stores the kept errors if ctx belongs to a method, because the fallback of a step can be a call. A
+// cancelled attempt can store nothing, but it can still try to clean up with a call.
+//
+//nolint:contextcheck // requests use the context of the method; see class_step_store.go
+func storeErrorsBeforeCall(ctx context.Context) error {
+	if task := parentOf(ctx); task != nil && task.scope != nil && task.step == nil {
+		if steps := task.scope.steps.Load(); steps != nil && steps.task.Err() == nil {
+			return steps.storeKeptErrors(nil)
+		}
+	}
+	return nil
+}
+
+// storeError stores an error with the status RAISED or UNSTORABLE. If the cluster refuses it, storeError only warns, because the
+// method needs the error only after a lost worker.
+func (s *methodSteps) storeError(step *methodStep, record *limpetv1.MethodStep) error {
+	if !s.storesErrors.Load() {
+		s.warnOfUnstoredError(step, "the cluster is too old; upgrade its nodes")
+		return nil
+	}
+	_, err := s.sendStep(step, record)
+	if refusal, ok := errors.AsType[*StateError](err); ok {
+		s.warnOfUnstoredError(step, refusal.Message)
+		return nil
+	}
+	return err
+}
+
+func (s *methodSteps) warnOfUnstoredError(step *methodStep, problem string) {
+	s.warnOnce("unstored", step.name, fmt.Sprintf("the error of the step %q isn't stored, because %s. If the worker is lost, the step's function runs again, "+
+		"and the method may take another path. Catch the error inside the function, and return a value that describes it", step.name, problem))
+}
+
+// storeUnstorable records that the result of an ordinary step's function can't be stored, so that later attempts don't repeat its
+// effect. It returns failure, unless the request fails.
+func (s *methodSteps) storeUnstorable(step *methodStep, outcome *limpetv1.MethodStep, failure *StateError) error {
+	record := &limpetv1.MethodStep{Status: limpetv1.MethodStep_UNSTORABLE, DurationUs: outcome.GetDurationUs(), Order: outcome.GetOrder()}
+	record.Error, record.Value, _ = encodeStepError(failure, step.counters())
+	return cmp.Or[error](s.storeError(step, record), failure)
+}
+
+// takeStoredError returns the next error that the step had in earlier attempts, or nil.
+func (s *methodSteps) takeStoredError(step *methodStep) error {
+	s.mu.Lock()
+	queue := s.storedErrors[step.stepKey]
+	if len(queue) > 0 {
+		s.storedErrors[step.stepKey] = queue[1:]
+	}
+	s.mu.Unlock()
+	if len(queue) == 0 {
+		return nil
+	}
+	stored := readStoredError(queue[0])
+	step.restoreCounters(stored.Go.Counters)
+	if queue[0].GetStatus() == limpetv1.MethodStep_RAISED {
+		s.logStoredError(step)
+		return stored.rebuild()
+	}
+	code := CodeBadState
+	if stored.Go.State != nil {
+		code = stored.Go.State.Code
+	}
+	return &StateError{code, fmt.Sprintf("%s; this error is from an earlier attempt, and the function didn't run again; to run it again, remove the error with %s",
+		stored.Message, s.forgetCommand(step.stepKey))}
+}
+
+func (s *methodSteps) logStoredError(step *methodStep) {
+	if s.isFirstWarning("stored", step.name) {
+		s.task.worker.log.Warn(fmt.Sprintf("limpet: stored error of the step %q from an earlier attempt; its function didn't run again", step.name),
+			"key", s.task.scope.key, "run", s.task.RunID())
+	}
+}
+
+// forgetCommand returns the command that removes a stored step. A worker doesn't know the name of the timer that has made its call.
+func (s *methodSteps) forgetCommand(step stepKey) string {
+	command := fmt.Sprintf("limpet step forget %q --run %s", step.name, s.task.RunID())
+	if timerCallID(s.task) != "" {
+		command = fmt.Sprintf("limpet step forget %q --key %q --timer TIMER", step.name, s.task.scope.class+"/"+s.task.scope.key)
+	}
+	if step.count > 1 {
+		command += fmt.Sprintf(" --count %d", step.count)
+	}
+	return "`" + command + "`"
+}
+
+// hasStoredSteps reports whether the assignment announces steps of earlier attempts. Most calls have none, and skip the decoding.
+func hasStoredSteps(task *taskContext) bool {
+	return strings.Contains(task.action.GetAdditionalMetadata(), limpetv1.MetadataPinSteps) && task.Metadata()[limpetv1.MetadataPinSteps] != nil
+}
+
+// reportUnused reports the stored steps that a method has never asked for, after it has returned its result. They have had their
+// effect, and the method may have repeated it under another name. A failure of the report doesn't fail the call.
+func (s *methodSteps) reportUnused() {
+	ctx, cancel := context.WithTimeout(s.task, maxUnusedReportTime)
+	defer cancel()
+	if ctx.Err() != nil || hasStoredSteps(s.task) && s.load(ctx) != nil {
+		return
+	}
+	unused := s.unusedSteps()
+	if len(unused) == 0 {
+		return
+	}
+	a := s.task.action
+	request := &limpetv1.ReportUnusedStepsRequest{TaskRunId: a.GetTaskRunExternalId(), Attempt: a.GetRetryCount(), Proof: a.GetJobRunId()}
+	var names []string
+	for i, step := range unused[:min(len(unused), limpetv1.MaxUnusedSteps)] {
+		request.Steps = append(request.Steps, &limpetv1.StepName{Name: step.name, Count: step.count})
+		if i < maxNamesInWarning {
+			names = append(names, step.String())
+		}
+	}
+	if more := len(unused) - len(names); more > 0 {
+		names = append(names, fmt.Sprintf("and %d more", more))
+	}
+	s.task.worker.client.cfg.warningLogger().Warn("limpet: the method has completed without using these steps of an earlier attempt: "+strings.Join(names, ", ")+
+		". It has taken another path, or a step was renamed, so check whether an effect has happened twice", "key", s.task.scope.key, "run", s.task.RunID())
+	err := s.send(ctx, "report unused steps", func(ctx context.Context, node limpetv1.MemberClient) (isStale bool, err error) {
+		_, err = node.ReportUnusedSteps(ctx, request)
+		return false, err
+	})
+	if err != nil {
+		s.task.worker.log.Debug("failed to report unused steps", "run", s.task.RunID(), "error", err)
+	}
+}
+
+// unusedSteps returns the stored steps that this attempt hasn't reserved, sorted. Errors with the status RAISED don't count, because
+// their functions have had no effect.
+func (s *methodSteps) unusedSteps() []stepKey {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	keys := slices.Collect(maps.Keys(s.stored))
+	for key, queue := range s.storedErrors {
+		if slices.ContainsFunc(queue, func(e *limpetv1.MethodStep) bool { return e.GetStatus() == limpetv1.MethodStep_UNSTORABLE }) {
+			keys = append(keys, key)
+		}
+	}
+	keys = slices.DeleteFunc(keys, func(key stepKey) bool {
+		next := s.next[key.name]
+		return next != nil && (key.count < next.count || key.count == next.count && next.wasReserved())
+	})
+	slices.SortFunc(keys, func(a, b stepKey) int { return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.count, b.count)) })
+	return slices.Compact(keys)
+}
+
+// warnOnce writes a warning into the logs of the worker and of the call, once for each topic and name of a step.
+func (s *methodSteps) warnOnce(topic, name, text string) {
+	if s.isFirstWarning(topic, name) {
+		s.task.worker.client.cfg.warningLogger().Warn("limpet: "+text, "key", s.task.scope.key, "run", s.task.RunID())
+		s.task.putLog("WARN", "limpet: "+text, func(error) {}) // nodes can refuse the lines of an attempt that is over
+	}
+}
+
+func (s *methodSteps) isFirstWarning(topic, name string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	names := s.warned[topic]
+	if len(names) >= maxStepWarnings || slices.Contains(names, name) {
+		return false
+	}
+	s.warned[topic] = append(names, name)
+	return true
+}
