@@ -190,6 +190,12 @@ func TestRoundsKeepTheDeadlineAndADayOfTheLog(t *testing.T) {
 		"no leader": {
 			func(n *fakeNode) { n.locked(func() { n.noLeaderUntil = at(n, 200) }) }, []string{"48 until 24"}, []string{"24", "48", "72", "96"}, 24, true,
 		},
+		"one failed proposal": {
+			func(n *fakeNode) { n.locked(func() { n.noLeaderUntil = at(n, 72).Add(minRetryPause / 2) }) },
+			[]string{"48 until 24", "72 until 48", "96 until 72"},
+			[]string{"24", "48", "72", "96"},
+			72, false,
+		},
 		"endless backup": {
 			func(n *fakeNode) { n.locked(func() { n.backupUntil = at(n, 200) }) }, []string{"48 until 24", "72 until 48"}, []string{"24", "48", "96"}, 24, true,
 		},

@@ -5,10 +5,12 @@ import (
 	"errors"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -31,6 +33,8 @@ type testLeader struct {
 	machine   *fsm.Machine
 	stamp     state.Stamp
 	onEffects func([]fsm.Effect)
+	// losesNext makes the next proposal of a Watch or of SuspectOldSessions fail.
+	losesNext atomic.Bool
 
 	probes           Probes
 	running          sync.WaitGroup
@@ -61,6 +65,12 @@ func (l *testLeader) apply(cmd fsm.Command) {
 	}
 	if l.onEffects != nil {
 		l.onEffects(out.Effects)
+	}
+}
+
+func (l *testLeader) propose(cmd fsm.Command) {
+	if !l.losesNext.Swap(false) {
+		l.apply(cmd)
 	}
 }
 
@@ -119,7 +129,7 @@ func (l *testLeader) addRunningProbes(more int) {
 func (l *testLeader) startWatch() (end func()) {
 	w := NewWatch(Leader{
 		Config: Config{TTL: time.Hour, Grace: time.Hour}, Name: "0", Now: time.Now, View: l.view, Gossip: l, Nodes: l,
-		Propose: l.apply, Go: l.running.Go, Probes: &l.probes,
+		Propose: l.propose, Go: l.running.Go, Probes: &l.probes,
 	})
 	l.onEffects = w.HandleEffects
 	ctx, cancel := context.WithCancelCause(l.t.Context())
@@ -156,6 +166,29 @@ func TestBrokenStreamIsHandledImmediately(t *testing.T) {
 		if gone := l.probes[Gone].Load(); gone != 1 {
 			t.Errorf("got %d probes with the finding Gone, want 1", gone)
 		}
+	})
+}
+
+// wantLeaseAfter checks the lease of the first worker after a time.
+func (l *testLeader) wantLeaseAfter(d time.Duration, want state.LeaseState) {
+	l.t.Helper()
+	time.Sleep(d)
+	synctest.Wait()
+	if got := l.lease(string(clustertest.WorkerID(1))); got != want {
+		l.t.Errorf("after %s: got lease %s, want %s", d, got, want)
+	}
+}
+
+func TestLeaseEndsAfterALostProposal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newTestLeader(t, answerSilent, answerSilent, answerSilent)
+		l.attach(string(clustertest.WorkerID(1)))
+		defer l.startWatch()()
+		synctest.Wait()
+		l.losesNext.Store(true)
+		l.detach(string(clustertest.WorkerID(1)))
+		l.wantLeaseAfter(proposeRetryPause, state.LeaseSuspect)
+		l.wantLeaseAfter(Tick, state.LeaseLost)
 	})
 }
 
@@ -224,7 +257,9 @@ func (l *restartedNode) Barrier(context.Context) error {
 
 // Propose implements RestartedNode.
 func (l *restartedNode) Propose(_ context.Context, cmd fsm.Command) (fsm.Result, error) {
-	l.proposals++
+	if l.proposals++; l.losesNext.Swap(false) {
+		return fsm.Result{}, errors.New("too many waiting proposals")
+	}
 	l.apply(proto.CloneOf(cmd))
 	return fsm.Result{}, nil
 }
@@ -256,6 +291,17 @@ func TestOldSessionsBecomeSuspect(t *testing.T) {
 		if was, is := n.lease(old), n.lease(present); was != state.LeaseSuspect || is != state.LeaseLive || n.proposals != 1 {
 			t.Errorf("after %d proposals: got lease %s for the old session and %s for the new one, want SUSPECT and LIVE after 1", n.proposals, was, is)
 		}
+	})
+}
+
+func TestOldSessionsBecomeSuspectAfterAFailedProposal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := &restartedNode{testLeader: newTestLeader(t), barrierCalls: 1}
+		n.attach(string(clustertest.WorkerID(1)))
+		n.losesNext.Store(true)
+		go SuspectOldSessions(t.Context(), n, hclog.NewNullLogger())
+		n.wantLeaseAfter(oldSessionsCheckInterval-time.Millisecond, state.LeaseLive)
+		n.wantLeaseAfter(time.Millisecond, state.LeaseSuspect)
 	})
 }
 

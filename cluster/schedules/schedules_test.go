@@ -443,6 +443,28 @@ func TestFailedRoundIsRetriedAfterPause(t *testing.T) {
 	})
 }
 
+func TestScheduleFiresASecondAfterItsProposalHasFailed(t *testing.T) {
+	runScript(t, func(n *node) {
+		n.addCron("*/10 * * * *", "last")
+		time.Sleep(time.Minute)
+		failing := n.proposals() + 1
+		n.setOnPropose(func(tried int) error {
+			if tried == failing {
+				return errors.New("too many waiting proposals")
+			}
+			return nil
+		})
+		time.Sleep(9*time.Minute + 999*time.Millisecond)
+		if got := n.startedTicks(); len(got) != 0 || n.proposals() != failing {
+			t.Errorf("during the pause: got the ticks %q after %d proposals, want none after %d", got, n.proposals(), failing)
+		}
+		time.Sleep(2 * time.Millisecond)
+		if got := n.startedTicks(); !slices.Equal(got, []string{"00:10:00"}) {
+			t.Errorf("after the pause: got the ticks %q, want 00:10:00", got)
+		}
+	})
+}
+
 // If the only due schedule can't fire, Run must also pause before the next try.
 func TestRefusedTickIsRetriedAfterPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
