@@ -90,6 +90,8 @@ func playSeeds(t *testing.T, first, count uint64) {
 					seen.count(out)
 					if out.Failed() {
 						reportOutcome(t, p, out)
+						t.Logf("a seed fixes the script, but not the order of goroutines, so it can pass the next time; repeat it until it fails:\n"+
+							"go test ./faults/sim -run 'TestScenarios$' -from %d -seeds 1 -repeat 50", seed)
 					}
 				})
 			}
