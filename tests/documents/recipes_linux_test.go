@@ -26,7 +26,7 @@ func recipePages(t *testing.T) []string {
 
 // recipeWorkers has a script for each language, which serves all recipes in one process.
 var recipeWorkers = map[string]string{
-	"python": `PYTHONPATH=$PYTHONPATH:$REPOSITORY/examples/python/recipes exec python -B -c 'if True:
+	"python": `PYTHONPATH=$PYTHONPATH:$REPOSITORY/examples/python/recipes exec python -u -B -c 'if True:
 		import asyncio, contextlib, importlib, os, pathlib
 		async def serve():
 			async with contextlib.AsyncExitStack() as workers:
@@ -45,6 +45,7 @@ var recipeWorkers = map[string]string{
 var promptedCommand = regexp.MustCompile("(?m)^\\$ (.*)\n((?:[^$`].*\n)*)")
 
 // TestRecipes runs the commands of each recipe with the program in each language, and compares their output with the page.
+// Then four callers use each recipe at once, and one of them calls any method with any argument.
 // The tests of the libraries try the failures of these programs.
 func TestRecipes(t *testing.T) {
 	t.Parallel()
@@ -77,6 +78,7 @@ func TestRecipes(t *testing.T) {
 					}
 				}
 			}
+			playRecipes(t, dir, pages)
 		})
 	}
 }

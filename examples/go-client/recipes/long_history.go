@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"unicode/utf8"
 
 	limpet "github.com/limpet-dev/limpet/client"
 )
@@ -25,6 +26,9 @@ type Assistant struct {
 
 // Say sends the latest 20 messages to the model, and returns its answer.
 func (a *Assistant) Say(ctx limpet.Context, text string) (string, error) {
+	if utf8.RuneCountInString(text) > 10_000 {
+		return "", &limpet.AppError{Code: "too_long", Message: "A message can have 10,000 characters."}
+	}
 	if err := a.Messages.Append(ctx, Message{Role: "user", Text: text}); err != nil {
 		return "", err
 	}
@@ -40,8 +44,8 @@ func (a *Assistant) Say(ctx limpet.Context, text string) (string, error) {
 }
 
 // Page returns up to 50 messages from the position start on.
-func (a *Assistant) Page(ctx limpet.Context, start int) ([]Message, error) {
-	return a.Messages.Read(ctx, start, 50)
+func (a *Assistant) Page(ctx limpet.Context, start uint32) ([]Message, error) {
+	return a.Messages.Read(ctx, int(start), 50)
 }
 
 func declareAssistants(client *limpet.Client) *limpet.Class[*Assistant] {

@@ -1,6 +1,17 @@
 package main
 
-import limpet "github.com/limpet-dev/limpet/client"
+import (
+	"cmp"
+	"crypto/rand"
+	"slices"
+
+	limpet "github.com/limpet-dev/limpet/client"
+)
+
+const (
+	batch        = 100 // wishes in one call of the warehouse
+	maxWishBytes = 100 // of an item, and of a sender
+)
 
 // Wish is a message from a customer to the warehouse.
 type Wish struct {
@@ -11,6 +22,8 @@ type Wish struct {
 
 // Account is the state of a customer.
 type Account struct {
+	// Sender is random, so that no other sender has the same numbers.
+	Sender string `json:"sender"`
 	Count  int    `json:"count"`
 	Outbox []Wish `json:"outbox"`
 }
@@ -20,25 +33,32 @@ type Customer struct {
 	limpet.Stored[Account]
 
 	deliver *limpet.Method[none, none]
-	receive *limpet.Method[Wish, none]
+	receive *limpet.Method[[]Wish, none]
 }
 
 // Buy stores a wish, and returns its number.
 func (c *Customer) Buy(ctx limpet.Context, item string) (int, error) {
+	if len(item) > maxWishBytes {
+		return 0, &limpet.AppError{Code: "too_long", Message: "An item can have 100 bytes."}
+	}
+	if len(c.State.Outbox) == 0 { // otherwise, the timer is set, and must keep its place in the key's line
+		if err := c.deliver.SetTimer(ctx, "deliver", 0, none{}); err != nil {
+			return 0, err
+		}
+	}
+	c.State.Sender = cmp.Or(c.State.Sender, rand.Text())
 	c.State.Count++
-	c.State.Outbox = append(c.State.Outbox, Wish{Sender: c.Key, Number: c.State.Count, Item: item})
-	return c.State.Count, c.deliver.SetTimer(ctx, "deliver", 0, none{})
+	c.State.Outbox = append(c.State.Outbox, Wish{Sender: c.State.Sender, Number: c.State.Count, Item: item})
+	return c.State.Count, nil
 }
 
-// Deliver is the method of the timer. It sends the oldest wish.
+// Deliver is the method of the timer. It sends the oldest wishes.
 func (c *Customer) Deliver(ctx limpet.Context, _ none) (none, error) {
-	if len(c.State.Outbox) == 0 {
-		return none{}, nil
-	}
-	if _, err := c.receive.Call(ctx, "main", c.State.Outbox[0]); err != nil {
+	n := min(len(c.State.Outbox), batch)
+	if _, err := c.receive.Call(ctx, "main", c.State.Outbox[:n]); err != nil {
 		return none{}, err
 	}
-	if c.State.Outbox = c.State.Outbox[1:]; len(c.State.Outbox) > 0 {
+	if c.State.Outbox = c.State.Outbox[n:]; len(c.State.Outbox) > 0 {
 		return none{}, c.deliver.SetTimer(ctx, "deliver", 0, none{})
 	}
 	return none{}, nil
@@ -54,11 +74,17 @@ type Shelf struct {
 // Warehouse receives wishes.
 type Warehouse struct{ limpet.Stored[Shelf] }
 
-// Receive stores a wish, unless it is a repeat.
-func (w *Warehouse) Receive(_ limpet.Context, wish Wish) (none, error) {
-	if wish.Number > w.State.Latest[wish.Sender] {
-		w.State.Latest[wish.Sender] = wish.Number
-		w.State.Items = append(w.State.Items, wish.Item)
+// Receive stores the wishes that aren't repeats.
+func (w *Warehouse) Receive(_ limpet.Context, wishes []Wish) (none, error) {
+	isTooLong := func(wish Wish) bool { return max(len(wish.Sender), len(wish.Item)) > maxWishBytes }
+	if len(wishes) > batch || slices.ContainsFunc(wishes, isTooLong) {
+		return none{}, &limpet.AppError{Code: "too_long", Message: "A call can have 100 wishes, with texts of 100 bytes."}
+	}
+	for _, wish := range wishes {
+		if wish.Number > w.State.Latest[wish.Sender] {
+			w.State.Latest[wish.Sender] = wish.Number
+			w.State.Items = append(w.State.Items, wish.Item)
+		}
 	}
 	return none{}, nil
 }
@@ -74,7 +100,7 @@ func declareShop(client *limpet.Client) (*limpet.Class[*Customer], *limpet.Class
 	var deliver *limpet.Method[none, none]
 	newCustomer := func() *Customer { return &Customer{deliver: deliver, receive: receive} }
 	customers := limpet.NewClass(client, "customer", newCustomer, limpet.ClassOptions{})
-	deliver = limpet.NewMethod(customers, "deliver", (*Customer).Deliver)
+	deliver = limpet.NewMethod(customers, "deliver", (*Customer).Deliver, limpet.WithTimerOnly())
 	limpet.NewMethod(customers, "buy", (*Customer).Buy)
 	return customers, warehouses
 }

@@ -18,6 +18,7 @@ func askBank(_ context.Context, order string, cents int) error {
 // Payment is the state of an order.
 type Payment struct {
 	Status string `json:"status"`
+	Cents  int    `json:"cents"`
 }
 
 // SetDefaults sets the state of a new key.
@@ -33,23 +34,27 @@ type Order struct {
 
 // Pay begins the payment, and returns its status. A second call changes nothing.
 func (o *Order) Pay(ctx limpet.Context, cents int) (string, error) {
-	if o.State.Status != "new" {
-		return o.State.Status, nil
+	if cents < 1 || cents > 1_000_000 {
+		return "", &limpet.AppError{Code: "bad_amount", Message: "The amount must be from 1 to 1,000,000 cents."}
 	}
-	o.State.Status = "paying"
-	return o.State.Status, o.charge.SetTimer(ctx, "charge", 0, cents)
+	if o.State.Status == "new" {
+		o.State = Payment{Status: "paying", Cents: cents}
+		return o.State.Status, o.charge.SetTimer(ctx, "charge", 0, cents)
+	}
+	if cents != o.State.Cents {
+		return "", &limpet.AppError{Code: "other_amount", Message: fmt.Sprintf("The payment is for %d cents.", o.State.Cents)}
+	}
+	return o.State.Status, nil
 }
 
-// Charge is the method of the timer. It runs when the status "paying" is stored.
+// Charge runs when the status "paying" is stored. Only the timer can call it: another caller would have new steps, and pay again.
 func (o *Order) Charge(ctx limpet.Context, cents int) (none, error) {
-	if o.State.Status != "paying" { // anybody with a token can call this method too
-		return none{}, nil
-	}
 	_, err := limpet.Step(ctx, "bank", func(ctx context.Context) (none, error) {
 		return none{}, o.bank(ctx, o.Key, cents)
 	}, limpet.AtMostOnce())
 	o.State.Status = "paid"
 	if err != nil { // the bank has failed, or the worker has died during the step
+		ctx.Log("ask the bank about the order %s: %v", o.Key, err)
 		o.State.Status = "unknown"
 	}
 	return none{}, nil
@@ -58,7 +63,7 @@ func (o *Order) Charge(ctx limpet.Context, cents int) (none, error) {
 func declareOrders(client *limpet.Client, bank Bank) *limpet.Class[*Order] {
 	var charge *limpet.Method[int, none]
 	orders := limpet.NewClass(client, "order", func() *Order { return &Order{bank: bank, charge: charge} }, limpet.ClassOptions{})
-	charge = limpet.NewMethod(orders, "charge", (*Order).Charge)
+	charge = limpet.NewMethod(orders, "charge", (*Order).Charge, limpet.WithTimerOnly())
 	limpet.NewMethod(orders, "pay", (*Order).Pay)
 	return orders
 }

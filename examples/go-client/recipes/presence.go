@@ -61,7 +61,7 @@ func (l *Lobby) Sweep(ctx limpet.Context, _ none) (none, error) {
 func declareLobbies(client *limpet.Client) *limpet.Class[*Lobby] {
 	var sweep *limpet.Method[none, none]
 	lobbies := limpet.NewClass(client, "lobby", func() *Lobby { return &Lobby{sweep: sweep} }, limpet.ClassOptions{})
-	sweep = limpet.NewMethod(lobbies, "sweep", (*Lobby).Sweep)
+	sweep = limpet.NewMethod(lobbies, "sweep", (*Lobby).Sweep, limpet.WithTimerOnly()) // two early sweeps would remove everybody
 	limpet.NewMethod(lobbies, "here", (*Lobby).Here)
 	return lobbies
 }

@@ -5,10 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/client/limpettest"
@@ -71,7 +75,8 @@ func TestOrderIsChargedOnce(t *testing.T) {
 				equal(t, call[string](s, "order/17/pay", 4000), "paying")
 				s.Advance(time.Hour)
 				equal(t, call[string](s, "order/17/pay", 4000), c.status)
-				call[none](s, "order/17/charge", 4000)
+				_, err := limpet.NewCaller[int, none](s.Client(), "order", "charge").Call(t.Context(), "17", 4000)
+				equal(t, status.Code(err), codes.InvalidArgument)
 				s.Advance(time.Hour)
 				equal(t, charges, []string{"17: 4000"})
 				equal(t, len(s.Timers("order", "17")), 0)
@@ -97,15 +102,32 @@ func TestApprovalSurvivesItsWorkerUntilTheDeadline(t *testing.T) {
 func TestWishesArriveOnceAndInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShop(t)
+		s.SetState("warehouse", "main", map[string]string{"items": "unreadable"})
+		items := slices.Repeat([]string{"lamp", "rug", "lamp"}, 50)
+		for i, item := range items {
+			equal(t, call[int](s, "customer/ada/buy", item), i+1)
+			s.Advance(0)
+		}
+		s.DeleteState("warehouse", "main")
 		// The first wish has arrived, but the worker has died before the customer could remove it from the outbox.
-		first := Wish{Sender: "ada", Number: 1, Item: "lamp"}
-		call[none](s, "warehouse/main/receive", first)
-		s.SetState("customer", "ada", Account{Count: 1, Outbox: []Wish{first}})
-		equal(t, call[int](s, "customer/ada/buy", "rug"), 2)
-		equal(t, call[int](s, "customer/ada/buy", "lamp"), 3)
-		s.Advance(0)
-		equal(t, call[[]string](s, "warehouse/main/show", none{}), []string{"lamp", "rug", "lamp"})
+		account, _, err := limpet.ReadState[Account](t.Context(), s.Client(), "customer", "ada")
+		equal(t, err, nil)
+		call[none](s, "warehouse/main/receive", account.Outbox[:1])
+		s.Advance(2 * time.Second)
+		equal(t, call[[]string](s, "warehouse/main/show", none{}), items)
 		equal(t, len(s.Timers("customer", "ada")), 0)
+	})
+}
+
+func TestWishesOfADeletedAndReusedKeyArrive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t)
+		for _, item := range []string{"lamp", "rug"} {
+			equal(t, call[int](s, "customer/ada/buy", item), 1)
+			s.Advance(0)
+			s.DeleteState("customer", "ada")
+		}
+		equal(t, call[[]string](s, "warehouse/main/show", none{}), []string{"lamp", "rug"})
 	})
 }
 
@@ -127,12 +149,13 @@ func TestHistoryIsLongerThanAStateAndHasEachMessageOnce(t *testing.T) {
 		s := newShop(t)
 		s.KillWorkerAfterStep("model")
 		var want []Message
-		for n := range 30 {
-			text := fmt.Sprint(n, strings.Repeat("x", 25_000))
+		for n := range 60 {
+			text := fmt.Sprint(n, strings.Repeat("x", 9_990))
 			want = append(want, Message{"user", text}, Message{"assistant", call[string](s, "assistant/ada/say", text)})
 		}
 		equal(t, call[[]Message](s, "assistant/ada/page", 0), want[:50])
-		equal(t, call[[]Message](s, "assistant/ada/page", 50), want[50:])
+		equal(t, call[[]Message](s, "assistant/ada/page", 50), want[50:100])
+		equal(t, call[[]Message](s, "assistant/ada/page", 100), want[100:])
 	})
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"time"
 
 	limpet "github.com/limpet-dev/limpet/client"
@@ -24,11 +25,17 @@ type Refund struct {
 
 // Ask stores the request, and returns its status.
 func (r *Refund) Ask(ctx limpet.Context, cents int) (string, error) {
-	if r.State.Status != "new" {
-		return r.State.Status, nil
+	if cents < 1 || cents > 1_000_000 {
+		return "", &limpet.AppError{Code: "bad_amount", Message: "The amount must be from 1 to 1,000,000 cents."}
 	}
-	r.State = Request{Status: "waiting", Cents: cents}
-	return r.State.Status, r.decide.SetTimer(ctx, "deadline", 72*time.Hour, false)
+	if r.State.Status == "new" {
+		r.State = Request{Status: "waiting", Cents: cents}
+		return r.State.Status, r.decide.SetTimer(ctx, "deadline", 72*time.Hour, false)
+	}
+	if cents != r.State.Cents {
+		return "", &limpet.AppError{Code: "other_amount", Message: fmt.Sprintf("The request is for %d cents.", r.State.Cents)}
+	}
+	return r.State.Status, nil
 }
 
 // Decide returns the status after a decision. The first decision counts.

@@ -1,7 +1,11 @@
+import logging
+from typing import Annotated
+
 import limpet
-from pydantic import BaseModel
+from pydantic import BaseModel, Field
 
 app = limpet.App()
+Cents = Annotated[int, Field(strict=True, gt=0, le=1_000_000)]  # without strict, `true` would be 1 cent
 
 
 async def ask_bank(order: str, cents: int) -> None:
@@ -10,23 +14,27 @@ async def ask_bank(order: str, cents: int) -> None:
 
 class Payment(BaseModel):
     status: str = "new"
+    cents: int = 0
 
 
 @app.stateful()
 class Order(limpet.Stored[Payment]):
-    async def pay(self, cents: int) -> str:
+    async def pay(self, cents: Cents) -> str:
         if self.state.status == "new":  # a second click changes nothing
-            self.state.status = "paying"
+            self.state = Payment(status="paying", cents=cents)
             self.timer("charge").charge(cents)  # runs when "paying" is stored
+        if cents != self.state.cents:
+            raise limpet.AppError("other_amount", f"The payment is for {self.state.cents} cents.")
         return self.state.status
 
+    @limpet.method(timer_only=True)  # another caller would have new steps, and pay again
     async def charge(self, cents: int) -> None:
-        if self.state.status != "paying":  # anybody with a token can call this method too
-            return
+        call = limpet.current_call()
         try:
-            await limpet.step("bank", ask_bank, self.key, cents, at_most_once=True)
+            await call.step("bank", ask_bank, self.key, cents, at_most_once=True)
             self.state.status = "paid"
         except Exception:  # the bank has failed, or the worker has died during the step
+            logging.exception("ask the bank about the order %s", self.key)
             self.state.status = "unknown"
 
 

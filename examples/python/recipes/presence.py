@@ -22,6 +22,7 @@ class Lobby(limpet.Stored[People]):
             self.publish(self.state.present)
         return self.state.present
 
+    @limpet.method(timer_only=True)  # two early sweeps would remove everybody
     async def sweep(self) -> None:
         staying = [user for user in self.state.present if user in self.state.recent]
         if staying != self.state.present:

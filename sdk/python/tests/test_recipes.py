@@ -22,7 +22,7 @@ def load(name):
     ("fault", "status"),
     [("none", "paid"), ("kill after the step", "paid"), ("kill during the step", "unknown"), ("error", "unknown")],
 )
-async def test_order_is_charged_once(fault, status):
+async def test_order_is_charged_once(fault, status, caplog):
     recipe, charges = load("pay_once"), []
 
     async def ask_bank(order: str, cents: int) -> None:
@@ -38,7 +38,9 @@ async def test_order_is_charged_once(fault, status):
         assert await order.pay(4000) == "paying"
         await cluster.advance("1h")
         assert await order.pay(4000) == status
-        await order.charge(4000)
+        with pytest.raises(limpet.ClusterError):
+            await order.charge(4000)
+        assert ("ask the bank about the order 17" in caplog.messages) == (status == "unknown")
         await cluster.advance("1h")
         assert charges == [("17", 4000)]
         assert cluster.timers(recipe.Order, "17") == {}
@@ -58,43 +60,37 @@ async def test_approval_survives_its_worker_until_the_deadline(delay, status):
 
 
 async def test_wishes_arrive_once_and_in_order_although_the_answers_are_lost():
-    recipe, sent = load("outbox"), []
+    recipe, batches = load("outbox"), []
 
     class Unreliable:
-        async def receive(self, wish):
-            await warehouse.receive(wish)
-            sent.append(wish.item)
-            if len(sent) <= 2:
+        async def receive(self, wishes):
+            await warehouse.receive(wishes)
+            batches.append(len(wishes))
+            if len(batches) <= 2:
                 raise ConnectionError
 
     async with FakeCluster(recipe.app) as cluster:
         warehouse = recipe.Warehouse.key("main")
         recipe.Warehouse.key = lambda _: Unreliable()
-        for item in "lamp", "rug", "lamp":
+        items = ["lamp", "rug", "lamp"] * 50
+        await recipe.Customer.key("ada").buy(items[0])
+        await cluster.advance("1ms")
+        for item in items[1:]:  # These calls leave the timer alone, so it still waits for its second try.
             await recipe.Customer.key("ada").buy(item)
         await cluster.advance("1m")
-        assert len(sent) == 5
-        assert await warehouse.show() == ["lamp", "rug", "lamp"]
+        assert batches == [1, 100, 100, 50]
+        assert await warehouse.show() == items
         assert cluster.timers(recipe.Customer, "ada") == {}
 
 
-async def test_outbox_timer_ends_if_a_call_has_delivered_the_last_message():
-    recipe, sent = load("outbox"), []
-
-    class FailsOnce:
-        async def receive(self, wish):
-            sent.append(wish.item)
-            if len(sent) == 1:
-                raise ConnectionError
-
+async def test_wishes_of_a_deleted_and_reused_key_arrive():
+    recipe = load("outbox")
     async with FakeCluster(recipe.app) as cluster:
-        recipe.Warehouse.key = lambda _: FailsOnce()
-        await recipe.Customer.key("ada").buy("lamp")
-        await cluster.advance("1ms")
-        await recipe.Customer.key("ada").deliver()
-        await cluster.advance("1m")
-        assert sent == ["lamp", "lamp"]
-        assert cluster.timers(recipe.Customer, "ada") == {}
+        for item in "lamp", "rug":
+            assert await recipe.Customer.key("ada").buy(item) == 1
+            await cluster.advance("1ms")
+            await limpet.delete_key(recipe.Customer, "ada")
+        assert await recipe.Warehouse.key("main").show() == ["lamp", "rug"]
 
 
 async def test_history_is_longer_than_a_state_and_has_each_message_once():
@@ -102,10 +98,10 @@ async def test_history_is_longer_than_a_state_and_has_each_message_once():
     async with FakeCluster(recipe.app) as cluster:
         assistant = recipe.Assistant.key("ada")
         cluster.kill_worker_after_step("model")
-        texts = [f"{n} " + "x" * 25_000 for n in range(30)]
+        texts = [f"{n} " + "x" * 9_990 for n in range(60)]
         for text in texts:
             await assistant.say(text)
-        messages = await assistant.page(0) + await assistant.page(50)
+        messages = [message for start in (0, 50, 100) for message in await assistant.page(start)]
         assert [message.text for message in messages] == [t for text in texts for t in (text, f"You said {text}")]
 
 

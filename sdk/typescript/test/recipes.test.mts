@@ -1,7 +1,7 @@
 // Tests the manual's recipes at their failures. tests/documents runs the commands of their pages on a real node.
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import type { App } from 'limpet';
+import { type App, ClusterError, log } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import * as deletion from '../examples/recipes/delete-user.mjs';
 import * as listing from '../examples/recipes/list-conversations.mjs';
@@ -28,6 +28,7 @@ for (const [fault, status] of Object.entries(statusesByFault)) {
   test(`an order is charged once, with the fault: ${fault}`, async (t) => {
     const cluster = startCluster(t, payment);
     const charges: string[] = [];
+    const logError = t.mock.method(log, 'error', () => {});
     t.mock.method(console, 'log', (line: string) => {
       charges.push(line);
       if (fault === 'error') throw new Error('no answer');
@@ -37,7 +38,9 @@ for (const [fault, status] of Object.entries(statusesByFault)) {
     assert.equal(await order.pay(4000), 'paying');
     await cluster.advance('1h');
     assert.equal(await order.pay(4000), status);
-    await order.charge(4000);
+    await assert.rejects(order.charge(4000), ClusterError);
+    const isLogged = logError.mock.calls.some((call) => `${call.arguments}`.includes('ask the bank about the order'));
+    assert.equal(isLogged, status === 'unknown');
     await cluster.advance('1h');
     assert.deepEqual(charges, ['charging 4000 cents for 17']);
     assert.deepEqual(cluster.timers(payment.orders, '17'), {});
@@ -61,25 +64,39 @@ for (const [delay, status] of Object.entries({ '71h59m59s': 'approved', '72h': '
 test('wishes arrive once and in order, although the answers are lost', async (t) => {
   const cluster = startCluster(t, outbox);
   const warehouse = outbox.warehouses.key('main');
-  let sent = 0;
-  const receive = async (wish: Parameters<typeof warehouse.receive>[0]) => {
-    await warehouse.receive(wish);
-    if (++sent <= 2) throw new Error('no answer');
+  const batches: number[] = [];
+  const receive = async (wishes: Parameters<typeof warehouse.receive>[0]) => {
+    await warehouse.receive(wishes);
+    if (batches.push(wishes.length) <= 2) throw new Error('no answer');
   };
   t.mock.method(outbox.warehouses, 'key', () => ({ receive }));
-  for (const item of ['lamp', 'rug', 'lamp']) await outbox.customers.key('ada').buy(item);
+  const items = Array.from({ length: 150 }, (_, n) => (n % 3 === 1 ? 'rug' : 'lamp'));
+  await outbox.customers.key('ada').buy('lamp');
+  await cluster.advance('1ms');
+  // These calls leave the timer alone, so it still waits for its second try.
+  for (const item of items.slice(1)) await outbox.customers.key('ada').buy(item);
   await cluster.advance('1m');
-  assert.equal(sent, 5);
-  assert.deepEqual(await warehouse.show(), ['lamp', 'rug', 'lamp']);
+  assert.deepEqual(batches, [1, 100, 100, 50]);
+  assert.deepEqual(await warehouse.show(), items);
   assert.deepEqual(cluster.timers(outbox.customers, 'ada'), {});
+});
+
+test('the wishes of a deleted and reused key arrive', async (t) => {
+  const cluster = startCluster(t, outbox);
+  for (const item of ['lamp', 'rug']) {
+    assert.equal(await outbox.customers.key('ada').buy(item), 1);
+    await cluster.advance('1ms');
+    await outbox.customers.deleteKey('ada');
+  }
+  assert.deepEqual(await outbox.warehouses.key('main').show(), ['lamp', 'rug']);
 });
 
 test('a history is longer than a state, and has each message once', async (t) => {
   startCluster(t, history).killWorkerAfterStep('model');
   const assistant = history.assistants.key('ada');
-  const texts = Array.from({ length: 30 }, (_, n) => `${n} ${'x'.repeat(25_000)}`);
+  const texts = Array.from({ length: 60 }, (_, n) => `${n} ${'x'.repeat(9_990)}`);
   for (const text of texts) await assistant.say(text);
-  const stored = [...(await assistant.page(0)), ...(await assistant.page(50))].map(({ text }) => text);
+  const stored = (await Promise.all([0, 50, 100].map((start) => assistant.page(start)))).flat().map(({ text }) => text);
   const want = texts.flatMap((text) => [text, `You said ${text}`]);
   assert.deepEqual(stored, want);
 });

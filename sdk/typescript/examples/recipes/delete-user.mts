@@ -1,4 +1,5 @@
 import { App, Stored, StoredList } from 'limpet';
+import { z } from 'zod';
 
 class Diary extends Stored<object> {
   entries = new StoredList<string>();
@@ -14,7 +15,7 @@ class Diary extends Stored<object> {
 }
 
 export const app = new App();
-export const diaries = app.stateful(Diary, { state: {}, record: false });
+export const diaries = app.stateful(Diary, { state: {}, record: false, methods: { write: { input: z.string() } } });
 
 export async function deleteUser(user: string) {
   for (;;) {

@@ -1,4 +1,5 @@
 import { App, Stored } from 'limpet';
+import { z } from 'zod';
 
 class Thread extends Stored<{ title: string }> {
   say(text: string) {
@@ -8,7 +9,7 @@ class Thread extends Stored<{ title: string }> {
 }
 
 export const app = new App();
-export const threads = app.stateful(Thread, { state: { title: '' } });
+export const threads = app.stateful(Thread, { state: { title: '' }, methods: { say: { input: z.string() } } });
 
 export async function listThreads(user: string, after = '') {
   const keys = await threads.listKeys({ prefix: `${user}:`, after, limit: 20 });

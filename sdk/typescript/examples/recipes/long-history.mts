@@ -1,4 +1,5 @@
 import { App, Stored, StoredList, step } from 'limpet';
+import { z } from 'zod';
 
 type Message = { role: string; text: string };
 
@@ -23,4 +24,7 @@ class Assistant extends Stored<object> {
 }
 
 export const app = new App();
-export const assistants = app.stateful(Assistant, { state: {}, methods: { page: { shared: true } } });
+export const assistants = app.stateful(Assistant, {
+  state: {},
+  methods: { say: { input: z.string().max(10_000) }, page: { input: z.uint32(), shared: true } },
+});

@@ -1,26 +1,33 @@
+import { randomUUID } from 'node:crypto';
 import { App, Stored } from 'limpet';
+import { z } from 'zod';
 
-type Wish = { sender: string; number: number; item: string };
+const batch = 100;
+const Text = z.string().max(100);
+const Wish = z.object({ sender: Text, number: z.int(), item: Text });
+type Wish = z.output<typeof Wish>;
 
-class Customer extends Stored<{ count: number; outbox: Wish[] }> {
+class Customer extends Stored<{ sender: string; count: number; outbox: Wish[] }> {
   buy(item: string) {
-    this.state.outbox.push({ sender: this.key, number: ++this.state.count, item });
-    this.timer('deliver').deliver();
+    if (this.state.outbox.length === 0) this.timer('deliver').deliver();
+    this.state.sender ||= randomUUID();
+    this.state.outbox.push({ sender: this.state.sender, number: ++this.state.count, item });
     return this.state.count;
   }
 
   async deliver() {
-    const wish = this.state.outbox.shift();
-    if (wish) await warehouses.key('main').receive(wish);
+    await warehouses.key('main').receive(this.state.outbox.splice(0, batch));
     if (this.state.outbox.length > 0) this.timer('deliver').deliver();
   }
 }
 
 class Warehouse extends Stored<{ items: string[]; latest: Record<string, number> }> {
-  receive({ sender, number, item }: Wish) {
-    if (number <= (this.state.latest[sender] ?? 0)) return; // a repeat
-    this.state.latest[sender] = number;
-    this.state.items.push(item);
+  receive(wishes: Wish[]) {
+    for (const { sender, number, item } of wishes) {
+      if (number <= (this.state.latest[sender] ?? 0)) continue; // a repeat
+      this.state.latest[sender] = number;
+      this.state.items.push(item);
+    }
   }
 
   show() {
@@ -29,5 +36,11 @@ class Warehouse extends Stored<{ items: string[]; latest: Record<string, number>
 }
 
 export const app = new App();
-export const customers = app.stateful(Customer, { state: { count: 0, outbox: [] } });
-export const warehouses = app.stateful(Warehouse, { state: { items: [], latest: {} } });
+export const customers = app.stateful(Customer, {
+  state: { sender: '', count: 0, outbox: [] },
+  methods: { buy: { input: Text }, deliver: { timerOnly: true } },
+});
+export const warehouses = app.stateful(Warehouse, {
+  state: { items: [], latest: {} },
+  methods: { receive: { input: z.array(Wish).max(batch) } },
+});

@@ -22,4 +22,7 @@ class Lobby extends Stored<{ present: string[]; recent: string[] }> {
 }
 
 export const app = new App();
-export const lobbies = app.stateful(Lobby, { state: { present: [], recent: [] } });
+export const lobbies = app.stateful(Lobby, {
+  state: { present: [], recent: [] },
+  methods: { sweep: { timerOnly: true } },
+});

@@ -17,4 +17,8 @@ class Profile extends Stored<z.output<typeof Details>> {
 }
 
 export const app = new App();
-export const profiles = app.stateful(Profile, { state: Details, version: 2 });
+export const profiles = app.stateful(Profile, {
+  state: Details,
+  version: 2,
+  methods: { rename: { input: z.string() } },
+});

@@ -1,4 +1,4 @@
-import { App, Stored } from 'limpet';
+import { App, AppError, Stored } from 'limpet';
 import { z } from 'zod';
 
 class Refund extends Stored<{ status: string; cents: number }> {
@@ -7,6 +7,7 @@ class Refund extends Stored<{ status: string; cents: number }> {
       this.state = { status: 'waiting', cents };
       this.timer('deadline', { after: '3d' }).decide(false);
     }
+    if (cents !== this.state.cents) throw new AppError('other_amount', `The request is for ${this.state.cents} cents.`);
     return this.state.status;
   }
 
@@ -22,5 +23,8 @@ class Refund extends Stored<{ status: string; cents: number }> {
 export const app = new App();
 export const refunds = app.stateful(Refund, {
   state: { status: 'new', cents: 0 },
-  methods: { decide: { input: z.boolean() } }, // otherwise, the text "no" would approve
+  methods: {
+    ask: { input: z.int().positive().max(1_000_000) },
+    decide: { input: z.boolean() }, // otherwise, the text "no" would approve
+  },
 });
