@@ -66,6 +66,7 @@ class Chat(limpet.Stored[Conversation]):
     async def set_reminder(self, reminder: Reminder) -> None:
         self.timer("reminder", after=f"{reminder.seconds}s").remind(reminder.text)
 
+    @limpet.method(timer_only=True)
     async def remind(self, text: str) -> None:
         self._add("reminder", text)
 

@@ -1,12 +1,13 @@
 import { openai } from '@ai-sdk/openai';
 import type { LanguageModelV3, LanguageModelV3CallOptions, LanguageModelV3StreamPart } from '@ai-sdk/provider';
 import { type ModelMessage, simulateReadableStream, stepCountIs, streamText, tool, wrapLanguageModel } from 'ai';
-import { App, AppError, StepInterrupted, Stored, StoredList, step, stepId } from 'limpet';
+import { App, AppError, type CurrentCall, currentCall, log, StepInterrupted, Stored, StoredList, step } from 'limpet';
 import { z } from 'zod';
 
 const bankUrl = process.env.BANK_URL ?? 'http://127.0.0.1:8200';
 const recent = 20; // the number of entries that the model gets, and that the page loads at a time
 const maxText = 10_000; // characters in a message, so that a turn fits into its events, and recent turns into a result
+const Reminder = z.string().max(maxText);
 
 type Choice = { id: string; approved: boolean };
 type Read = (model: LanguageModelV3, params: LanguageModelV3CallOptions) => Promise<LanguageModelV3StreamPart[]>;
@@ -25,11 +26,15 @@ function stepModel(model: LanguageModelV3, read: Read) {
   });
 }
 
-async function pay(dollars: number) {
-  const body = JSON.stringify({ dollars, reference: stepId() });
-  const response = await fetch(bankUrl, { method: 'POST', body }).catch(() => undefined);
-  if (response?.ok) return `was paid with the reference ${stepId()}`;
-  return `wasn't confirmed. Don't repeat it, but ask the bank about ${stepId()}`;
+async function pay(dollars: number, reference: string) {
+  try {
+    const response = await fetch(bankUrl, { method: 'POST', body: JSON.stringify({ dollars, reference }) });
+    if (!response.ok) throw new Error(response.statusText);
+    return `was paid with the reference ${reference}`;
+  } catch (error) {
+    log.error(`ask the bank about ${reference}: ${error}`);
+    return `wasn't confirmed. Don't repeat it, but ask the bank about ${reference}`;
+  }
 }
 
 /** A reminder or a whole turn, so the model never gets a tool's result without its call. */
@@ -63,6 +68,7 @@ class Conversation extends Stored<object> {
 
   async say(text: string) {
     if ([...text].length > maxText) throw new AppError('too_long', `A message can have ${maxText} characters.`);
+    const call = currentCall();
     this.#answering = this.runId;
     this.#stop = new AbortController();
     this.#questions.clear();
@@ -74,12 +80,12 @@ class Conversation extends Stored<object> {
       messages: [...earlier, question],
       tools: {
         set_reminder: tool({
-          inputSchema: z.object({ seconds: z.int().positive(), text: z.string() }),
+          inputSchema: z.object({ seconds: z.int().positive(), text: Reminder }),
           execute: ({ seconds, text }, { toolCallId }) => this.#setReminder(toolCallId, seconds, text),
         }),
         refund: tool({
           inputSchema: z.object({ dollars: z.int().positive() }),
-          execute: ({ dollars }, { toolCallId }) => this.#refund(toolCallId, dollars),
+          execute: ({ dollars }, { toolCallId }) => this.#refund(call, toolCallId, dollars),
         }),
       },
       stopWhen: stepCountIs(5),
@@ -118,23 +124,23 @@ class Conversation extends Stored<object> {
     return 'The reminder is set.';
   }
 
-  async #refund(callId: string, dollars: number) {
+  async #refund(call: CurrentCall, toolCallId: string, dollars: number) {
     let outcome = 'was declined';
-    if (await this.#approve(`approval:${callId}`, `Refund $${dollars}?`)) {
+    if (await this.#approve(call, `approval:${toolCallId}`, `Refund $${dollars}?`)) {
       try {
-        outcome = await step(`pay:${callId}`, () => pay(dollars), { atMostOnce: true });
+        outcome = await call.step(`pay:${toolCallId}`, ({ id }) => pay(dollars, id), { atMostOnce: true });
       } catch (error) {
         if (!(error instanceof StepInterrupted)) throw error;
+        log.error(`ask the bank about ${error.stepId}: ${error}`);
         outcome = `may have been paid. Don't repeat it, but ask the bank about ${error.stepId}`;
       }
     }
     return `The refund of $${dollars} ${outcome}.`;
   }
 
-  async #approve(name: string, text: string) {
+  async #approve(call: CurrentCall, name: string, text: string) {
     const signal = AbortSignal.any([this.signal, this.#stop.signal]);
-    const decision: Promise<Choice> = step(name, async () => {
-      const id = stepId();
+    const decision: Promise<Choice> = call.step(name, async ({ id }) => {
       const clicked = new Promise<boolean>((resolve) => {
         signal.addEventListener('abort', () => resolve(false));
         this.#questions.set(id, (approved) => {
@@ -191,5 +197,6 @@ export const conversations = app.stateful(Conversation, {
     decide: { input: z.object({ id: z.string(), approved: z.boolean() }), shared: true },
     stop: { input: z.string(), shared: true },
     show: { input: z.int().nonnegative().nullish(), shared: true },
+    remind: { input: Reminder },
   },
 });

@@ -1,20 +1,22 @@
 import asyncio
+import logging
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Annotated, Any
 
 import aiohttp
 import anyio
 import limpet
 import pydantic_ai as ai
-from pydantic import BaseModel, NonNegativeInt, PositiveInt, TypeAdapter
+from pydantic import BaseModel, Field, NonNegativeInt, PositiveInt, StrictBool, TypeAdapter
 from pydantic_ai.models.wrapper import WrapperModel
 
 BANK_URL = os.environ.get("BANK_URL", "http://127.0.0.1:8200")
 RECENT = 20  # the number of entries that the model gets, and that the page loads at a time
 MAX_TEXT = 10_000  # characters in a message, so that a turn fits into its events, and RECENT turns into a result
+Reminder = Annotated[str, Field(max_length=MAX_TEXT)]
 
 
 class StepModel(WrapperModel):
@@ -33,7 +35,7 @@ class StepModel(WrapperModel):
         return self.codec.validate_python(await limpet.step("model", ask))
 
 
-async def set_reminder(ctx: ai.RunContext[Any], seconds: PositiveInt, text: str) -> str:
+async def set_reminder(ctx: ai.RunContext[Any], seconds: PositiveInt, text: Reminder) -> str:
     delay = timedelta(seconds=seconds)
     due = await limpet.step(f"reminder:{ctx.tool_call_id}", lambda: datetime.now(UTC) + delay, returns=datetime)
     ctx.deps.timer(str(ctx.tool_call_id), at=due).remind(text)  # outside the step, so each attempt sets it
@@ -44,8 +46,9 @@ async def refund(ctx: ai.RunContext[Any], dollars: PositiveInt) -> str:
     outcome = "was declined"
     if await ctx.deps.turn.approve(f"approval:{ctx.tool_call_id}", f"Refund ${dollars}?"):
         try:
-            outcome = await limpet.step(f"pay:{ctx.tool_call_id}", pay, dollars, at_most_once=True)
+            outcome = await ctx.deps.turn.call.step(f"pay:{ctx.tool_call_id}", pay, dollars, at_most_once=True)
         except limpet.StepInterrupted as error:
+            logging.exception("ask the bank about %s", error.step_id)
             outcome = f"may have been paid. Don't repeat it, but ask the bank about {error.step_id}"
     return f"The refund of ${dollars} {outcome}."
 
@@ -56,19 +59,20 @@ async def pay(dollars: int) -> str:
         async with aiohttp.request("POST", BANK_URL, json=payment, raise_for_status=True):
             return f"was paid with the reference {limpet.step_id()}"
     except (aiohttp.ClientError, TimeoutError):
+        logging.exception("ask the bank about %s", limpet.step_id())
         return f"wasn't confirmed. Don't repeat it, but ask the bank about {limpet.step_id()}"
 
 
 class Choice(BaseModel):
     id: str
-    approved: bool
+    approved: StrictBool
 
 
 class Turn:
     """The waits of one attempt of `say`. Stop ends only these waits, so it never abandons a payment."""
 
     def __init__(self, chat: "Conversation") -> None:
-        self.run_id, self.stream = chat.run_id, chat.stream
+        self.call, self.run_id, self.stream = limpet.current_call(), chat.run_id, chat.stream
         self.stopped = asyncio.Future[None]()
         self.questions: dict[str, tuple[asyncio.Future[bool], asyncio.Task[Choice]]] = {}  # the click, and its step
 
@@ -99,7 +103,7 @@ class Turn:
                 return Choice(id=id, approved=await click)
             return Choice(id=id, approved=False)
 
-        decision = asyncio.create_task(limpet.step(name, ask))
+        decision = asyncio.create_task(self.call.step(name, ask))
         choice = await decision
         await self.stream({"id": choice.id, "text": text, "approved": choice.approved})
         return choice.approved
@@ -166,7 +170,7 @@ class Conversation(limpet.Stored[dict[str, Any]]):
         lines = [line for entry in await self.history.read(start, end - start) for line in entry.lines()]
         return {"lines": lines, "start": start, "cursor": self.cursor}
 
-    async def remind(self, text: str) -> None:
+    async def remind(self, text: Reminder) -> None:
         self._add(Entry(reminder=text))
 
     def _add(self, entry: Entry) -> None:

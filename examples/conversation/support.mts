@@ -1,22 +1,22 @@
 import { openai } from '@ai-sdk/openai';
 import { generateText, type ModelMessage, stepCountIs, type ToolApprovalResponse, tool } from 'ai';
-import { App, AppError, log, Stored, StoredList, step, stepId } from 'limpet';
+import { App, AppError, type CurrentCall, currentCall, log, Stored, StoredList } from 'limpet';
 import { z } from 'zod';
 
 const bankUrl = z.url().parse(process.env.BANK_URL);
 
-async function pay(dollars: number) {
-  const body = JSON.stringify({ dollars, reference: stepId() });
-  const response = await fetch(bankUrl, { method: 'POST', body });
+async function pay(dollars: number, reference: string) {
+  const response = await fetch(bankUrl, { method: 'POST', body: JSON.stringify({ dollars, reference }) });
   if (!response.ok) throw new Error(response.statusText);
 }
 
 const refund = tool({
-  inputSchema: z.object({ dollars: z.int() }),
+  inputSchema: z.object({ dollars: z.int().positive() }),
   needsApproval: true,
-  async execute({ dollars }, { toolCallId }) {
+  async execute({ dollars }, { toolCallId, experimental_context }) {
+    const call = experimental_context as CurrentCall;
     try {
-      await step(`pay:${toolCallId}`, () => pay(dollars), { atMostOnce: true });
+      await call.step(`pay:${toolCallId}`, ({ id }) => pay(dollars, id), { atMostOnce: true });
       return `Refunded $${dollars}.`;
     } catch (error) {
       log.error(`ask the bank about this refund: ${error}`);
@@ -57,7 +57,8 @@ class Support extends Stored<{ turn: Turn }> {
   async #run(next: ModelMessage) {
     const messages = [...this.state.turn.messages, next];
     const recent = (await this.turns.last(20)).flat();
-    const run = await generateText({ ...agent, messages: [...recent, ...messages], abortSignal: this.signal });
+    const options = { abortSignal: this.signal, experimental_context: currentCall() };
+    const run = await generateText({ ...agent, ...options, messages: [...recent, ...messages] });
     messages.push(...run.response.messages);
     const requests = run.content.filter((part) => part.type === 'tool-approval-request');
     if (requests.length === 0) {
@@ -74,5 +75,5 @@ class Support extends Stored<{ turn: Turn }> {
 export const app = new App();
 export const supports = app.stateful(Support, {
   state: { turn: newTurn() },
-  methods: { say: { input: z.string() }, decide: { input: Decision } },
+  methods: { say: { input: z.string().max(10_000) }, decide: { input: Decision }, resume: { timerOnly: true } },
 });

@@ -1,11 +1,11 @@
 import logging
 import os
-from typing import Any
+from typing import Annotated, Any
 
 import aiohttp
 import limpet
 import pydantic_ai as ai
-from pydantic import BaseModel
+from pydantic import BaseModel, Field, PositiveInt, StrictBool
 
 BANK_URL = os.environ["BANK_URL"]
 
@@ -16,9 +16,9 @@ async def pay(dollars: int) -> None:
         pass
 
 
-async def refund(ctx: ai.RunContext[None], dollars: int) -> str:
+async def refund(ctx: ai.RunContext[limpet.CurrentCall], dollars: PositiveInt) -> str:
     try:
-        await limpet.step(f"pay:{ctx.tool_call_id}", pay, dollars, at_most_once=True)
+        await ctx.deps.step(f"pay:{ctx.tool_call_id}", pay, dollars, at_most_once=True)
     except Exception:
         logging.exception("ask the bank about this refund")
         return "The outcome is unknown. Don't repeat the refund."
@@ -27,7 +27,9 @@ async def refund(ctx: ai.RunContext[None], dollars: int) -> str:
 
 app = limpet.App()
 tools = [ai.Tool(refund, requires_approval=True)]
-agent = ai.Agent("openai-chat:gpt-4o", tools=tools, output_type=[str, ai.DeferredToolRequests])
+agent = ai.Agent(
+    "openai-chat:gpt-4o", tools=tools, deps_type=limpet.CurrentCall, output_type=[str, ai.DeferredToolRequests]
+)
 
 
 class Turn(BaseModel):
@@ -42,14 +44,14 @@ class Memory(BaseModel):
 
 class Decision(BaseModel):
     id: str
-    approved: bool
+    approved: StrictBool
 
 
 @app.stateful()
 class Support(limpet.Stored[Memory]):
     turns = limpet.StoredList(list[Any])
 
-    async def say(self, text: str) -> dict[str, Any]:
+    async def say(self, text: Annotated[str, Field(max_length=10_000)]) -> dict[str, Any]:
         if self.state.turn.messages:
             raise limpet.AppError("waiting", "The previous turn isn't finished.")
         return await self._run(user_prompt=text)
@@ -59,6 +61,7 @@ class Support(limpet.Stored[Memory]):
             self.state.turn.answers[decision.id] = decision.approved
             self.timer("resume").resume()
 
+    @limpet.method(timer_only=True)  # another caller would have new steps, and pay again
     async def resume(self) -> None:
         if self.state.turn.answers and not self.state.turn.questions:
             results = ai.DeferredToolResults(approvals=self.state.turn.answers)
@@ -71,7 +74,7 @@ class Support(limpet.Stored[Memory]):
         earlier = self.state.turn.messages
         recent = [message for turn in await self.turns.last(20) for message in turn]
         history = ai.ModelMessagesTypeAdapter.validate_python(recent + earlier)
-        run = await agent.run(message_history=history, **options)
+        run = await agent.run(message_history=history, deps=limpet.current_call(), **options)
         messages = earlier + ai.ModelMessagesTypeAdapter.dump_python(run.new_messages(), mode="json")
         if isinstance(run.output, str):
             self.turns.append(messages)

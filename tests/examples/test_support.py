@@ -30,6 +30,10 @@ def ask_for_refund(bed):
     return question, arguments["dollars"]
 
 
+def code_of(bed, method, argument):
+    return json.loads(bed.curl(1, f"/api/v1/call/support/ada/{method}", "--json", json.dumps(argument)).stdout)["code"]
+
+
 def await_turn(bed, number):
     """Returns the JSON of a turn when it is stored. The first turn has the number 1."""
 
@@ -44,8 +48,10 @@ def test_decisions_survive_the_worker_and_count_once(example):
     bed = example.bed
     example.start_bank(delay=0)
     question, dollars = ask_for_refund(bed)
-    assert json.loads(bed.curl(1, "/api/v1/call/support/ada/say", "--json", '"hello"').stdout)["code"] == "waiting"
-    bed.call("support/ada/resume")  # without a decision
+    assert code_of(bed, "say", "hello") == "waiting"
+    assert code_of(bed, "say", "x" * 10_001) == "limpet.bad_argument"
+    for wrong in "yes", 1, None:
+        assert code_of(bed, "decide", {"id": question, "approved": wrong}) == "limpet.bad_argument"
     example.replace_worker()
     assert example.payments() == []
     for _ in range(2):
@@ -66,6 +72,7 @@ def test_model_that_fails_after_the_payment_does_not_pay_again(example):
     example.signal("model", signal.SIGKILL)
     example.bed.call("support/ada/decide", {"id": question, "approved": True})
     until("a failed try", PATIENCE, lambda: "support.resume has failed" in example.bed.log("worker").lower(), 0.2)
+    assert b"only the timers" in example.bed.curl(1, "/api/v1/call/support/ada/resume", "--json", "null").stdout
     example.start_model(silence=0)
     assert f"Refunded ${dollars}." in await_turn(example.bed, 1)
     assert [payment["dollars"] for payment in example.payments()] == [dollars]

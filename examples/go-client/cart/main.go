@@ -50,7 +50,7 @@ func (c *Cart) Expire(ctx limpet.Context, _ struct{}) (struct{}, error) {
 func declare(c *limpet.Client) (*limpet.Class[*Cart], *limpet.Method[Item, []string]) {
 	var expire *limpet.Method[struct{}, struct{}]
 	carts := limpet.NewClass(c, "cart", func() *Cart { return &Cart{expire: expire} }, limpet.ClassOptions{MaxKeys: 100})
-	expire = limpet.NewMethod(carts, "expire", (*Cart).Expire)
+	expire = limpet.NewMethod(carts, "expire", (*Cart).Expire, limpet.WithTimerOnly())
 	return carts, limpet.NewMethod(carts, "add", (*Cart).Add, limpet.WithRetries(2))
 }
 
