@@ -150,6 +150,8 @@ export interface Parent {
   readonly execution: object;
   readonly isHook: boolean;
   readonly signal: AbortSignal | undefined;
+  /** Resolves when the errors that have led the method to this call are stored. */
+  storeErrors?(): Promise<void> | undefined;
   takeChildIndex(): number;
 }
 
@@ -321,12 +323,11 @@ export function nextChildKey(execution: object, request: Request): string {
       .update(JSON.stringify([definition.name, method.name, key, argument]) + (idempotencyKey ?? ''))
       .digest('base64url');
   const step = execution instanceof StepScope ? execution : undefined;
-  const owner = step?.identity ?? execution;
   // Two such calls of one attempt need different numbers, or a node could give the first one the key of the second.
   const sorted = hashOf(sortMembers(input));
-  const counts = callCounts.get(owner) ?? new Map<string, number>();
+  const counts = step?.counts.calls ?? callCounts.get(execution) ?? new Map<string, number>();
   const count = (counts.get(sorted) ?? 0) + 1;
-  callCounts.set(owner, counts.set(sorted, count));
+  callCounts.set(execution, counts.set(sorted, count));
   return step ? `${step.id}-${count - 1}-${hashOf(input)}` : `${hashOf(input)}-${count}`;
 }
 

@@ -22,7 +22,7 @@ export {
   StepInterrupted,
 } from './errors.js';
 export { type CurrentCall, currentCall, type RunningStep } from './instances/current-call.js';
-export { type StepOptions, step, stepId } from './instances/steps.js';
+export { type StepOptions, step, stepId } from './instances/step.js';
 export type { ListPage, ReadListOptions } from './list-page.js';
 export { currentCallId, log } from './scope.js';
 export { Stateful } from './stateful.js';

@@ -17,6 +17,7 @@ import type {
   LoadStepsResponse,
   MethodStep,
   PutStepResponse,
+  StepName,
 } from './wire/generated.js';
 
 export function throwIfAborted(task: Task): void {
@@ -58,6 +59,8 @@ export interface Task extends FencedKey {
   readonly freedVersion?: string | undefined;
   /** Only calls have it. */
   readonly steps?: StepStore;
+  /** True if earlier attempts had stored steps when this one was assigned. */
+  readonly hasSteps?: boolean;
   /** Only calls and free runs have it. */
   readonly items?: ItemStore;
   /** Wraps each method, hook and function of a step. A handle enters the same scope again. */
@@ -70,7 +73,14 @@ export interface ChildCounter {
   onEnd: () => void;
 }
 
-export const stepStatuses = { started: 1, done: 2, failed: 3 } as const;
+/** ChildCounts counts the child runs that the executions of one step have started. */
+export interface ChildCounts {
+  children: number;
+  /** The calls of other keys, by the hash of their target and argument. */
+  readonly calls: Map<string, number>;
+}
+
+export const stepStatuses = { started: 1, done: 2, failed: 3, raised: 4, unstorable: 5 } as const;
 
 /** StepPage selects the stored steps after an earlier page, or none. */
 export interface StepPage {
@@ -78,10 +88,13 @@ export interface StepPage {
   readonly onlyCheck?: boolean;
 }
 
-/** StepStore gives an attempt the stored steps of its call. Its requests are those of LoadSteps and PutStep. */
+/** StepStore gives an attempt the stored steps of its call. Its requests are LoadSteps, PutStep and ReportUnusedSteps. */
 export interface StepStore {
   load(page: StepPage): Promise<LoadStepsResponse>;
   put(step: MethodStep): Promise<PutStepResponse>;
+  /** Stores a result although the attempt's signal has aborted, and gives up after limitMs. */
+  putLate(step: MethodStep, limitMs: number): Promise<void>;
+  reportUnused(steps: StepName[]): Promise<void>;
   /** Aborts the attempt's signal, after an answer has said that the attempt is over. */
   cancelAttempt(): void;
 }
@@ -148,13 +161,18 @@ export class Scope implements ChildCounter {
     return storage.run(this, () => (this.task?.enter ? this.task.enter(this, fn) : fn()));
   }
 
-  /** warnOnce writes the first warning about a topic to the logs of the worker and of the call. */
+  /** warn writes to the worker's log, and until the end of the scope also to the call's log. */
+  warn(message: string): void {
+    this.log.warn(`${titleOf(this.definition, this.key)}, run ${this.task?.runId}: ${message}`);
+    if (!this.hasEnded) this.owner?.log?.('WARN', message);
+  }
+
+  /** warnOnce is like warn, but writes only the first warning about each topic. */
   warnOnce(topic: string, message: string): void {
     this.#warned ??= new Set();
     if (this.#warned.has(topic) || this.#warned.size >= maxWarnings) return;
     this.#warned.add(topic);
-    this.log.warn(`${titleOf(this.definition, this.key)}, run ${this.task?.runId}: ${message}`);
-    if (!this.hasEnded) this.owner?.log?.('WARN', message);
+    this.warn(message);
   }
 
   end(): void {
@@ -178,14 +196,13 @@ export class StepScope implements ChildCounter {
     readonly scope: Scope,
     readonly name: string,
     readonly id: string,
-    earlierChildren: number,
     /** The same object in all executions of this step in one attempt, so that their calls are counted together. */
-    readonly identity: object,
+    readonly counts: ChildCounts,
     /** Finds the step's changes in the state. It is undefined if the class isn't stored. */
     readonly guard: StepGuard | undefined,
   ) {
     this.#firstChildIndex = 2 ** 30 + (Number.parseInt(id.slice(0, 8), 16) % 2 ** 29);
-    let next = this.#firstChildIndex + earlierChildren;
+    let next = this.#firstChildIndex + counts.children;
     this.takeChildIndex = () => next++;
   }
 
@@ -200,12 +217,10 @@ export class StepScope implements ChildCounter {
     if (this.streamedBytes <= maxStepStreamedBytes) this.chunks.push(json);
   }
 
-  /** end returns the number of the step's child runs, including the earlier ones. */
-  end(): number {
-    const children = this.takeChildIndex() - this.#firstChildIndex;
+  end(): void {
+    this.counts.children = this.takeChildIndex() - this.#firstChildIndex;
     this.hasEnded = true;
     this.onEnd();
-    return children;
   }
 }
 

@@ -6,7 +6,7 @@ import { setImmediate as tick } from 'node:timers/promises';
 import { AppError, CallError, RetryAfterError, StateError, StepInterrupted, step, stepId } from 'limpet';
 import { stackOf } from '../dist/base/stack.js';
 import { type Action, captureWarnings, fail, type Loose, scripted } from './scripted.mjs';
-import { Gate, textsOf } from './support.mjs';
+import { Gate, settle, textsOf } from './support.mjs';
 
 const atMostOnce = true;
 
@@ -169,7 +169,8 @@ test('a method can change the state while its steps run', async () => {
   assert.deepEqual((await read('k')).lines, ['beside', 'a', 'b', 'b']);
 });
 
-test('a step that nobody awaits stores nothing after its method, and leaves no unhandled rejection', async () => {
+test('a step that nobody awaits stores nothing after its attempt, and leaves no unhandled rejection', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout'] });
   const { carts, register } = scripted({});
   const [began, gate] = [new Gate(), new Gate()];
   let attempts = 0;
@@ -186,7 +187,10 @@ test('a step that nobody awaits stores nothing after its method, and leaves no u
     await began.opened;
     return fail();
   });
-  assert.equal(await carts.key('k').retried(action), 'second');
+  const calling = carts.key('k').retried(action);
+  await settle();
+  t.mock.timers.tick(10_000);
+  assert.equal(await calling, 'second');
 });
 
 test('a step that runs again finds its calls, also after a call with an idempotency key', async () => {
@@ -327,26 +331,23 @@ test('a failed method lets its payment run, but starts no new step', async () =>
   assert.deepEqual(effects, ['pay 1', 'ship 2']);
 });
 
-test('a failed method waits 10 seconds for a step with atMostOnce, and not for other steps', async (t) => {
-  t.mock.timers.enable({ apis: ['setTimeout'] });
-  const { run } = scripted({});
-  const failBeside = (options: object) =>
-    assert.rejects(
-      run('k', () => Promise.all([step('s', () => new Gate().opened, options), step('mail', fail)])),
-      { reason: 'no' },
-    );
-  await failBeside({});
-  let hasFailed = false;
-  const failing = failBeside({ atMostOnce }).then(() => {
-    hasFailed = true;
+for (const options of [{}, { atMostOnce }]) {
+  test(`a failed method waits 10 seconds for a step with the options ${JSON.stringify(options)}`, async (t) => {
+    t.mock.timers.enable({ apis: ['setTimeout'] });
+    const { run } = scripted({});
+    let hasFailed = false;
+    const calling = run('k', () => Promise.all([step('s', () => new Gate().opened, options), step('mail', fail)]));
+    const failing = assert.rejects(calling, { reason: 'no' }).then(() => {
+      hasFailed = true;
+    });
+    for (const ms of [9999, 1]) {
+      await settle();
+      assert.equal(hasFailed, false);
+      t.mock.timers.tick(ms);
+    }
+    await failing;
   });
-  for (const ms of [9999, 1]) {
-    for (let i = 0; i < 10; i++) await tick();
-    assert.equal(hasFailed, false);
-    t.mock.timers.tick(ms);
-  }
-  await failing;
-});
+}
 
 test('a method that returns during a step logs one warning', async (t) => {
   const warnings = captureWarnings(t);

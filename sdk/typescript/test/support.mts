@@ -1,4 +1,4 @@
-import { setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate, setTimeout as sleep } from 'node:timers/promises';
 import type { Chunk, Update, Updates } from 'limpet';
 
 /** Gate lets a test decide when a method continues. */
@@ -7,6 +7,11 @@ export class Gate {
   readonly opened = new Promise<void>((resolve) => {
     this.open = resolve;
   });
+}
+
+/** settle lets a fake cluster do all work that waits for no timer and no gate. A step needs up to two turns of the event loop. */
+export async function settle(): Promise<void> {
+  for (let turn = 0; turn < 50; turn++) await setImmediate();
 }
 
 /** waitFor polls until a condition holds. The time limit only ends a test that would hang. */

@@ -1,10 +1,14 @@
 import { setMaxListeners } from 'node:events';
+import { setImmediate } from 'node:timers/promises';
 
 // Connections and their timers keep no process alive. Only the work that a program waits for does, with keepAlive.
 
 export function pause(ms: number): Promise<undefined> {
   return new Promise((resolve) => setTimeout(resolve, ms, undefined).unref());
 }
+
+/** nextTurn waits for the next turn of the event loop. It is the original function, which a test's fake timers don't stop. */
+export const nextTurn: () => Promise<void> = setImmediate;
 
 let users = 0;
 let aliveTimer: NodeJS.Timeout | undefined;

@@ -18,6 +18,7 @@ import {
 } from '../caller.js';
 import { type Definition, decodeChunk } from '../definition.js';
 import { CallError, CircleError, ClusterError, guessError, messageOf, readMarkedError } from '../errors.js';
+import { stepsOf } from '../instances/steps.js';
 import type { ItemRange, ListPage } from '../list-page.js';
 import { currentScope, currentStep } from '../scope.js';
 import type { VersionedFields } from '../state/state-type.js';
@@ -50,6 +51,8 @@ interface Trigger {
   /** Undefined if no earlier trigger of the key delays this one. Then its time begins when it is sent. */
   readonly waitsSince: number | undefined;
   readonly patienceMs: number;
+  /** The trigger waits for this promise in its line, so that it keeps its position. */
+  readonly errorsStored: Promise<void> | undefined;
   readonly signals: readonly AbortSignal[];
 }
 
@@ -197,6 +200,7 @@ export class ClusterBackend implements Backend {
       encoded,
       waitsSince,
       patienceMs: parent ? childStartMs : startMs,
+      errorsStored: parent?.storeErrors?.(),
       signals: signalsOf(request),
     };
     // The answer to triggerAndWait can come late, which would delay the next trigger of the key.
@@ -207,6 +211,7 @@ export class ClusterBackend implements Backend {
   }
 
   async #send({ request, encoded, signals, ...trigger }: Trigger, waits: boolean): Promise<Started> {
+    if (trigger.errorsStored) await trigger.errorsStored;
     // In a long line, the time counts from the latest trigger that the cluster has accepted.
     const deadline = Math.max(
       (trigger.waitsSince ?? performance.now()) + trigger.patienceMs,
@@ -360,6 +365,7 @@ function currentParent(): Parent | undefined {
       execution,
       isHook: scope.isHook,
       signal: scope.isHook ? undefined : attempt.signal, // a load goes on after its call has ended
+      storeErrors: () => (execution === scope ? stepsOf(scope)?.storeErrors() : undefined),
       takeChildIndex: () => execution.takeChildIndex(),
     }
   );

@@ -46,6 +46,7 @@ export class Attempt implements Task {
   fence = 0;
   user: string | undefined;
   callId: string | undefined;
+  hasSteps = false;
   store: TaskStore | undefined;
   freedVersion: string | undefined;
   readonly runId: string;
@@ -86,7 +87,9 @@ export class Attempt implements Task {
   }
 
   get steps(): StepStore {
-    return new ClusterStepStore(this.executor.link.nodes, this.action, this.signal, () => this.#takeBack());
+    const { nodes, workerId } = this.executor.link;
+    const late = { workerId, callId: this.callId ?? '' };
+    return new ClusterStepStore(nodes, this.action, this.signal, () => this.#takeBack(), late);
   }
 
   get items(): ItemStore {
@@ -128,10 +131,7 @@ export class Attempt implements Task {
   }
 
   encodeOutput(envelope: unknown): string {
-    const text = JSON.stringify(envelope);
-    const [size, limit] = [Buffer.byteLength(text), this.executor.link.nodes.maxMessage];
-    if (size > limit) throw new NonRetryableError(describeTooLarge(size, `max-message is ${limit}`));
-    return text;
+    return encodeOutput(envelope, this.executor.link.nodes.maxMessage);
   }
 
   /** watch waits for a run on behalf of this attempt's key. */
@@ -257,6 +257,7 @@ export class Executor {
     }
     Object.assign(attempt, { key, fence: Number(fence), user: metadata['limpet.pin.user'] || undefined });
     attempt.callId = metadata['limpet.pin.call'] || undefined;
+    attempt.hasSteps = metadata['limpet.pin.steps'] === 'true';
     this.#cancelOutdated(attempt);
     const version = metadata['limpet.pin.version'];
     if (!method) attempt.freedVersion = version;
@@ -287,6 +288,14 @@ export class Executor {
     const eventPayload = markError(reason, code, stack);
     assignment.finish({ eventType: reportTypes.failed, eventPayload, shouldNotRetry: isFinal, retryAfterMs });
   }
+}
+
+/** encodeOutput returns the JSON of a call's result. It throws if nodes with this max-message would refuse it. */
+export function encodeOutput(envelope: unknown, maxMessage: number): string {
+  const text = JSON.stringify(envelope);
+  const size = Buffer.byteLength(text);
+  if (size > maxMessage) throw new NonRetryableError(describeTooLarge(size, `max-message is ${maxMessage}`));
+  return text;
 }
 
 type FreeInput = Partial<Record<'space' | 'key' | 'fence' | 'reason', string>>;

@@ -1,16 +1,39 @@
 import { show } from '../base/options.js';
+import { within } from '../base/waiting.js';
 import { codes, messageOf, NonRetryableError, StateError } from '../errors.js';
 import type { StepPage, StepStore } from '../scope.js';
 import { kinds } from '../wire/call-stream.js';
 import { encodeRequest, hasCode, type RpcError } from '../wire/connection.js';
-import type { LoadStepsResponse, MethodStep, PutStepResponse } from '../wire/generated.js';
+import type {
+  AssignedAction,
+  LateStep,
+  LoadStepsResponse,
+  MethodStep,
+  PutStepResponse,
+  StepName,
+} from '../wire/generated.js';
+import type { Nodes } from '../wire/nodes.js';
 import { AttemptStore, publicError } from './attempt-store.js';
+
+/** A call completes without its report of unused steps if no node answers for this long. */
+const reportMs = 5000;
 
 /** ClusterStepStore loads and stores the steps of one attempt at the nodes. */
 export class ClusterStepStore extends AttemptStore implements StepStore {
+  constructor(
+    nodes: Nodes,
+    private readonly action: AssignedAction,
+    signal: AbortSignal,
+    cancelAttempt: () => void,
+    private readonly late: LateStep,
+  ) {
+    super(nodes, action, signal, cancelAttempt);
+  }
+
   async load(page: StepPage): Promise<LoadStepsResponse> {
     try {
-      return await this.send(() => this.nodes.call('LoadSteps', { ...this.attempt, ...page }, this.tries));
+      const request = { ...this.attempt, ...page, withErrors: true };
+      return await this.send(() => this.nodes.call('LoadSteps', request, this.tries));
     } catch (error) {
       if (hasCode(error, 'UNIMPLEMENTED') || hasCode(error, 'FAILED_PRECONDITION')) {
         throw new NonRetryableError(`steps need newer nodes and agents; upgrade them: ${messageOf(error)}`);
@@ -19,8 +42,18 @@ export class ClusterStepStore extends AttemptStore implements StepStore {
     }
   }
 
-  async put(step: MethodStep): Promise<PutStepResponse> {
-    const request = encodeRequest('PutStep', { ...this.attempt, step });
+  async putLate(step: MethodStep, limitMs: number): Promise<void> {
+    const limit = new AbortController();
+    const store = new ClusterStepStore(this.nodes, this.action, limit.signal, () => {}, this.late);
+    await within(limitMs, store.put(step, this.late)).finally(() => limit.abort());
+  }
+
+  async reportUnused(steps: StepName[]): Promise<void> {
+    await this.nodes.call('ReportUnusedSteps', { ...this.attempt, steps }, { ...this.tries, patienceMs: reportMs });
+  }
+
+  async put(step: MethodStep, late?: LateStep): Promise<PutStepResponse> {
+    const request = encodeRequest('PutStep', { ...this.attempt, step, late });
     const describe = () => `can't store the step ${show(step.name)}`;
     // A node refuses a larger message with RESOURCE_EXHAUSTED, which would be tried for ever.
     if (request.length > this.nodes.maxMessage) {

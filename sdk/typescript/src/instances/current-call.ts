@@ -1,6 +1,6 @@
 import { show } from '../base/options.js';
 import { currentPlace, currentStep, type Scope, StepScope, type Task } from '../scope.js';
-import { type StepOptions, type StepResult, takeStep } from './steps.js';
+import { type StepOptions, type StepResult, takeStep } from './step.js';
 
 // The free functions, such as step and stepId, find their call in the asynchronous context. Many queues start a job in the
 // context of the job before it, which can belong to another key. No library can see that, so a handle keeps its own scope.

@@ -12,7 +12,7 @@ import { type Entries, type Entry, stalledSeconds } from './entries.js';
 import { describeFailure } from './failure.js';
 import type { Fences } from './fences.js';
 import { type SharedCalls, sharedGraceMs } from './shared-calls.js';
-import { stepsOf } from './steps.js';
+import { noteReturn, stepsOf } from './steps.js';
 
 /** A call waits this long for a hook. A load goes on after its call has ended, so that the next call finds the instance. */
 const stalledHookSeconds = 10 * 60;
@@ -171,11 +171,13 @@ export class Hooks {
         entry.running = { patienceSeconds: isHook ? stalledHookSeconds : code.timeoutSeconds, giveUp };
         Promise.resolve(scope.run(fn)).then(resolve, giveUp);
       });
-      stepsOf(scope)?.warnIfRunning(this.log);
+      const steps = stepsOf(scope);
+      if (steps && task?.signal.aborted) await steps.waitForRunning();
+      else if (task && !isHook) noteReturn(scope, task);
       return result;
     } catch (error) {
       const steps = stepsOf(scope);
-      if (steps) await steps.waitAfterError();
+      if (steps && !entry.isGivenUp) await steps.waitForRunning();
       throw error;
     } finally {
       task?.times?.end();

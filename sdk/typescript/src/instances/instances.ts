@@ -12,7 +12,8 @@ import { Fences } from './fences.js';
 import { Hooks, parseLastCall } from './hooks.js';
 import { type FindStale, Leftovers } from './leftovers.js';
 import { SharedCalls } from './shared-calls.js';
-import { hasCancelledStep } from './steps.js';
+import { hasCancelledStep } from './step.js';
+import { reportUnusedSteps } from './steps.js';
 import { StoredCalls } from './stored-calls.js';
 
 const higherFence = 'its key has a higher fence, because it has moved or the cluster was restored';
@@ -95,9 +96,11 @@ export class Instances {
   call(method: Method, input: Envelope, task: Task): Promise<Envelope> {
     // Such a call was queued before the method got the option, or an older worker has registered the class again.
     if (method.timerOnly && !task.callId) return Promise.reject(new NonRetryableError(describeTimerOnly(method)));
-    return withText(task, method, () =>
-      method.shared ? this.#shared.call(method, input, task) : this.#callInTurn(method, input, task),
-    );
+    return withText(task, method, () => {
+      if (method.shared) return this.#shared.call(method, input, task);
+      const calling = this.#callInTurn(method, input, task);
+      return task.hasSteps ? calling.then((output) => reportUnusedSteps(task).then(() => output)) : calling;
+    });
   }
 
   #callInTurn(method: Method, input: Envelope, task: Task): Promise<Envelope> {

@@ -13,12 +13,16 @@ import {
   StateError,
   StepInterrupted,
 } from '../errors.js';
+import type { ChildCounts } from '../scope.js';
 import { decodeExactly, encodeExactly } from '../state/json.js';
 import type { MethodStep } from '../wire/generated.js';
 import { describeFailure } from './failure.js';
 
-// A step with the option atMostOnce stores its error, and later attempts rebuild it. All libraries read the members message,
-// code, final and type. The member typescript has the details that only this library can use.
+// A step stores its error as JSON, and later attempts rebuild it. All libraries read the members message, code, final and
+// type. The member typescript has the details that only this library can use.
+//
+// An ordinary step can run again after its error, and its calls of other keys are then numbered on. An attempt that only
+// gets the copy must continue with the same numbers to find those calls, so typescript_children has the counts.
 
 /** The classes that a rebuilt error can have. Each subclass comes before its base. The names are stored. */
 const classes: Record<string, { readonly prototype: Error } & (abstract new (...args: never[]) => Error)> = {
@@ -45,7 +49,9 @@ const classes: Record<string, { readonly prototype: Error } & (abstract new (...
 const maxMessageLength = 32 << 10;
 const maxDetailLength = 64 << 10;
 const maxReasonLength = 4 << 10;
+const maxNameLength = 256;
 const maxNestedErrors = 20;
+const maxLacks = 10;
 
 /** Details describes a thrown value. Members and values are JSON texts. */
 type Details =
@@ -61,54 +67,117 @@ type Details =
       readonly errors: Details[] | undefined;
     };
 
-/** encodeError returns the fields of a failed step. Members that aren't JSON, or are too large, are left out. */
-export function encodeError(error: unknown): Pick<MethodStep, 'value' | 'error'> {
+/** Room is the space that is left for the details of an error, and collects the parts that its copy will lack. */
+interface Room {
+  length: number;
+  errors: number;
+  readonly lacks: Set<string>;
+}
+
+/**
+ * encodeError returns the fields of a step's error. Members that aren't JSON, or are too large, are left out. `lacks` names
+ * each difference between the error and its copy, apart from the stack.
+ */
+export function encodeError(
+  error: unknown,
+  counts?: ChildCounts,
+): Pick<MethodStep, 'value' | 'error'> & { lacks: string[] } {
+  const room = { length: maxDetailLength, errors: maxNestedErrors, lacks: new Set<string>() };
+  const typescript = describe(error, room, '');
+  const shown = 'thrown' in typescript && room.lacks.size > 0 ? JSON.parse(typescript.thrown) : error;
   const value = JSON.stringify({
-    message: messageOf(error).slice(0, maxMessageLength),
+    message: messageOf(shown).slice(0, maxMessageLength),
     code: error instanceof AppError ? error.code : undefined,
     final: describeFailure(error).isFinal,
     type: isError(error) ? String(error.name).slice(0, maxReasonLength) : typeof error,
-    typescript: describe(error, { length: maxDetailLength, errors: maxNestedErrors }),
+    typescript,
+    typescript_children: counts?.children || counts?.calls.size ? [counts.children, [...counts.calls]] : undefined,
   });
-  return { value, error: reasonOf(error).slice(0, maxReasonLength).replaceAll('\0', '\\0') };
+  const reason = reasonOf(shown).slice(0, maxReasonLength).replaceAll('\0', '\\0');
+  return { value, error: reason, lacks: [...room.lacks].slice(0, maxLacks) };
 }
 
-function describe(error: unknown, room: { length: number; errors: number }): Details {
-  const shorten = (text: unknown) => {
+/** describe returns the details of a thrown value. `path` is empty, or leads to a nested error and ends with a dot. */
+function describe(error: unknown, room: Room, path: string): Details {
+  const shorten = (text: unknown, member: string) => {
     const kept = String(text).slice(0, Math.min(maxMessageLength, room.length));
     room.length -= kept.length;
+    if (kept !== text) room.lacks.add(`a part of ${path}${member}`);
     return kept;
   };
-  const encode = (read: () => unknown, name = '') => {
+  const encode = (read: () => unknown, name: string) => {
     try {
-      const json = encodeExactly('error', read());
-      if (name.length + json.length > room.length) return undefined;
-      room.length -= name.length + json.length;
-      return json;
+      const value = read();
+      if (name && value === undefined) return undefined;
+      const json = encodeExactly('error', value);
+      if (name.length + json.length <= room.length) {
+        room.length -= name.length + json.length;
+        return json;
+      }
     } catch {
-      return undefined;
+      // The value isn't JSON.
     }
+    room.lacks.add(name ? path + name : path.slice(0, -1) || 'the thrown value');
+    return undefined;
   };
-  if (!isError(error)) return { thrown: encode(() => error) ?? JSON.stringify(shorten(messageOf(error))) };
-  const known = Object.entries(classes).find(([, type]) => error instanceof type)?.[0] ?? 'Error';
+  if (!isError(error)) return { thrown: encode(() => error, '') ?? JSON.stringify(summarize(error)) };
+  const [known, Base] = Object.entries(classes).find(([, type]) => error instanceof type) ?? ['Error', Error];
   const isFinalOfSdk = known === 'Error' && describeFailure(error).isFinal;
-  const [type, name, message] = [shorten(error.constructor?.name), shorten(error.name), shorten(error.message)];
+  const type = String(error.constructor?.name).slice(0, maxNameLength);
+  if (Object.getPrototypeOf(error) !== Base.prototype) {
+    room.lacks.add(`the class ${type}${path && ` of ${path.slice(0, -1)}`}`);
+  }
+  const [name, message] = [shorten(error.name, 'name'), shorten(error.message, 'message')];
+  const special = ['name', 'message', 'cause', ...(error instanceof AggregateError ? ['errors'] : [])];
   const members = [...new Set(['code', ...Object.keys(error)])].flatMap((member) => {
-    const json = ['name', 'message', 'cause'].includes(member)
-      ? undefined
-      : encode(() => Reflect.get(error, member), member);
+    const json = special.includes(member) ? undefined : encode(() => Reflect.get(error, member), member);
     return json === undefined ? [] : [[member, json]];
   });
-  const nest = (others: unknown[]) => others.flatMap((other) => (room.errors-- > 0 ? [describe(other, room)] : []));
+  for (const member of hiddenMembersOf(error)) {
+    if (![...special, 'code', 'stack'].includes(member)) room.lacks.add(path + member);
+  }
+  const nest = (other: unknown, member: string) => {
+    if (room.errors-- > 0) return [describe(other, room, `${path}${member}.`)];
+    room.lacks.add(path + member);
+    return [];
+  };
+  // Only a fake cluster gives a CallError a cause. Tests must see the same copy as a real cluster makes.
+  const hasCause = error.cause !== undefined && !(error instanceof CallError);
   return {
     base: isFinalOfSdk ? 'NonRetryableError' : known,
     type,
     name,
     message,
     members: Object.fromEntries(members),
-    cause: error.cause === undefined ? undefined : nest([error.cause])[0],
-    errors: error instanceof AggregateError ? nest([...error.errors]) : undefined,
+    cause: hasCause ? nest(error.cause, 'cause')[0] : undefined,
+    errors:
+      error instanceof AggregateError ? [...error.errors].flatMap((one, i) => nest(one, `errors.${i}`)) : undefined,
   };
+}
+
+/** summarize describes a value that can't be stored. It shows no members, because a response or request has API keys. */
+function summarize(value: unknown): string {
+  if (typeof value !== 'object' || value === null) return messageOf(value).slice(0, maxReasonLength);
+  return `an instance of ${String(value.constructor?.name).slice(0, maxNameLength)}, which can't be stored`;
+}
+
+/** hiddenMembersOf names the own data of an error that Object.keys omits. Node.js marks its errors with hidden symbols. */
+function hiddenMembersOf(error: Error): string[] {
+  return Reflect.ownKeys(error).flatMap((member) => {
+    const { enumerable, value } = Object.getOwnPropertyDescriptor(error, member) ?? {};
+    const isHidden = typeof member === 'symbol' ? enumerable : !enumerable && typeof value !== 'function';
+    return isHidden ? [String(member)] : [];
+  });
+}
+
+/** decodeChildCounts returns the counts after the execution that has stored an error, or undefined if it has none. */
+export function decodeChildCounts(step: Pick<MethodStep, 'value'>): ChildCounts | undefined {
+  try {
+    const [children, calls] = JSON.parse(step.value).typescript_children;
+    return { children, calls: new Map(calls) };
+  } catch {
+    return undefined; // the function has started no child, or another library has stored the error
+  }
 }
 
 /** decodeError returns the value to throw for a failed step, which any library can have stored. */

@@ -1,170 +1,131 @@
 import { createHash } from 'node:crypto';
-import { setImmediate as yieldToLoop } from 'node:timers/promises';
-import type { Log } from '../base/log.js';
-import { aBoolean, checkOptions, invalid, isText, show } from '../base/options.js';
-import { addNote } from '../base/stack.js';
-import { untilAborted, within } from '../base/waiting.js';
-import { codes, isError, messageOf, NonRetryableError, StateError, StepInterrupted } from '../errors.js';
-import { currentPlace, currentStep, type Scope, StepScope, type StepStore, stepStatuses, type Task } from '../scope.js';
-import { decodeExactly, encodeExactly, splitJson } from '../state/json.js';
-import { maxStepStreamedBytes, maxSteps, maxStepValueBytes } from '../state/limits.js';
+import { show } from '../base/options.js';
+import { within } from '../base/waiting.js';
+import { codes, messageOf, NonRetryableError, StateError, StepInterrupted } from '../errors.js';
+import { type ChildCounts, type Scope, StepScope, type StepStore, stepStatuses, type Task } from '../scope.js';
+import { splitJson } from '../state/json.js';
+import { maxSteps, maxUnusedSteps } from '../state/limits.js';
 import { StepGuard } from '../state/step-guard.js';
 import { streamEncoded } from '../stateful.js';
-import type { MethodStep } from '../wire/generated.js';
-import { decodeError, encodeError } from './step-errors.js';
-
-export interface StepOptions {
-  /**
-   * Never runs the function twice. If its worker has died before the outcome was stored, the step throws StepInterrupted.
-   * If the function has thrown an error, later attempts get that error. If the method fails while the step runs, the
-   * attempt waits up to 10 seconds for the step.
-   */
-  atMostOnce?: boolean | undefined;
-}
-
-// biome-ignore lint/suspicious/noConfusingVoidType: functions without a result return void
-export type StepResult<T> = unknown extends T ? T : T extends undefined | void ? null : T;
+import type { MethodStep, StepName } from '../wire/generated.js';
+import { EarlierSteps, isOrdinaryError, keyOf } from './earlier-steps.js';
+import { KeptErrors } from './kept-errors.js';
+import { decodeChildCounts, encodeError } from './step-errors.js';
+import { type Slot, StepOrder } from './step-order.js';
+import { encodeResult, encodeStreamed, outcomeOf, titleOfStep } from './step-values.js';
 
 /** A function starts only if the cluster has confirmed the attempt in answer to a request that is at most this old. */
 const confirmedMs = 500;
-/** A failed method waits this long for its running steps with the option atMostOnce. */
+/** A method that has failed or was cancelled waits this long for its running steps. */
 const graceMs = 10_000;
+/** optionalMs limits the requests that a call can do without: a late result, and the report of unused steps. */
+const optionalMs = 5000;
+const maxNamesInWarning = 10;
 
-const stepRules = { atMostOnce: aBoolean };
 const stepsOfScopes = new WeakMap<Scope, Steps>();
-const tasksWithCancelledSteps = new WeakSet<Task>();
-
-/**
- * step runs a function, stores its result with the current call, and returns the stored value. Once it has returned, the
- * function never runs again for this call: later attempts get the same value. An error isn't stored.
- *
- * Steps are found by name, and a name that is used again is counted. In a loop over different things, put their IDs into
- * the names. The result must be a value that stored state accepts, and undefined becomes null. The function can stream and
- * call other keys. It gets a copy from `this.state`, and must not change the state, set timers or publish.
- */
-export function step<T>(name: string, fn: () => T, options?: StepOptions): Promise<StepResult<Awaited<T>>> {
-  return takeStep(currentPlace(), name, fn, options, false) as Promise<StepResult<Awaited<T>>>;
-}
-
-/** takeStep takes a step for the code of a place. With passesId, fn gets an object with the step's ID. */
-export function takeStep(
-  place: Scope | StepScope | undefined,
-  name: string,
-  fn: (...args: never[]) => unknown,
-  options: StepOptions | undefined,
-  passesId: boolean,
-): Promise<unknown> {
-  let steps: Steps;
-  try {
-    if (!isText(name, 256)) throw invalid('step', 'name', name, 'a text of 1 to 256 bytes without NUL');
-    if (typeof fn !== 'function') {
-      const kind = (fn as unknown) instanceof Promise ? 'is a promise' : `has the type ${typeof fn}`;
-      throw new TypeError(
-        `${titleOfStep(name)} needs a function, but its second argument ${kind}; ` +
-          `pass a function without calling it, as in step(${show(name)}, () => pay(order))`,
-      );
-    }
-    if (options !== undefined) checkOptions(titleOfStep(name), options, stepRules);
-    steps = stepsAt(place, name);
-  } catch (error) {
-    return Promise.reject(error);
-  }
-  const invoke = passesId ? () => fn({ id: stepId() } as never) : fn;
-  const result: Promise<unknown> = steps
-    .take(name, invoke, options?.atMostOnce ?? false)
-    .catch(async (error: unknown) => {
-      if (!steps.isOver && !steps.hasMethodFailed) throw error;
-      if (steps.task.signal.aborted) tasksWithCancelledSteps.add(steps.task);
-      result.catch(() => {}); // the method may never await this step
-      await yieldToLoop(); // a loop that swallows the cancellation must not block the worker
-      throw error;
-    });
-  return result;
-}
-
-/**
- * stepId returns a UUID for the running step, which is the same in each attempt. Pass it to another service as an
- * idempotency key. It throws outside of a step's function.
- */
-export function stepId(): string {
-  const running = currentStep();
-  if (!running) throw new NonRetryableError('stepId is available only inside the function that is passed to step');
-  return running.id;
-}
-
-/** hasCancelledStep reports whether a step has thrown the attempt's cancellation. Then the method's result doesn't count. */
-export function hasCancelledStep(task: Task): boolean {
-  return tasksWithCancelledSteps.has(task);
-}
+const stepsOfReturnedMethods = new WeakMap<Task, Steps>();
 
 /** stepsOf returns the steps of a method's scope, or undefined if the method has taken no step. */
-export function stepsOf(scope: Scope): Pick<Steps, 'waitAfterError' | 'warnIfRunning'> | undefined {
+export function stepsOf(scope: Scope): Pick<Steps, 'waitForRunning' | 'storeErrors'> | undefined {
   return stepsOfScopes.get(scope);
 }
 
-function titleOfStep(name: string): string {
-  return `the step ${show(name)}`;
+/** noteReturn records that a method has returned. It warns if one of its steps is still running. */
+export function noteReturn(scope: Scope, task: Task): void {
+  const steps = task.hasSteps ? Steps.of(scope) : stepsOfScopes.get(scope);
+  steps?.warnIfRunning();
+  if (steps && task.hasSteps) stepsOfReturnedMethods.set(task, steps);
 }
 
-function stepsAt(place: Scope | StepScope | undefined, name: string): Steps {
-  const scope = place instanceof StepScope ? place.scope : place;
-  const refuse = (problem: string) => new NonRetryableError(`${titleOfStep(name)} ${problem}`);
-  if (!scope) throw refuse('is outside of a method; take steps only in the methods of a class');
-  if (scope.isHook) throw refuse('is in a hook, or in work that a hook has started; take it in a method');
-  if (scope.shared) throw refuse("is in a shared method; use a method that isn't shared");
-  if (scope.hasEnded) throw refuse('is in work that has outlived its method; let the method await that work');
-  if (place instanceof StepScope && !place.hasEnded) {
-    throw refuse(`is inside ${titleOfStep(place.name)}; take both steps in the method, one after the other`);
-  }
-  let steps = stepsOfScopes.get(scope);
-  if (!steps) {
-    const task = scope.task as Task;
-    steps = new Steps(scope, task, task.steps as StepStore);
-    stepsOfScopes.set(scope, steps);
-  }
-  return steps;
+/** reportUnusedSteps must precede the completion of a call. It does nothing if the method hasn't run, and never rejects. */
+export async function reportUnusedSteps(task: Task): Promise<void> {
+  await stepsOfReturnedMethods.get(task)?.reportUnused();
 }
 
-/** Position is the next step of one name in an attempt. A stored outcome replaces it with the following position. */
-interface Position {
-  readonly name: string;
-  readonly count: number;
-  isTaken: boolean;
-  /** The number of child runs that the function has started in this attempt. */
-  children: number;
+export function warnOfSkippedStep(scope: Scope, name: string): void {
+  const cause = scope.task?.signal.aborted ? 'its attempt was cancelled or has timed out' : 'its method has ended';
+  scope.warnOnce(`skipped ${name}`, `${titleOfStep(name)} doesn't run, because ${cause}`);
 }
+
+/** Position is the next step of one name in an attempt. An outcome replaces it with the following position. */
+interface Position extends StepName {
+  /** All executions of the function count their children together, so that a retry makes new calls. */
+  counts: ChildCounts;
+  /** True if STARTED is stored. Then the function never runs again. */
+  isStarted: boolean;
+}
+
+/** Use is one call of `step`, until the method gets its result. */
+interface Use {
+  readonly position: Position;
+  /** True once the function has started, or a stored entry has taken its place. */
+  hasBegun: boolean;
+  /** True once nothing remains to be stored. */
+  isSettled: boolean;
+  /** True if the step has got its outcome, so that the next use of the name is another step. */
+  hasOutcome: boolean;
+  slot?: Slot;
+  /** Set while the step only waits for its turn. It resolves when the name is free. */
+  freed?: Promise<void>;
+}
+
+type Ending = { value: unknown } | { error: unknown };
 
 /**
  * Steps executes the steps of one attempt. It exists only from the attempt's first step on, which loads all stored steps.
  *
- *     stored step      the attempt
- *     none             runs the function, and stores DONE; with atMostOnce, it stores STARTED before, and FAILED for an error
- *     STARTED          throws StepInterrupted
- *     DONE or FAILED   streams the stored chunks, and returns the value or throws the error
+ *     stored entry           the attempt
+ *     none                   runs the function, and stores DONE, or UNSTORABLE if the result can't be stored. KeptErrors
+ *                            gets an error. With atMostOnce, it stores STARTED before, and FAILED for an error.
+ *     STARTED                throws StepInterrupted
+ *     DONE or FAILED         streams the stored chunks, and returns the value or throws the error
+ *     RAISED or UNSTORABLE   throws the error once; the step keeps its count and its ID
  *
- * After each wait, it checks that the attempt and its method are still running. Otherwise, it starts no function, stores
- * nothing, and returns no value.
+ * StepOrder decides when the method gets each result.
+ *
+ * After each wait, it checks that the attempt and its method are still running. Otherwise, it starts no function, and returns
+ * no value. But a function that has returned has had its effect, so its result is stored as long as the attempt has the key.
  */
-class Steps {
+export class Steps {
   /** True once the method has thrown an error. Running steps go on, but new steps are refused. */
   hasMethodFailed = false;
+  readonly task: Task;
+  readonly #store: StepStore;
+  /** By name. */
   readonly #positions = new Map<string, Position>();
-  /** By keyOf. Undefined stands for a step whose function is running, or whose outcome this attempt has stored. */
-  readonly #stored = new Map<string, MethodStep | undefined>();
+  readonly #uses = new Map<string, Use>();
+  /** By name, the highest count that the method has asked for. */
+  readonly #requested = new Map<string, number>();
   readonly #running = new Set<StepScope>();
-  /** The number of unfinished steps with the option atMostOnce. */
-  #onceCount = 0;
-  #onLastOnceEnded: (() => void) | undefined;
+  readonly #order = new StepOrder(() => this.#earlier.hasUntaken);
+  readonly #kept: KeptErrors;
+  #earlier = new EarlierSteps([]);
   #loading: Promise<void> | undefined;
+  #isLoaded = false;
+  #storesErrors = false;
+  #lastOrder = 0;
+  /** The steps that are stored or running. */
+  #size = 0;
+  #onLastUseEnded: (() => void) | undefined;
   #check: { readonly sentAt: number; readonly answered: Promise<unknown> } | undefined;
   /** When the latest request was sent whose answer has confirmed the attempt, by performance.now. */
   #confirmedAt = Number.NEGATIVE_INFINITY;
 
-  constructor(
-    private readonly scope: Scope,
-    readonly task: Task,
-    private readonly store: StepStore,
-  ) {
+  /** of returns the steps of a method's scope, and creates them if necessary. */
+  static of(scope: Scope): Steps {
+    const steps = stepsOfScopes.get(scope) ?? new Steps(scope);
+    stepsOfScopes.set(scope, steps);
+    return steps;
+  }
+
+  private constructor(private readonly scope: Scope) {
+    this.task = scope.task as Task;
+    this.#store = this.task.steps as StepStore;
+    this.#kept = new KeptErrors(
+      scope,
+      (error) => this.#putError(error),
+      () => this.isOver,
+    );
     const { onEnd } = scope;
     scope.onEnd = () => {
       onEnd();
@@ -177,157 +138,280 @@ class Steps {
   }
 
   async take(name: string, fn: () => unknown, atMostOnce: boolean): Promise<unknown> {
-    this.#throwIfOver();
-    if (this.hasMethodFailed) throw outlivedError();
-    const position = this.#positions.get(name) ?? { name, count: 1, isTaken: false, children: 0 };
-    if (position.isTaken) {
+    for (let earlier = this.#uses.get(name); earlier?.freed; earlier = this.#uses.get(name)) await earlier.freed;
+    const use = this.#beginUse(name);
+    let ending: Ending;
+    try {
+      this.#loading ??= this.#load((page) => this.#ask(() => this.#store.load(page)));
+      await this.#loading;
+      this.#throwIfOver();
+      const stored = this.#earlier.take(use.position);
+      if (stored) use.slot = this.#order.reserve(stored.order, true);
+      ending = { value: await (stored ? this.#replay(use, stored) : this.#run(use, fn, atMostOnce)) };
+    } catch (error) {
+      ending = { error };
+    }
+    if (!use.hasBegun && (this.isOver || this.hasMethodFailed)) warnOfSkippedStep(this.scope, name);
+    use.isSettled = true;
+    if (use.slot) {
+      use.freed = use.slot.awaitTurn().then(() => this.#endUse(use));
+      await use.freed;
+      this.#throwIfOver();
+    } else {
+      this.#endUse(use);
+    }
+    if ('error' in ending) throw ending.error;
+    return ending.value;
+  }
+
+  /** storeErrors must precede each call of another key that the method itself makes. See `KeptErrors.store`. */
+  storeErrors(): Promise<void> | undefined {
+    return this.#kept.store();
+  }
+
+  /**
+   * waitForRunning lets the running steps store their outcomes after the method has failed or was cancelled. Otherwise, the
+   * next attempt would repeat their effects. The method's scope must not have ended.
+   */
+  async waitForRunning(): Promise<void> {
+    this.hasMethodFailed = true;
+    if (this.#uses.size === 0) return;
+    await within(
+      graceMs,
+      new Promise<void>((resolve) => {
+        this.#onLastUseEnded = resolve;
+      }),
+    );
+  }
+
+  warnIfRunning(): void {
+    const running = [...this.#uses.values()].find(({ isSettled }) => !isSettled);
+    if (!running || this.task.signal.aborted) return;
+    this.scope.warnOnce(
+      'running',
+      `the method has returned while its step ${show(running.position.name)} is running, ` +
+        "so the step's outcome isn't stored; await the step before the method returns",
+    );
+  }
+
+  /** reportUnused names the stored steps that the method has left out, which may have run again under another name. */
+  async reportUnused(): Promise<void> {
+    if (this.task.signal.aborted) return;
+    const report = async () => {
+      if (!this.#isLoaded) await this.#load((page) => this.#store.load(page));
+      const unused = this.#earlier.findUnused(({ name, count }) => count <= (this.#requested.get(name) ?? 0));
+      if (unused.length === 0) return;
+      const names = unused
+        .slice(0, maxNamesInWarning)
+        .map(({ name, count }) => show(name) + (count > 1 ? ` #${count}` : ''));
+      const more = unused.length > names.length ? ` and ${unused.length - names.length} more` : '';
+      this.scope.warn(
+        `the method has returned without using stored steps of an earlier attempt: ${names.join(', ')}${more}. ` +
+          'It has taken another path, or a step was renamed; check whether an effect has happened twice',
+      );
+      await this.#store.reportUnused(unused.slice(0, maxUnusedSteps));
+    };
+    await within(optionalMs, report()).catch(() => {});
+  }
+
+  #beginUse(name: string): Use {
+    if (this.isOver || this.hasMethodFailed) {
+      warnOfSkippedStep(this.scope, name);
+      this.#throwIfOver();
+      throw outlivedError();
+    }
+    if (this.#uses.has(name)) {
       throw new NonRetryableError(
         `${titleOfStep(name)} is already running; give parallel steps different names, such as the IDs of their items. ` +
           'To retry a step, for example after Promise.race, wait until it has ended, because another name gets another ID',
       );
     }
-    position.isTaken = true;
+    const position = this.#positions.get(name) ?? newPosition(name, 1);
+    const use = { position, hasBegun: false, isSettled: false, hasOutcome: false };
     this.#positions.set(name, position);
-    if (atMostOnce) this.#onceCount++;
+    this.#uses.set(name, use);
+    this.#requested.set(name, position.count);
+    return use;
+  }
+
+  #endUse({ position: { name, count }, hasOutcome }: Use): void {
+    if (hasOutcome) this.#positions.set(name, newPosition(name, count + 1));
+    this.#uses.delete(name);
+    if (this.#uses.size === 0) this.#onLastUseEnded?.();
+  }
+
+  async #load(loadPage: StepStore['load']): Promise<void> {
     try {
-      this.#loading ??= this.#load();
-      await this.#loading;
-      this.#throwIfOver();
-      const stored = this.#stored.get(keyOf(position));
-      return await (stored ? this.#replay(stored) : this.#run(position, fn, atMostOnce));
-    } finally {
-      position.isTaken = false;
-      if (atMostOnce && --this.#onceCount === 0) this.#onLastOnceEnded?.();
-    }
-  }
-
-  /**
-   * waitAfterError lets the running steps with the option atMostOnce store their outcomes, because no later attempt could
-   * run them again. The method's scope must not have ended.
-   */
-  async waitAfterError(): Promise<void> {
-    this.hasMethodFailed = true;
-    if (this.#onceCount === 0) return;
-    const ended = new Promise<void>((resolve) => {
-      this.#onLastOnceEnded = resolve;
-    });
-    const endedOrAborted = untilAborted(ended, [this.task.signal]).catch(() => {});
-    await within(graceMs, endedOrAborted);
-  }
-
-  /** warnIfRunning logs one warning if the method has returned before one of its steps. */
-  warnIfRunning(log: Pick<Log, 'warn'>): void {
-    const running = [...this.#positions.values()].find(({ isTaken }) => isTaken);
-    if (!running || this.task.signal.aborted) return;
-    log.warn(
-      `a method has returned while its step ${show(running.name)} is running, in run ${this.task.runId}, ` +
-        "so the step's outcome isn't stored; await the step before the method returns",
-    );
-  }
-
-  async #load(): Promise<void> {
-    try {
+      const steps: MethodStep[] = [];
       let after = 0;
       do {
-        const page = await this.#ask(() => this.store.load({ after }));
-        for (const stored of page.steps) this.#stored.set(keyOf(stored), stored);
+        const page = await loadPage({ after });
+        steps.push(...page.steps);
+        this.#storesErrors = page.storesErrors;
         after = page.next;
       } while (after !== 0);
+      this.#earlier = new EarlierSteps(steps);
+      this.#isLoaded = true;
+      this.#lastOrder = this.#earlier.lastOrder;
+      this.#size = this.#earlier.size;
     } catch (error) {
       this.#loading = undefined;
       throw error;
     }
   }
 
-  async #replay(stored: MethodStep): Promise<unknown> {
-    if (stored.status === stepStatuses.started) throw new StepInterrupted(stored.name, this.#idOf(stored));
+  async #replay(use: Use, stored: MethodStep): Promise<unknown> {
+    use.hasBegun = true;
+    use.isSettled = true;
+    if (stored.status === stepStatuses.started) {
+      use.position.isStarted = true;
+      throw new StepInterrupted(stored.name, this.#idOf(stored));
+    }
+    if (isOrdinaryError(stored)) {
+      use.position.counts = decodeChildCounts(stored) ?? use.position.counts;
+      return outcomeOf(stored, this.task);
+    }
     const chunks = splitJson(stored.streamed.trim()).flatMap((json) => json.trim() || []);
     await Promise.all(
       chunks.map((json) =>
         json.startsWith('"') ? streamEncoded(this.task, JSON.parse(json), false) : streamEncoded(this.task, json, true),
       ),
     );
-    this.#throwIfOver();
-    this.#advance(stored);
-    return outcomeOf(stored);
+    use.hasOutcome = true;
+    return outcomeOf(stored, this.task);
   }
 
-  async #run(position: Position, fn: () => unknown, atMostOnce: boolean): Promise<unknown> {
-    if (!atMostOnce && performance.now() - this.#confirmedAt > confirmedMs) await this.#confirm();
-    if (this.hasMethodFailed) throw outlivedError(); // while this step was waiting for a node
+  async #run(use: Use, fn: () => unknown, atMostOnce: boolean): Promise<unknown> {
+    const { position } = use;
     const { name, count } = position;
-    const key = keyOf(position);
-    if (this.#stored.size >= maxSteps) {
+    if (position.isStarted) throw new StepInterrupted(name, this.#idOf(position));
+    const storing = this.#kept.store(name);
+    if (storing) await storing;
+    if (!atMostOnce && performance.now() - this.#confirmedAt > confirmedMs) await this.#confirm();
+    this.#throwIfOver();
+    if (this.hasMethodFailed) throw outlivedError(); // while this step was waiting for a node
+    if (this.#size >= maxSteps) {
       const message = `${titleOfStep(name)} would exceed the limit of ${maxSteps} steps in a call`;
       throw new StateError(`${message}; continue in another call, for example with a timer`, codes.stateLimit);
     }
     const empty = { name, count, value: '', error: '', streamed: '', durationUs: 0, order: 0 };
-    let isStored = false;
-    this.#stored.set(key, undefined);
+    this.#size++;
     try {
       if (atMostOnce) {
         const started = { ...empty, status: stepStatuses.started };
-        const { earlier } = await this.#ask(() => this.store.put(started));
-        this.#stored.set(key, earlier ?? started);
-        isStored = true;
-        if (earlier) return await this.#replay(earlier);
+        const { earlier } = await this.#ask(() => this.#store.put(started));
+        position.isStarted = true;
+        if (earlier) return await this.#replay(use, earlier);
       }
       this.#throwIfOver();
+      use.hasBegun = true;
       const guard = this.scope.state && new StepGuard(this.scope.state);
-      const running = new StepScope(this.scope, name, this.#idOf(position), position.children, position, guard);
+      const running = new StepScope(this.scope, name, this.#idOf(position), position.counts, guard);
       const began = performance.now();
-      const ending = await this.#execute(running, position, fn);
-      if ('error' in ending && !atMostOnce) throw ending.error;
-      const outcome = {
-        ...empty,
-        ...('error' in ending
-          ? { status: stepStatuses.failed, ...encodeError(ending.error) }
-          : { status: stepStatuses.done, value: encodeResult(name, ending.value) }),
-        streamed: encodeStreamed(running),
-        durationUs: Math.round((performance.now() - began) * 1000),
-      };
-      const { earlier = outcome } = await this.#ask(() => this.store.put(outcome));
-      this.#stored.set(key, undefined);
-      isStored = true;
-      this.#advance(position);
-      if ('error' in ending && earlier.value === outcome.value) throw ending.error;
-      return outcomeOf(earlier);
+      const ending = await this.#execute(running, fn);
+      const ended = { ...empty, durationUs: Math.round((performance.now() - began) * 1000), order: ++this.#lastOrder };
+      use.slot = this.#order.reserve(ended.order, false);
+      if (atMostOnce) return await this.#storeOutcome(use, running, ending, ended);
+      return await this.#storeOrKeep(use, running, ending, ended);
     } finally {
-      if (!isStored) this.#stored.delete(key);
+      if (!position.isStarted && !use.hasOutcome) this.#size--;
     }
   }
 
-  /** execute returns the result or the error of a step's function. It throws if neither may be stored. */
-  async #execute(
-    running: StepScope,
-    position: Position,
-    fn: () => unknown,
-  ): Promise<{ value: unknown } | { error: unknown }> {
+  async #execute(running: StepScope, fn: () => unknown): Promise<Ending> {
     const { guard } = running;
-    let ending: { value: unknown } | { error: unknown };
     this.#running.add(running);
     try {
-      ending = { value: await running.run(guard ? () => guard.call(fn) : fn) };
+      return { value: await running.run(guard ? () => guard.call(fn) : fn) };
     } catch (error) {
-      ending = { error };
+      return { error };
+    } finally {
+      this.#running.delete(running);
+      running.end();
     }
-    this.#running.delete(running);
-    position.children = running.end();
-    this.#throwIfOver();
-    const changed = guard?.findChange();
-    if (!changed) return ending;
-    const error = new StateError(
-      `${changed} has changed during ${titleOfStep(running.name)}, so the step isn't stored: a later attempt would skip ` +
-        'the change. Return the value from the step, and change the state in the method afterwards',
-    );
-    throw 'error' in ending ? Object.assign(error, { cause: ending.error }) : error;
+  }
+
+  /** storeOrKeep ends the execution of an ordinary step. `ended` lacks only the status and the content. */
+  async #storeOrKeep(
+    use: Use,
+    running: StepScope,
+    ending: Ending,
+    ended: Omit<MethodStep, 'status'>,
+  ): Promise<unknown> {
+    if ('error' in ending) {
+      this.#throwIfOver();
+      const error = findStateChange(running, ending) ?? ending.error;
+      const { lacks, ...fields } = encodeError(error, running.counts);
+      this.#kept.keep({ ...ended, ...fields, status: stepStatuses.raised }, lacks);
+      throw error;
+    }
+    try {
+      return await this.#storeOutcome(use, running, ending, ended);
+    } catch (error) {
+      if (use.hasOutcome || !(error instanceof StateError)) throw error;
+      const { lacks: _, ...fields } = encodeError(error, running.counts);
+      await this.#putError({ ...ended, ...fields, status: stepStatuses.unstorable }).catch((problem: unknown) => {
+        if (this.isOver) return;
+        this.scope.warnOnce(
+          `unstorable ${running.name}`,
+          `the function of ${titleOfStep(running.name)} has returned, but neither its result nor the error about it is ` +
+            `stored, so a later attempt runs it again: ${messageOf(problem)}`,
+        );
+      });
+      throw error;
+    }
+  }
+
+  /** storeOutcome stores DONE or FAILED, and returns the value for the method. It throws a StateError if it can't. */
+  async #storeOutcome(
+    use: Use,
+    running: StepScope,
+    ending: Ending,
+    ended: Omit<MethodStep, 'status'>,
+  ): Promise<unknown> {
+    if ('error' in ending || this.scope.hasEnded) this.#throwIfOver();
+    const changed = findStateChange(running, ending);
+    if (changed) throw changed;
+    const content =
+      'error' in ending
+        ? { status: stepStatuses.failed, ...this.#encodeFailure(running.name, ending.error) }
+        : { status: stepStatuses.done, value: encodeResult(running.name, ending.value) };
+    const outcome = { ...ended, ...content, streamed: encodeStreamed(running) };
+    const { earlier = outcome } = await this.#ask(() => this.#store.put(outcome)).catch(async (error: unknown) => {
+      // The cancellation can also arrive during the write.
+      const isLate = outcome.status === stepStatuses.done && this.task.signal.aborted && !this.scope.hasEnded;
+      if (isLate) await this.#store.putLate(outcome, optionalMs).catch(() => {});
+      throw error;
+    });
+    use.hasOutcome = true;
+    this.#kept.drop(running.name);
+    if ('error' in ending && earlier.value === outcome.value) throw ending.error;
+    return outcomeOf(earlier, this.task);
+  }
+
+  /** encodeFailure encodes the error of a step with atMostOnce. It warns now, because only later attempts get the copy. */
+  #encodeFailure(name: string, error: unknown): Pick<MethodStep, 'value' | 'error'> {
+    const { lacks, ...fields } = encodeError(error);
+    if (lacks.length > 0) {
+      this.scope.warnOnce(
+        `inexact ${name}`,
+        `later attempts get a copy of the error of ${titleOfStep(name)}, which will lack ${lacks.join(', ')}. ` +
+          'Catch the error inside the function, and return a value',
+      );
+    }
+    return fields;
+  }
+
+  async #putError(error: MethodStep): Promise<void> {
+    if (!this.#storesErrors) throw new Error('the nodes are too old to store it; upgrade them');
+    await this.#ask(() => this.#store.put(error));
   }
 
   /** confirm asks whether the attempt is still current. Parallel steps share a request. */
   async #confirm(): Promise<void> {
     const now = performance.now();
     if (!this.#check || now - this.#check.sentAt > confirmedMs) {
-      this.#check = { sentAt: now, answered: this.#ask(() => this.store.load({ onlyCheck: true })) };
+      this.#check = { sentAt: now, answered: this.#ask(() => this.#store.load({ onlyCheck: true })) };
     }
     await this.#check.answered;
   }
@@ -337,7 +421,7 @@ class Steps {
     this.#throwIfOver();
     const sentAt = performance.now();
     const answer = await send();
-    if (answer.isStale && !this.isOver) this.store.cancelAttempt();
+    if (answer.isStale && !this.isOver) this.#store.cancelAttempt();
     this.#throwIfOver();
     this.#confirmedAt = Math.max(this.#confirmedAt, sentAt);
     return answer;
@@ -348,12 +432,8 @@ class Steps {
     if (this.scope.hasEnded) throw outlivedError();
   }
 
-  #advance({ name, count }: Identity): void {
-    this.#positions.set(name, { name, count: count + 1, isTaken: false, children: 0 });
-  }
-
   /** idOf returns a UUID of version 5 in the namespace of the call's ID. All libraries and releases must agree on it. */
-  #idOf(identity: Identity): string {
+  #idOf(identity: StepName): string {
     const namespace = Buffer.from((this.task.callId ?? this.task.runId).replaceAll('-', ''), 'hex');
     const hash = createHash('sha1').update(namespace).update(keyOf(identity)).digest();
     hash[6] = (hash.readUInt8(6) & 0x0f) | 0x50;
@@ -362,46 +442,21 @@ class Steps {
   }
 }
 
-type Identity = Pick<MethodStep, 'name' | 'count'>;
+function newPosition(name: string, count: number): Position {
+  return { name, count, counts: { children: 0, calls: new Map() }, isStarted: false };
+}
 
 function outlivedError(): Error {
   return new NonRetryableError('a step has outlived its method; let the method await it');
 }
 
-function keyOf({ name, count }: Identity): string {
-  return `${count}:${name}`;
-}
-
-function encodeResult(name: string, result: unknown): string {
-  let json: string;
-  try {
-    json = encodeExactly('result', result ?? null);
-  } catch (error) {
-    throw new StateError(`the result of ${titleOfStep(name)} can't be stored exactly: ${messageOf(error)}`);
-  }
-  const size = Buffer.byteLength(json);
-  if (size <= maxStepValueBytes) return json;
-  const message = `the result of ${titleOfStep(name)} has ${size} bytes, but the limit is ${maxStepValueBytes}`;
-  throw new StateError(`${message}; store large data elsewhere, and return a reference`, codes.stateLimit);
-}
-
-function encodeStreamed({ name, chunks, streamedBytes }: StepScope): string {
-  if (streamedBytes <= maxStepStreamedBytes) return chunks.length > 0 ? `[${chunks}]` : '';
-  const message = `${titleOfStep(name)} has streamed ${streamedBytes} bytes, but the limit is ${maxStepStreamedBytes}`;
-  throw new StateError(`${message}; divide it into several steps, or stream in the method`, codes.stateLimit);
-}
-
-/** outcomeOf returns the value of a stored step, or throws its error. */
-function outcomeOf(stored: MethodStep): unknown {
-  if (stored.status === stepStatuses.failed) {
-    const error = decodeError(stored);
-    const note = `stored error of ${titleOfStep(stored.name)} from an earlier attempt; its function didn't run again`;
-    if (isError(error)) addNote(error, note);
-    throw error;
-  }
-  try {
-    return decodeExactly('result', stored.value);
-  } catch (error) {
-    throw new StateError(`the stored result of ${titleOfStep(stored.name)} can't be read: ${messageOf(error)}`);
-  }
+/** findStateChange returns the error for a function that has changed the state. */
+function findStateChange({ name, guard }: StepScope, ending: Ending): StateError | undefined {
+  const changed = guard?.findChange();
+  if (!changed) return undefined;
+  const error = new StateError(
+    `${changed} has changed during ${titleOfStep(name)}, so its result isn't stored: a later attempt would skip ` +
+      'the change. Return the value from the step, and change the state in the method afterwards',
+  );
+  return 'error' in ending ? Object.assign(error, { cause: ending.error }) : error;
 }

@@ -1,15 +1,23 @@
 import { randomUUID } from 'node:crypto';
-import { EventEmitter, once } from 'node:events';
+import { EventEmitter } from 'node:events';
 import { type Chunk, decodeValue, type Envelope, type SentChunk } from '../base/values.js';
+import { untilAborted } from '../base/waiting.js';
 import type { Call, InstanceInfo, Request } from '../caller.js';
 import { decodeChunk } from '../definition.js';
 import { CallError, codes } from '../errors.js';
 import { describeFailure } from '../instances/failure.js';
+import { currentScope, type Scope } from '../scope.js';
 
 /** FakeRequest is a call that can have the user of a ticket, or the ID of a timer. */
 export interface FakeRequest extends Request {
   readonly user?: string;
   readonly callId?: string;
+}
+
+/** currentMethod returns the scope of the running method. Hooks and work that has outlived its method are ordinary callers. */
+export function currentMethod(): Scope | undefined {
+  const scope = currentScope();
+  return scope && !scope.isHook && !scope.hasEnded ? scope : undefined;
 }
 
 /** FakeCall is a call in a test without a cluster. It keeps the streamed text and the outcome, as a cluster does. */
@@ -23,9 +31,11 @@ export class FakeCall implements Call<unknown> {
   /** True once an attempt has begun a step with the option atMostOnce. */
   hasAtMostOnceStep = false;
   /** The calls that the method has made. */
-  readonly children: FakeCall[] = [];
-  /** True if the call has failed, and a new run in its place could repeat work that must run at most once. */
-  #isSpent = false;
+  readonly children = new Set<FakeCall>();
+  /** The number of attempts that have ended with an error or a timeout. */
+  failures = 0;
+  /** False if the call waits for the clock in the pause between two attempts; see FakePauses. */
+  movesClock = true;
   readonly #chunks: SentChunk[] = [];
   readonly #changes = new EventEmitter().setMaxListeners(0);
   #outcome: Envelope | CallError | undefined;
@@ -38,6 +48,11 @@ export class FakeCall implements Call<unknown> {
     this.releasesKey = request.metadata['limpet.release'] === 'true';
   }
 
+  /** The ID that all tries of a timer share, or the ID of the run. */
+  get callId(): string {
+    return this.request.callId ?? this.runId;
+  }
+
   get hasEnded(): boolean {
     return this.#outcome !== undefined;
   }
@@ -47,15 +62,15 @@ export class FakeCall implements Call<unknown> {
     return this.#outcome instanceof CallError ? this.#outcome.status : this.#outcome && 'COMPLETED';
   }
 
-  /** True if the call has failed, and the next attempt of the calling method starts it again. */
-  get canStartAgain(): boolean {
-    return this.status === 'FAILED' && !this.#isSpent;
-  }
-
-  #hasSpentWork(failure: CallError): boolean {
-    if (this.hasAtMostOnceStep || this.children.some((child) => child.#isSpent)) return true;
+  /** True if a new run in the place of this call could repeat work that must run at most once, in it or anywhere below it. */
+  get hasAtMostOnceWork(): boolean {
+    if (this.hasAtMostOnceStep || [...this.children].some((child) => child.hasAtMostOnceWork)) return true;
+    const outcome = this.#outcome;
     if (!this.request.method.atMostOnce) return false;
-    return failure.code !== codes.crash || describeFailure(failure.cause).isFinal;
+    if (!(outcome instanceof CallError)) return true;
+    if (outcome.status === 'CANCELLED') return this.instanceInfo !== undefined;
+    // An ordinary error is the method's own statement that it has failed.
+    return outcome.code !== codes.crash || describeFailure(outcome.cause).isFinal;
   }
 
   /** beginAttempt returns the controller that aborts the new attempt. */
@@ -76,9 +91,6 @@ export class FakeCall implements Call<unknown> {
 
   /** end sets the outcome, unless the call has ended before. */
   end(outcome: Envelope | CallError): void {
-    if (!this.#outcome && outcome instanceof CallError && outcome.status === 'FAILED') {
-      this.#isSpent = this.#hasSpentWork(outcome);
-    }
     this.#outcome ??= outcome;
     this.#attempt = undefined;
     this.#changes.emit('change');
@@ -121,7 +133,12 @@ export class FakeCall implements Call<unknown> {
   }
 
   async #nextChange(): Promise<void> {
-    const { signal } = this.request;
-    await once(this.#changes, 'change', signal && { signal }).catch(() => signal?.throwIfAborted());
+    const signals = [this.request.signal, currentMethod()?.task?.signal].filter((signal) => signal !== undefined);
+    let wake = () => {};
+    const change = new Promise<void>((resolve) => {
+      wake = resolve;
+    });
+    this.#changes.once('change', wake);
+    await untilAborted(change, signals).finally(() => this.#changes.off('change', wake));
   }
 }

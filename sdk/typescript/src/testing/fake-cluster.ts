@@ -24,15 +24,15 @@ import {
   type CallOptions,
   checkKey,
   createCaller,
-  nextChildKey,
   type StatefulClass,
   type StoredClass,
-  sortMembers,
 } from '../caller.js';
+import { encodeOutput } from '../cluster/executor.js';
 import { type Definition, describeTimerOnly, type Method } from '../definition.js';
 import { CallError, ClusterError, codes } from '../errors.js';
 import { describeFailure } from '../instances/failure.js';
-import { currentScope, currentStep } from '../scope.js';
+import { stepsOf } from '../instances/steps.js';
+import { currentStep } from '../scope.js';
 import { encodeState } from '../state/json.js';
 import { maxSteps } from '../state/limits.js';
 import { checkNames } from '../state/state-type.js';
@@ -40,8 +40,10 @@ import type { Stateful } from '../stateful.js';
 import type { Stored } from '../stored.js';
 import { aUser, type TicketRequest } from '../tickets.js';
 import type { Commit } from '../wire/generated.js';
-import { FakeCall, type FakeRequest } from './fake-call.js';
+import { currentMethod, FakeCall, type FakeRequest } from './fake-call.js';
+import { FakeChildren } from './fake-children.js';
 import { readItems } from './fake-lists.js';
+import { FakePauses, pauseAfter } from './fake-pauses.js';
 import { type FakeBinding, FakeSpace, keyLeft } from './fake-space.js';
 import { FakeSteps } from './fake-steps.js';
 import { FakeStore, hasData, type StoredTimer } from './fake-store.js';
@@ -65,20 +67,22 @@ const stateReplaced = new Error('the state was replaced during the call');
 
 /** advance gives up after this many rounds of timers at one moment. */
 const maxRounds = 10_000;
+/** The default of a node's setting max-message. */
+const maxMessage = 4 << 20;
 
 /**
  * FakeCluster executes all calls of an app's classes in this process, until it is stopped. It stands in for a cluster
- * with one worker, and uses the worker's code for instances and hooks. `idle`, `age`, `backoff`, `startTimeout`,
+ * with one worker, and uses the worker's code for instances and hooks. `idle`, `age`, `startTimeout`,
  * `onStop`, `version` and `record` have no effect. Stored classes have their state, lists, timers, events and `keep`, with a clock
- * that only `advance` moves. A ticket has its claims, but no signature and no address, so no browser can use it.
+ * that only `advance` and the pauses between attempts move. No pause takes real time.
+ * A ticket has its claims, but no signature and no address, so no browser can use it.
  */
 export class FakeCluster {
   /** The errors of hooks that a real worker would log. */
   readonly errors: string[] = [];
 
   readonly #calls = new Map<string, FakeCall>();
-  /** The calls that methods have made, by the caller's run and the child key. */
-  readonly #children = new Map<string, FakeCall>();
+  readonly #children = new FakeChildren();
   readonly #queue = new KeyQueue();
   readonly #previousBackend: Backend | undefined;
   readonly #context: Context<unknown> | undefined;
@@ -92,6 +96,13 @@ export class FakeCluster {
   readonly #stopped = once(this.#changes, 'stopped');
   #isStopping = false;
   readonly #spaces = new Map<Definition, FakeSpace>();
+  readonly #pauses = new FakePauses(this.#store, {
+    timerCalls: this.#timerCalls,
+    isStopping: () => this.#isStopping,
+    startDueTimers: () => this.#startDueTimers(false),
+    noteChange: () => this.#noteChange(),
+    nextChange: () => this.#nextChange(),
+  });
 
   /** `context` is a mock for classes that use the SDK's context. */
   constructor(
@@ -138,15 +149,19 @@ export class FakeCluster {
   /**
    * Moves the clock by a duration such as '10m'. At each time at which timers are due, it waits until their calls have
    * ended. A timer whose call fails is tried again after a pause, as in a real cluster. `timers` shows its error.
+   * The pauses between the attempts of such a call can move the clock further.
    */
   async advance(duration: string): Promise<void> {
     if (!aDelay.accepts(duration)) throw invalid('advance', 'duration', duration, aDelay.allowed);
     const store = this.#store;
     const endMs = store.nowMs + toMilliseconds(duration);
+    for (const call of this.#timerCalls) call.movesClock = true;
+    this.#noteChange();
     for (let rounds = 0; !this.#isStopping; ) {
-      this.#startDueTimers();
+      this.#startDueTimers(store.nowMs <= endMs);
       // A call that waits for room goes on only when the test releases a key.
-      const canEnd = (call: FakeCall) => this.#timerCalls.has(call) && this.#hasRoom(call.request);
+      const canEnd = (call: FakeCall) =>
+        this.#timerCalls.has(call) && this.#hasRoom(call.request) && !this.#pauses.waitsForClock(call);
       const started = [...this.#timerCalls].filter(canEnd);
       if (started.length > 0) {
         if (++rounds > maxRounds)
@@ -163,8 +178,9 @@ export class FakeCluster {
         continue;
       }
       if (store.nowMs >= endMs) return;
-      const nextMs = Math.min(endMs, store.waitingTimers()[0]?.timer.dueMs ?? endMs);
+      const nextMs = Math.min(endMs, this.#pauses.nextStopMs);
       store.moveClock(unused.reduce((earliest, { expiresMs }) => Math.min(earliest, expiresMs), nextMs));
+      this.#noteChange();
       rounds = 0;
     }
   }
@@ -223,7 +239,10 @@ export class FakeCluster {
    * their method has the option `atMostOnce`.
    */
   killWorker(): void {
-    for (const { bindings } of this.#spaces.values()) bindings.clear();
+    for (const space of this.#spaces.values()) {
+      space.isKilled = true;
+      space.bindings.clear();
+    }
     this.#spaces.clear();
     for (const call of this.#calls.values()) call.abortAttempt(workerKilled);
     this.#noteChange();
@@ -266,7 +285,7 @@ export class FakeCluster {
     // Calls and hooks can start further calls.
     do {
       await this.#queue.whenIdle();
-      while (this.#sharedCalls.size > 0) await this.#nextChange();
+      while (this.#sharedCalls.size > 0 || this.#timerCalls.size > 0) await this.#nextChange();
       for (const [definition, { bindings }] of this.#spaces) {
         for (const key of [...bindings.keys()]) {
           await this.#enqueueFree(definition, key).catch((error) => failures.push(error));
@@ -281,8 +300,8 @@ export class FakeCluster {
 
   #callsWith(fields: Pick<FakeRequest, 'user'>): Pick<Backend, 'start' | 'call' | 'attach'> {
     return {
-      start: async (request) => this.#startOrFindChild({ ...request, ...fields }),
-      call: (request) => this.#startOrFindChild({ ...request, ...fields }).result(),
+      start: (request) => this.#startOrFindChild({ ...request, ...fields }),
+      call: async (request) => (await this.#startOrFindChild({ ...request, ...fields })).result(),
       attach: async (runId, address) => this.#find(runId, address),
     };
   }
@@ -299,21 +318,18 @@ export class FakeCluster {
     return earlier ?? this.#start(new FakeCall(request));
   }
 
-  /** startOrFindChild starts a call. A method's next attempt gets its earlier call, whatever order the argument's members have. */
-  #startOrFindChild(request: FakeRequest): FakeCall {
+  /** startOrFindChild starts a call. A method's next attempt can get its earlier call instead. */
+  async #startOrFindChild(request: FakeRequest): Promise<FakeCall> {
     const { method } = request;
     if (method.timerOnly) throw new ClusterError(`can't call ${method.title}: ${describeTimerOnly(method)}`, 400);
-    const scope = currentScope();
-    const isInMethod = scope !== undefined && !scope.isHook && !scope.hasEnded;
-    if (!isInMethod) return this.#startOnce(request);
-    const execution = currentStep() ?? scope;
-    const sorted = { ...request, input: sortMembers(request.input) };
-    const name = `${scope.task?.runId}/${nextChildKey(execution, sorted)}`;
-    const earlier = this.#children.get(name);
-    const call = earlier && !earlier.canStartAgain ? earlier : this.#startOnce(request);
-    this.#children.set(name, call);
-    if (call !== earlier) this.#calls.get(scope.task?.runId ?? '')?.children.push(call);
-    return call;
+    const scope = currentMethod();
+    const parent = this.#calls.get(scope?.task?.runId ?? '');
+    if (!scope || !parent) return this.#startOnce(request);
+    const name = this.#children.nameOf(parent, scope, request);
+    const storing = currentStep() ? undefined : stepsOf(scope)?.storeErrors();
+    if (storing) await storing;
+    scope.task?.signal.throwIfAborted();
+    return this.#children.findOrStart(parent, name, () => this.#startOnce(request));
   }
 
   #find(runId: string, { method, key }: Address): FakeCall {
@@ -337,9 +353,14 @@ export class FakeCluster {
     });
     if (timer) this.#timerCalls.add(call);
     if (method.shared) this.#sharedCalls.add(call);
-    const run = async () => {
+    const run = async (): Promise<void> => {
       if (timer) await yieldToLoop(); // a timer that keeps setting itself must not starve the test
-      const outcome = await this.#execute(call);
+      const outcome = await this.#execute(call, timer !== undefined && !method.shared);
+      if (typeof outcome === 'number') {
+        const letOthersRun = () => this.#queue.run(line, async () => {});
+        void this.#pauses.pass(call, outcome, letOthersRun).then(() => this.#queue.run(line, run));
+        return;
+      }
       if (call.releasesKey) {
         const isBehindOthers = method.shared && this.#queue.isBusy(line);
         const freeing = method.shared ? this.#enqueueFree(definition, key) : this.#free(definition, key);
@@ -354,13 +375,14 @@ export class FakeCluster {
     return method.shared ? run() : this.#queue.run(line, run);
   }
 
-  #startDueTimers(): void {
+  #startDueTimers(movesClock: boolean): void {
     for (const { row, timer } of this.#store.waitingTimers()) {
       if (timer.dueMs > this.#store.nowMs || this.#isStopping) return;
       const { definition, key } = row;
       const method = definition.methods.find(({ name }) => name.toLowerCase() === timer.method) as Method;
       const options = { metadata: {}, signal: undefined, idempotencyKey: undefined, callId: timer.callId };
       timer.call = new FakeCall({ definition, method, key, input: inputOf(timer), ...options });
+      timer.call.movesClock = movesClock;
       void this.#enqueue(timer.call, timer);
     }
   }
@@ -371,7 +393,7 @@ export class FakeCluster {
     this.#store.commit(call, commit);
     call.hasCommitted = true;
     call.releasesKey ||= commit.destroy;
-    if (commit.timers.length > 0) this.#startDueTimers();
+    if (commit.timers.length > 0) this.#startDueTimers(call.movesClock);
   }
 
   async #replace(definition: Definition, key: string, state: object): Promise<void> {
@@ -410,9 +432,9 @@ export class FakeCluster {
     if (oldest) await this.#enqueueFree(definition, oldest).catch(() => {}); // the error is in this.errors
   }
 
-  async #execute(call: FakeCall): Promise<Envelope | CallError> {
+  /** execute makes the attempts of a call. With yieldsTurn, it returns the milliseconds of a pause, and must be called again. */
+  async #execute(call: FakeCall, yieldsTurn: boolean): Promise<Envelope | CallError | number> {
     const { definition, method, key } = call.request;
-    let { retries } = method;
     while (!call.hasEnded) {
       const binding = this.#spaceOf(definition).use(key);
       if (!binding) {
@@ -431,8 +453,10 @@ export class FakeCluster {
           if (method.atMostOnce) return lostError(call, error as Error);
           continue; // this doesn't use a retry
         }
-        const { code, reason, isFinal } = describeFailure(error);
-        if (isFinal || retries-- === 0) {
+        if (call.hasEnded) break;
+        this.#steps.forgetRaised(call);
+        const { code, reason, isFinal, retryAfterMs } = describeFailure(error);
+        if (++call.failures > method.retries || isFinal) {
           const failure = new CallError(
             call.runId,
             'FAILED',
@@ -441,6 +465,9 @@ export class FakeCluster {
           );
           return Object.assign(failure, { cause: error });
         }
+        const pauseMs = pauseAfter(call, retryAfterMs);
+        if (pauseMs > 0 && yieldsTurn) return pauseMs;
+        if (pauseMs > 0) await this.#pauses.pass(call, pauseMs);
       }
     }
     return new CallError(call.runId, 'CANCELLED', '');
@@ -449,7 +476,7 @@ export class FakeCluster {
   /** attempt rejects as soon as the attempt is aborted, even if the method continues. */
   #attempt(call: FakeCall, binding: FakeBinding): Promise<Envelope> {
     const { definition, method, key, input, user, callId } = call.request;
-    const { instances } = this.#spaceOf(definition);
+    const space = this.#spaceOf(definition);
     const { fence } = binding;
     binding.noteInstance(call);
     const controller = call.beginAttempt();
@@ -479,6 +506,7 @@ export class FakeCluster {
         },
       };
       const complete = (output: Envelope) => {
+        encodeOutput(output, maxMessage);
         if (commit && !signal.aborted) this.#commit(call, commit);
         binding.isWarm ||= !method.shared && !signal.aborted;
         resolve(output);
@@ -495,11 +523,13 @@ export class FakeCluster {
         interrupt,
         renewFence,
         store,
-        steps: this.#steps.storeFor(call),
+        checkCompletion: async (output: unknown) => void encodeOutput({ output }, maxMessage),
+        steps: this.#steps.storeFor(call, () => space.isKilled),
+        hasSteps: this.#steps.hasSteps(call),
         items: this.#store.itemStoreFor(definition, key, () => interrupt(stateReplaced)),
         context: this.#context,
       };
-      instances.call(method, { input }, task).then(complete).catch(reject);
+      space.instances.call(method, { input }, task).then(complete).catch(reject);
     }).finally(() => clearTimeout(timer));
   }
 

@@ -45,17 +45,15 @@ export class FakeSpace {
   readonly instances: Instances;
   /** By key, least recently used first. */
   readonly bindings = new Map<string, FakeBinding>();
+  /** The methods of a killed worker go on in this process, but must leave no trace. */
+  isKilled = false;
 
   constructor(
     private readonly definition: Definition,
     logError: (message: string) => void,
   ) {
-    this.instances = new Instances(
-      definition,
-      { warn: createLog().warn, error: logError },
-      async () => [],
-      isReloadDue,
-    );
+    const warn = (message: string) => this.isKilled || createLog().warn(message);
+    this.instances = new Instances(definition, { warn, error: logError }, async () => [], isReloadDue);
   }
 
   /** hasRoomFor reports whether a key is on the worker, or can arrive without an eviction. */

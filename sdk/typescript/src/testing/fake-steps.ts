@@ -1,10 +1,13 @@
 import { show } from '../base/options.js';
 import { codes, StateError } from '../errors.js';
+import { isOrdinaryError, keyOf } from '../instances/earlier-steps.js';
 import { type StepStore, stepStatuses } from '../scope.js';
+import { maxStepErrors } from '../state/limits.js';
 import type { MethodStep } from '../wire/generated.js';
 import type { FakeCall } from './fake-call.js';
 
 const maxCallBytes = 16 << 20;
+const maxErrorBytes = 1 << 20;
 const overheadBytes = 200;
 
 /** PlannedKill names the step at which the worker dies. Without a name, it is the next step whose function runs. */
@@ -17,9 +20,11 @@ export interface PlannedKill {
 interface CallSteps {
   readonly steps: Map<string, MethodStep>;
   bytes: number;
+  /** The errors of ordinary steps, which have limits of their own. */
+  errors: MethodStep[];
 }
 
-/** FakeSteps has the stored steps of a FakeCluster, with the limit of a real cluster. */
+/** FakeSteps has the stored steps of a FakeCluster, with the limits of a real cluster. */
 export class FakeSteps {
   plannedKill: PlannedKill | undefined;
   /** By the ID of the call, which all tries of a timer share. */
@@ -27,26 +32,45 @@ export class FakeSteps {
 
   constructor(private readonly killWorker: () => void) {}
 
-  /** storeFor returns the store of an attempt. An attempt that is over has an aborted signal, so no answer is stale. */
-  storeFor(call: FakeCall): StepStore {
-    const callId = call.request.callId ?? call.runId;
+  hasSteps(call: FakeCall): boolean {
+    return this.#listOf(call).length > 0;
+  }
+
+  /**
+   * storeFor returns the store of an attempt. An attempt that is over has an aborted signal, so no answer is stale. The next
+   * attempt waits for the key at the same worker, so only a killed worker loses a late result.
+   */
+  storeFor(call: FakeCall, isWorkerKilled: () => boolean): StepStore {
     return {
-      load: async ({ onlyCheck }) => {
-        const steps = onlyCheck ? [] : [...(this.#calls.get(callId)?.steps.values() ?? [])];
-        return { isStale: false, steps, next: 0, storesErrors: false };
-      },
+      load: async ({ onlyCheck }) => ({
+        isStale: false,
+        steps: onlyCheck ? [] : this.#listOf(call),
+        next: 0,
+        storesErrors: true,
+      }),
       put: async (step) => {
         const kill = this.#takeKill(step);
         try {
-          if (kill?.stored !== false) this.#put(callId, step);
+          if (kill?.stored !== false) this.#put(call, step);
           call.hasAtMostOnceStep ||= step.status === stepStatuses.started;
         } finally {
           if (kill) this.killWorker();
         }
         return { isStale: false };
       },
+      putLate: async (step) => {
+        const status = this.#calls.get(call.callId)?.steps.get(keyOf(step))?.status ?? stepStatuses.started;
+        if (status === stepStatuses.started && !isWorkerKilled()) this.#put(call, step);
+      },
+      reportUnused: async () => {}, // the worker's own warning is all that a test can see
       cancelAttempt: () => {},
     };
+  }
+
+  /** forgetRaised lets the functions run again after an attempt has failed. */
+  forgetRaised(call: FakeCall): void {
+    const stored = this.#calls.get(call.callId);
+    if (stored) stored.errors = stored.errors.filter(({ status }) => status !== stepStatuses.raised);
   }
 
   /** checkPlannedKill throws if the step of a planned kill has never occurred, and then forgets the plan. */
@@ -63,24 +87,37 @@ export class FakeSteps {
 
   #takeKill({ name, count, status }: MethodStep): PlannedKill | undefined {
     const kill = this.plannedKill;
-    if (!kill || status === stepStatuses.started) return undefined;
+    if (!kill || (status !== stepStatuses.done && status !== stepStatuses.failed)) return undefined;
     if (kill.name !== undefined && (kill.name !== name || kill.count !== count)) return undefined;
     this.plannedKill = undefined;
     return kill;
   }
 
-  #put(callId: string, step: MethodStep): void {
-    const call = this.#calls.get(callId) ?? { steps: new Map(), bytes: 0 };
-    const key = `${step.count}:${step.name}`;
-    const bytes = call.bytes + sizeOf(step) - sizeOf(call.steps.get(key));
+  #listOf({ callId }: FakeCall): MethodStep[] {
+    const stored = this.#calls.get(callId);
+    return stored ? [...stored.steps.values(), ...stored.errors] : [];
+  }
+
+  #put({ callId }: FakeCall, step: MethodStep): void {
+    const call: CallSteps = this.#calls.get(callId) ?? { steps: new Map(), bytes: 0, errors: [] };
+    this.#calls.set(callId, call);
+    const refuse = (problem: string) =>
+      new StateError(`can't store the step ${show(step.name)}: ${problem}`, codes.stateLimit);
+    if (isOrdinaryError(step)) {
+      const bytes = call.errors.reduce((sum, error) => sum + sizeOf(error), sizeOf(step));
+      if (call.errors.length >= maxStepErrors || bytes > maxErrorBytes) {
+        throw refuse(`a call can store ${maxStepErrors} errors of steps, with ${maxErrorBytes} bytes together`);
+      }
+      call.errors.push(step);
+      return;
+    }
+    const bytes = call.bytes + sizeOf(step) - sizeOf(call.steps.get(keyOf(step)));
     if (bytes > maxCallBytes) {
       const problem = `the steps of the call would have ${bytes} bytes, but the limit is ${maxCallBytes}`;
-      const advice = 'store large data elsewhere, and return a reference';
-      throw new StateError(`can't store the step ${show(step.name)}: ${problem}; ${advice}`, codes.stateLimit);
+      throw refuse(`${problem}; store large data elsewhere, and return a reference`);
     }
-    call.steps.set(key, step);
+    call.steps.set(keyOf(step), step);
     call.bytes = bytes;
-    this.#calls.set(callId, call);
   }
 }
 

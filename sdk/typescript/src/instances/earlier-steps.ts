@@ -1,0 +1,55 @@
+import { stepStatuses } from '../scope.js';
+import type { MethodStep, StepName } from '../wire/generated.js';
+
+/** keyOf identifies a step in its call. The IDs of steps are derived from it, so it must never change. */
+export function keyOf({ name, count }: StepName): string {
+  return `${count}:${name}`;
+}
+
+/** isOrdinaryError is true for the errors that aren't an outcome, so that their step keeps its count. */
+export function isOrdinaryError({ status }: MethodStep): boolean {
+  return status === stepStatuses.raised || status === stepStatuses.unstorable;
+}
+
+/** EarlierSteps has the steps that earlier attempts have stored. Each use of a step gets its next error, and then its outcome. */
+export class EarlierSteps {
+  /** The highest stored order number. */
+  readonly lastOrder: number;
+  /** The number of steps that count for the limit of a call. */
+  readonly size: number;
+  /** By keyOf, the entries that this attempt hasn't taken. Each has a number for StepOrder. */
+  readonly #queues = new Map<string, MethodStep[]>();
+
+  /** `steps` is in the order of the node's list. */
+  constructor(private readonly steps: readonly MethodStep[]) {
+    this.lastOrder = steps.reduce((highest, { order }) => Math.max(highest, order), 0);
+    this.size = steps.filter((step) => !isOrdinaryError(step)).length;
+    for (const [index, step] of steps.entries()) {
+      // An interrupted function has lost every race. Release 0.3.0 has stored no numbers.
+      const order = step.status === stepStatuses.started ? this.lastOrder + 0.5 : step.order || index - steps.length;
+      const queue = this.#queues.get(keyOf(step)) ?? [];
+      queue.push({ ...step, order });
+      this.#queues.set(keyOf(step), queue);
+    }
+    for (const queue of this.#queues.values()) {
+      queue.sort((a, b) => Number(isOrdinaryError(b)) - Number(isOrdinaryError(a)) || a.order - b.order);
+    }
+  }
+
+  get hasUntaken(): boolean {
+    return this.#queues.size > 0;
+  }
+
+  /** take returns undefined if the step's function must run. */
+  take(name: StepName): MethodStep | undefined {
+    const queue = this.#queues.get(keyOf(name));
+    if (queue?.length === 1) this.#queues.delete(keyOf(name));
+    return queue?.shift();
+  }
+
+  /** findUnused returns the steps that the method hasn't asked for. A step whose function has only raised errors doesn't count. */
+  findUnused(wasRequested: (name: StepName) => boolean): StepName[] {
+    const unused = this.steps.filter((step) => step.status !== stepStatuses.raised && !wasRequested(step));
+    return [...new Map(unused.map(({ name, count }) => [keyOf({ name, count }), { name, count }])).values()];
+  }
+}

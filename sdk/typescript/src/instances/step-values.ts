@@ -1,0 +1,60 @@
+import { show } from '../base/options.js';
+import { addNote } from '../base/stack.js';
+import { codes, isError, messageOf, StateError } from '../errors.js';
+import { type StepScope, stepStatuses, type Task } from '../scope.js';
+import { decodeExactly, encodeExactly } from '../state/json.js';
+import { maxStepStreamedBytes, maxStepValueBytes } from '../state/limits.js';
+import type { MethodStep, StepName } from '../wire/generated.js';
+import { decodeError } from './step-errors.js';
+
+// The stored form of a step's result, and the value or error that a method gets for a stored step.
+
+export function titleOfStep(name: string): string {
+  return `the step ${show(name)}`;
+}
+
+export function encodeResult(name: string, result: unknown): string {
+  let json: string;
+  try {
+    json = encodeExactly('result', result ?? null);
+  } catch (error) {
+    throw new StateError(`the result of ${titleOfStep(name)} can't be stored exactly: ${messageOf(error)}`);
+  }
+  const size = Buffer.byteLength(json);
+  if (size <= maxStepValueBytes) return json;
+  const message = `the result of ${titleOfStep(name)} has ${size} bytes, but the limit is ${maxStepValueBytes}`;
+  throw new StateError(`${message}; store large data elsewhere, and return a reference`, codes.stateLimit);
+}
+
+export function encodeStreamed({ name, chunks, streamedBytes }: StepScope): string {
+  if (streamedBytes <= maxStepStreamedBytes) return chunks.length > 0 ? `[${chunks}]` : '';
+  const message = `${titleOfStep(name)} has streamed ${streamedBytes} bytes, but the limit is ${maxStepStreamedBytes}`;
+  throw new StateError(`${message}; divide it into several steps, or stream in the method`, codes.stateLimit);
+}
+
+/** outcomeOf returns the value of a stored step, or throws its error. */
+export function outcomeOf(stored: MethodStep, task: Task): unknown {
+  if (stored.status === stepStatuses.done) {
+    try {
+      return decodeExactly('result', stored.value);
+    } catch (error) {
+      const problem = `the stored result of ${titleOfStep(stored.name)} can't be read: ${messageOf(error)}`;
+      throw new StateError(`${problem}. ${adviseToForget(stored, task)}`);
+    }
+  }
+  const error = decodeError(stored);
+  if (stored.status === stepStatuses.unstorable) {
+    const problem = `${messageOf(error)}. This error is from an earlier attempt, in which the function has returned`;
+    const code = error instanceof StateError ? error.code : undefined;
+    throw new StateError(`${problem}. ${adviseToForget(stored, task)}`, code);
+  }
+  const note = `stored error of ${titleOfStep(stored.name)} from an earlier attempt; its function didn't run again`;
+  if (isError(error)) addNote(error, note);
+  throw error;
+}
+
+function adviseToForget({ name, count }: StepName, { callId, runId }: Task): string {
+  const call = callId ? '--key CLASS/KEY --timer TIMER' : `--run ${runId}`;
+  const command = `limpet step forget ${show(name)} ${call}${count > 1 ? ` --count ${count}` : ''}`;
+  return `\`${command}\` removes the step, and its function then runs again`;
+}

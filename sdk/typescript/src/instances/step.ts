@@ -1,0 +1,104 @@
+import { setImmediate as yieldToLoop } from 'node:timers/promises';
+import { aBoolean, checkOptions, invalid, isText, show } from '../base/options.js';
+import { NonRetryableError } from '../errors.js';
+import { currentPlace, currentStep, type Scope, StepScope, type Task } from '../scope.js';
+import { titleOfStep } from './step-values.js';
+import { Steps, warnOfSkippedStep } from './steps.js';
+
+// The functions with which a method takes steps, and their checks. steps.ts executes the steps.
+
+export interface StepOptions {
+  /**
+   * Never runs the function twice. If its worker has died before the outcome was stored, the step throws StepInterrupted.
+   * If the function has thrown an error, later attempts get a copy of that error.
+   */
+  atMostOnce?: boolean | undefined;
+}
+
+// biome-ignore lint/suspicious/noConfusingVoidType: functions without a result return void
+export type StepResult<T> = unknown extends T ? T : T extends undefined | void ? null : T;
+
+const stepRules = { atMostOnce: aBoolean };
+const tasksWithCancelledSteps = new WeakSet<Task>();
+
+/**
+ * step runs a function, stores its result with the current call, and returns the stored value. Once it has returned, the
+ * function never runs again for this call: later attempts get the same value. After an error, the function can run again.
+ * But if the method goes on to another step or key and then loses its worker, the next attempt gets a copy of the error.
+ *
+ * Behind a queue that several keys share, use `currentCall().step` instead.
+ *
+ * Steps are found by name, and a name that is used again is counted. In a loop over different things, put their IDs into
+ * the names. The result must be a value that stored state accepts, and undefined becomes null. The function can stream and
+ * call other keys. It gets a copy from `this.state`, and must not change the state, set timers or publish.
+ */
+export function step<T>(name: string, fn: () => T, options?: StepOptions): Promise<StepResult<Awaited<T>>> {
+  return takeStep(currentPlace(), name, fn, options, false) as Promise<StepResult<Awaited<T>>>;
+}
+
+/** takeStep takes a step for the code of a place. With passesId, fn gets an object with the step's ID. */
+export function takeStep(
+  place: Scope | StepScope | undefined,
+  name: string,
+  fn: (...args: never[]) => unknown,
+  options: StepOptions | undefined,
+  passesId: boolean,
+): Promise<unknown> {
+  let steps: Steps;
+  try {
+    if (!isText(name, 256)) throw invalid('step', 'name', name, 'a text of 1 to 256 bytes without NUL');
+    if (typeof fn !== 'function') {
+      const kind = (fn as unknown) instanceof Promise ? 'is a promise' : `has the type ${typeof fn}`;
+      throw new TypeError(
+        `${titleOfStep(name)} needs a function, but its second argument ${kind}; ` +
+          `pass a function without calling it, as in step(${show(name)}, () => pay(order))`,
+      );
+    }
+    if (options !== undefined) checkOptions(titleOfStep(name), options, stepRules);
+    steps = stepsAt(place, name);
+  } catch (error) {
+    return Promise.reject(error);
+  }
+  const invoke = passesId ? () => fn({ id: stepId() } as never) : fn;
+  const result: Promise<unknown> = steps
+    .take(name, invoke, options?.atMostOnce ?? false)
+    .catch(async (error: unknown) => {
+      if (!steps.isOver && !steps.hasMethodFailed) throw error;
+      if (steps.task.signal.aborted) tasksWithCancelledSteps.add(steps.task);
+      result.catch(() => {}); // the method may never await this step
+      await yieldToLoop(); // a loop that swallows the cancellation must not block the worker
+      throw error;
+    });
+  return result;
+}
+
+/**
+ * stepId returns a UUID for the running step, which is the same in each attempt. Pass it to another service as an
+ * idempotency key. It throws outside of a step's function.
+ */
+export function stepId(): string {
+  const running = currentStep();
+  if (!running) throw new NonRetryableError('stepId is available only inside the function that is passed to step');
+  return running.id;
+}
+
+/** hasCancelledStep reports whether a step has thrown the attempt's cancellation. Then the method's result doesn't count. */
+export function hasCancelledStep(task: Task): boolean {
+  return tasksWithCancelledSteps.has(task);
+}
+
+function stepsAt(place: Scope | StepScope | undefined, name: string): Steps {
+  const scope = place instanceof StepScope ? place.scope : place;
+  const refuse = (problem: string) => new NonRetryableError(`${titleOfStep(name)} ${problem}`);
+  if (!scope) throw refuse('is outside of a method; take steps only in the methods of a class');
+  if (scope.isHook) throw refuse('is in a hook, or in work that a hook has started; take it in a method');
+  if (scope.shared) throw refuse("is in a shared method; use a method that isn't shared");
+  if (scope.hasEnded) {
+    if (scope.task?.signal.aborted) warnOfSkippedStep(scope, name);
+    throw refuse('is in work that has outlived its method; let the method await that work');
+  }
+  if (place instanceof StepScope && !place.hasEnded) {
+    throw refuse(`is inside ${titleOfStep(place.name)}; take both steps in the method, one after the other`);
+  }
+  return Steps.of(scope);
+}

@@ -1,0 +1,172 @@
+import assert from 'node:assert/strict';
+import { AsyncLocalStorage } from 'node:async_hooks';
+import { test } from 'node:test';
+import { setImmediate as tick } from 'node:timers/promises';
+import Bottleneck from 'bottleneck';
+import { type CurrentCall, currentCall, currentCallId, step, stepId } from 'limpet';
+import PQueue from 'p-queue';
+import { captureWarnings, fail, type Loose, scripted } from './scripted.mjs';
+import { Gate, textsOf } from './support.mjs';
+
+type Add = <T>(job: () => Promise<T>) => Promise<T>;
+
+const users = ['ann', 'bob', 'dan'];
+const atMostOnce = true;
+
+const queues: Record<string, () => Add> = {
+  'p-queue': () => {
+    const queue = new PQueue({ concurrency: 1 });
+    return (job) => queue.add(job);
+  },
+  bottleneck: () => {
+    const limiter = new Bottleneck({ maxConcurrent: 1 });
+    return (job) => limiter.schedule(job);
+  },
+};
+
+for (const [name, createQueue] of Object.entries(queues)) {
+  /** setUp returns a queue that runs no job until each of three users has added one. */
+  const setUp = () => {
+    const script = scripted({ lines: [] });
+    const [queue, full] = [createQueue(), new Gate()];
+    let jobs = 0;
+    const add: Add = (job) => {
+      if (++jobs === users.length) full.open();
+      return queue(() => full.opened.then(() => tick()).then(job));
+    };
+    const callAll = (action: (self: Loose) => unknown) => {
+      const index = script.register(action);
+      return Promise.all(users.map((user) => script.cluster.asUser(user, script.carts, user).retried(index)));
+    };
+    return { ...script, add, callAll };
+  };
+
+  test(`behind ${name}, the free functions find another call, and the handle finds its own`, async () => {
+    const { add, callAll } = setUp();
+    const seen: Loose[] = await callAll(async (self) => {
+      const call = currentCall();
+      const free = async () => currentCallId();
+      return add(async () => ({ own: self.runId, id: call.id, user: call.user, free: await free().catch(() => '') }));
+    });
+    assert.ok(seen.some(({ own, free }) => own !== free));
+    assert.ok(seen.every(({ own, id }) => own === id));
+    assert.deepEqual(
+      seen.map(({ user }) => user),
+      users,
+    );
+  });
+
+  test(`behind ${name}, each step sends its own idempotency key`, async () => {
+    const { add, callAll } = setUp();
+    const keys: Loose[] = await callAll(() =>
+      currentCall().step('pay', async ({ id }) => ({ own: stepId(), sent: await add(async () => id) })),
+    );
+    assert.ok(keys.every(({ own, sent }) => own === sent));
+    assert.equal(new Set(keys.map(({ sent }) => sent)).size, 3);
+  });
+
+  test(`behind ${name}, each user pays once and gets the own receipt, also after a retry`, async () => {
+    const { add, callAll } = setUp();
+    const [payments, retried] = [[] as string[], new Set<string>()];
+    const receipts = await callAll(async ({ key }) => {
+      const call = currentCall();
+      const receipt = await add(() => call.step('pay', () => payments.push(key) && key, { atMostOnce }));
+      return retried.has(key) ? receipt : retried.add(key) && fail();
+    });
+    assert.deepEqual([receipts, payments], [users, users]);
+  });
+
+  test(`behind ${name}, run gives a job the calls and the state of its own method`, async () => {
+    const { add, callAll, carts, register, read } = setUp();
+    const book = register((self) => self.state.lines.push('booked'));
+    const retried = new Set<string>();
+    await callAll(async (self) => {
+      const call = currentCall();
+      await add(() => call.run(async () => self.state.lines.push(self.key, await carts.key('ledger').run(book))));
+      if (!retried.has(self.key)) retried.add(self.key) && fail();
+    });
+    const expected = users.map((user, index) => ({ lines: [user, index + 1] }));
+    assert.deepEqual(await Promise.all(users.map(read)), expected);
+  });
+
+  test(`behind ${name}, the handle of a step gives a job the calls of that step`, async () => {
+    const { add, callAll, carts, register, read } = setUp();
+    const book = register((self) => self.state.lines.push('booked'));
+    const retried = new Set<string>();
+    const ids: Loose[] = await callAll(({ key }) =>
+      step('book', async () => {
+        const inStep = currentCall();
+        const id = await add(() => inStep.run(() => carts.key('ledger').run(book).then(stepId)));
+        return retried.has(key) ? [id, stepId()] : retried.add(key) && fail();
+      }),
+    );
+    assert.ok(ids.every(([inJob, own]) => inJob === own));
+    assert.equal((await read('ledger')).lines.length, 3);
+  });
+}
+
+test('a handle needs a call, and takes no step after its method', async () => {
+  assert.throws(currentCall, /only during a call/);
+  const { run } = scripted({});
+  let call!: CurrentCall;
+  const runId = await run('k', (self) => {
+    call = currentCall();
+    return self.runId;
+  });
+  assert.deepEqual([call.id, call.user], [runId, undefined]);
+  await run('other', () => assert.rejects(call.step('s', fail), /outlived its method/));
+  assert.throws(() => call.run(currentCall), /only during a call/);
+  assert.throws(() => call.run(Promise.resolve() as Loose), /needs a function/);
+});
+
+test('the handles of a step, a hook and a shared method take no step', async () => {
+  const refuses = (reason: RegExp) => () => assert.rejects(currentCall().step('inner', fail), reason);
+  const { run, peek } = scripted({}, refuses(/in a hook/));
+  await run('k', () => step('outer', refuses(/inside the step 'outer'/)));
+  await peek('k', refuses(/shared method/));
+});
+
+test('the free function passes no argument, and shares its names and IDs with the handle', async () => {
+  const { cluster, run } = scripted({});
+  const ids: unknown[] = [];
+  cluster.killWorkerAfterStep('s', { stored: false });
+  await run('k', () => {
+    if (ids.length > 0) return currentCall().step('s', ({ id }) => ids.push(id));
+    return step('s', (...args) => ids.push(stepId(), ...args));
+  });
+  assert.deepEqual(ids, [ids[0], ids[0]]);
+});
+
+test("the method's handle counts for the method inside a step, with one warning", async (t) => {
+  const warnings = captureWarnings(t);
+  await scripted({}).run('k', async () => {
+    const call = currentCall();
+    for (let i = 0; i < 2; i++)
+      await step('s', () => assert.throws(() => call.run(stepId), /only inside the function/));
+  });
+  assert.equal(warnings.length, 1);
+  assert.match(warnings.join(), /inside the step 's'.*currentCall\(\) inside/);
+});
+
+test("a step's handle records the text of a job with the step", async () => {
+  const { cluster, carts, register } = scripted({});
+  cluster.killWorkerAfterStep('s');
+  const action = register((self) => {
+    const inMethod = AsyncLocalStorage.snapshot();
+    return step('s', () => {
+      const inStep = currentCall();
+      return inMethod(() => inStep.run(() => self.stream('a')));
+    });
+  });
+  assert.deepEqual(await textsOf(await carts.key('k').run.start(action)), ['a', '<restart>', 'a']);
+});
+
+test("a handle leaves the program's own contexts alone", async () => {
+  const transaction = new AsyncLocalStorage<string>();
+  const seen = await scripted({}).run('k', () => {
+    const call = currentCall();
+    const read = () => transaction.getStore();
+    return transaction.run('open', async () => [call.run(read), await call.step('s', read)]);
+  });
+  assert.deepEqual(seen, ['open', 'open']);
+});

@@ -1,0 +1,368 @@
+// A later attempt takes the same path as the earlier one, and no result of a function is thrown away.
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { test } from 'node:test';
+import { setImmediate as tick } from 'node:timers/promises';
+import { AppError, step, stepId } from 'limpet';
+import { captureWarnings, fail, type Loose, scripted } from './scripted.mjs';
+import { Gate, settle } from './support.mjs';
+
+const atMostOnce = true;
+
+/** bank records effects. `refuseOnce` fails only at its first use, as a card does whose limit is raised meanwhile. */
+function bank() {
+  const effects: string[] = [];
+  const pay = (name: string) => effects.push(name) && name;
+  const refuseOnce = (name: string, error: unknown = new Error('declined')) => {
+    if (effects.includes(`${name} refused`)) return pay(name);
+    effects.push(`${name} refused`);
+    throw error;
+  };
+  return { effects, pay, refuseOnce };
+}
+
+test('after a lost worker, a method takes its fallback again', async () => {
+  const { cluster, run } = scripted({});
+  const { effects, pay, refuseOnce } = bank();
+  const errors: unknown[] = [];
+  cluster.killWorkerAfterStep('wallet');
+  const paid = await run('k', () =>
+    step('card', () => refuseOnce('card', new AppError('declined', 'no money'))).catch((error) => {
+      errors.push(error);
+      return step('wallet', () => pay('wallet'));
+    }),
+  );
+  assert.deepEqual([paid, effects], ['wallet', ['card refused', 'wallet']]);
+  assert.deepEqual(errors[1], errors[0]);
+});
+
+test('the fallback can be a call of another key, and the calls keep their order', async () => {
+  const { cluster, carts, register, run } = scripted({});
+  const { effects, pay, refuseOnce } = bank();
+  const [wallet, mail] = [register(() => pay('wallet')), register(() => pay('mail'))];
+  let attempts = 0;
+  await run('k', async () => {
+    const other = carts.key('other');
+    await step('card', () => refuseOnce('card')).catch(() => Promise.all([other.run(wallet), other.run(mail)]));
+    if (++attempts === 1) cluster.killWorker();
+  });
+  assert.deepEqual(effects, ['card refused', 'wallet', 'mail']);
+});
+
+test('a failed call is found again after a lost worker, and starts anew after a failed attempt', async () => {
+  for (const isKilled of [true, false]) {
+    const { cluster, carts, register } = scripted({});
+    const { effects, pay, refuseOnce } = bank();
+    const [card, wallet] = [register(() => refuseOnce('card')), register(() => pay('wallet'))];
+    let attempts = 0;
+    const action = register(async () => {
+      await carts
+        .key('card')
+        .run(card)
+        .catch(() => carts.key('wallet').run(wallet));
+      if (++attempts === 1) isKilled ? cluster.killWorker() : fail();
+    });
+    await carts.key('k').retried(action);
+    assert.deepEqual(effects, ['card refused', 'wallet', ...(isKilled ? [] : ['card'])]);
+  }
+});
+
+test('a retry of a failed method runs the function of a failed step again', async () => {
+  const { carts, register } = scripted({});
+  const { effects, pay, refuseOnce } = bank();
+  const action = register(() => step('card', () => refuseOnce('card')).finally(() => step('log', () => pay('log'))));
+  assert.equal(await carts.key('k').retried(action), 'card');
+  assert.deepEqual(effects, ['card refused', 'log', 'card']);
+});
+
+test('a loop of pay, refresh and pay keeps its ID, and finds the calls of its second execution', async () => {
+  const { cluster, carts, register, run, read } = scripted({ count: 0 });
+  const add = register((self) => ++self.state.count);
+  const ids: string[] = [];
+  const pay = async () => {
+    ids.push(stepId());
+    const count = await carts.key('bank').run(add);
+    return count === 1 ? fail() : count;
+  };
+  cluster.killWorkerAfterStep('pay', { stored: false });
+  const paid = await run('k', () =>
+    step('pay', pay).catch(() => step('refresh', () => {}).then(() => step('pay', pay))),
+  );
+  assert.deepEqual([paid, await read('bank'), ids.length, new Set(ids).size], [2, { count: 2 }, 3, 1]);
+});
+
+test('a step that has let the error of a call through is stored, whatever error the called method had', async (t) => {
+  const warnings = captureWarnings(t);
+  const { cluster, carts, register, run } = scripted({});
+  const refuse = register(() => Promise.reject(new (class Declined extends Error {})()));
+  let runs = 0;
+  cluster.killWorkerAfterStep('wallet');
+  await run('k', () =>
+    step('card', () => ++runs && carts.key('card').run(refuse)).catch(() => step('wallet', () => 1)),
+  );
+  assert.deepEqual([runs, warnings], [1, []]);
+});
+
+test('a method that goes on after more errors than a call can store gets a warning', async (t) => {
+  const warnings = captureWarnings(t);
+  await scripted({}).run('k', async () => {
+    for (let i = 0; i < 1002; i++) await step(`try ${i}`, fail).catch(() => {});
+  });
+  assert.equal(warnings.length, 1);
+  assert.match(warnings.join(), /'try 1000'.*1000 errors/);
+});
+
+test('a race has the same winner in the next attempt, whatever the lengths of its promise chains', async () => {
+  const { cluster, run } = scripted({});
+  const delay = async <T,>(value: T | Promise<T>, depth: number): Promise<T> =>
+    depth > 0 ? await delay(await value, depth - 1) : value;
+  const winners: string[] = [];
+  cluster.killWorkerAfterStep('book');
+  await run('k', async () => {
+    const slow = step('slow', () => tick('slow'));
+    const quick = delay(null, 5).then(() =>
+      delay(
+        step('quick', () => 'quick'),
+        20,
+      ),
+    );
+    winners.push(await Promise.race([slow, quick]));
+    await slow;
+    await step('book', () => {});
+  });
+  assert.deepEqual(winners, ['quick', 'quick']);
+});
+
+test('an error that has won a race wins it again', async () => {
+  const { cluster, run } = scripted({});
+  const winners: string[] = [];
+  cluster.killWorkerAfterStep('book');
+  await run('k', async () => {
+    const slow = step('slow', () => tick('slow'));
+    winners.push(await Promise.race([slow, step('quick', fail)]).catch(() => 'error'));
+    await slow;
+    await step('book', () => {});
+  });
+  assert.deepEqual(winners, ['error', 'error']);
+});
+
+test('two branches that use one name after their own steps get their own results again', async () => {
+  const { cluster, run } = scripted({});
+  cluster.killWorkerAfterStep('end');
+  const summaries = await run('k', async () => {
+    const branch = async (id: string, fetch: () => unknown) => {
+      await step(`fetch ${id}`, fetch);
+      return step('summarize', () => id);
+    };
+    const both = await Promise.all([branch('a', settle), branch('b', () => {})]);
+    await step('end', () => {});
+    return both;
+  });
+  assert.deepEqual(summaries, ['a', 'b']);
+});
+
+test('parallel steps that have failed together can be retried at once', async () => {
+  const { effects, refuseOnce } = bank();
+  const both = () => Promise.all(['a', 'b'].map((name) => step(name, () => refuseOnce(name))));
+  assert.deepEqual(await scripted({}).run('k', () => both().catch(both)), ['a', 'b']);
+  assert.equal(effects.length, 4);
+});
+
+test('steps run while a test has mocked all timers', async (t) => {
+  t.mock.timers.enable();
+  const { cluster, run } = scripted({});
+  cluster.killWorkerAfterStep('b');
+  assert.deepEqual(await run('k', () => Promise.all([step('a', () => 1), step('b', () => 2)])), [1, 2]);
+});
+
+test('a method that returns before the stored loser of a race gets no warning', async (t) => {
+  const warnings = captureWarnings(t);
+  const { cluster, run } = scripted({});
+  cluster.killWorkerAfterStep('b');
+  await run('k', () => Promise.race([step('a', () => 1), step('b', () => 2)]));
+  assert.deepEqual(warnings, []);
+});
+
+test('a mail that runs beside a failing step is sent once', async () => {
+  const { carts, register } = scripted({});
+  const { effects, pay, refuseOnce } = bank();
+  const mail = () => settle().then(() => pay('mail'));
+  await carts.key('k').retried(register(() => Promise.all([step('mail', mail), step('crm', () => refuseOnce('crm'))])));
+  assert.deepEqual(effects, ['crm refused', 'mail', 'crm']);
+});
+
+for (const [cause, code, fn] of [
+  ['its type', 'limpet.bad_state', () => new Response()],
+  ['its size', 'limpet.state_limit', () => 'x'.repeat(1 << 20)],
+  ['its text', 'limpet.state_limit', (self: Loose) => self.stream('x'.repeat(2 << 20))],
+  ['a change of the state', 'limpet.bad_state', (self: Loose) => ++self.state.count],
+] as const) {
+  test(`a timer runs a function once whose result cannot be stored because of ${cause}`, async () => {
+    const { cluster, carts, register, run } = scripted({ count: 0 });
+    let posts = 0;
+    const notify = register((self) => step('notify', () => ++posts && fn(self)));
+    await run('k', (self) => self.timer('t').run(notify));
+    await cluster.advance('1m');
+    const { failures, error } = cluster.timers(carts, 'k').t ?? assert.fail();
+    assert.deepEqual([posts, failures, error?.code], [1, 5, code]);
+    assert.match(String(error?.reason), /`limpet step forget 'notify' --key CLASS\/KEY --timer TIMER`/);
+  });
+}
+
+test('a result that exceeds the limit of its call is not computed again', async () => {
+  const { cluster, run } = scripted({});
+  let runs = 0;
+  cluster.killWorkerAfterStep('end');
+  await run('k', async () => {
+    const take = () => step('large', () => ++runs && 'x'.repeat(1_000_000));
+    for (let i = 0; i < 16; i++) await take();
+    await assert.rejects(take(), { code: 'limpet.state_limit' });
+    await step('end', () => {});
+  });
+  assert.equal(runs, 17);
+});
+
+test('after a result that cannot be stored, the next use of the name runs with the same ID, except with atMostOnce', async () => {
+  await scripted({}).run('k', async () => {
+    let id = '';
+    const unstorable = () => {
+      id = stepId();
+      return new Date();
+    };
+    await assert.rejects(step('s', unstorable), { name: 'StateError' });
+    assert.equal(await step('s', stepId), id);
+    await assert.rejects(step('once', unstorable, { atMostOnce }), { name: 'StateError' });
+    for (let i = 0; i < 2; i++) await assert.rejects(step('once', fail, { atMostOnce }), { name: 'StepInterrupted' });
+  });
+});
+
+for (const [ending, body] of Object.entries<(paying: Promise<unknown>, signal: AbortSignal) => unknown>({
+  'awaits its step': (paying) => paying,
+  'throws at once': (paying, signal) => Promise.race([paying, once(signal, 'abort').then(fail)]),
+  'returns at once': (paying, signal) => Promise.race([paying, once(signal, 'abort')]),
+})) {
+  for (const options of [{}, { atMostOnce }]) {
+    test(`a receipt is kept after the timeout of a method that ${ending}, with ${JSON.stringify(options)}`, async (t) => {
+      t.mock.timers.enable({ apis: ['setTimeout'] });
+      const { carts, register } = scripted({});
+      const { effects, pay } = bank();
+      const answer = new Gate();
+      const charge = () => answer.opened.then(() => pay('receipt'));
+      const calling = carts.key('k').retried(register((self) => body(step('pay', charge, options), self.signal)));
+      await settle();
+      t.mock.timers.tick(60_000);
+      await settle();
+      answer.open();
+      assert.deepEqual([await calling, effects], ['receipt', ['receipt']]);
+    });
+  }
+}
+
+test("the receipt of a timer's cancelled call is kept for the next try", async () => {
+  const { cluster, carts, register, run } = scripted({});
+  const { effects, pay } = bank();
+  const charge = register((self) =>
+    step('pay', async () => {
+      await (await carts.key('k').run.attach(self.runId)).cancel();
+      return pay('receipt');
+    }),
+  );
+  await run('k', (self) => self.timer('t').run(charge));
+  await cluster.advance('1m');
+  assert.deepEqual([effects, cluster.timers(carts, 'k')], [['receipt'], {}]);
+});
+
+test('a killed worker stores no late result, and calls no other key', async () => {
+  const { cluster, carts, register, run } = scripted({});
+  const { effects, pay } = bank();
+  const refund = register(() => pay('refund'));
+  let runs = 0;
+  const charge = () => {
+    if (++runs === 1) cluster.killWorker();
+    return runs;
+  };
+  const paid = await run('k', () => step('pay', charge).catch(() => carts.key('other').run(refund)));
+  await cluster.stop();
+  assert.deepEqual([paid, effects], [2, []]);
+});
+
+test('a step in finally that a cancellation skips is named in one warning', async (t) => {
+  const warnings = captureWarnings(t);
+  const { cluster, carts, register } = scripted({});
+  const action = register(async (self) => {
+    await once(self.signal, 'abort');
+    for (let i = 0; i < 2; i++) await step('release', fail).catch(() => {});
+    for (let i = 0; i < 100; i++) await step(`release ${i}`, fail).catch(() => {});
+  });
+  const call = await carts.key('k').run.start(action);
+  await settle();
+  await call.cancel();
+  await cluster.stop();
+  assert.equal(warnings.filter((line) => /step 'release' doesn't run.*cancelled/.test(line)).length, 1);
+  assert.equal(warnings.length, 20);
+});
+
+test('a completed call names a stored step that it has not used, also if it has taken no step', async (t) => {
+  const warnings = captureWarnings(t);
+  for (const later of [() => step('charge', () => 1), () => 1]) {
+    const { cluster, run } = scripted({});
+    let attempts = 0;
+    cluster.killWorkerAfterStep('pay');
+    await run('k', () => (++attempts === 1 ? step('pay', () => 1) : later()));
+    assert.match(warnings.splice(0).join(), /without using stored steps of an earlier attempt: 'pay'\./);
+  }
+});
+
+test('all tries of a timer find the unfinished call of its step', async () => {
+  const { cluster, carts, register, run } = scripted({});
+  const { effects, pay } = bank();
+  const answer = new Gate();
+  const charge = register(() => pay('charge') && answer.opened);
+  let tries = 0;
+  const renew = register(() =>
+    step('charge', async () => {
+      const call = await carts.key('wallet').run.start(charge);
+      if (++tries < 3) fail();
+      answer.open();
+      await call.result();
+    }),
+  );
+  await run('k', (self) => self.timer('t').run(renew));
+  await cluster.advance('1m');
+  assert.deepEqual([tries, effects], [3, ['charge']]);
+});
+
+test("a timer's next try repeats the failed and shared calls of its step, and the calls outside of steps", async () => {
+  const { cluster, carts, register, run } = scripted({});
+  const { effects, pay, refuseOnce } = bank();
+  const other = carts.key('other');
+  const [outside, read, inside] = ['outside', 'read', 'inside'].map((name) => register(() => pay(name)));
+  const card = register(() => refuseOnce('card'));
+  const renew = register(async () => {
+    await other.run(outside as number);
+    await step('s', async () => [
+      await other.peek(read as number),
+      await other.run(inside as number),
+      await other.run(card),
+    ]);
+  });
+  await run('k', (self) => self.timer('t').run(renew));
+  await cluster.advance('1m');
+  assert.deepEqual(effects, ['outside', 'read', 'inside', 'card refused', 'outside', 'read', 'card']);
+});
+
+test('a retry does not start a failed call again if a completed call below it has run at most once', async () => {
+  for (const [method, options, payments] of [
+    ['run', { atMostOnce }, 1],
+    ['once', {}, 1],
+    ['run', {}, 2],
+  ] as const) {
+    const { carts, register } = scripted({});
+    const { effects, pay } = bank();
+    const wallet = register(() => step('pay', () => pay('wallet'), options));
+    const forward = register(() => carts.key('wallet')[method](wallet));
+    const refund = register(() => carts.key('forward').run(forward).then(fail));
+    await assert.rejects(carts.key('order').retried(register(() => carts.key('refund').run(refund))));
+    assert.equal(effects.length, payments);
+  }
+});
