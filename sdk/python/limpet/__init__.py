@@ -25,7 +25,7 @@ from limpet._errors import (
     StepInterrupted,
 )
 from limpet._instances._current_call import CurrentCall, current_call
-from limpet._instances._steps import step, step_id
+from limpet._instances._step_api import step, step_id
 from limpet._read_list import ListPage, read_list
 from limpet._stateful import Stateful
 from limpet._stored import Stored, delete_key, list_keys, read_state

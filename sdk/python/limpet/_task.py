@@ -6,7 +6,8 @@ import enum
 import itertools
 import os
 import random
-from collections.abc import Awaitable, Callable, Iterator
+import threading
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, Protocol
@@ -74,6 +75,8 @@ class StepStatus(enum.IntEnum):
     STARTED = 1
     DONE = 2
     FAILED = 3
+    RAISED = 4
+    UNSTORABLE = 5
 
 
 class StepRecord(NamedTuple):
@@ -86,6 +89,11 @@ class StepRecord(NamedTuple):
     error: str = ""
     streamed: str = ""
     duration_us: int = 0
+    order: int = 0
+
+
+# The positions of the calls that earlier attempts have made, in ascending order; see `_child_keys`.
+EarlierCalls = Mapping[tuple[str, str], Sequence[int]]
 
 
 class Task(Protocol):
@@ -101,6 +109,11 @@ class Task(Protocol):
     cursor: str  # belongs to `stored_version`
     user: str | None  # from the ticket of the call
     times: CallTimes
+    has_steps: bool  # true if earlier attempts have stored steps
+    has_children: bool  # true if they have called other keys
+    earlier_calls: EarlierCalls
+    stores_errors: bool  # true if the nodes accept the errors of ordinary steps; `load_steps` sets it
+    is_abandoned: bool  # true if the worker no longer holds the key for this attempt, although its code still runs
 
     @property
     def is_cancelled(self) -> bool: ...
@@ -135,6 +148,17 @@ class Task(Protocol):
     async def put_step(self, record: StepRecord) -> StepRecord | None:
         """Stores a step, or returns its earlier outcome. Cancels an attempt that is over."""
 
+    async def put_late_step(self, record: StepRecord) -> None:
+        """Offers the result of a step to the cluster after the attempt is over."""
+
+    async def report_unused_steps(self, unused: Sequence[tuple[str, int]], /) -> None: ...
+
+    async def load_child_keys(self) -> list[tuple[str, str]]:
+        """Returns the workflows and keys of the calls of earlier attempts. Cancels an attempt that is over."""
+
+    def warn(self, message: str, *, is_for_call: bool = True) -> None:
+        """Writes a warning to the worker's log, and with `is_for_call` also to the call's log."""
+
     def enter(self, scope: "Scope") -> None:
         """Is called at the start of each method, hook and step, and after a step, in its context."""
 
@@ -153,6 +177,11 @@ class Scope:
     state: KeyState | None = None  # set in the other methods of a stored class, and in their steps
     steps: object = None  # the attempt's `Steps`, from the method's first step on
     sole_task: object = None  # a stored method's asyncio task, until other code uses the state or takes a step
+    owner: asyncio.Task[Any] | None = None  # the asyncio task of a method or hook, while it runs
+    has_failed: bool = False  # true once the method has raised an error or a cancellation
+    refused_steps: set[str] = field(default_factory=set)  # the names in the warnings about steps that came too late
+    used_positions: dict[str, int] = field(default_factory=dict)  # see `_child_keys`
+    positions_lock: threading.Lock = field(default_factory=threading.Lock)
     sdk_action: str = ""  # the adapter for the published SDK sets it
     _pid: int | None = field(default_factory=os.getpid)
 
@@ -171,10 +200,6 @@ class Scope:
         if loop is None or asyncio.current_task(loop) is not self.sole_task:
             self.sole_task = None
 
-    def name_position(self, child_index: int) -> str:
-        """Returns the beginning of a child run's key."""
-        return str(child_index)
-
 
 @dataclass(eq=False, kw_only=True)
 class StepScope(Scope):
@@ -189,9 +214,6 @@ class StepScope(Scope):
     @property
     def is_open(self) -> bool:
         return self._pid is not None and self.method.is_open
-
-    def name_position(self, child_index: int) -> str:
-        return f"{self.step_id}-{child_index - self.first_child_index}"
 
 
 _scope: ContextVar[Scope | None] = ContextVar("limpet_scope", default=None)
@@ -219,7 +241,8 @@ class ScopeBlock:
 
     def __enter__(self) -> Scope:
         scope = self._scope
-        scope.sole_task = asyncio.current_task() if scope.state else None
+        scope.owner = asyncio.current_task()
+        scope.sole_task = scope.owner if scope.state else None
         self._token = _scope.set(scope)
         try:
             if scope.task:
@@ -230,7 +253,8 @@ class ScopeBlock:
         return scope
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        self._scope._pid = self._scope.steps = self._scope.sole_task = None
+        self._scope._pid = self._scope.steps = self._scope.sole_task = self._scope.owner = None
+        self._scope.has_failed |= error is not None
         try:
             _scope.reset(self._token)
         except ValueError:  # the garbage collector ends an abandoned method in another context

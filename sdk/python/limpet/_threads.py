@@ -39,5 +39,8 @@ async def to_thread(function: Callable[P, R], /, *args: P.args, **kwargs: P.kwar
     If the call is cancelled or times out, this function still waits for the thread. So the thread can't change the
     instance during the next call or `save`. Only a shared method is abandoned after 2 s.
     """
-    work = functools.partial(contextvars.copy_context().run, function, *args, **kwargs)
-    return await finish(asyncio.get_running_loop().run_in_executor(_threads(os.getpid()), work))
+    return await finish(start_thread(functools.partial(function, *args, **kwargs)))
+
+
+def start_thread(function: Callable[[], R]) -> asyncio.Future[R]:
+    return asyncio.get_running_loop().run_in_executor(_threads(os.getpid()), contextvars.copy_context().run, function)

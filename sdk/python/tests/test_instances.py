@@ -18,6 +18,7 @@ class Task:
     run_id: str = "run"
     is_last_attempt: bool = False
     is_cancelled: bool = False
+    has_steps = has_children = False
     times: CallTimes = field(default_factory=CallTimes)
 
     def enter(self, scope: object) -> None: ...

@@ -476,9 +476,9 @@ async def test_failed_method_waits_until_its_payment_is_stored(monkeypatch: pyte
         assert run.steps.records["pay", 1].value == '"paid"'
 
 
-@pytest.mark.parametrize(("at_most_once", "grace"), [(True, 0.01), (False, 3600)])
-async def test_failed_method_gives_up_a_step(monkeypatch: pytest.MonkeyPatch, at_most_once: bool, grace: float) -> None:
-    monkeypatch.setattr(_steps, "_GRACE_SECONDS", grace)
+@pytest.mark.parametrize("at_most_once", [False, True])
+async def test_failed_method_gives_up_a_step(monkeypatch: pytest.MonkeyPatch, at_most_once: bool) -> None:
+    monkeypatch.setattr(_steps, "_GRACE_SECONDS", 0.01)
     gate = asyncio.Event()
     error = await failure_of(
         lambda _: asyncio.gather(limpet.step("mail", send_mail), limpet.step("a", gate.wait, at_most_once=at_most_once))
@@ -758,5 +758,5 @@ def test_any_error_fits_into_a_step() -> None:
     error = ValueError("\ud800" + "\1" * 2**20)
     vars(error)["loop"] = loop = []
     loop.append(loop)
-    value, reason = encode_error(error)
+    value, reason, _ = encode_error(error)
     assert len(value.encode()) < 2**20 and isinstance(rebuild_error(value, reason), ValueError)

@@ -13,7 +13,7 @@ import contextvars
 import functools
 import threading
 import weakref
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -37,7 +37,7 @@ from limpet._instances._instances import Instances
 from limpet._instances._leftovers import FREE_RETRIES
 from limpet._state._key_state import Commit
 from limpet._state._lists import Lists
-from limpet._task import Scope, StepRecord, current_scope
+from limpet._task import EarlierCalls, Scope, StepRecord, current_scope
 from limpet._wire import steps, thread
 from limpet._wire.assignment import Assignment, DelayedStarts
 from limpet._wire.call_stream import Kind
@@ -88,6 +88,8 @@ class Attempt:
     cursor = ""
     user: str | None = None
     commit: dict[str, Any] | None = None
+    has_steps = has_children = stores_errors = is_abandoned = False
+    is_warning = False  # true while `warn` writes to the worker's log
 
     def __init__(self, executor: "Executor", assignment: Assignment, handler: Handler) -> None:
         action = assignment.action
@@ -100,6 +102,7 @@ class Attempt:
         self.task_run_id: str = action.task_run_external_id
         self.is_last_attempt: bool = action.retry_count >= handler.retries
         self.times = assignment.times
+        self.earlier_calls: EarlierCalls = {}
         self.sdk_context: Any = None
         self.task: asyncio.Task[None] | None = None
         self.has_ended = False
@@ -157,10 +160,13 @@ class Attempt:
 
     async def load_steps(self, *, only_check: bool) -> list[StepRecord]:
         loading = steps.load_steps(self.executor.link.nodes, self.assignment.action, only_check=only_check)
-        records = await thread.on_wire(loading)
-        if records is None and not self.has_ended:
-            self.cancel(_TAKEN_BACK)
-        return records or []
+        if (answer := await thread.on_wire(loading)) is None:
+            if not self.has_ended:
+                self.cancel(_TAKEN_BACK)
+            return []
+        if not only_check:
+            self.stores_errors = answer[1]
+        return answer[0]
 
     async def put_step(self, record: StepRecord) -> StepRecord | None:
         nodes = self.executor.link.nodes
@@ -172,6 +178,31 @@ class Attempt:
         if response.is_stale and not self.has_ended:
             self.cancel(_TAKEN_BACK)
         return steps.read_step(response.earlier) if response.HasField("earlier") else None
+
+    async def put_late_step(self, record: StepRecord) -> None:
+        link = self.executor.link
+        late = {"worker_id": link.worker_id, "call_id": "" if self.call_id == self.run_id else self.call_id}
+        request = steps.encode_put(link.nodes, self.assignment.action, record, late)
+        await thread.on_wire(steps.put_step(link.nodes, record.name, request))
+
+    async def report_unused_steps(self, unused: Sequence[tuple[str, int]], /) -> None:
+        await thread.on_wire(steps.report_unused(self.executor.link.nodes, self.assignment.action, unused))
+
+    async def load_child_keys(self) -> list[tuple[str, str]]:
+        children = await thread.on_wire(steps.load_child_keys(self.executor.link.nodes, self.assignment.action))
+        if children is None:
+            self.cancel(_TAKEN_BACK)
+        return children or []
+
+    def warn(self, message: str, *, is_for_call: bool = True) -> None:
+        # The capture of log lines depends on the program's handlers, and must not send the line a second time.
+        self.is_warning = True
+        try:
+            _log.warning(message)
+        finally:
+            self.is_warning = False
+        if is_for_call:
+            self.executor.link.log(self.task_run_id, self.assignment.action.retry_count, "WARN", message)
 
     def encode_output(self, output: dict[str, Any]) -> str:
         nodes = self.executor.link.nodes
@@ -293,7 +324,7 @@ class Executor:
     def find_log_sink(self) -> _log.Sink | None:
         if scope := current_scope():
             task = scope.task
-            if scope.is_open and isinstance(task, Attempt) and task.executor is self:
+            if scope.is_open and isinstance(task, Attempt) and task.executor is self and not task.is_warning:
                 return functools.partial(self.link.log, task.task_run_id, task.assignment.action.retry_count)
         elif (sdk := _sdk.adapter_if_used()) and (found := sdk.current_attempt(self.link.worker_id)):
             return functools.partial(self.link.log, *found)
@@ -351,6 +382,7 @@ class Executor:
         attempt.call_id = metadata.get("limpet.pin.call") or attempt.run_id
         attempt.stored_version = metadata.get("limpet.pin.version")
         attempt.cursor, attempt.user = metadata.get("limpet.pin.cursor", ""), metadata.get("limpet.pin.user") or None
+        attempt.has_steps, attempt.has_children = "limpet.pin.steps" in metadata, "limpet.pin.children" in metadata
         attributes = {"limpet.run_id": attempt.run_id, "limpet.key": key}
         with _tracing.span(handler.workflow, metadata, attributes, is_recorded=handler.instances.is_recorded):
             if handler.method:

@@ -3,7 +3,6 @@
 import asyncio
 import concurrent.futures
 import contextlib
-import hashlib
 import json
 import time
 import uuid
@@ -15,9 +14,11 @@ from limpet._adapter import _sdk
 from limpet._base import _tracing
 from limpet._base._settings import Settings
 from limpet._call import Feed, Request, TicketRequest
+from limpet._child_keys import claim_key, hash_call
 from limpet._cluster._executor import Attempt
 from limpet._declare import Class
 from limpet._errors import BAD_ARGUMENT, CallError, CircleError, ClusterError, guess_error, read_marked_error
+from limpet._instances._steps import store_errors_before_call
 from limpet._task import Chunk, InstanceInfo, current_scope
 from limpet._wire import thread
 from limpet._wire.addresses import Addresses
@@ -48,8 +49,7 @@ class Parent:
     run_id: str
     task_run_id: str
     child_index: int
-    is_hook: bool = False
-    position: str = ""  # begins the key of the child run; the default is the index
+    child_key: str
 
 
 @dataclass(frozen=True)
@@ -74,12 +74,14 @@ class ClusterTransport:
     async def call(self, request: Request) -> dict[str, Any]:
         if sdk := _adapter_in_durable_task():
             return dict(await sdk.call_as_step(self._sdk_client(), request))
-        return await thread.on_wire(self._client().call(self._trigger(request), _current_watch()))
+        trigger = await self._prepare(request)
+        return await thread.on_wire(self._client().call(trigger, _current_watch()))
 
     async def start(self, request: Request) -> str:
         if sdk := _adapter_in_durable_task():
             return str(await sdk.start_as_step(self._sdk_client(), request))
-        return (await thread.on_wire(self._client().start(self._trigger(request), awaits=False)))[0]
+        trigger = await self._prepare(request)
+        return (await thread.on_wire(self._client().start(trigger, awaits=False)))[0]
 
     async def check_run(self, run_id: str, request: Request) -> None:
         run = await thread.on_wire(self._client().ask("GetCall", run_id=run_id))
@@ -149,6 +151,12 @@ class ClusterTransport:
     def _workflow_of(self, request: Request) -> str:
         return self._settings.qualify(request.cls.workflow_name(request.method))
 
+    async def _prepare(self, request: Request) -> _Trigger:
+        trigger = self._trigger(request)  # first, so that the call stays a child if its method ends meanwhile
+        if storing := store_errors_before_call():
+            await storing
+        return trigger
+
     def _trigger(self, request: Request) -> _Trigger:
         # The ID is in the metadata and not in a header, because an agent gives each try a header of its own.
         metadata = {"limpet.request_id": str(uuid.uuid4()), **_tracing.current_metadata(), **request.metadata}
@@ -157,9 +165,9 @@ class ClusterTransport:
             input=json.dumps(request.input, ensure_ascii=False, separators=(",", ":")),
             additional_metadata=json.dumps(metadata),
         )
-        if parent := _current_parent():
+        if parent := _current_parent(message.name, request):
             message.parent_id, message.parent_task_run_external_id = parent.run_id, parent.task_run_id
-            message.child_index, message.child_key = parent.child_index, _child_key(parent, request)
+            message.child_index, message.child_key = parent.child_index, parent.child_key
         deadline = time.monotonic() + (_CHILD_START_SECONDS if parent else _START_SECONDS)
         line = object() if request.method.options.shared else (request.cls.name, request.input["key"])
         return _Trigger(line, message.SerializeToString(), request.idempotency_key, deadline)
@@ -212,31 +220,25 @@ def _current_attempt() -> Attempt | None:
     return None if scope.is_hook and scope.task.is_cancelled else scope.task
 
 
-def _current_parent() -> Parent | None:
+def _current_parent(workflow: str, request: Request) -> Parent | None:
+    """Without the child key, only the position of a call would count, and an attempt could get another call's run."""
     if scope := current_scope():
         if (attempt := _current_attempt()) is None:
             return None
         index = scope.next_child_index()
-        return Parent(attempt.run_id, attempt.task_run_id, index, scope.is_hook, scope.name_position(index))
+        # Only some attempts run a hook, so its calls are always new.
+        key = str(uuid.uuid4()) if scope.is_hook else claim_key(scope, index, workflow, request)
+        return Parent(attempt.run_id, attempt.task_run_id, index, key)
     sdk = _sdk.adapter_if_used()
-    found = sdk and sdk.current_task()
-    return Parent(*found) if found else None
+    if found := sdk and sdk.current_task():
+        run_id, task_run_id, index = found
+        return Parent(run_id, task_run_id, index, f"{index}-{hash_call(request)}")
+    return None
 
 
 def _current_watch() -> Watch:
     attempt = _current_attempt()
     return attempt.watch if attempt else lambda _, work: work
-
-
-def _child_key(parent: Parent, request: Request) -> str:
-    """Identifies a call that a task makes, so that another attempt of the task gets the same run.
-
-    By default, only the position of the call counts. Then an attempt could get the result of another key or argument.
-    The key must stay the same in all releases, because an attempt can be repeated after an upgrade.
-    """
-    if parent.is_hook:  # only some attempts run a hook, so its calls are always new
-        return str(uuid.uuid4())
-    return f"{parent.position or parent.child_index}-{hashlib.sha256(request.identity().encode()).hexdigest()[:32]}"
 
 
 class _Client:

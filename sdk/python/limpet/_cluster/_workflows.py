@@ -4,7 +4,7 @@ from typing import Any
 
 from limpet._declare import Class, Method
 from limpet._instances._leftovers import FREE_RETRIES
-from limpet._wire.link import Registration
+from limpet._wire.link import TIMER_ONLY, Registration
 from limpet._wire.messages import Message, message_type, rpc
 
 SHARED_SLOT_TYPE = "limpet.shared"
@@ -16,7 +16,7 @@ _FEATURES = {
     "stored": "limpet.Stored",
     "unrecorded": "record=False",
     "shared": "shared=True",
-    "timer_only": "timer_only=True",
+    "timer_only": TIMER_ONLY,
 }
 
 

@@ -13,7 +13,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from typing import Any, ParamSpec, TypeVar, TypeVarTuple, overload
 
 from limpet._base import _log
-from limpet._instances._steps import FROM_ANNOTATION, step
+from limpet._instances._step_api import FROM_ANNOTATION, step
+from limpet._instances._steps import outlived
 from limpet._task import Scope, StepScope, current_scope
 
 P = ParamSpec("P")
@@ -35,6 +36,7 @@ class CurrentCall:
     def __init__(self, scope: Scope) -> None:
         assert scope.task
         self._scope = scope
+        self._method = scope.method if isinstance(scope, StepScope) else scope
         self._id, self._user = scope.task.call_id, scope.task.user
         self._context = contextvars.copy_context()
         self._has_warned = False
@@ -92,7 +94,15 @@ class CurrentCall:
         returns: object = FROM_ANNOTATION,
     ) -> Any:
         """Like `limpet.step`, for this call."""
-        return await self.run(lambda: step(name, function, *arguments, at_most_once=at_most_once, returns=returns))
+        try:
+            return await self._run(lambda: step(name, function, *arguments, at_most_once=at_most_once, returns=returns))
+        except asyncio.CancelledError:
+            # A step raises this error when its attempt is over. It must not end a consumer task that other calls need.
+            task, owner = asyncio.current_task(), self._method.owner
+            awaits_cancellation = current_scope() is self._scope and owner and not owner.cancelling()
+            if not self._is_over() or awaits_cancellation or (task and task.cancelling()):
+                raise
+            raise outlived(name) from None
 
     @overload
     async def run(self, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
@@ -105,6 +115,9 @@ class CurrentCall:
 
         The function's calls of other keys, streamed text, log lines and use of the state belong to this call. It runs
         in the event loop, so pass blocking code as `call.run(limpet.to_thread, function)`.
+
+        After the attempt has failed or was cancelled, it raises `RuntimeError` in all tasks but the method's own. The
+        next attempt queues its jobs again, so a job that is left in a queue would repeat their calls.
         """
         if not callable(function):
             if asyncio.iscoroutine(function):
@@ -113,13 +126,26 @@ class CurrentCall:
                 f"run needs a function, but its first argument has the type {type(function).__name__}: "
                 "pass the function and its arguments without calling it, as in call.run(function, argument)"
             )
+        if self._is_over():
+            raise RuntimeError(
+                f"the job has outlived its attempt of the call {self._id}, which has failed or was cancelled"
+            )
+        return await self._run(lambda: function(*args, **kwargs))
+
+    def _is_over(self) -> bool:
+        """Reports whether the attempt has ended without a result, and the current task isn't the method's own."""
+        method = self._method
+        has_no_result = method.has_failed or bool(method.task and method.task.is_cancelled)
+        return has_no_result and not method.is_hook and asyncio.current_task() is not method.owner
+
+    async def _run(self, function: Callable[[], Any]) -> Any:
         scope, ambient = self._scope, current_scope()
 
         async def call() -> Any:
             if ambient is not scope and scope.is_open and scope.task:
                 scope.task.enter(scope)  # the program may have imported the SDK after it took the handle
                 self._warn_if_in_step(ambient)
-            result = function(*args, **kwargs)
+            result = function()
             return await result if inspect.isawaitable(result) else result
 
         # In its own call, the function also keeps the variables that were set after the handle was taken.

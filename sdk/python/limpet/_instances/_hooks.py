@@ -10,13 +10,14 @@ from typing import Any
 
 from limpet._base import _log
 from limpet._base._stack import stack_of
+from limpet._child_keys import index_calls
 from limpet._declare import Class, Method
 from limpet._errors import AppError, HookError, NonRetryableError
 from limpet._instances import _failure
 from limpet._instances._entries import Entry
 from limpet._instances._fences import Fences
 from limpet._instances._shared_calls import GRACE_SECONDS
-from limpet._instances._steps import Steps
+from limpet._instances._steps import Steps, steps_of
 from limpet._state._key_state import KeyState
 from limpet._stateful import Stateful
 from limpet._task import ScopeBlock, Task
@@ -24,6 +25,9 @@ from limpet._threads import finish
 
 # How long a load can go on after its call has ended, so that the next call finds the instance.
 _LATE_LOAD_SECONDS = 10 * 60
+
+# The ends of a method after which its worker goes on. An awaited task can be cancelled without the attempt.
+_FAILURES = Exception, asyncio.CancelledError, SystemExit, BaseExceptionGroup
 
 # Calls a method of the given instance with the argument of the call.
 Invoke = Callable[[object], Awaitable[Any]]
@@ -108,33 +112,36 @@ class Hooks:
 
     async def run_method(self, entry: Entry, task: Task, method: Method, invoke: Invoke) -> dict[str, Any]:
         """Runs a method that isn't shared, and returns the envelope of its result."""
-        steps = None
+        if task.has_children:
+            await load_earlier_calls(task)
+        steps: Steps | None = None
         entry.has_changes, entry.needs_rescue, entry.latest_call = True, False, None
         try:
             with task.times.method, UserCode(self._class, task.key, task, is_hook=False, state=entry.state) as scope:
                 try:
-                    result = await invoke(entry.instance)
-                except (Exception, asyncio.CancelledError):  # an awaited task can be cancelled without the attempt
-                    if isinstance(scope.steps, Steps):
-                        await scope.steps.wait_after_error()
+                    output = method.encode_result(await invoke(entry.instance))
+                    if scope.steps and task.is_cancelled:  # the method has swallowed the cancellation
+                        await steps_of(scope).wait_for_running(self.is_stopping)
+                except _FAILURES:
+                    if scope.steps:
+                        await steps_of(scope).wait_for_running(self.is_stopping)
                     raise
                 finally:
-                    steps = scope.steps
-                if isinstance(steps, Steps):
+                    steps = steps_of(scope) if scope.steps or task.has_steps else None
+                if steps:
                     steps.warn_if_running()
-                output = method.encode_result(result)
-        except (Exception, asyncio.CancelledError):
-            if isinstance(steps, Steps):
-                await steps.wait_for_writes()
+        except _FAILURES:
+            if steps:
+                await steps.wait_for_writes(self.is_stopping)
             raise
         else:
-            if isinstance(steps, Steps):
-                await steps.wait_for_writes()
+            if steps:
+                await steps.wait_for_writes(self.is_stopping)
+                if task.has_steps:
+                    await steps.report_unused()
                 raise_if_cancelled(task)  # the method may have swallowed the cancellation of a step
             return output
         finally:
-            if isinstance(steps, Steps):
-                steps.cancel_writes()
             # A method that the stop has interrupted has done half of its work, and starts again on another worker.
             was_interrupted = self.is_stopping and task.is_cancelled
             entry.needs_rescue = entry.instance is not None and not was_interrupted
@@ -208,6 +215,12 @@ class Hooks:
         """Counts `save` or `close` in the times of a task, if the class defines this hook."""
         is_defined = getattr(self._class.type, name) is not getattr(Stateful, name)
         return task.times.save if task and is_defined else contextlib.nullcontext()
+
+
+async def load_earlier_calls(task: Task) -> None:
+    """Runs before the method, so that its calls needn't wait for the keys, and keep their order."""
+    task.earlier_calls = index_calls(await task.load_child_keys())
+    raise_if_cancelled(task)
 
 
 def raise_if_cancelled(task: Task) -> None:

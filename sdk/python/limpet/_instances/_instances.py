@@ -44,7 +44,7 @@ from limpet._errors import NonRetryableError
 from limpet._instances import _failure
 from limpet._instances._entries import Entries, Entry
 from limpet._instances._fences import Fences
-from limpet._instances._hooks import Hooks, Invoke, UserCode, raise_if_cancelled
+from limpet._instances._hooks import Hooks, Invoke, UserCode, load_earlier_calls, raise_if_cancelled
 from limpet._instances._leftovers import FindStale, Leftovers
 from limpet._instances._shared_calls import run_or_abandon
 from limpet._instances._stored_calls import IsReloadDue, StoredCalls, view_committed
@@ -209,6 +209,8 @@ class Instances:
 
     async def _call_shared(self, task: Task, method: Method, invoke: Invoke) -> dict[str, Any]:
         async def run(instance: Any, view: StateView | None) -> dict[str, Any]:
+            if task.has_children:
+                await load_earlier_calls(task)
             with UserCode(self._class, task.key, task, is_hook=False, is_shared=True, view=view):
                 return method.encode_result(await invoke(instance))
 
@@ -276,6 +278,8 @@ class Instances:
         instance = entry.instance
         if instance is not None and instance.fence <= fence and self._entries.get(task.key) is entry:
             del self._entries[task.key]
+            for attempt in entry.attempts:
+                attempt.is_abandoned = True
             entry.shared.interrupt(lambda _: True)
             reason = "its method doesn't return"
             await self._hooks.drop(entry, task, reason)

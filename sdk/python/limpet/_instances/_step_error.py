@@ -1,32 +1,55 @@
-"""Stores the error of a step with `at_most_once`, and rebuilds it in later attempts.
+"""Stores the error of a step, and rebuilds it in later attempts.
 
 All libraries store the members message, code, final and type. The member python adds the names of the class and its
-bases, and the arguments and public attributes that are plain JSON. Stored text never causes an import or a call of a
-class's constructor: the class must be in a loaded module, and its nearest built-in base creates the object.
+bases, and the arguments and public attributes that are plain JSON. Other attributes are never stored, because objects
+such as requests contain API keys. Stored text never causes an import or a call of a class's constructor: the class must
+be in a loaded module, and its nearest built-in base creates the object.
+
+The attempt that has the original rebuilds it once, and compares both. If the copy lacks something, the JSON lists it,
+and later attempts get an instance of a subclass, which explains each missing attribute.
 """
 
 import contextlib
 import json
 import sys
+import types
+from collections.abc import Callable
 from datetime import timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 from limpet._base._values import dump_compactly
 from limpet._errors import AppError, NonRetryableError, StateError
 from limpet._instances import _failure
 from limpet._state._step_type import step_type_of
 
+COPY_ADVICE = "catch the error inside the step's function, and return a value or raise an error with plain attributes"
+
 # With these limits, the JSON fits into a step even if each character of the message needs an escape.
 _MAX_MESSAGE_CHARACTERS = 100_000
 _MAX_DETAIL_CHARACTERS = 50_000
 _MAX_REASON_CHARACTERS = 4096
+_MAX_MISSING_CHARACTERS = 1000
+
+_ABSENT = object()
 
 
-def encode_error(error: Exception) -> tuple[str, str]:
-    """Returns the JSON of an error, and its text for people."""
+class Children(NamedTuple):
+    """The calls that the executions of a step have made so far. Its next execution continues after them."""
+
+    calls: int
+    used_positions: dict[str, int]
+
+
+class EncodedError(NamedTuple):
+    json: str
+    reason: str  # the text for people
+    missing: str  # names the parts that a copy lacks; empty if the copy is exact
+
+
+def encode_error(error: Exception, children: Children | None = None) -> EncodedError:
     failure = _failure.describe(error)
     classes = [[cls.__module__, cls.__qualname__] for cls in type(error).__mro__ if issubclass(cls, Exception)]
-    details: dict[str, Any] = {"classes": classes}
+    details: dict[str, Any] = {"classes": classes, "missing": ""}
     if failure.retry_after is not None:
         details["after"] = failure.retry_after.total_seconds()
     # Unlike `args`, the arguments for a copy include the file name of an OSError.
@@ -37,12 +60,29 @@ def encode_error(error: Exception) -> tuple[str, str]:
             details[name] = value
     stored = {
         "message": _clean(_message_of(error) or "", _MAX_MESSAGE_CHARACTERS),
-        **({"code": error.code} if isinstance(error, AppError) else {}),
+        **({"code": error.code} if isinstance(error, AppError | StateError) else {}),
         "final": failure.is_final,
         "type": type(error).__name__,
         "python": details,
     }
-    return dump_compactly(stored), _clean(failure.reason, _MAX_REASON_CHARACTERS).replace("\0", "\\0")
+    reason = _clean(failure.reason, _MAX_REASON_CHARACTERS).replace("\0", "\\0")
+    missing = _find_missing(error, rebuild_error(dump_compactly(stored), reason))
+    details["missing"] = _clean(", ".join(missing), _MAX_MISSING_CHARACTERS)
+    if children:
+        details["children"] = list(children)
+    return EncodedError(dump_compactly(stored), reason, details["missing"])
+
+
+def read_children(text: str) -> Children | None:
+    with contextlib.suppress(LookupError, TypeError, ValueError):  # the JSON can come from another library
+        return Children(*json.loads(text)["python"]["children"])
+    return None
+
+
+def read_code(text: str) -> str | None:
+    with contextlib.suppress(LookupError, TypeError, ValueError):
+        return str(json.loads(text)["code"])
+    return None
 
 
 def rebuild_error(text: str, reason: str) -> Exception:
@@ -63,7 +103,7 @@ def rebuild_error(text: str, reason: str) -> Exception:
 
 
 def _rebuild_as(cls: type[Exception], name: str, message: str, is_final: bool, stored: dict[str, Any]) -> Exception:
-    """Uses a subclass of `cls` if an instance of the class itself would have another name, message or finality."""
+    """Uses a subclass of `cls` if the copy lacks something, or would have another name, message or finality."""
     details = stored["python"]
 
     def create(kind: type[Exception]) -> Exception:
@@ -79,10 +119,69 @@ def _rebuild_as(cls: type[Exception], name: str, message: str, is_final: bool, s
 
     error = create(cls)
     lacks_finality = is_final and not _failure.describe(error).is_final
-    if cls.__name__ == name and _message_of(error) == message and not lacks_finality:
+    is_alike = cls.__name__ == name and _message_of(error) == message and not lacks_finality
+    # Release 0.3.0 didn't list the missing parts. A class's own __getattr__ can raise any error without them.
+    missing = details.get("missing", "some attributes" if hasattr(cls, "__getattr__") else "")
+    if is_alike and not missing:
         return error
+    members: dict[str, Any] = {"__str__": lambda _: message, "__module__": cls.__module__}
+    if missing:
+        members["__getattr__"] = _explain_missing(cls, missing)
     bases = (NonRetryableError,) if cls is Exception else (cls, NonRetryableError)
-    return create(type(name, bases if lacks_finality else (cls,), {"__str__": lambda _: message}))
+    try:
+        return create(type(name, bases if lacks_finality else (cls,), members))
+    except Exception:  # the class refuses subclasses
+        if is_alike:
+            return error
+        raise
+
+
+def _explain_missing(cls: type[Exception], missing: str) -> Callable[[Exception, str], Any]:
+    """Returns a __getattr__. Python also calls it after a property has raised an AttributeError."""
+    inherited = getattr(cls, "__getattr__", None)
+
+    def get_attribute(copy: Exception, name: str) -> Any:
+        if inherited and not name.startswith("_"):
+            with contextlib.suppress(Exception):
+                return inherited(copy, name)
+        raise AttributeError(
+            f"this {type(copy).__name__} has no attribute {name!r}, because it is the copy of a step's stored error, "
+            f"and lacks {missing}: {COPY_ADVICE}"
+        )
+
+    return get_attribute
+
+
+def _find_missing(error: Exception, copy: Exception) -> list[str]:
+    """Compares the class, the message and the members. The traceback, the cause and the notes don't count."""
+    original, copied = _members_of(error), _members_of(copy)
+    missing = [name for name, value in original.items() if not _is_same(value, copied.get(name, _ABSENT))]
+    if _message_of(copy) != _message_of(error):
+        missing.append("its exact message")
+    if type(copy) is not type(error) and not missing:
+        missing.append("its exact class")
+    elif not isinstance(copy, type(error)):
+        missing.insert(0, "its class")
+    return missing
+
+
+def _members_of(error: Exception) -> dict[str, Any]:
+    """Returns the attributes, the slots and the fields of built-in classes. It calls no properties."""
+    members = dict(vars(error))
+    for cls in type(error).__mro__:
+        for name, field in vars(cls).items():
+            if isinstance(field, types.MemberDescriptorType | types.GetSetDescriptorType):
+                with contextlib.suppress(Exception):  # the slot is empty
+                    members[name] = field.__get__(error)
+    return {name: value for name, value in members.items() if not (name.startswith("__") and name.endswith("__"))}
+
+
+def _is_same(value: Any, copy: Any) -> bool:
+    if type(value) is not type(copy):
+        return False
+    if type(value) is tuple:
+        return len(value) == len(copy) and all(map(_is_same, value, copy))
+    return value is copy or ((type(value) is timedelta or _is_plain(value)) and bool(value == copy))
 
 
 def _find_class(module: str, qualified_name: str) -> type[Exception] | None:

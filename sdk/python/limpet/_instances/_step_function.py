@@ -1,5 +1,6 @@
 """Finds the type that the function of a step returns, and calls the function."""
 
+import asyncio
 import functools
 import inspect
 import types
@@ -11,9 +12,17 @@ from typing import Any
 from limpet._call import RemoteMethod
 from limpet._declare import signature_of
 from limpet._state._step_type import StepType, step_type_of
-from limpet._threads import to_thread
+from limpet._threads import finish, start_thread
 
 _types: weakref.WeakKeyDictionary[Callable[..., Any], StepType] = weakref.WeakKeyDictionary()
+
+
+class ReturnedAfterCancel(BaseException):
+    """The step was cancelled, but Python can't stop a thread, and the function has returned a value."""
+
+    def __init__(self, value: Any, cancellation: asyncio.CancelledError) -> None:
+        self.value = value
+        self.cancellation = cancellation
 
 
 def find_result_type(function: Callable[..., Any]) -> StepType:
@@ -37,7 +46,17 @@ async def call_function(function: Callable[..., Any], arguments: tuple[Any, ...]
     target = _find_target(function)
     if isinstance(target, RemoteMethod) or inspect.iscoroutinefunction(target) or inspect.iscoroutinefunction(function):
         return await function(*arguments)
-    result = await to_thread(function, *arguments)
+    thread = start_thread(functools.partial(function, *arguments))
+    try:
+        result = await finish(thread)
+    except asyncio.CancelledError as cancellation:
+        if thread.cancelled() or thread.exception():
+            raise
+        if not inspect.isawaitable(result := thread.result()):
+            raise ReturnedAfterCancel(result, cancellation) from None
+        if inspect.iscoroutine(result):
+            result.close()  # otherwise, Python warns that it was never awaited
+        raise
     return await result if inspect.isawaitable(result) else result
 
 

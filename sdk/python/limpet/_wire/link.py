@@ -64,6 +64,9 @@ class Offer:
     classes: bytes
 
 
+TIMER_ONLY = "timer_only=True"
+
+
 class Registration(NamedTuple):
     """The gRPC method and the encoded request that register a workflow, and its features that old nodes lack."""
 
@@ -101,11 +104,17 @@ class Link:
         self._definitions = definitions
 
         async def put(definition: Registration) -> None:
-            await self.nodes.retry(
-                lambda connection: self.nodes.call_separately(connection, definition.method, definition.request),
-                patience=math.inf,
-                try_seconds=_REGISTER_SECONDS,
-            )
+            try:
+                await self.nodes.retry(
+                    lambda connection: self.nodes.call_separately(connection, definition.method, definition.request),
+                    patience=math.inf,
+                    try_seconds=_REGISTER_SECONDS,
+                )
+            except RpcError as error:
+                # Nodes of release 0.3.0 refuse an unknown option with this code, and can't name the option.
+                if error.code != Code.INVALID_ARGUMENT or TIMER_ONLY not in definition.features:
+                    raise
+                raise RpcError(error.code, f"a method with {TIMER_ONLY} was refused: {error.detail}") from None
 
         try:
             await asyncio.gather(*map(put, definitions))

@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 from limpet._errors import STATE_LIMIT, ClusterError, NonRetryableError, StateError
 from limpet._task import StepRecord, StepStatus
@@ -12,12 +12,13 @@ from limpet._wire.messages import Message, rpc
 from limpet._wire.nodes import Nodes
 
 _FIRST_PAUSE_SECONDS, _MAX_PAUSE_SECONDS = 0.1, 2
+_REPORT_SECONDS = 2  # the completion of a call waits for the report of its unused steps
 
 
-async def load_steps(nodes: Nodes, action: Message, *, only_check: bool) -> list[StepRecord] | None:
-    """Returns the steps of all pages, or None if the attempt is over."""
+async def load_steps(nodes: Nodes, action: Message, *, only_check: bool) -> tuple[list[StepRecord], bool] | None:
+    """Returns the steps of all pages and whether the nodes store errors, or None if the attempt is over."""
     records: list[StepRecord] = []
-    fields = {**attempt_of(action), "only_check": only_check, "after": 0}
+    fields = {**attempt_of(action), "only_check": only_check, "with_errors": True, "after": 0}
     while True:
         try:
             page = await repeat_while_full(lambda: nodes.call("LoadSteps", patience=math.inf, **fields))
@@ -29,15 +30,39 @@ async def load_steps(nodes: Nodes, action: Message, *, only_check: bool) -> list
             return None
         records += map(read_step, page.steps)
         if not page.next:
-            return records
+            return records, page.stores_errors
         fields["after"] = page.next
 
 
-def encode_put(nodes: Nodes, action: Message, record: StepRecord) -> bytes:
+async def load_child_keys(nodes: Nodes, action: Message) -> list[tuple[str, str]] | None:
+    """Returns the workflows and keys of all pages, or None if the attempt is over. Older nodes return no keys."""
+    children: list[tuple[str, str]] = []
+    fields = {**attempt_of(action), "after": ""}
+    while True:
+        try:
+            page = await repeat_while_full(lambda: nodes.call("LoadChildKeys", patience=math.inf, **fields))
+        except RpcError as error:
+            if error.code in (Code.UNIMPLEMENTED, Code.FAILED_PRECONDITION):
+                return []
+            raise ClusterError(f"can't load the calls of earlier attempts: {error}") from None
+        if page.is_stale:
+            return None
+        children += ((child.workflow, child.key) for child in page.children)
+        if not page.next:
+            return children
+        fields["after"] = page.next
+
+
+async def report_unused(nodes: Nodes, action: Message, steps: Sequence[tuple[str, int]]) -> None:
+    fields = {**attempt_of(action), "steps": [{"name": name, "count": count} for name, count in steps]}
+    await nodes.call("ReportUnusedSteps", patience=_REPORT_SECONDS, try_seconds=_REPORT_SECONDS, **fields)
+
+
+def encode_put(nodes: Nodes, action: Message, record: StepRecord, late: dict[str, str] | None = None) -> bytes:
     """Returns a PutStepRequest. Any thread can call it."""
     step = record._asdict()
     step["count"] = step.pop("number")
-    request: bytes = rpc("PutStep").request(step=step, **attempt_of(action)).SerializeToString()
+    request: bytes = rpc("PutStep").request(step=step, late=late, **attempt_of(action)).SerializeToString()
     if len(request) > nodes.max_message:  # a node would refuse it with the same code as for a lack of memory
         problem = f"the step {record.name!r} has {len(request)} bytes, but max-message is {nodes.max_message}"
         raise StateError(f"{problem}: store large data elsewhere, and return a reference", STATE_LIMIT)
@@ -59,7 +84,9 @@ async def put_step(nodes: Nodes, name: str, request: bytes) -> Message:
 
 
 def read_step(step: Message) -> StepRecord:
-    return StepRecord(step.name, step.count, StepStatus(step.status), step.value, step.error, step.streamed)
+    return StepRecord(
+        step.name, step.count, StepStatus(step.status), step.value, step.error, step.streamed, order=step.order
+    )
 
 
 def attempt_of(action: Message) -> dict[str, Message]:

@@ -8,7 +8,7 @@ import json
 import time
 import uuid
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -16,22 +16,33 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast
 
 from limpet._app import App
-from limpet._base import _options
+from limpet._base import _log, _options
 from limpet._base._times import CallTimes
-from limpet._base._values import decode_streamed
+from limpet._base._values import decode_streamed, dump_compactly
 from limpet._call import Call, Feed, Request, TicketRequest, declaration_of
+from limpet._child_keys import claim_key, is_key_of_step
 from limpet._declare import Class, Method, MethodOptions
-from limpet._errors import CRASH, TIMEOUT, WORKER_LOST, CallError, ClusterError, StateError
+from limpet._errors import (
+    CRASH,
+    TIMEOUT,
+    WORKER_LOST,
+    CallError,
+    ClusterError,
+    NonRetryableError,
+    StateError,
+    describe_too_large,
+)
 from limpet._instances import _failure, _shared_calls
 from limpet._instances._instances import Instances
 from limpet._instances._leftovers import FREE_RETRIES
-from limpet._instances._steps import MAX_STEPS
+from limpet._instances._steps import MAX_STEPS, store_errors_before_call
 from limpet._state._key_state import Commit
 from limpet._state._lists import Lists, ListVersion
 from limpet._state._state_type import Fields
 from limpet._stored import Done
-from limpet._task import Chunk, InstanceInfo, Scope, StepRecord, Update, current_scope
+from limpet._task import Chunk, EarlierCalls, InstanceInfo, Scope, StepRecord, Update, current_scope
 from limpet.testing._fake_events import FakeEvents, FakeFeed
+from limpet.testing._fake_pauses import FakePauses
 from limpet.testing._fake_steps import FakeSteps, PlannedKill
 from limpet.testing._fake_store import FakeStore, FakeTimer, Key, Row
 from limpet.testing._reloads import is_reload_due
@@ -43,6 +54,8 @@ T = TypeVar("T")
 
 # `advance` gives up after this many rounds of timers at one moment.
 _MAX_ROUNDS = 10_000
+_MAX_MESSAGE_BYTES = 4 << 20  # the default of a node's max-message
+_MAX_RETRY_PAUSE = timedelta(days=1)
 _FREE_RUN = MethodOptions(retries=FREE_RETRIES, timeout=timedelta(days=365))
 
 
@@ -69,7 +82,8 @@ class _Run:
     method: str = ""  # in lower case; empty for a free run
     shown: list[Update] = field(default_factory=list)  # the updates of the latest attempt, while the call runs
     timer_call_id: str = ""
-    children: dict[tuple[str, str, str], str] = field(default_factory=dict)  # run IDs by position, method and input
+    moves_clock: bool = True  # in its pauses; see `_fake_pauses`
+    children: dict[tuple[str, str], str] = field(default_factory=dict)  # run IDs by workflow and child key
     steps: FakeSteps = field(default_factory=FakeSteps)
 
     def add(self, chunk: Chunk) -> None:
@@ -115,11 +129,17 @@ class _Attempt:
     has_ended: bool = False
     is_cancelled: bool = False
     is_taken_back: bool = False  # true if the call starts again without using a retry, although its worker lives
+    is_abandoned: bool = False
+    stores_errors: bool = True
+    earlier_calls: EarlierCalls = field(default_factory=dict)
+    has_steps: bool = field(init=False)
+    has_children: bool = field(init=False)
     future: asyncio.Future[Any] = field(init=False)
 
     def __post_init__(self) -> None:
         self.user = self.run.user
         self.call_id = self.run.timer_call_id or self.run_id
+        self.has_steps, self.has_children = bool(self.run.steps.load()), bool(self.run.children)
 
     def cancel(self, reason: str) -> None:
         pass  # the fake cancels each attempt when it takes the attempt back
@@ -136,7 +156,8 @@ class _Attempt:
             self.run.show(self.events, "chunk", text=chunk.text, value=chunk.value)
 
     async def check_completion(self, output: dict[str, Any]) -> None:
-        pass
+        if (size := len(dump_compactly(output).encode())) > _MAX_MESSAGE_BYTES:
+            raise NonRetryableError(describe_too_large(size, f"max-message is {_MAX_MESSAGE_BYTES}"))
 
     async def renew_fence(self, fence: int) -> int:
         if self.bound[self.key] == fence:
@@ -170,11 +191,25 @@ class _Attempt:
 
     async def load_steps(self, *, only_check: bool) -> list[StepRecord]:
         await asyncio.sleep(0)  # as with a real cluster, other tasks run meanwhile
-        return [] if only_check else list(self.run.steps.records.values())
+        return [] if only_check else self.run.steps.load()
 
     async def put_step(self, record: StepRecord) -> StepRecord | None:
         await asyncio.sleep(0)
         return None if self.is_cancelled or self.has_ended else self.store_step(record)
+
+    async def put_late_step(self, record: StepRecord) -> None:
+        await asyncio.sleep(0)
+        if not self.is_abandoned:  # otherwise, the next attempt can have begun; until then, it waits for the key
+            self.store_step(record)
+
+    async def report_unused_steps(self, unused: Sequence[tuple[str, int]], /) -> None:
+        pass
+
+    async def load_child_keys(self) -> list[tuple[str, str]]:
+        return list(self.run.children)
+
+    def warn(self, message: str, *, is_for_call: bool = True) -> None:
+        _log.warning(message)
 
     def enter(self, scope: Scope) -> None:
         pass
@@ -189,8 +224,9 @@ class FakeCluster:
     block, unfinished calls are cancelled, and all keys are saved.
 
     Stored classes have their state, lists, timers, events and `keep`, and `limpet.read_state`, `limpet.read_list` and
-    `limpet.watch` work. Their clock stands still until `advance` moves it. `limpet.create_ticket` returns a ticket that
-    no node accepts; call methods with `as_user` instead.
+    `limpet.watch` work. Their clock stands still until `advance` moves it, or until a call pauses between two attempts:
+    such a pause takes no real time. `limpet.create_ticket` returns a ticket that no node accepts; call methods with
+    `as_user` instead.
     """
 
     def __init__(self, app: App, *, context: "Context | None" = None) -> None:
@@ -208,6 +244,7 @@ class FakeCluster:
         self._runs: dict[str, tuple[Request, _Run, asyncio.Task[Any]]] = {}
         self._attempts: dict[asyncio.Future[Any], _Attempt] = {}
         self._store = FakeStore()
+        self._pauses = FakePauses(self._store, self._start_work_of_pause)
         self._timer_calls: dict[asyncio.Task[Any], Key] = {}
         self._planned_kill: PlannedKill | None = None
         self._is_closing = False
@@ -220,6 +257,10 @@ class FakeCluster:
     async def __aexit__(self, error_type: object, error: BaseException | None, traceback: object) -> None:
         self._is_closing = True
         try:
+            for future, attempt in self._attempts.items():
+                attempt.is_abandoned = True
+                if attempt.has_ended:  # it may be waiting for its steps
+                    future.cancel()
             tasks = [task for _, _, task in self._runs.values()]
             for task in tasks:
                 task.cancel()
@@ -257,7 +298,8 @@ class FakeCluster:
     async def advance(self, duration: _options.Duration) -> None:
         """Moves the clock. At each time at which timers are due, it waits until their calls have ended.
 
-        A timer whose call fails is tried again after a pause, as in a real cluster. `timers` shows its error.
+        A timer whose call fails is tried again after a pause, as in a real cluster. `timers` shows its error. The
+        pauses between the attempts of one such call can move the clock beyond `duration`.
         """
         store = self._store
         end, rounds = store.now + _options.delay("duration", duration), 0
@@ -267,15 +309,15 @@ class FakeCluster:
                 if (rounds := rounds + 1) > _MAX_ROUNDS:
                     raise RuntimeError("timers that are due at once set each other without end; compare at= with now")
                 while started := started & self._ending_timer_calls():
-                    await asyncio.wait(started, return_when=asyncio.FIRST_COMPLETED)
+                    await self._pauses.wait_for_change(started)
                 continue
-            expiries = {key: at for key, at in store.expiries().items() if self._is_idle(key)}
+            expiries = self._find_expiries()
             if expired := next((key for key, at in expiries.items() if at <= store.now), None):
                 await self.delete(expired[0].type, expired[1])
-            elif store.now == end:
+            elif store.now >= end:
                 return
             else:
-                store.move_clock(min([end, *expiries.values(), *(t.due for _, t in store.waiting_timers())]))
+                self._pauses.move_clock([end, *expiries.values()])
                 rounds = 0
 
     def timers(self, cls: type[Any], key: str | int) -> dict[str, FakeTimer]:
@@ -347,7 +389,7 @@ class FakeCluster:
         self._fences.clear()
         self._keys_changed.set()
         for task, attempt in self._attempts.items():
-            attempt.is_cancelled = task.cancel()
+            attempt.is_cancelled, attempt.is_abandoned = task.cancel(), True
         return list(self._attempts)
 
     def _store_step(self, run: _Run, record: StepRecord) -> StepRecord | None:
@@ -366,25 +408,71 @@ class FakeCluster:
         self._runs[run.id] = request, run, task
         return task
 
-    def _start_due_timers(self) -> None:
+    def _find_expiries(self) -> dict[Key, datetime]:
+        return {key: at for key, at in self._store.expiries().items() if self._is_idle(key)}
+
+    async def _start_work_of_pause(self) -> None:
+        self._start_due_timers(moves_clock=False)
+        for key, at in self._find_expiries().items():
+            if at <= self._store.now and self._is_idle(key):
+                self._store.replace(key, Row())
+                await self._release_soon(*key)
+
+    def _start_due_timers(self, *, moves_clock: bool = True) -> None:
         for (cls, key), timer in self._store.waiting_timers():
             if timer.due > self._store.now or self._is_closing:
                 return
             method = next(one for one in cls.methods.values() if one.name.lower() == timer.method)
-            request, run = Request(cls, method, {"key": key, **timer._envelope}, {}), _Run(steps=timer._steps)
+            request = Request(cls, method, {"key": key, **timer._envelope}, {})
+            run = _Run(steps=timer._steps, children=timer._children, moves_clock=moves_clock)
             timer._run_id, run.timer_call_id = run.id, timer._call_id
             task = self._start(request, run)
             self._timer_calls[task] = cls, key
             task.add_done_callback(partial(self._end_timer_call, timer))
 
     def _ending_timer_calls(self) -> set[asyncio.Task[Any]]:
-        """Returns the unfinished calls of timers, except those that wait until the test releases another key."""
-        return {task for task, (cls, key) in self._timer_calls.items() if cls.evicts or not self._needs_room(cls, key)}
+        """Returns the unfinished calls of timers, except those that wait for the clock, or for the release of a key."""
+        calls = {task for task, (cls, key) in self._timer_calls.items() if cls.evicts or not self._needs_room(cls, key)}
+        return {task for task in calls if not self._pauses.needs_advance(task)}
 
     def _end_timer_call(self, timer: FakeTimer, task: asyncio.Task[Any]) -> None:
         del self._timer_calls[task]
         if task.cancelled() or task.exception():
             self._store.pause(timer, None if task.cancelled() else task.exception())
+            timer._children = {
+                child: run_id for child, run_id in timer._children.items() if self._is_kept_for_timer(child[1], run_id)
+            }
+
+    def _is_kept_for_timer(self, child_key: str, run_id: str) -> bool:
+        """Reports whether the next try of a timer finds a call again. Only calls inside steps can be found."""
+        request, _, task = self._runs[run_id]
+        if not is_key_of_step(child_key):
+            return False
+        if task.done() and (task.cancelled() or task.exception()):
+            return self._is_spent(run_id)
+        return not (task.done() and request.method.options.shared)
+
+    def _forget_failures(self, run: _Run) -> None:
+        """Lets the attempt after a failed one try again. After a lost worker, it must take the same path instead."""
+        run.steps.forget_raised()
+        for child, run_id in list(run.children.items()):
+            task = self._runs[run_id][2]
+            if task.done() and not task.cancelled() and task.exception() and not self._is_spent(run_id):
+                del run.children[child]
+
+    def _is_spent(self, run_id: str) -> bool:
+        """Reports whether a new run in the place of a call could repeat work that runs at most once."""
+        request, run, task = self._runs[run_id]
+        if run.steps.has_at_most_once or any(map(self._is_spent, run.children.values())):
+            return True
+        error = task.exception() if task.done() and not task.cancelled() else None
+        is_ordinary = (
+            isinstance(error, CallError)
+            and error.code == CRASH
+            and not _failure.describe(error.__cause__ or error).is_final
+        )
+        has_begun = run.instance is not None or not task.done()
+        return bool(request.method.options.at_most_once) and has_begun and not is_ordinary
 
     async def _leave_replaced(self, cls: type[Any], key: str | int, timer_runs: list[str]) -> None:
         for run_id in timer_runs:
@@ -410,13 +498,24 @@ class FakeCluster:
         cls, method, key = request.cls, request.method, request.input["key"]
         releases = request.metadata.get("limpet.release") == "true"
 
-        def call(instances: Instances, attempt: _Attempt) -> Awaitable[Any]:
-            return instances.call(method, request.input, attempt)
+        turn = contextlib.AsyncExitStack()
+
+        async def call(instances: Instances, attempt: _Attempt) -> Any:
+            output = await instances.call(method, request.input, attempt)
+            await attempt.check_completion(output)
+            return output
+
+        async def pause(duration: timedelta) -> None:
+            if run.timer_call_id:  # the key's waiting calls run meanwhile
+                await turn.aclose()
+            await self._pauses.pause(duration, moves_clock=run.moves_clock)
+            if run.timer_call_id:
+                await turn.enter_async_context(self._turn(cls, key))
 
         async def run_attempts() -> Any:
             run.method, status = method.name.lower(), "CANCELLED"
             try:
-                output = await self._retry(run, cls, key, call, method)
+                output = await self._retry(run, cls, key, call, method, pause)
                 status = "COMPLETED"
                 return output
             except CallError:
@@ -431,7 +530,8 @@ class FakeCluster:
             finally:
                 if releases:
                     await self._release_soon(cls, key)
-        async with self._turn(cls, key):
+        async with turn:
+            await turn.enter_async_context(self._turn(cls, key))
             try:
                 output = await run_attempts()
                 assert run.instance
@@ -475,6 +575,7 @@ class FakeCluster:
         key: str,
         function: Callable[[Instances, _Attempt], Awaitable[Any]],
         method: Method | None,
+        pause: Callable[[timedelta], Awaitable[None]] | None = None,
     ) -> Any:
         options = method.options if method else _FREE_RUN
         retries = options.retries
@@ -514,18 +615,23 @@ class FakeCluster:
                 attempt.is_cancelled, attempt.has_ended = task.cancel(), True
                 if self._shared[cls, key].pop(task, None):
                     self._keys_changed.set()
+            delay = timedelta()
             if instances is self._instances.get(cls) and not attempt.is_taken_back:
                 error = TimeoutError("timed out") if attempt.is_cancelled or task.cancelled() else task.exception()
                 if error is None and (attempt.commit is None or self._commit(cls, key, run, attempt.commit)):
                     return task.result()
                 if error is not None:
                     failure = _failure.describe(error)
+                    self._forget_failures(run)
                     if retries == 0 or failure.is_final:
                         code = TIMEOUT if attempt.is_cancelled else failure.code
                         raise CallError(run.id, "FAILED", failure.reason, code) from error
                     retries -= 1  # only the method's own failures use retries
+                    delay = _choose_pause(options, options.retries - retries, failure.retry_after)
             if options.at_most_once:
                 raise _worker_lost(run)
+            if pause and delay > timedelta():
+                await pause(delay)
             run.restart()
 
     async def _bind(self, cls: Class, key: str, *, is_shared: bool) -> int:
@@ -573,6 +679,12 @@ class FakeCluster:
         return [key for key, fence in fences.items() if self._fences[cls].get(key) != fence]
 
 
+def _choose_pause(options: MethodOptions, failures: int, retry_after: timedelta | None) -> timedelta:
+    if retry_after is not None:
+        return min(retry_after, _MAX_RETRY_PAUSE)
+    return timedelta(seconds=min(2**failures, options.backoff.total_seconds() if options.backoff else 0))
+
+
 def _worker_lost(run: _Run) -> CallError:
     return CallError(run.id, "FAILED", "the call has lost its worker, and must not run again", WORKER_LOST)
 
@@ -600,41 +712,16 @@ class _Transport:
     async def start(self, request: Request) -> str:
         if request.method.options.timer_only:
             raise ClusterError(f"INVALID_ARGUMENT: {request.method.describe_timer_only()}")
-        run_id = self._find_or_start(request)
+        children: dict[tuple[str, str], str] = {}  # the runs of earlier attempts count only for a running method
+        workflow, child_key = request.cls.workflow_name(request.method), ""
+        scope = current_scope()
+        if scope and isinstance(scope.task, _Attempt) and scope.is_open and not scope.is_hook:
+            children, child_key = scope.task.run.children, claim_key(scope, scope.next_child_index(), workflow, request)
+        if storing := store_errors_before_call():
+            await storing
+        run_id = children[workflow, child_key] = children.get((workflow, child_key)) or self._start(request)
         await asyncio.sleep(0)  # lets the run take its place in the queue of its key
         return run_id
-
-    def _find_or_start(self, request: Request) -> str:
-        """Returns the run that an earlier attempt of the calling method has started, if it still counts."""
-        scope = current_scope()
-        if scope is None or not isinstance(scope.task, _Attempt):
-            return self._start(request)
-        if scope.is_hook or not scope.is_open:
-            return self._start(request)
-        children = scope.task.run.children
-        position = scope.name_position(scope.next_child_index())
-        child = position, request.cls.workflow_name(request.method), request.identity()
-        if child not in children or self._may_start_anew(children[child]):
-            children[child] = self._start(request)
-        return children[child]
-
-    def _may_start_anew(self, run_id: str) -> bool:
-        return self._find_failure(run_id) is not None and not self._is_spent(run_id)
-
-    def _find_failure(self, run_id: str) -> CallError | None:
-        task = self._cluster._runs[run_id][2]
-        error = task.exception() if task.done() and not task.cancelled() else None
-        return error if isinstance(error, CallError) else None
-
-    def _is_spent(self, run_id: str) -> bool:
-        """Reports whether a call has failed, and a new run in its place could repeat work that runs at most once."""
-        request, run, _ = self._cluster._runs[run_id]
-        if (error := self._find_failure(run_id)) is None:
-            return False
-        if run.steps.has_at_most_once or any(map(self._is_spent, run.children.values())):
-            return True
-        is_ordinary = error.code == CRASH and not _failure.describe(error.__cause__ or error).is_final
-        return bool(request.method.options.at_most_once) and not is_ordinary
 
     def _start(self, request: Request) -> str:
         run = _Run(user=None if current_scope() else _user.get())  # the calls of a method don't inherit its user

@@ -3,15 +3,18 @@
 from typing import NamedTuple
 
 from limpet._errors import STATE_LIMIT, StateError
+from limpet._instances._kept_errors import MAX_ERRORS
 from limpet._task import StepRecord, StepStatus
 
 _MAX_CALL_BYTES = 16 << 20
+_MAX_ERROR_BYTES = 1 << 20
 _OVERHEAD_BYTES = 200  # of each step
 
 
 class FakeSteps:
     def __init__(self) -> None:
         self.records: dict[tuple[str, int], StepRecord] = {}
+        self.errors: dict[tuple[str, int, int], StepRecord] = {}  # of ordinary steps, by name, count and order
         self.has_at_most_once = False  # true once such a step has begun
         self._bytes = 0
 
@@ -20,6 +23,13 @@ class FakeSteps:
         earlier = self.records.get((record.name, record.number))
         if earlier and earlier.status != StepStatus.STARTED:
             return earlier
+        if record.status in (StepStatus.RAISED, StepStatus.UNSTORABLE):
+            errors = self.errors | {(record.name, record.number, record.order): record}
+            if len(errors) > MAX_ERRORS or sum(map(_size_of, errors.values())) > _MAX_ERROR_BYTES:
+                problem = f"the steps of a call can have {MAX_ERRORS} errors with {_MAX_ERROR_BYTES} bytes together"
+                raise StateError(f"the cluster has refused the step {record.name!r}: {problem}", STATE_LIMIT)
+            self.errors = errors
+            return None
         size = self._bytes + _size_of(record) - (_size_of(earlier) if earlier else 0)
         if size > _MAX_CALL_BYTES:
             problem = f"the steps of the call would have {size} bytes, but the limit is {_MAX_CALL_BYTES}"
@@ -27,6 +37,13 @@ class FakeSteps:
         self.records[record.name, record.number], self._bytes = record, size
         self.has_at_most_once |= record.status == StepStatus.STARTED
         return None
+
+    def load(self) -> list[StepRecord]:
+        return [*self.records.values(), *self.errors.values()]
+
+    def forget_raised(self) -> None:
+        """Lets the functions that have raised an error run again after a failed attempt."""
+        self.errors = {key: record for key, record in self.errors.items() if record.status != StepStatus.RAISED}
 
 
 def _size_of(record: StepRecord) -> int:
@@ -44,7 +61,7 @@ class PlannedKill(NamedTuple):
 
     def matches(self, record: StepRecord) -> bool:
         is_chosen = self.name is None or (self.name, self.number) == (record.name, record.number)
-        return is_chosen and record.status != StepStatus.STARTED
+        return is_chosen and record.status in (StepStatus.DONE, StepStatus.FAILED)
 
     def describe_miss(self) -> str:
         step = "step" if self.name is None else f"step {self.name!r} with the count {self.number}"

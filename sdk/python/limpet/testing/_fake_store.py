@@ -39,6 +39,7 @@ class FakeTimer:
     _run_id: str | None = field(default=None, repr=False)  # set while its call is unfinished
     _call_id: str = field(default_factory=lambda: str(uuid.uuid4()), repr=False)
     _steps: FakeSteps = field(default_factory=FakeSteps, repr=False)
+    _children: dict[tuple[str, str], str] = field(default_factory=dict, repr=False)  # the calls inside its steps
 
     @property
     def argument(self) -> Any:

@@ -1,0 +1,56 @@
+"""The keys by which a later attempt finds the calls that an earlier attempt has made to other keys.
+
+A key is `POSITION-HASH` in a method, and `STEP_ID-POSITION-HASH` in a step. The hash covers the called key and the
+argument. This form must stay the same in all releases, because an attempt can be repeated after an upgrade.
+
+The position counts all calls of the method or step, so it changes if parallel branches make their calls in another
+order. So an attempt first loads the existing keys. Among equal calls, each call then takes the lowest existing position
+that this attempt hasn't used. If there is none, it takes a new position above them.
+"""
+
+import bisect
+import hashlib
+import re
+from collections import defaultdict
+from collections.abc import Iterable
+
+from limpet._call import Request
+from limpet._task import EarlierCalls, Scope, StepScope
+
+_KEY = re.compile(r"((?:[0-9a-f-]{36}-)?)(\d{1,18})-([0-9a-f]{32})")
+
+
+def hash_call(request: Request) -> str:
+    return hashlib.sha256(request.identity().encode()).hexdigest()[:32]
+
+
+def is_key_of_step(key: str) -> bool:
+    return bool((match := _KEY.fullmatch(key)) and match[1])
+
+
+def index_calls(children: Iterable[tuple[str, str]]) -> EarlierCalls:
+    """Accepts pairs of a workflow and a child key. It ignores the keys of hooks and of the published SDK."""
+    positions = defaultdict(list)
+    for workflow, key in children:
+        if match := _KEY.fullmatch(key):
+            positions[match[1], _name_call(workflow, match[3])].append(int(match[2]))
+    return {call: sorted(found) for call, found in positions.items()}
+
+
+def claim_key(scope: Scope, index: int, workflow: str, request: Request) -> str:
+    """Returns the key for a call of a method or step. `index` comes from the scope's `next_child_index`."""
+    assert scope.task
+    prefix, position = (
+        (f"{scope.step_id}-", index - scope.first_child_index) if isinstance(scope, StepScope) else ("", index)
+    )
+    call = _name_call(workflow, digest := hash_call(request))
+    earlier = scope.task.earlier_calls.get((prefix, call), ())
+    with scope.positions_lock:  # `limpet.blocking` makes its calls in another thread
+        used = scope.used_positions.get(call, -1)
+        unused = bisect.bisect_right(earlier, used)
+        position = scope.used_positions[call] = earlier[unused] if unused < len(earlier) else max(position, used + 1)
+    return f"{prefix}{position}-{digest}"
+
+
+def _name_call(workflow: str, digest: str) -> str:
+    return f"{workflow.lower()}/{digest}"

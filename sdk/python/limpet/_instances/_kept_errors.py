@@ -1,0 +1,85 @@
+"""Keeps the errors that ordinary steps have raised to their method, and stores them when the method goes on.
+
+A method that catches an error and then does something else has made a decision. A later attempt must get the error
+again: otherwise, the function could succeed this time, and both the step and its fallback would take effect. So the
+errors are stored before a step with another name begins, and before the method calls another key.
+
+A loop that only retries one step has made no such decision, so it stores nothing.
+"""
+
+import asyncio
+from collections import deque
+
+from limpet._errors import StateError
+from limpet._task import StepRecord, Task
+
+MAX_ERRORS = 1000  # the limit of a node for one call
+_MAX_WARNINGS = 100
+
+
+class KeptErrors:
+    def __init__(self, task: Task) -> None:
+        self._task = task
+        self._records: dict[str, deque[StepRecord]] = {}  # by the name of the step
+        self._problems: dict[str, str] = {}  # why an error of the step can't be stored
+        self._warned: set[str] = set()
+        self._storing = asyncio.Lock()
+        self._waiters = 0
+
+    def keep(self, record: StepRecord, problem: str) -> None:
+        """Adds an error. With a `problem`, the attempt warns about the error instead of storing it."""
+        records = self._records.setdefault(record.name, deque())
+        if not self._task.stores_errors:
+            problem = "the nodes are too old for that: upgrade them"
+        elif len(records) >= MAX_ERRORS:
+            problem = f"a call can have only {MAX_ERRORS} errors: retry inside the function"
+        if problem:
+            self._problems.setdefault(record.name, problem)
+        else:
+            records.append(record)
+
+    def drop(self, name: str) -> None:
+        """Forgets the errors of a step that has got its outcome."""
+        if name in self._records:
+            self._records.pop(name).clear()
+            self._problems.pop(name, None)
+
+    def must_wait(self, name: str | None) -> bool:
+        """Reports whether a step, or a call without a name, needs `store`. Calls must not overtake waiting calls."""
+        return bool(self._waiters) or len(self._records) > (name in self._records)
+
+    async def store(self, name: str | None) -> None:
+        """Stores the errors of all steps but the named one. Callers return in the order in which they have come."""
+        self._waiters += 1
+        try:
+            async with self._storing:
+                for other in [other for other in self._records if other != name]:
+                    await self._store_errors_of(other)
+        finally:
+            self._waiters -= 1
+
+    def warn(self, name: str, problem: str) -> None:
+        """Warns once for each step that its error isn't stored."""
+        if name not in self._warned and len(self._warned) < _MAX_WARNINGS:
+            self._warned.add(name)
+            self._task.warn(
+                f"the error of the step {name!r} isn't stored, in call {self._task.call_id}, so a later attempt runs "
+                f"its function again, and can take another path; {problem}"
+            )
+
+    async def _store_errors_of(self, name: str) -> None:
+        records = self._records.get(name, deque())
+        for _ in range(len(records)):  # a parallel branch can add errors without end, or drop them
+            if not records or self._task.is_cancelled:
+                return
+            try:
+                await self._task.put_step(records[0])
+            except StateError as refusal:
+                self.warn(name, str(refusal))
+                records.clear()
+            if records:
+                records.popleft()
+        if problem := self._problems.pop(name, ""):
+            self.warn(name, problem)
+        if not self._records.get(name):
+            self._records.pop(name, None)

@@ -1,0 +1,125 @@
+"""`limpet.step` and `limpet.step_id`: they check their arguments, and find their attempt. `_steps` does the work."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar, TypeVarTuple, overload
+
+from limpet._base import _options
+from limpet._instances._step_function import call_function, find_result_type
+from limpet._instances._steps import Steps, refuse_outlived, steps_of
+from limpet._state._step_type import step_type_of
+from limpet._task import StepScope, current_scope
+
+R = TypeVar("R")
+Arguments = TypeVarTuple("Arguments")
+
+
+class _FromAnnotation:
+    def __repr__(self) -> str:
+        return "<the function's annotation>"
+
+
+FROM_ANNOTATION = _FromAnnotation()
+
+
+@overload
+async def step(
+    name: str,
+    function: Callable[[*Arguments], object],
+    /,
+    *arguments: *Arguments,
+    at_most_once: bool = False,
+    returns: type[R],
+) -> R: ...
+
+
+@overload
+async def step(
+    name: str,
+    function: Callable[[*Arguments], Awaitable[R]],
+    /,
+    *arguments: *Arguments,
+    at_most_once: bool = False,
+    returns: object = ...,
+) -> R: ...
+
+
+@overload
+async def step(
+    name: str,
+    function: Callable[[*Arguments], R],
+    /,
+    *arguments: *Arguments,
+    at_most_once: bool = False,
+    returns: object = ...,
+) -> R: ...
+
+
+async def step(
+    name: str,
+    function: Callable[[*Arguments], Any],
+    /,
+    *arguments: *Arguments,
+    at_most_once: bool = False,
+    returns: object = FROM_ANNOTATION,
+) -> Any:
+    """Runs a function, stores its result with the call, and returns it: `await limpet.step("plan", ask_model, text)`.
+
+    Once `step` has returned, the function never runs again for this call, and later attempts get an equal value. Its
+    type comes from `returns` or the function's annotation. Without both, the value must be plain JSON. A function that
+    isn't async runs in a thread. It can read the state, stream and call other keys, but can't change its own key.
+
+    Steps are found by name, and a repeated name is counted. In a loop over different things, put their IDs into the
+    names. After an error, the step can run again. It also runs again if the worker dies before the result is stored;
+    pass `limpet.step_id()` to other services as an idempotency key. If the method catches the error and goes on to
+    another step or call, the attempt after a lost worker gets a copy of the error.
+
+    With `at_most_once`, the function never runs again: later attempts get its result, its error, or `StepInterrupted`.
+    If the method fails while steps run, the attempt waits up to 10 seconds for them. Behind a queue that several calls
+    share, use `limpet.current_call().step`.
+
+    A call can have 10,000 steps with 16 MiB together. A step can have a value of 1 MiB, and stream 2 MiB.
+    """
+    name = _options.text("the name of the step", name)
+    _options.boolean("at_most_once", at_most_once)
+    if not callable(function):
+        if asyncio.iscoroutine(function):
+            function.close()  # otherwise, Python also warns that it was never awaited
+        raise TypeError(
+            f"the step {name!r} needs a function, but its second argument has the type {type(function).__name__}: "
+            f"pass the function and its arguments without calling it, as in limpet.step({name!r}, function, argument)"
+        )
+    steps = _current_steps(name)
+    try:
+        result_type = find_result_type(function) if returns is FROM_ANNOTATION else step_type_of(returns)
+    except TypeError as error:
+        raise TypeError(f"the step {name!r} needs another type for its value: pass it as returns=; {error}") from None
+    return await steps.take(name, lambda: call_function(function, arguments), result_type, at_most_once)
+
+
+def step_id() -> str:
+    """Returns a UUID for the step whose function is running. It is the same in all attempts of the call."""
+    scope = current_scope()
+    if not isinstance(scope, StepScope) or not scope.is_open:
+        raise RuntimeError("step_id is available only in the function of a step: call it there")
+    return scope.step_id
+
+
+def _current_steps(name: str) -> Steps:
+    scope = current_scope()
+    if scope is None:
+        problem = "is outside of a method: take steps in the methods of a class, and test them with a FakeCluster"
+    elif scope.is_hook or scope.task is None:
+        problem = "is in a hook: take it in a method, or call the function directly"
+    elif scope.is_shared:
+        problem = "is in a shared method: take it in a method that isn't shared, or call the function directly"
+    elif isinstance(scope, StepScope) and not scope.is_open:
+        problem = f"is in a task that has outlived the step {scope.name!r}: start the task in the method"
+    elif isinstance(scope, StepScope):
+        problem = f"is inside the step {scope.name!r}: call the function directly, or take both steps in the method"
+    elif not scope.is_open:
+        raise refuse_outlived(name, scope)
+    else:
+        scope.note_current_task()
+        return steps_of(scope)
+    raise RuntimeError(f"the step {name!r} {problem}")

@@ -1,0 +1,65 @@
+"""Turns the value of a step into its record and back, and explains why that fails."""
+
+import shlex
+from typing import Any
+
+from limpet._errors import BAD_STATE, STATE_LIMIT, StateError
+from limpet._instances._step_error import read_code, rebuild_error
+from limpet._state._read_back import TYPE_ADVICE
+from limpet._state._step_type import StepType
+from limpet._task import StepRecord, StepStatus, Task
+
+_MAX_VALUE_BYTES = 1 << 20
+_MAX_STREAMED_BYTES = 2 << 20
+
+
+def encode_value(name: str, value: Any, result_type: StepType) -> tuple[str, Any]:
+    """Returns the JSON of a value, and the copy that later attempts will read."""
+    try:
+        return result_type.encode(value)
+    except StateError as error:
+        if not result_type.is_any:
+            raise StateError(f"the value of the step {name!r} can't be stored exactly: {error}") from None
+        raise StateError(
+            f"annotate the function's result, or pass returns=. Without a type, the step {name!r} can store only "
+            f"plain JSON: {str(error).removesuffix(f': {TYPE_ADVICE}')}"
+        ) from None
+
+
+def check_size(record: StepRecord) -> None:
+    for part, text, limit, advice in [
+        ("a value", record.value, _MAX_VALUE_BYTES, "store large data elsewhere, and return a reference"),
+        ("streamed chunks", record.streamed, _MAX_STREAMED_BYTES, "stream less, or use several steps"),
+    ]:
+        if (size := len(text.encode())) > limit:
+            problem = f"the step {record.name!r} has {part} of {size} bytes, but the limit is {limit}"
+            raise StateError(f"{problem}: {advice}", STATE_LIMIT)
+
+
+def read_record(record: StepRecord, result_type: StepType, task: Task) -> Any:
+    """Returns the stored value of a step, or raises its stored error."""
+    if record.status == StepStatus.DONE:
+        try:
+            return result_type.decode(record.value)
+        except StateError as error:
+            raise StateError(
+                f"the stored value of the step {record.name!r} doesn't fit its type: {error}; let the type read the "
+                f"earlier value, or remove the step with `{_forget_command(record, task)}`: "
+                "then its function runs again"
+            ) from None
+    stored = rebuild_error(record.value, record.error)
+    if record.status == StepStatus.UNSTORABLE:
+        raise StateError(
+            f"{stored}; the function has run in an earlier attempt, and runs again only after you have removed this "
+            f"error with `{_forget_command(record, task)}`",
+            STATE_LIMIT if read_code(record.value) == STATE_LIMIT else BAD_STATE,
+        )
+    note = f"stored error of the step {record.name!r} from an earlier attempt; its function didn't run again"
+    vars(stored)["__notes__"] = [note]  # add_note fails for a frozen dataclass
+    raise stored
+
+
+def _forget_command(record: StepRecord, task: Task) -> str:
+    call = f"--run {task.run_id}" if task.call_id == task.run_id else "--key CLASS/KEY --timer TIMER"
+    count = f" --count {record.number}" if record.number > 1 else ""
+    return f"limpet step forget {shlex.quote(record.name)} {call}{count}"
