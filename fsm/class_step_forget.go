@@ -134,6 +134,7 @@ func (m *Machine) keepForRetry(a *state.Archived) *Refusal {
 	returned.Run = new(*returned.Run)
 	returned.Run.EarlierEnd, returned.Run.FinishedAt = int64(a.Run.FinishedAt), m.st.Now()
 	m.st.ReturnRun(&returned)
+	m.addEffect(RunFinished, string(a.Run.ID))
 	return nil
 }
 

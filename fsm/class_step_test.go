@@ -10,15 +10,20 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// playMethodStep plays `step RUN.TASK NAME[#COUNT] OUTCOME [ATTEMPT]`. The OUTCOME is JSON, started, or error.
+// playMethodStep plays `step RUN.TASK NAME[#COUNT] OUTCOME [ATTEMPT [WORKER]]`. The OUTCOME is JSON, started, error, raised:ORDER or
+// unstorable:ORDER. With a WORKER, the result is late.
 func (p *scenarioPlayer) playMethodStep(args []string) {
 	t := p.task(args[0])
 	name, count, _ := strings.Cut(args[1], "#")
 	step := &limpetv1.MethodStep{Name: name, Count: int32(atoi(p.t, cmp.Or(count, "1"))), Status: limpetv1.MethodStep_DONE}
-	switch args[2] {
+	switch kind, order, _ := strings.Cut(args[2], ":"); kind {
+	case "raised", "unstorable":
+		step.Status, step.Error = limpetv1.MethodStep_Status(limpetv1.MethodStep_Status_value[strings.ToUpper(kind)]), args[2]
+		step.Order = int64(atoi(p.t, order))
 	case "started":
 		step.Status = limpetv1.MethodStep_STARTED
 	case "error":
@@ -30,7 +35,20 @@ func (p *scenarioPlayer) playMethodStep(args []string) {
 	if len(args) > 3 {
 		attempt = int32(atoi(p.t, args[3]))
 	}
-	p.apply(putStep(string(t.ID), attempt, step))
+	c := putStep(string(t.ID), attempt, step)
+	if len(args) > 4 {
+		c.GetPutStep().Late = &limpetv1.LateStep{WorkerId: p.id(args[4]), CallId: p.names["timer"]}
+	}
+	if id := fsm.TimerCallID(p.m.Peek(), p.m.Peek().MustRun(t.Run)); id != "" && p.names["timer"] == "" {
+		p.names["timer"] = id // of the first timer that takes a step
+	}
+	p.apply(c)
+}
+
+// stepID returns the ID of the first step with a name in a call, or in the latest try of a timer.
+func (p *scenarioPlayer) stepID(run, name string) string {
+	v := p.m.Peek()
+	return ids.ForStep(cmp.Or(fsm.TimerCallID(v, v.MustRun(state.RunID(run))), run), name, 1)
 }
 
 func putStep(task string, attempt int32, step *limpetv1.MethodStep) fsm.Command {
@@ -251,5 +269,112 @@ func TestHistoryHasNoValuesOfUnrecordedSteps(t *testing.T) {
 	a, err := state.DecodeArchived(record)
 	if err != nil || bytes.Contains(record, []byte("secret")) || len(a.Steps) != 2 || a.Steps[0].Name != "plan" || a.Steps[1].State != state.StepFailed {
 		t.Errorf("the history has the record %q, want the names and outcomes of both steps, and no contents; error: %v", record, err)
+	}
+}
+
+func TestErrorsOfAnOrdinaryStepStayUntilAnAttemptFails(t *testing.T) {
+	const given = storedClass + `
+		trigger r c.b sticky=c/1
+		step r.b card raised:1
+		step r.b post unstorable:2
+		step r.b card raised:3
+		step r.b wallet 7
+	`
+	const all = "\n? method-steps r.b => card#1=raised:1@0 post#1=unstorable:2@0 card#1=raised:3@0 wallet#1=7@0"
+	const withoutRaised = "\n? method-steps r.b => post#1=unstorable:2@0 wallet#1=7@0"
+	playWithRestores(t, given, []scenario{
+		{"a repeated request", "step r.b card raised:1\n? refusal => none" + all},
+		{"an outcome after them", "step r.b card 5\nstep r.b card 6" + all + " card#1=5@0"},
+		{"a lost worker", otherWorker + all},
+		{"a cancellation and a replay from the history", "cancel r\narchive\nreplay r" + all},
+		{"the completion", "commit r.b n=1" + all},
+		{"a failure", "fail r.b" + withoutRaised},
+		{"a timeout", "sleep 1m\n? r.b => BACKOFF..." + withoutRaised},
+		{"the same error after a failure", "fail r.b\nsleep 5s\nstep r.b card raised:3" + withoutRaised + " card#1=raised:3@1"},
+		{"the outcomes are still found after a failure", "fail r.b\nsleep 5s\nstep r.b wallet 8" + withoutRaised},
+	})
+	const next = "\nsleep 2s\nname-timer c/1 t next\n? method-steps next.a => "
+	playWithRestores(t, firedTimer+"step fired.a card raised:1\nstep fired.a post unstorable:2", []scenario{
+		{"a failed try of a timer", "fail fired.a" + next + "post#1=unstorable:2@-1"},
+		{"a cancelled try of a timer", "cancel fired" + next + "card#1=raised:1@-1 post#1=unstorable:2@-1"},
+	})
+}
+
+func TestErrorsOfStepsHaveLimitsOfTheirOwn(t *testing.T) {
+	const isRefused = "\n? refusal => INVALID...STEPS_TOO_MANY/ERRORS(1000, 1)"
+	putError := func(p *scenarioPlayer, order, bytes int) {
+		p.applyAll(putStep(p.id("r"), 0, &limpetv1.MethodStep{
+			Name: "e", Count: 1, Status: limpetv1.MethodStep_RAISED, Order: int64(order), Value: strings.Repeat("1", bytes),
+		}))
+	}
+	t.Run("their number", func(t *testing.T) {
+		p := newStoredPlayer(t, callWithStep)
+		p.skipsInvariantChecks = true // they are slow, and the changed log is wrong
+		for i := range limpetv1.MaxCallStepErrors {
+			putError(p, i+1, 0)
+		}
+		p.playText("step r.a e raised:2000" + isRefused)
+		p.changeLog(func(l *state.DurableLog) { l.Steps = limpetv1.MaxCallSteps + limpetv1.MaxCallStepErrors - 1 })
+		p.playText("step r.a last 1\n? refusal => none\nstep r.a more 1\n? refusal => INVALID...STEPS_TOO_MANY/CALL...")
+	})
+	t.Run("their size", func(t *testing.T) {
+		p := newStoredPlayer(t, callWithStep)
+		putError(p, 1, limpetv1.MaxCallStepErrorBytes-201)
+		p.playText("step r.a e raised:2" + isRefused)
+		p.skipsInvariantChecks = true
+		p.changeLog(func(l *state.DurableLog) { l.Bytes = limpetv1.MaxCallStepErrorBytes + limpetv1.MaxCallStepBytes - 202 })
+		p.playText("step r.a n 12\n? refusal => INVALID...STEPS_TOO_LARGE/CALL...\nstep r.a n 1\n? refusal => none")
+	})
+}
+
+func TestLateResultCountsOnlyFromTheWorkerOfTheKey(t *testing.T) {
+	const given = storedClass + "worker two 5" + storedWorker + "pause two\ntrigger r c.b sticky=c/1\nstep r.b once started\n"
+	const late, stored = "\nstep r.b pay 1 0 one", "\n? refusal => none\n? method-steps r.b => once#1=started@0 pay#1=1@0"
+	const isStale = "\n? refusal => STALE...\n? method-steps r.b => once#1=started@0"
+	playWithRestores(t, given, []scenario{
+		{"after a cancellation", "cancel r" + late + stored},
+		{"after a timeout", "sleep 1m" + late + stored},
+		{"while the next attempt waits at the worker", "sleep 1m\nsleep 5s\n? r.b => ASSIGNED attempt=1..." + late + stored},
+		{"of a step that runs at most once", "cancel r\nstep r.b once 2 0 one\n? method-steps r.b => once#1=2@0"},
+		{"not a second one", "cancel r" + late + "\nstep r.b pay 2 0 one" + isStale + " pay#1=1@0"},
+		{"not an error", "cancel r\nstep r.b once error 0 one" + isStale},
+		{"not from another worker", "cancel r\nstep r.b pay 1 0 two" + isStale},
+		{"not from a lost worker", "lose one" + late + isStale},
+		{"not after a later attempt has stored a step", "sleep 1m\nsleep 5s\nstep r.b ask 3" + late + isStale + " ask#1=3@1"},
+		{"not after the completion", "sleep 1m\nsleep 5s\ncommit r.b n=1" + late + isStale},
+	})
+}
+
+func TestLateResultReachesTheNextTryOfATimer(t *testing.T) {
+	const late, next = "\nstep fired.a pay 1 0 one", "\nsleep 2s\nname-timer c/1 t next"
+	playWithRestores(t, firedTimer+"step fired.a once started\ncancel fired", []scenario{
+		{"in the pause", late + next + "\n? method-steps next.a => once#1=started@-1 pay#1=1@-1"},
+		{"of a step that runs at most once", "step fired.a once 2 0 one" + next + "\n? method-steps next.a => once#1=2@-1"},
+		{"during the next try", next + late + "\n? method-steps next.a => once#1=started@-1 pay#1=1@-1"},
+		{"after the next try", next + "\ncancel next" + late + "\nsleep 4s\nname-timer c/1 t third\n? method-steps third.a => once#1=started@-1 pay#1=1@-1"},
+		{"not a second one", late + "\nstep fired.a pay 2 0 one" + next + "\n? method-steps next.a => once#1=started@-1 pay#1=1@-1"},
+		{"not after the next try has stored a step", next + "\nstep next.a ask 3" + late + "\n? method-steps next.a => once#1=started@-1 ask#1=3@0"},
+		{"not a new timer with the same name", "trigger s c.a sticky=c/1\ncommit s.a timer:t=a/2s" + late + next + "\n? method-steps next.a => none"},
+	})
+}
+
+func TestUnusedStepsAreMarkedForOneAttempt(t *testing.T) {
+	p := newStoredPlayer(t, callWithStep+"step r.a plan#2 2\nstep r.a pay raised:3\nstep r.a pay 4"+otherWorker)
+	mark := func(attempt int32) fsm.Result {
+		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_MarkUnusedSteps{MarkUnusedSteps: &limpetv1.MarkUnusedSteps{
+			TenantId: testTenant, TaskRunId: p.id("r"), Attempt: attempt,
+			Steps: []*limpetv1.StepName{{Name: "plan", Count: 2}, {Name: "unknown", Count: 1}, {Name: "pay", Count: 1}},
+		}}})
+		return p.last
+	}
+	if stale, first, again := mark(0), mark(1), mark(1); stale.Refusal == nil || first.Ignored || first.Refusal != nil || !again.Ignored {
+		t.Errorf("got %+v, %+v and %+v, want a refusal, a change and no change", stale, first, again)
+	}
+	var marks []int32
+	for x := range p.m.Peek().MethodSteps(p.task("r.a").ID, 0) {
+		marks = append(marks, x.UnusedBy)
+	}
+	if got := fmt.Sprint(marks); got != "[0 2 0 2]" {
+		t.Errorf("the steps are unused by the attempts %s, want [0 2 0 2]", got)
 	}
 }

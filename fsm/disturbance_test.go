@@ -284,6 +284,12 @@ func (p *scenarioPlayer) endOneWait() bool {
 		p.playLines("push go")
 		return true
 	}
+	for r := range v.Runs(false) {
+		if t := v.MustTaskRun(r.Tasks[0]); t.Status == state.Backoff && t.LostWorkers == 2 {
+			p.playLines("sleep " + t.Deadline.Sub(v.Now()).String())
+			return true
+		}
+	}
 	for _, name := range disturbedWorkers {
 		switch w := p.worker(name); {
 		case w.Lease.State != state.LeaseLive && (w.Mode != state.ModeDraining || w.OwnMode):

@@ -53,14 +53,27 @@ func (m *model) moveStoredKey(name string) {
 	}
 }
 
-// putRandomStep sends the step of a method. The model has no calls, so each one is refused.
+// putRandomStep sends a command about the step of a method. The model has no calls, so each one is refused.
 func (m *model) putRandomStep() {
 	t := m.pickTask()
 	if t == nil {
 		return
 	}
 	attempt := max(0, t.attempt-int32(m.draw(0, 1, "earlier")))
-	m.applyAndCompare(putStep(t.id, attempt, &limpetv1.MethodStep{Name: "n", Count: 1, Status: limpetv1.MethodStep_STARTED}), func() modelAnswer {
+	c := putStep(t.id, attempt, &limpetv1.MethodStep{Name: "n", Count: 1, Status: limpetv1.MethodStep_STARTED})
+	switch m.draw(0, 2, "command") {
+	case 1:
+		c.Kind = &limpetv1.Command_MarkUnusedSteps{MarkUnusedSteps: &limpetv1.MarkUnusedSteps{TenantId: testTenant, TaskRunId: t.id, Attempt: attempt}}
+	case 2:
+		m.applyAndCompare(forgetStep("n", &limpetv1.ForgetStep{RunId: t.run.id}), func() modelAnswer {
+			if m.run(t.run.id) == t.run && t.run.tasks[0].isHeld() {
+				return refusedAnswer(fsm.CodeConflict)
+			}
+			return refusedAnswer(fsm.CodeNotFound)
+		}, "forget a step of %s", t.name())
+		return
+	}
+	m.applyAndCompare(c, func() modelAnswer {
 		switch {
 		case m.run(t.run.id) != t.run:
 			return refusedAnswer(fsm.CodeNotFound)

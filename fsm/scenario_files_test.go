@@ -399,6 +399,8 @@ func (p *scenarioPlayer) playTrigger(args []string) {
 			spec.DesiredWorker = p.id(v)
 		case "key":
 			spec.ChildKey = v
+		case "step": // the first call of this step of the parent
+			spec.ChildKey, spec.ChildIndex = p.stepID(spec.GetParentRunId(), v)+"-0-hash", 1<<30
 		case "sticky":
 			spec.Verdict = p.stickyKeyVerdict(args[1], v, slices.Contains(args, "release"))
 			if p.m.Peek().MustVersion(state.VersionID(spec.GetVerdict().GetVersionId())).IsMethod() { // a replay reads the key again

@@ -72,7 +72,7 @@ func (p *scenarioPlayer) replayCommand(verb string, args []string) fsm.Command {
 			c.Ids = append(c.Ids, p.id(a))
 		}
 	}
-	if c.GetKeepCompleted() {
+	if c.GetKeepCompleted() || p.m.Peek().Has(feature.KeptCalls) {
 		for _, name := range sortedKeys(p.names) { // parents have the smaller IDs
 			c.Children = append(c.Children, p.names[name])
 		}

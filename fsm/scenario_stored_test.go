@@ -18,6 +18,7 @@ import (
 //
 //	commit RUN.TASK [attempt=N] [base=VERSION] CHANGE ...   by default, the base is the stored version
 //	step RUN.TASK NAME OUTCOME | ? method-steps RUN.TASK   see class_step_test.go
+//	forget NAME RUN | forget NAME SPACE/KEY TIMER   see class_step_forget_test.go
 //	no-commit RUN.TASK   complete a call like an old worker
 //	import SPACE/KEY [replace] CHANGE ... | delete-key SPACE/KEY
 //	park SPACE/KEY ... | load SPACE/KEY ... | ? place SPACE/KEY   see class_parking_test.go
@@ -53,6 +54,8 @@ func (p *scenarioPlayer) playStored(verb string, args []string) bool {
 		p.apply(c)
 	case "step":
 		p.playMethodStep(args)
+	case "forget":
+		p.playForgetStep(args)
 	case "no-commit":
 		p.apply(reportCommand("completed", string(p.task(args[0]).ID), -1, ""))
 	case "import":

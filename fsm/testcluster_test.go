@@ -265,6 +265,7 @@ func (b *testCluster) registerWorkflow(name string, sticky limpetv1.Strategy, ta
 		}
 		if t.opts["stored"]+t.opts["unrecorded"]+t.opts["shared"] != "" {
 			def.ClassOptions = &limpetv1.ClassOptions{Stored: t.opts["stored"] != "", Unrecorded: t.opts["unrecorded"] != "", Shared: t.opts["shared"] != ""}
+			def.ClassOptions.TimerOnly = t.opts["timeronly"] != ""
 		}
 		if def.GetClassOptions().GetShared() {
 			td.Slots[0].Type = limpetv1.SharedSlotType

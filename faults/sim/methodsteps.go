@@ -43,7 +43,10 @@ func (w *world) useMethodSteps(host string, length time.Duration) {
 		}
 		r := running[w.randomIndex(len(running))]
 		w.background.Go(func() {
-			if w.clients.cancelRun(w.ctx, host, string(r.ID)); !r.IsTimerCall() { // a timer tries again by itself
+			if w.clients.cancelRun(w.ctx, host, string(r.ID)); w.chance(0.3) {
+				w.forgetCaughtStep(host, r)
+			}
+			if !r.IsTimerCall() { // a timer tries again by itself
 				w.clients.retryRun(w.ctx, host, string(r.ID))
 			}
 		})
@@ -101,6 +104,9 @@ func (b *execution) takeMethodSteps(call string) {
 	t, names := &stepTaker{execution: b, call: call}, []string{"plan", "plan", "pay"}
 	w.shuffle(names)
 	counts := map[string]int32{}
+	if !t.storeCaughtError() {
+		return
+	}
 	for _, name := range names[:2+w.randomIndex(2)] {
 		if !w.faultsEnded.Load() && w.chance(0.1) { // the attempt can end between two steps
 			_ = sleep(b.workerProcess.ctx, w.drawDurationBetween(0, 2*time.Second))
@@ -110,6 +116,7 @@ func (b *execution) takeMethodSteps(call string) {
 			return
 		}
 	}
+	t.reportUnusedSteps(counts)
 }
 
 // takeStep returns false if the step has returned no outcome.

@@ -268,11 +268,11 @@ func (d randomizer) addUpgrades(p *Plan) {
 	if !d.chance(0.25) {
 		return
 	}
-	// From the first level, all rules change at once. From the level before the latest features, they change while
-	// stored classes are in use. An upgrade to a level without features would test nothing.
+	// From the first level, all rules change at once. From the two levels before the latest features, they change while
+	// stored classes are in use.
 	p.OldLevel = state.FirstLevel
 	if p.Seed/4%2 == 1 {
-		p.OldLevel = feature.ValuesOnDisk.Level() - 1
+		p.OldLevel = []int{feature.ValuesOnDisk.Level(), feature.StepHistory.Level()}[p.Seed/8%2] - 1
 	}
 	last := d.randomDuration(p.Length/2, p.Length-3*time.Second)
 	if d.chance(0.3) {

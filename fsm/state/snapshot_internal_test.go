@@ -51,7 +51,7 @@ func fillFields(v reflect.Value, next *int) {
 
 // derivedFields lists the fields that are computed from others. Snapshots do not contain them.
 var derivedFields = map[reflect.Type][]string{
-	reflect.TypeFor[Version](): {"Name", "Sticky", "DefaultPriority", "Tasks", "OnFailure", "EventTriggers", "Filters", "Crons", "CronInput", "Idempotency", "KeySpace", "KeyExpression", "Stored", "Unrecorded", "SharedMethod", "GatedFeatures", "Limits", "Conditional"},
+	reflect.TypeFor[Version](): {"Name", "Sticky", "DefaultPriority", "Tasks", "OnFailure", "EventTriggers", "Filters", "Crons", "CronInput", "Idempotency", "KeySpace", "KeyExpression", "Stored", "Unrecorded", "SharedMethod", "TimerOnly", "GatedFeatures", "Limits", "Conditional"},
 }
 
 // eachObject returns an empty object of each type that snapshots contain.
