@@ -87,11 +87,11 @@ func TestLaterAttemptLoadsTheStepsAndTheEarlierOneIsStale(t *testing.T) {
 
 		cutOff := c.moveToOtherWorker()
 		wantMessage(t, "a late step", c.put(cutOff, doneStep("pay", 1, "1")), &limpetv1.PutStepResponse{IsStale: true})
-		wantMessage(t, "a late load", c.load(loadRequest(cutOff, 0)), &limpetv1.LoadStepsResponse{IsStale: true})
+		wantMessage(t, "a late load", c.load(loadRequest(cutOff, 0)), &limpetv1.LoadStepsResponse{IsStale: true, StoresErrors: true})
 		check := loadRequest(c.task, 0)
-		wantMessage(t, "the load", c.load(check), &limpetv1.LoadStepsResponse{Steps: steps})
+		wantMessage(t, "the load", c.load(check), &limpetv1.LoadStepsResponse{Steps: steps, StoresErrors: true})
 		check.OnlyCheck = true
-		wantMessage(t, "the check", c.load(check), &limpetv1.LoadStepsResponse{})
+		wantMessage(t, "the check", c.load(check), &limpetv1.LoadStepsResponse{StoresErrors: true})
 	})
 }
 
@@ -108,7 +108,7 @@ func TestAttemptOfStepsIsStaleAfterARestoreOrWithoutItsRun(t *testing.T) {
 		}
 		for name, task := range map[string]*compat.AssignedAction{"after a restore": beforeRestore, "without its run": unknown} {
 			wantMessage(t, name, c.put(task, doneStep("pay", 1, "1")), &limpetv1.PutStepResponse{IsStale: true})
-			wantMessage(t, name, c.load(loadRequest(task, 0)), &limpetv1.LoadStepsResponse{IsStale: true})
+			wantMessage(t, name, c.load(loadRequest(task, 0)), &limpetv1.LoadStepsResponse{IsStale: true, StoresErrors: true})
 		}
 	})
 }
@@ -126,7 +126,7 @@ func TestOnlyTheWorkerOfAnAttemptReachesItsSteps(t *testing.T) {
 		node := c.cluster.Nodes[0]
 		c.member = limpetv1.NewMemberClient(node.ClientWith(t, node.TokenOf(t, c.cluster.AddTenant(t, "other"), auth.RoleWorker)).Conn)
 		for _, task := range []*compat.AssignedAction{c.task, guess} {
-			wantMessage(t, "another tenant", c.load(loadRequest(task, 0)), &limpetv1.LoadStepsResponse{IsStale: true})
+			wantMessage(t, "another tenant", c.load(loadRequest(task, 0)), &limpetv1.LoadStepsResponse{IsStale: true, StoresErrors: true})
 			wantMessage(t, "another tenant", c.put(task, doneStep("plan", 1, "1")), &limpetv1.PutStepResponse{IsStale: true})
 		}
 	})
@@ -170,7 +170,10 @@ func TestBadStepIsRefused(t *testing.T) {
 			{"step.value", doneStep("a", 1, text(limpetv1.MaxStepValueBytes+1))},
 			{"step.status", doneStep("a", 1, "")},
 			{"step.status", &limpetv1.MethodStep{Name: "a", Count: 1, Value: "1"}},
-			{"step.status", &limpetv1.MethodStep{Name: "a", Count: 1, Status: 4}},
+			{"step.status", &limpetv1.MethodStep{Name: "a", Count: 1, Status: 6}},
+			{"step.status", &limpetv1.MethodStep{Name: "a", Count: 1, Status: limpetv1.MethodStep_RAISED}},
+			{"step.status", &limpetv1.MethodStep{Name: "a", Count: 1, Status: limpetv1.MethodStep_UNSTORABLE, Order: 1, Streamed: "[]"}},
+			{"step.order", &limpetv1.MethodStep{Name: "a", Count: 1, Status: done, Value: "1", Order: -1}},
 			{"step.status", &limpetv1.MethodStep{Name: "a", Count: 1, Status: started, Value: "1"}},
 			{"step.status", &limpetv1.MethodStep{Name: "a", Count: 1, Status: done, Value: "1", Error: "e"}},
 			{"step.streamed", &limpetv1.MethodStep{Name: "a", Count: 1, Status: done, Value: "1", Streamed: `"a"`}},
@@ -181,7 +184,7 @@ func TestBadStepIsRefused(t *testing.T) {
 				t.Errorf("case %d: got %.200v, want InvalidArgument for %s", i, err, bad.field)
 			}
 		}
-		wantMessage(t, "the stored steps", c.load(loadRequest(c.task, 0)), &limpetv1.LoadStepsResponse{})
+		wantMessage(t, "the stored steps", c.load(loadRequest(c.task, 0)), &limpetv1.LoadStepsResponse{StoresErrors: true})
 	})
 }
 

@@ -99,6 +99,11 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			{feature.KeyEvents, watchKey()},
 			{feature.ValuesOnDisk, errorOf(a.ChangeSettings(ctx, &limpetv1.ChangeSettingsRequest{Settings: map[string]string{"erase-within": "1h"}}))},
 			{feature.MethodSteps, errorOf(limpetv1.NewMemberClient(sdk.Conn).LoadSteps(ctx, &limpetv1.LoadStepsRequest{TaskRunId: tokenID}))},
+			{feature.StepHistory, errorOf(limpetv1.NewMemberClient(sdk.Conn).PutStep(ctx, &limpetv1.PutStepRequest{
+				TaskRunId: tokenID, Step: &limpetv1.MethodStep{Name: "n", Count: 1, Status: limpetv1.MethodStep_RAISED, Order: 1},
+			}))},
+			{feature.ForgottenSteps, errorOf(a.ForgetStep(ctx, &limpetv1.ForgetStepRequest{Name: "n", Space: "chat", Key: "17", Timer: "t"}))},
+			{feature.TimerOnlyMethods, putClass(&limpetv1.ClassOptions{Stored: true, TimerOnly: true})},
 			{feature.Tickets, errorOf(limpetv1.NewMemberClient(sdk.Conn).CreateTicket(ctx, &limpetv1.CreateTicketRequest{Space: "chat", Key: "17", User: "ada", Watch: true}))},
 			{feature.StreamedValues, errorOf(limpetv1.NewMemberClient(sdk.Conn).PutText(ctx, &limpetv1.PutTextRequest{
 				TaskRunId: tokenID, Chunks: []*limpetv1.TextChunk{{Text: "1", IsJson: true}},

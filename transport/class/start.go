@@ -161,7 +161,7 @@ func checkRepeatedCall(ctx context.Context, d *call.Cluster, t state.TenantID, k
 }
 
 // findReplacedCall returns the call that an earlier attempt of the parent has made at the position of spec, if spec has a new
-// child key. It ignores failed calls, because each attempt starts these anew, and calls that have left the memory.
+// child key. It ignores failed calls that a retry starts anew, and calls that have left the memory.
 func findReplacedCall(v state.View, tenant state.TenantID, spec *limpetv1.RunSpec) *state.Run {
 	if spec.GetChildKey() == "" {
 		return nil

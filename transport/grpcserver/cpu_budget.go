@@ -26,6 +26,7 @@ var essentialCalls = map[string]bool{ //nolint:gochecknoglobals // a table that 
 	"/limpet.v1.Member/CommitCall":       true,
 	"/limpet.v1.Member/LoadState":        true,
 	"/limpet.v1.Member/LoadItems":        true,
+	"/limpet.v1.Member/LoadChildKeys":    true,
 	"/limpet.v1.Member/LoadSteps":        true,
 	"/limpet.v1.Member/PutStep":          true,
 }

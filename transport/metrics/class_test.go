@@ -28,6 +28,8 @@ func TestCallsAreCountedByMethodAndStep(t *testing.T) {
 	m.CountCall(endedRun("t", "chat", state.Completed, time.Hour), timedCall("say", 1, 1, 1))
 	expectSeries(t, m, "limpet_method_calls_total", map[string]float64{"chat.say completed": 1, "chat.say failed": 1, "chat.say cancelled": 1})
 	expectSeries(t, m, "limpet_method_duration_seconds", map[string]float64{"chat.say": 1})
+	m.CountUnusedSteps("t", "chat", "say", 2)
+	expectSeries(t, m, "limpet_unused_steps_total", map[string]float64{"chat.say": 2})
 	expectSeries(t, m, "limpet_class_step_duration_seconds", map[string]float64{"chat wait": 3, "chat load": 2, "chat save": 1})
 }
 

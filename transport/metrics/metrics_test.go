@@ -158,6 +158,7 @@ func TestSeriesStartAtZero(t *testing.T) {
 		"limpet_class_key_room":              {[]string{"other"}, false},
 		"limpet_class_workers":               {[]string{"other"}, false},
 		"limpet_class_step_duration_seconds": {[]string{"other load", "other save", "other wait"}, false},
+		"limpet_unused_steps_total":          {[]string{"other"}, false},
 		"limpet_method_calls_total":          {[]string{"other cancelled", "other completed", "other failed"}, false},
 		"limpet_method_duration_seconds":     {[]string{"other"}, false},
 	}

@@ -237,6 +237,7 @@ var labelsChosenByUsers = map[string]struct { //nolint:gochecknoglobals // a tab
 	"limpet_class_key_room":              {"class", addValues},
 	"limpet_class_workers":               {"class", addValues},
 	"limpet_class_step_duration_seconds": {"class", addValues},
+	"limpet_unused_steps_total":          {"method", addValues},
 	"limpet_method_calls_total":          {"method", addValues},
 	"limpet_method_duration_seconds":     {"method", addValues},
 }

@@ -45,8 +45,8 @@ func TestLaterAttemptThatMakesAnotherCallGetsAWarning(t *testing.T) {
 		"another argument":             {childKey: "second", argument: `{"b":1,"a":2}`, isNoted: true},
 		"another call":                 {childKey: "second", isNoted: true},
 		"a further call":               {childKey: "second", position: 1},
-		"a failed call again":          {childKey: "first", hasFailed: true},
-		"another call after a failure": {childKey: "second", hasFailed: true},
+		"a failed call again":          {childKey: "first", hasFailed: true, isSame: true},
+		"another call after a failure": {childKey: "second", hasFailed: true, isNoted: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
