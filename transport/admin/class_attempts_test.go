@@ -5,13 +5,12 @@ import (
 	"strings"
 	"testing"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -136,8 +135,8 @@ func TestForgettingAStepOfACall(t *testing.T) {
 		c.put(c.task, doneStep("plan", 2, "2"))
 		id := c.task.GetWorkflowRunId()
 		forget := func(r *limpetv1.ForgetStepRequest) error { return errorOf(c.admin.ForgetStep(c.ctx, r)) }
-		if err := forget(&limpetv1.ForgetStepRequest{Name: "plan", Run: id}); status.Code(err) != codes.FailedPrecondition {
-			t.Errorf("got %v while the attempt runs", err)
+		if no, ok := apierror.RefusalOf(forget(&limpetv1.ForgetStepRequest{Name: "plan", Run: id})); !ok || no.Why.Code != cause.ForgottenStepInUse {
+			t.Errorf("got %v while the attempt runs", no)
 		}
 		c.worker.Failed(t, c.task, "down")
 		for field, r := range map[string]*limpetv1.ForgetStepRequest{

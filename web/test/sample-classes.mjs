@@ -67,6 +67,9 @@ export const methodSteps = () => [
   ['model', 'DONE', 1, { result: '{"tool":"refund","order":1204}' }],
   ['refund 1204', 'INTERRUPTED', 1, { label: 'at most once', endedMs: '0', stepId: id(801) }],
   [hostile, 'FAILED', 2, { label: 'at most once', error: 'BankError: the account is closed' }],
+  ['card', 'RAISED', 2, { error: 'declined: the card has expired' }],
+  ['notify', 'UNSTORABLE', 2, { error: "StateError: the result of the step 'notify' can't be stored exactly: result is a Response" }],
+  ['charge', 'DONE', 1, { result: '"receipt 7"', isUnused: true }],
   ['model #2', 'DONE', 2, { result: JSON.stringify('Your order left the warehouse today. '.repeat(3)) }],
 ].map(([text, status, attempt, more], n) => ({
   taskRun: id(800), task: 'ask', number: String(n + 1), branch: '1', kind: 'STEP', status, text, label: '', result: '', error: '', attempt, isFromEarlierAttempt: attempt === 1,
