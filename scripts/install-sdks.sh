@@ -41,7 +41,7 @@ install_pytest() {
 	local file=sdk/python/tests/requirements.txt stamp=.cache/pytest/.limpet-stamp
 	fresh "$stamp" "$file" && return 0
 	rm -rf .cache/pytest
-	.tools/uv/bin/uv pip install --quiet --python .cache/venv --target .cache/pytest --requirement "$file"
+	.tools/uv/bin/uv pip install --quiet --python .cache/venv --target .cache/pytest --no-deps --requirement "$file"
 	sha256sum <"$file" >"$stamp"
 }
 

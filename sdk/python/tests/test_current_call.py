@@ -8,33 +8,12 @@ from typing import Any
 
 import limpet
 import pytest
+from job_queue import JobQueue
 from limpet.testing import FakeCluster
 from scripted import keys_of
+from virtual_time import in_virtual_time
 
 USERS = ["ann", "bob", "dan"]
-
-
-class JobQueue:
-    """Runs jobs in a consumer task that the first job starts, so all jobs get the context of that job's call."""
-
-    def __init__(self) -> None:
-        self._jobs: asyncio.Queue[tuple[Callable[[], Awaitable[Any]], asyncio.Future[Any]]] = asyncio.Queue()
-        self.consumer: asyncio.Task[None] | None = None
-
-    async def add(self, job: Callable[[], Awaitable[Any]]) -> Any:
-        self.consumer = self.consumer or asyncio.create_task(self._consume())
-        self._jobs.put_nowait((job, outcome := asyncio.Future()))
-        return await outcome
-
-    async def _consume(self) -> None:
-        while True:
-            job, outcome = await self._jobs.get()
-            try:
-                settle, value = outcome.set_result, await job()
-            except Exception as error:
-                settle, value = outcome.set_exception, error
-            if not outcome.done():
-                settle(value)
 
 
 async def test_three_keys_behind_one_queue_keep_their_identities() -> None:
@@ -146,3 +125,41 @@ async def test_run_passes_on_variables_errors_and_cancellations() -> None:
     await queue.add(lambda: asyncio.sleep(0))
     async with keys_of(dict) as keys:
         await keys.run(method)
+
+
+@pytest.mark.parametrize("end", ["timeout", "error"])
+@in_virtual_time
+async def test_jobs_of_an_ended_attempt_neither_pay_nor_end_the_queue(end: str) -> None:
+    app, queue, payments, attempts = limpet.App(), JobQueue(), [], []
+
+    async def pay(means: str, seconds: int = 0) -> None:
+        await asyncio.sleep(seconds)
+        payments.append(means)
+
+    @app.stateful()
+    class Shop(limpet.Stateful):
+        async def wallet(self) -> None:
+            await pay("wallet")
+
+        @limpet.method(timeout="2s", retries=1)
+        async def order(self) -> None:
+            call = limpet.current_call()
+            attempts.append(call)
+
+            async def charge() -> None:
+                try:
+                    await call.step("card", pay, "card", 3)
+                except Exception:
+                    await call.run(Shop.key("bank").wallet)
+
+            jobs = asyncio.gather(queue.add(charge), queue.add(lambda: call.run(pay, "fee")))
+            if end == "error" and len(attempts) == 1:
+                await asyncio.sleep(1)
+                jobs.add_done_callback(lambda _: jobs.exception())
+                raise ValueError
+            await jobs
+
+    async with FakeCluster(app):
+        await Shop.key("ann").order()
+        await queue.add(lambda: pay("bob"))
+    assert (payments, len(attempts)) == (["card", "fee", "bob"], 2)

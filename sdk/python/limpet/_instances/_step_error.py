@@ -158,10 +158,10 @@ def _find_missing(error: Exception, copy: Exception) -> list[str]:
     missing = [name for name, value in original.items() if not _is_same(value, copied.get(name, _ABSENT))]
     if _message_of(copy) != _message_of(error):
         missing.append("its exact message")
-    if type(copy) is not type(error) and not missing:
-        missing.append("its exact class")
-    elif not isinstance(copy, type(error)):
+    if not isinstance(copy, type(error)):
         missing.insert(0, "its class")
+    elif type(copy) is not type(error) and not missing:
+        missing.append("its exact class")
     return missing
 
 
