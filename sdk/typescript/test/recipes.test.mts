@@ -39,8 +39,10 @@ for (const [fault, status] of Object.entries(statusesByFault)) {
     await cluster.advance('1h');
     assert.equal(await order.pay(4000), status);
     await assert.rejects(order.charge(4000), ClusterError);
-    const isLogged = logError.mock.calls.some((call) => `${call.arguments}`.includes('ask the bank about the order'));
-    assert.equal(isLogged, status === 'unknown');
+    // In the fake, the method of a killed worker continues in this process, and catches the end of its attempt.
+    const lines = logError.mock.calls.map((call) => `${call.arguments}`).filter((line) => !line.includes('was killed'));
+    const reports = lines.filter((line) => line.startsWith('ask the bank about the order 17'));
+    assert.equal(reports.length, status === 'unknown' ? 1 : 0);
     await cluster.advance('1h');
     assert.deepEqual(charges, ['charging 4000 cents for 17']);
     assert.deepEqual(cluster.timers(payment.orders, '17'), {});
