@@ -50,7 +50,7 @@ func newListSteps(c *client) *cobra.Command {
 
 A step of a call is a function that its method has run with limpet.step. An ordinary step appears when it has returned. A step that runs at most once appears as RUNNING when it begins, and becomes INTERRUPTED if its attempt ends without an outcome. The JSON has the step_id.
 
-An ordinary step can also have errors, each in a line of its own. RAISED means that its function has raised the error, and that the method has gone on. UNSTORABLE means that its function has returned a result that can't be stored.
+An ordinary step can also have errors, each in a line of its own. RAISED means that its function has raised the error, and that the method has gone on. UNSTORABLE means that its function has returned a result that can't be stored. A step is unused if its call has completed without asking for it.
 
 A step of a durable task is a wait, a child run, or a value that the task remembers.
 
@@ -69,7 +69,7 @@ REPLACED steps belong to an earlier branch: the task ran again from an earlier s
 }
 
 func stepRow(x *limpetv1.StepInfo) []string {
-	status, text := x.GetStatus(), x.GetText()
+	status, text := x.GetStatus(), stepText(x)
 	if x.GetReplaced() {
 		status = "REPLACED"
 	}
@@ -85,6 +85,13 @@ func stepRow(x *limpetv1.StepInfo) []string {
 	}
 }
 
+func stepText(x *limpetv1.StepInfo) string {
+	if x.GetIsUnused() {
+		return x.GetText() + " (unused)"
+	}
+	return x.GetText()
+}
+
 // showMethodSteps prints the last steps of a call for `limpet run get`, if it has any.
 func (c *client) showMethodSteps(res *limpetv1.GetRunResponse) error {
 	steps := res.GetSteps()
@@ -98,7 +105,7 @@ func (c *client) showMethodSteps(res *limpetv1.GetRunResponse) error {
 			ranIn = stepAttempt(x)
 		}
 		started := time.UnixMilli(x.GetStartedMs()).UTC().Format("15:04:05.000")
-		rows = append(rows, []string{x.GetText(), x.GetStatus(), ranIn, started, stepDuration(x), orDash(stepDetails(x))})
+		rows = append(rows, []string{stepText(x), x.GetStatus(), ranIn, started, stepDuration(x), orDash(stepDetails(x))})
 	}
 	c.printLine("")
 	if err := c.printTable("STEP STATUS FROM STARTED DURATION DETAILS", rows); err != nil {
@@ -138,8 +145,6 @@ func stepDuration(x *limpetv1.StepInfo) string {
 // stepDetails returns the result of a step, or when an open one will end.
 func stepDetails(x *limpetv1.StepInfo) string {
 	switch {
-	case x.GetIsUnused():
-		return "unused: the call has completed without asking for this step"
 	case x.GetError() != "":
 		return failureMessage(x.GetError())
 	case x.GetStatus() == "WITHDRAWN":

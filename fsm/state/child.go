@@ -50,17 +50,26 @@ func (x *ChildKey) Split() (workflow WorkflowID, given string) {
 // ChildKeys iterates in their order over the keys of a task run's child runs that follow the key after, which can be empty. The
 // state must not change during the iteration.
 func (v View) ChildKeys(parent TaskRunID, after string) iter.Seq[ChildKey] {
-	return func(yield func(ChildKey) bool) {
-		prefix := string(parent) + "/"
-		tablesOf(v).runsByDedupeKey.Ascend(max(prefix, after+"\x00"), func(k string, run RunID) bool {
-			return strings.HasPrefix(k, prefix) && yield(ChildKey{k, run})
-		})
+	return func(yield func(ChildKey) bool) { v.eachChildKey(parent, after, yield) }
+}
+
+//go:noinline
+func (v View) eachChildKey(parent TaskRunID, after string, yield func(ChildKey) bool) {
+	if tablesOf(v).runsByDedupeKey.Len() == 0 {
+		return
 	}
+	prefix := string(parent) + "/"
+	tablesOf(v).runsByDedupeKey.Ascend(max(prefix, after+"\x00"), func(k string, run RunID) bool {
+		return strings.HasPrefix(k, prefix) && yield(ChildKey{k, run})
+	})
 }
 
 // HasChildKeys reports whether [View.ChildKeys] finds any key.
 func (v View) HasChildKeys(parent TaskRunID) (found bool) {
-	v.visitSpawnedRuns(parent, func(string, RunID) { found = true })
+	v.eachChildKey(parent, "", func(ChildKey) bool {
+		found = true
+		return false
+	})
 	return found
 }
 
@@ -184,15 +193,8 @@ func (s *State) deleteChildKey(key string) {
 
 // visitSpawnedRuns visits the runs that a task run has spawned, ordered by dedupe key.
 func (v View) visitSpawnedRuns(parent TaskRunID, visit func(key string, run RunID)) {
-	if tablesOf(v).runsByDedupeKey.Len() == 0 {
-		return
-	}
-	prefix := string(parent) + "/"
-	tablesOf(v).runsByDedupeKey.Ascend(prefix, func(k string, run RunID) bool {
-		if !strings.HasPrefix(k, prefix) {
-			return false
-		}
-		visit(k, run)
+	v.eachChildKey(parent, "", func(x ChildKey) bool {
+		visit(x.Key, x.Run)
 		return true
 	})
 }

@@ -22,7 +22,7 @@ import (
 // packages of this repository that they can import.
 var pureImports = map[string][]string{
 	"fsm": {
-		"bufio", "bytes", "cmp", "container/heap", "crypto/sha256", "encoding/binary", "encoding/hex", "errors", "fmt", "hash", "hash/fnv", "io", "iter", "maps",
+		"bufio", "bytes", "cmp", "container/heap", "crypto/sha1", "crypto/sha256", "encoding/binary", "encoding/hex", "errors", "fmt", "hash", "hash/fnv", "io", "iter", "maps",
 		"math", "math/bits", "regexp", "slices", "strconv", "strings", "time", "unicode/utf8",
 		"google.golang.org/protobuf/...", "github.com/tidwall/btree", "github.com/cespare/xxhash/v2",
 	},
