@@ -1,5 +1,6 @@
 // All tests share one cluster, and several run at a time, the slowest first. Each test has its own namespace.
 import assert from 'node:assert/strict';
+import { AsyncLocalStorage } from 'node:async_hooks';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdirSync, readFileSync, rmSync } from 'node:fs';
@@ -7,7 +8,17 @@ import { dirname, join } from 'node:path';
 import { after, before, describe, type TestContext, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { HatchetClient } from '@hatchet-dev/typescript-sdk/v1/index.js';
-import { App, type Chunk, currentUser, RetryAfterError, Stateful, Stored, step, type WorkerOptions } from 'limpet';
+import {
+  App,
+  type Chunk,
+  currentCall,
+  currentUser,
+  RetryAfterError,
+  Stateful,
+  Stored,
+  step,
+  type WorkerOptions,
+} from 'limpet';
 import { DevCluster } from 'limpet/testing';
 import { Gate, take, takeValues, textsOf, waitFor } from './support.mjs';
 
@@ -330,6 +341,74 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
       ids.map((id) => ids.indexOf(id)),
       [0, 1, 2, 1, 2, 5, 5],
     );
+  });
+
+  test("a handle makes the SDK's runs the children of its method or step, in the context of other code", async (t) => {
+    const elsewhere = AsyncLocalStorage.snapshot();
+    const runs: string[] = [];
+    class Writer extends Stateful {
+      async write() {
+        const start = async () => runs.push(await (await note.runNoWait({})).runId);
+        const startBehindQueue = () => {
+          const call = currentCall();
+          return elsewhere(() => call.run(start));
+        };
+        const isRetry = this.context.retryCount() > 0;
+        for (const isBehindQueue of [true, false, true]) await (isBehindQueue !== isRetry ? startBehindQueue : start)();
+        await step('s', () => startBehindQueue().then(() => assert.ok(isRetry)));
+      }
+    }
+    const app = newApp();
+    const note = app.hatchet.task({ name: 'note', fn: () => {} });
+    const writers = app.stateful(Writer, { methods: { write: { retries: 1 } } });
+    await startWorker(t, app, { workflows: [note] });
+    await writers.key('k').write();
+    assert.deepEqual(
+      runs.map((id) => runs.indexOf(id)),
+      [0, 1, 2, 3, 0, 1, 2, 3],
+    );
+  });
+
+  test('an error is stored before the calls of its fallback, which keep their order', async (t) => {
+    const seen: string[] = [];
+    class Wallet extends Stateful {
+      async pay({ runId, text }: { runId: string; text: string }) {
+        seen.push(`${text} ${(await cluster.run('run', 'steps', runId)).includes('RAISED')}`);
+      }
+    }
+    class Order extends Stateful {
+      async pay() {
+        const pay = (text: string) => wallets.key('k').pay({ runId: this.runId, text });
+        await step('card', () => Promise.reject(new Error('declined'))).catch(() => Promise.all(['a', 'b'].map(pay)));
+      }
+    }
+    const app = newApp();
+    const [wallets, orders] = [app.stateful(Wallet), app.stateful(Order)];
+    await startWorker(t, app);
+    await orders.key('k').pay();
+    assert.deepEqual(seen, ['a true', 'b true']);
+  });
+
+  test("a receipt that arrives after the timeout is kept, and the warnings reach the call's log", async (t) => {
+    let [attempts, payments] = [0, 0];
+    class Order extends Stateful {
+      async pay() {
+        const charge = () => (++payments === 1 ? once(this.signal, 'abort').then(() => 'first') : 'second');
+        if (++attempts === 1) await step('old', () => 1);
+        const receipt = await step('pay', charge);
+        await step('mail', () => Promise.reject(new Map()), { atMostOnce: true }).catch(() => {});
+        return receipt;
+      }
+    }
+    const app = newApp();
+    const orders = app.stateful(Order, { methods: { pay: { timeout: '3s', retries: 10 } } });
+    await startWorker(t, app);
+    const call = await orders.key('k').pay.start();
+    assert.deepEqual([await call.result(), payments], ['first', 1]);
+    await waitFor('the warnings', async () => {
+      const lines = await cluster.run('run', 'logs', call.runId);
+      return /old/.test(lines) && /'mail', which will lack/.test(lines);
+    });
   });
 
   test('a method that rethrows the cancellation of an earlier call fails', async (t) => {

@@ -283,8 +283,8 @@ test('a shared call sees the version that its task names, and asks a node for an
   const at = (version: string, n?: string): { store: TaskStore } => ({
     store: {
       version,
-      cursor: 'c.0',
-      load: async () => ({ version, cursor: 'c.0', stored: new Map([['n', n ?? assert.fail('no need to ask')]]) }),
+      cursor: `assigned-${version}.1`,
+      load: async () => ({ version, cursor: 'loaded.2', stored: new Map([['n', n ?? assert.fail('no need to ask')]]) }),
       attach: async (commit) => void commits.push(commit),
     },
   });
@@ -298,6 +298,9 @@ test('a shared call sees the version that its task names, and asks a node for an
   const pending = commits.pop()?.version ?? assert.fail();
   const versions = [at('first'), at(pending), at('other', '7'), at('first')];
   assert.deepEqual(await Promise.all(versions.map((task) => call('peek', read, task))), [1, 2, 7, 1]);
+  // A loaded state can be newer than the assignment, and so needs the cursor that came with it.
+  const cursors = await Promise.all(versions.map((task) => call('peek', (self) => self.cursor, task)));
+  assert.deepEqual(cursors, ['assigned-first.1', `assigned-${pending}.1`, 'loaded.2', 'assigned-first.1']);
 
   assert.equal(await call('peek', () => 'unread', at('other', '"text"')), 'unread');
   assert.match(String(await call('peek', read, at('other', '"text"'))), /StateError.*state\.n/);

@@ -4,6 +4,7 @@ import { App, currentUser, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { define } from '../dist/declare.js';
 import { Instances } from '../dist/instances/instances.js';
+import { outsideOfScopes as outside } from '../dist/scope.js';
 import { Gate, take, takeValues } from './support.mjs';
 
 // biome-ignore lint/suspicious/noExplicitAny: the tests make mistakes that the types prevent
@@ -78,6 +79,30 @@ test('watchers get the events of their key in order, and can continue after each
   assert.deepEqual(await takeValues(updates, 2), [null, 'timer']);
   assert.equal(await firstAfter(middle as string), null);
   await assert.rejects(firstAfter('nonsense'), { name: 'ClusterError', status: 400 });
+});
+
+test('a shared call has the cursor of the state that it reads', async (t) => {
+  const { during, room, run, firstAfter } = setUp(t);
+  const read = (self: Loose) => ({ lines: self.state.lines, cursor: self.cursor });
+  const [first, second] = [await room.say('a'), await room.say('b')];
+  assert.notEqual(first, second);
+  const [entered, committed] = [new Gate(), new Gate()];
+  during.peek = (self) => {
+    entered.open();
+    return committed.opened.then(() => read(self));
+  };
+  const early = room.peek();
+  await entered.opened;
+  during.peek = read;
+  const beside = await run((self) => {
+    self.say('c');
+    return outside(() => room.peek());
+  });
+  committed.open();
+  for (const seen of [await early, beside]) assert.deepEqual(seen, { lines: ['a', 'b'], cursor: second });
+  assert.equal(await firstAfter(second), 'c');
+  const third = await room.say('d');
+  assert.deepEqual(await room.peek(), { lines: ['a', 'b', 'c', 'd'], cursor: third });
 });
 
 test('a call can publish 250 events with 256 KiB, and only JSON', async (t) => {

@@ -36,6 +36,8 @@ export class FakeCall implements Call<unknown> {
   failures = 0;
   /** False if the call waits for the clock in the pause between two attempts; see FakePauses. */
   movesClock = true;
+  /** The value of hasAtMostOnceWork when the call has failed. An unfinished call below it may have counted then. */
+  #wasSpent = false;
   readonly #chunks: SentChunk[] = [];
   readonly #changes = new EventEmitter().setMaxListeners(0);
   #outcome: Envelope | CallError | undefined;
@@ -64,7 +66,8 @@ export class FakeCall implements Call<unknown> {
 
   /** True if a new run in the place of this call could repeat work that must run at most once, in it or anywhere below it. */
   get hasAtMostOnceWork(): boolean {
-    if (this.hasAtMostOnceStep || [...this.children].some((child) => child.hasAtMostOnceWork)) return true;
+    if (this.#wasSpent || this.hasAtMostOnceStep) return true;
+    if ([...this.children].some((child) => child.hasAtMostOnceWork)) return true;
     const outcome = this.#outcome;
     if (!this.request.method.atMostOnce) return false;
     if (!(outcome instanceof CallError)) return true;
@@ -92,6 +95,7 @@ export class FakeCall implements Call<unknown> {
   /** end sets the outcome, unless the call has ended before. */
   end(outcome: Envelope | CallError): void {
     this.#outcome ??= outcome;
+    this.#wasSpent ||= this.status !== 'COMPLETED' && this.hasAtMostOnceWork;
     this.#attempt = undefined;
     this.#changes.emit('change');
   }

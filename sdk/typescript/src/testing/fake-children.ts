@@ -2,50 +2,52 @@ import { nextChildKey, sortMembers } from '../caller.js';
 import { currentStep, type Scope } from '../scope.js';
 import type { FakeCall, FakeRequest } from './fake-call.js';
 
-/** Link is a child, with the attempt that has last started or found it. */
-interface Link {
-  readonly child: FakeCall;
-  readonly parent: FakeCall;
-  readonly parentFailures: number;
+/** Child is a call that a method has made. */
+interface Child {
+  readonly call: FakeCall;
+  readonly isOfStep: boolean;
 }
 
 /**
- * FakeChildren lets a method's next attempt find its earlier calls, with the rules of a node:
+ * FakeChildren lets a method that starts again find its earlier calls, with the rules of a node:
  *
- * - After a lost worker, the attempt finds all calls, so that it takes the same path.
+ * - After a lost worker, it finds all calls, so that it takes the same path.
  * - After a failed attempt, a failed call starts anew, unless that could repeat work that must run at most once.
- * - The calls inside a step belong to the step, so a timer's next try finds them too. There, a cancelled call counts like a
- *   failed one, and a completed call of a shared method isn't kept.
+ * - A timer's next try finds only the calls inside steps, except for calls of shared methods. There, a cancelled call counts
+ *   like a failed one.
  */
 export class FakeChildren {
-  readonly #links = new Map<string, Link>();
+  /** By the ID that all tries of a timer share, and by the child key. */
+  readonly #children = new Map<string, Map<string, Child>>();
 
-  /** nameOf identifies the next call of a method, whatever order the members of the argument have. */
-  nameOf(parent: FakeCall, scope: Scope, request: FakeRequest): string {
+  /** prepare numbers the next call of a method. Its result finds that call among the earlier ones, or starts it. */
+  prepare(parent: FakeCall, scope: Scope, request: FakeRequest): (start: () => FakeCall) => FakeCall {
     const step = currentStep();
+    // Nodes recognize a call whose argument has its members in another order.
     const key = nextChildKey(step ?? scope, { ...request, input: sortMembers(request.input) });
-    return `${step ? parent.callId : parent.runId}/${key}`;
+    const children = this.#children.get(parent.callId) ?? new Map<string, Child>();
+    this.#children.set(parent.callId, children);
+    return (start) => {
+      const child = children.get(key) ?? { call: start(), isOfStep: step !== undefined };
+      children.set(key, child);
+      parent.children.add(child.call);
+      return child.call;
+    };
   }
 
-  findOrStart(parent: FakeCall, name: string, start: () => FakeCall): FakeCall {
-    const link = this.#links.get(name);
-    const child = link && isKept(link, parent) ? link.child : start();
-    this.#links.set(name, { child, parent, parentFailures: parent.failures });
-    parent.children.add(child);
-    return child;
+  /** beginRetry must precede the attempt that follows a failed attempt. */
+  beginRetry(parent: FakeCall): void {
+    this.#forget(parent, ({ call }) => call.status === 'FAILED' && !call.hasAtMostOnceWork);
   }
-}
 
-function isKept({ child, parent: earlierParent, parentFailures }: Link, parent: FakeCall): boolean {
-  const isSameRun = earlierParent.runId === parent.runId;
-  switch (child.status) {
-    case 'COMPLETED':
-      return isSameRun || !child.request.method.shared;
-    case 'CANCELLED':
-      return isSameRun || child.hasAtMostOnceWork;
-    case 'FAILED':
-      return (isSameRun && earlierParent.failures === parentFailures) || child.hasAtMostOnceWork;
-    default:
-      return true;
+  /** beginTry must precede the first attempt of a timer's call. */
+  beginTry(parent: FakeCall): void {
+    const needsNewRun = (call: FakeCall) => call.hasEnded && call.status !== 'COMPLETED' && !call.hasAtMostOnceWork;
+    this.#forget(parent, ({ call, isOfStep }) => !isOfStep || call.request.method.shared || needsNewRun(call));
+  }
+
+  #forget({ callId }: FakeCall, matches: (child: Child) => boolean): void {
+    const children = this.#children.get(callId);
+    for (const [key, child] of children ?? []) if (matches(child)) children?.delete(key);
   }
 }

@@ -325,11 +325,11 @@ export class FakeCluster {
     const scope = currentMethod();
     const parent = this.#calls.get(scope?.task?.runId ?? '');
     if (!scope || !parent) return this.#startOnce(request);
-    const name = this.#children.nameOf(parent, scope, request);
+    const findOrStart = this.#children.prepare(parent, scope, request);
     const storing = currentStep() ? undefined : stepsOf(scope)?.storeErrors();
     if (storing) await storing;
     scope.task?.signal.throwIfAborted();
-    return this.#children.findOrStart(parent, name, () => this.#startOnce(request));
+    return findOrStart(() => this.#startOnce(request));
   }
 
   #find(runId: string, { method, key }: Address): FakeCall {
@@ -383,6 +383,7 @@ export class FakeCluster {
       const options = { metadata: {}, signal: undefined, idempotencyKey: undefined, callId: timer.callId };
       timer.call = new FakeCall({ definition, method, key, input: inputOf(timer), ...options });
       timer.call.movesClock = movesClock;
+      this.#children.beginTry(timer.call);
       void this.#enqueue(timer.call, timer);
     }
   }
@@ -435,6 +436,7 @@ export class FakeCluster {
   /** execute makes the attempts of a call. With yieldsTurn, it returns the milliseconds of a pause, and must be called again. */
   async #execute(call: FakeCall, yieldsTurn: boolean): Promise<Envelope | CallError | number> {
     const { definition, method, key } = call.request;
+    if (call.failures > 0) this.#children.beginRetry(call);
     while (!call.hasEnded) {
       const binding = this.#spaceOf(definition).use(key);
       if (!binding) {
@@ -468,6 +470,7 @@ export class FakeCluster {
         const pauseMs = pauseAfter(call, retryAfterMs);
         if (pauseMs > 0 && yieldsTurn) return pauseMs;
         if (pauseMs > 0) await this.#pauses.pass(call, pauseMs);
+        this.#children.beginRetry(call);
       }
     }
     return new CallError(call.runId, 'CANCELLED', '');
