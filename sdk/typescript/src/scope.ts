@@ -130,6 +130,8 @@ const maxWarnings = 20;
 /** Scope is one execution of a method or hook. Promises and timers that it starts inherit the scope, and can outlive it. */
 export class Scope implements ChildCounter {
   hasEnded = false;
+  /** True if the method or hook has returned without an error. */
+  hasReturned = false;
   /** The attempt that gets the log lines. During close, it is the attempt that closes the instance, if any. */
   owner: Task | undefined;
   /** The state of a stored class, except in a shared method. */

@@ -119,6 +119,21 @@ test('a handle needs a call, and takes no step after its method', async () => {
   assert.throws(() => call.run(Promise.resolve() as Loose), /needs a function/);
 });
 
+test('a job that a failed attempt has left in the queue does not repeat the call of the retry', async () => {
+  const { carts, register, read } = scripted({ count: 0 });
+  const add = register((self) => ++self.state.count);
+  const queue = new PQueue({ concurrency: 1, autoStart: false });
+  const jobs: Promise<unknown>[] = [];
+  const action = register(() => {
+    const call = currentCall();
+    if (jobs.push(queue.add(() => call.run(() => carts.key('wallet').run(add)))) === 1) fail();
+    queue.start();
+    return Promise.allSettled(jobs).then((ends) => ends.map(({ status }) => status));
+  });
+  assert.deepEqual(await carts.key('k').retried(action), ['rejected', 'fulfilled']);
+  assert.deepEqual(await read('wallet'), { count: 1 });
+});
+
 test('the handles of a step, a hook and a shared method take no step', async () => {
   const refuses = (reason: RegExp) => () => assert.rejects(currentCall().step('inner', fail), reason);
   const { run, peek } = scripted({}, refuses(/in a hook/));

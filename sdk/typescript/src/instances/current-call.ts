@@ -1,4 +1,5 @@
 import { show } from '../base/options.js';
+import { NonRetryableError } from '../errors.js';
 import { currentPlace, currentStep, type Scope, StepScope, type Task } from '../scope.js';
 import { type StepOptions, type StepResult, takeStep } from './step.js';
 
@@ -29,7 +30,10 @@ export interface CurrentCall {
     fn: ((step: RunningStep) => T) & StorableCheck<Awaited<T>>,
     options?: StepOptions,
   ): Promise<StepResult<Awaited<T>>>;
-  /** Calls fn as this call: its calls of other keys, its text, its log lines and its use of the state belong to this call. */
+  /**
+   * Calls fn as this call: its calls of other keys, its text, its log lines and its use of the state belong to this call.
+   * It throws once the method has ended with an error or a cancellation.
+   */
   run<T>(fn: () => T): T;
 }
 
@@ -73,6 +77,10 @@ function createHandle(place: Scope | StepScope, scope: Scope, { callId, runId, u
         throw new TypeError(
           'run needs a function; pass it without calling it, as in call.run(() => wallet.charge(900))',
         );
+      }
+      // The job would call other keys as an ordinary caller, and the job of the next attempt would call them again.
+      if (scope.hasEnded && (!scope.hasReturned || scope.task?.signal.aborted)) {
+        throw new NonRetryableError("run doesn't call its function, because the attempt has failed or was cancelled");
       }
       const ambient = currentStep();
       if (place === scope && ambient?.scope === scope) {

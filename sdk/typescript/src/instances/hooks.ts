@@ -171,6 +171,7 @@ export class Hooks {
         entry.running = { patienceSeconds: isHook ? stalledHookSeconds : code.timeoutSeconds, giveUp };
         Promise.resolve(scope.run(fn)).then(resolve, giveUp);
       });
+      scope.hasReturned = true;
       const steps = stepsOf(scope);
       if (steps && task?.signal.aborted) await steps.waitForRunning();
       else if (task && !isHook) noteReturn(scope, task);

@@ -123,6 +123,7 @@ export class SharedCalls {
     const run = async () => scope.run(() => method.fn.call(entry.instance as Stateful, argument));
     task.times?.begin('method');
     const result = await this.#awaitOrAbandon(run(), method, task);
+    scope.hasReturned = true;
     task.times?.end(); // after an error, the report ends the step
     task.signal.throwIfAborted();
     state?.checkUnchanged(method.title);

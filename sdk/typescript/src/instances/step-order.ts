@@ -2,8 +2,11 @@ import { nextTurn } from '../base/waiting.js';
 
 /** Slot is the position of one outcome or error among those that the method is waiting for. */
 export interface Slot {
-  /** Reports that the outcome is ready. The promise resolves when the method may get it. */
-  awaitTurn(): Promise<void>;
+  /**
+   * Reports that the outcome is ready. The promise resolves when the method may get it. wasWritten is true if a node has just
+   * confirmed the outcome, and isAlone if the method waits for no other step.
+   */
+  awaitTurn(wasWritten: boolean, isAlone: boolean): Promise<void>;
 }
 
 interface Waiter {
@@ -30,17 +33,19 @@ export class StepOrder {
   constructor(private readonly hasUnrequested: () => boolean) {}
 
   /** reserve makes all higher numbers wait. The caller must call awaitTurn, also after an error. */
-  reserve(order: number, isStored: boolean): Slot {
+  reserve(order: number): Slot {
     const waiter: Waiter = { order };
     const index = this.#waiters.findIndex((other) => other.order <= order);
     this.#waiters.splice(index < 0 ? this.#waiters.length : index, 0, waiter);
     return {
-      awaitTurn: () =>
+      awaitTurn: (wasWritten, isAlone) =>
         new Promise((resolve) => {
           waiter.release = resolve;
           if (this.#isInTurn) return;
           // Other branches get the rest of this turn to ask for their stored steps.
-          if (isStored || this.hasUnrequested()) this.#finishTurn();
+          if (!wasWritten || this.hasUnrequested()) this.#finishTurn();
+          // Steps in a row need no turns of their own, because the write of the next step takes one.
+          else if (isAlone) this.#waiters.pop()?.release?.();
           else this.#releaseFirst();
         }),
     };

@@ -141,12 +141,13 @@ export class Steps {
     for (let earlier = this.#uses.get(name); earlier?.freed; earlier = this.#uses.get(name)) await earlier.freed;
     const use = this.#beginUse(name);
     let ending: Ending;
+    let stored: MethodStep | undefined;
     try {
       this.#loading ??= this.#load((page) => this.#ask(() => this.#store.load(page)));
       await this.#loading;
       this.#throwIfOver();
-      const stored = this.#earlier.take(use.position);
-      if (stored) use.slot = this.#order.reserve(stored.order, true);
+      stored = this.#earlier.take(use.position);
+      if (stored) use.slot = this.#order.reserve(stored.order);
       ending = { value: await (stored ? this.#replay(use, stored) : this.#run(use, fn, atMostOnce)) };
     } catch (error) {
       ending = { error };
@@ -154,7 +155,8 @@ export class Steps {
     if (!use.hasBegun && (this.isOver || this.hasMethodFailed)) warnOfSkippedStep(this.scope, name);
     use.isSettled = true;
     if (use.slot) {
-      use.freed = use.slot.awaitTurn().then(() => this.#endUse(use));
+      const turn = use.slot.awaitTurn(use.hasOutcome && !stored, this.#uses.size === 1);
+      use.freed = turn.then(() => this.#endUse(use));
       await use.freed;
       this.#throwIfOver();
     } else {
@@ -310,7 +312,7 @@ export class Steps {
       const began = performance.now();
       const ending = await this.#execute(running, fn);
       const ended = { ...empty, durationUs: Math.round((performance.now() - began) * 1000), order: ++this.#lastOrder };
-      use.slot = this.#order.reserve(ended.order, false);
+      use.slot = this.#order.reserve(ended.order);
       if (atMostOnce) return await this.#storeOutcome(use, running, ending, ended);
       return await this.#storeOrKeep(use, running, ending, ended);
     } finally {
