@@ -27,7 +27,7 @@ import (
 // doesn't keep the calls of shared methods, which only read.
 //
 // A kept call can fail while the timer pauses, and leave the state before the next try. So an unfinished call names the timer's
-// key, and removes itself from the timer when it fails. No rule can change a parked key, so the key stays in memory until then.
+// key, and tells the timer how it has ended. No rule can change a parked key, so the key stays in memory until then.
 
 // firstChildIndexOfSteps is the lowest child index that the libraries give to a call inside a step.
 const firstChildIndexOfSteps = 1 << 30
@@ -147,9 +147,7 @@ func (m *Machine) keepCallsOfTry(r *state.Run, callID string) (kept []state.Time
 		}
 		call := state.TimerCall{Key: strings.TrimPrefix(child.Key, string(try)), Run: child.Run}
 		if run, isInState := s.Run(child.Run); isInState {
-			if needsNewCall(s.MustTaskRun(run.Tasks[0])) {
-				continue
-			}
+			call.IsReplaceable = needsNewCall(s.MustTaskRun(run.Tasks[0]))
 			if call.IsUnfinished = !run.Status.Final(); call.IsUnfinished {
 				named := *run
 				named.KeptBy = r.Sticky.ID
@@ -171,9 +169,7 @@ func (m *Machine) settleKeptCall(id state.KeyID, t *state.TaskRun) {
 			continue
 		}
 		timer.Calls = slices.Clone(timer.Calls)
-		if timer.Calls[at].IsUnfinished = false; needsNewCall(t) {
-			timer.Calls = slices.Delete(timer.Calls, at, at+1)
-		}
+		timer.Calls[at].IsUnfinished, timer.Calls[at].IsReplaceable = false, needsNewCall(t)
 		m.setKeyTimer(id, i, timer)
 	}
 }
@@ -188,8 +184,14 @@ func keepsUnfinishedCall(k *state.StoredKey) bool {
 // passCallsToTry makes the calls that a timer has kept the children of its new try.
 func (m *Machine) passCallsToTry(calls []state.TimerCall, try *state.TaskRun) {
 	for _, call := range calls {
-		m.st.RestoreChildKey(string(try.ID)+call.Key, call.Run)
-		if r, isInState := m.st.Run(call.Run); isInState {
+		r, isInState := m.st.Run(call.Run)
+		if isInState { // a failed call can have become spent since, or an operator can have retried it
+			call.IsReplaceable = needsNewCall(m.st.MustTaskRun(r.Tasks[0]))
+		}
+		if call.IsReplaceable {
+			continue
+		}
+		if m.st.RestoreChildKey(string(try.ID)+call.Key, call.Run); isInState {
 			m.st.MoveChildRun(r, try)
 		}
 	}

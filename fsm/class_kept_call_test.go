@@ -39,6 +39,7 @@ func TestFailedCallIsFoundUntilAnAttemptFails(t *testing.T) {
 		{"two lost workers", otherWorker + secondLoss + again + findsKid},
 		{"a failed attempt", failure + again + startsNew},
 		{"a failed attempt, after the call has left the memory", "archive" + failure + again + startsNew},
+		{"a replay in the pause after a failed attempt", "fail r.b\nreplay r" + again + startsNew},
 		{"a lost worker in the pause after a failed attempt", "fail r.b" + otherWorker + "sleep 5s" + again + startsNew},
 	})
 }
@@ -58,6 +59,11 @@ func TestTriesOfATimerFindTheCallsOfTheirSteps(t *testing.T) {
 		{"after an error of the step", call + "step fired.a charge unstorable:1" + fails + again + findsKid},
 		{"a failed call that is spent", call + "step kid.a pay started\nfail kid.a" + fails + again + findsKid},
 		{"a cancelled call that is spent", call + "step kid.a pay started" + fails + "cancel kid" + again + findsKid},
+		{"a failed call that an operator has retried", call + "fail kid.a" + fails + "retry kid\ncommit kid.a n=1" + again + findsKid},
+		{
+			"a failed call that becomes spent in the pause",
+			call + "trigger wallet c.a sticky=c/3 parent=kid.a key=k\nfail kid.a" + fails + "step wallet.a pay started" + again + findsKid,
+		},
 		{"not a failed call", call + "fail kid.a" + fails + again + startsNew},
 		{"not a failed call that has left the memory", call + "fail kid.a\narchive" + fails + again + startsNew},
 		{"not a cancelled call that has left the memory", call + "cancel kid\narchive" + fails + again + startsNew},
@@ -133,6 +139,44 @@ func TestReplayOfACallKeepsItsCalls(t *testing.T) {
 		{"while it runs", again},
 		{"a failed call continues with its steps", "fail kid.a\nfail r.a\narchive" + again + "\n? kid.a => ASSIGNED attempt=1...\n? method-steps kid.a => pay#1=1@0"},
 	})
+}
+
+func TestRetryFindsACallThatWasRetriedBeforeIt(t *testing.T) {
+	playWithRestores(t, storedClass+"trigger r c.b sticky=c/1\ntrigger kid c.a sticky=c/2 parent=r.b key=k", []scenario{{"after a further failure", `
+		fail kid.a
+		archive
+		cancel r
+		archive
+		retry kid
+		commit kid.a n=1
+		retry r
+		fail r.b
+		sleep 5s
+		trigger again c.a sticky=c/2 parent=r.b key=k` + findsKid}})
+}
+
+func TestRetryContinuesNoCallOfAStoredStep(t *testing.T) {
+	const given = storedClass + "trigger r c.a sticky=c/1\ntrigger kid c.a sticky=c/2 parent=r.a step=card\nfail kid.a\n"
+	playWithRestores(t, given, []scenario{
+		{"with its error", "step r.a card raised:1\ncancel r\nretry r\n? kid.a => FAILED..."},
+		{"with its result", "step r.a card 1\nfail r.a\nreplay r\n? kid.a => FAILED..."},
+		{"but if its error was forgotten", "step r.a card raised:1\nfail r.a\nretry r\n? kid.a => ASSIGNED attempt=1..."},
+	})
+}
+
+func TestNoScheduleStartsAMethodWithTimerOnly(t *testing.T) {
+	const second = int64(time.Second)
+	p := newStoredPlayer(t, classWithOptions)
+	p.apply(putSchedules(&limpetv1.ScheduleSpec{Id: p.id("new"), Workflow: "c.charge", Due: second}))
+	p.playText("? refusal => INVALID...METHOD_IS_TIMER_ONLY")
+	p.applyAll(putSchedules(&limpetv1.ScheduleSpec{Id: p.id("old"), Workflow: "c.a", Due: second, Input: []byte(`{"key":"1"}`)}))
+	p.playText("workflow c.a NONE a:key=input.key;turns;stored;timeronly")
+	tick := fireSchedule(p.id("old"), second, second, 0)
+	tick.GetFireSchedule().Verdict = p.stickyKeyVerdict("c.a", "c/1", false)
+	p.applyAll(tick)
+	for r := range p.m.Peek().Runs(false) {
+		t.Errorf("a schedule from before the option has started the run %s", r.ID)
+	}
 }
 
 func TestOnlyTimersStartAMethodWithTimerOnly(t *testing.T) {

@@ -257,9 +257,9 @@ func checkMethodIsStored(s state.View, v *state.Version) *Refusal {
 
 // checkNotTimerOnly refuses a run that no timer starts, if v or the latest version of its method has the option timer_only. An old
 // worker that registers the method again removes the option, so the libraries check it too.
-func checkNotTimerOnly(s state.View, v *state.Version) *Refusal {
+func checkNotTimerOnly(s state.View, field string, v *state.Version) *Refusal {
 	if v.IsMethod() && s.Has(feature.TimerOnlyMethods) && (v.TimerOnly || s.MustVersion(s.MustWorkflow(v.Workflow).Latest).TimerOnly) {
-		return refuse(CodeInvalid, "name", v.Name, cause.MethodTimerOnly)
+		return refuse(CodeInvalid, field, v.Name, cause.MethodTimerOnly)
 	}
 	return nil
 }

@@ -171,6 +171,9 @@ func (m *Machine) replayPlannedRun(p *ReplayPlan, past pastRuns) []string {
 		case run != nil && IsReplacedInRetry(past.recordOf(s.View, run)):
 			s.ForgetChildKey(child.key, child.Run)
 		default:
+			if s.Has(feature.KeptCalls) { // otherwise, the mark of an earlier failure would remove the key after a failed attempt
+				s.ForgetChildKey(child.key, child.Run)
+			}
 			s.RestoreChildKey(child.key, child.Run)
 		}
 	}

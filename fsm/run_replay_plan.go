@@ -6,7 +6,6 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
-	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -89,7 +88,7 @@ func PlanReplay(s state.View, a *state.Archived, chosen []int, c *limpetv1.Repla
 		return nil, refusal
 	}
 	// The replay of a call keeps its steps, so it continues its calls as a retry does.
-	continuesCall := s.Has(feature.KeptCalls) && own.IsCall(p.Record.Tasks[0]) && (r.Status == state.Failed || r.Status == state.Cancelled)
+	continuesCall := own.KeepsCalls(p.Record.Tasks[0]) && (r.Status == state.Failed || r.Status == state.Cancelled)
 	p.countTasksAndFindChildren(own, continuesCall || isRetry && !p.Restarts)
 	return p, nil
 }
@@ -210,8 +209,17 @@ func (p *ReplayPlan) countTasksAndFindChildren(own state.View, continuesChildren
 			p.Children = append(p.Children, PlannedChild{Run: x.Child, IsContinued: continuesChildren && isAwaited, IsStep: true})
 		}
 	}
+	// The function of a stored step may never run again, so nobody would wait for its calls. A continued one would pay unnoticed.
+	isStored := map[string]bool{} // never iterated, because the order of a map is random
+	if own.KeepsCalls(a.Tasks[0]) {
+		for _, x := range a.Steps {
+			isStored[ids.ForStep(string(a.Run.ID), x.Name, x.Count)] = true
+		}
+	}
 	for _, child := range a.Children {
-		if continuesChildren && isReset[child.Parent()] && !isStep[child.Run] {
+		_, given := child.Split()
+		step := stepOfChildKey(given)
+		if continuesChildren && isReset[child.Parent()] && !isStep[child.Run] && (step == "" || !isStored[step]) {
 			p.Children = append(p.Children, PlannedChild{Run: child.Run, IsContinued: true, key: child.Unmarked()})
 		}
 	}

@@ -92,6 +92,9 @@ func (m *Machine) planSchedule(tenant state.TenantID, spec *limpetv1.ScheduleSpe
 	if refusal := checkNotFreeWorkflow(s.View, w, "workflow", w.Key.Expression != "" || bytes.Contains(spec.GetMetadata(), []byte(limpetv1.MetadataKey))); refusal != nil {
 		return nil, refusal
 	}
+	if refusal := checkNotTimerOnly(s.View, "workflow", s.MustVersion(w.Latest)); refusal != nil {
+		return nil, refusal
+	}
 	if p := spec.GetPriority(); p < 0 || p > 3 {
 		return nil, refuse(CodeInvalid, "priority", itoa(p), cause.PriorityUnknown)
 	}
@@ -263,7 +266,7 @@ func (m *Machine) startScheduledRun(x *state.Schedule, c *limpetv1.FireSchedule)
 		return "", cause.Unserved, nil
 	}
 	v := s.MustVersion(w.Latest)
-	if len(s.Unserved(v)) > 0 || checkNotFreeWorkflow(s.View, w, "workflow", c.GetVerdict().GetStickyKey() != nil) != nil {
+	if len(s.Unserved(v)) > 0 || checkScheduleMayStart(s.View, w, c) != nil {
 		return "", cause.Unserved, nil //nolint:nilerr // the tick is done, and CheckScheduledRun tells users why
 	}
 	if w.Pause.Drops(x) {
@@ -313,7 +316,7 @@ func CheckScheduledRun(s state.View, w *state.Workflow, c *limpetv1.FireSchedule
 	if missing := s.Unserved(v); len(missing) > 0 {
 		return cause.Unserved, refuse(CodeUnsupported, "workflow", v.Name, cause.WorkflowNotServed, strings.Join(missing, ", "))
 	}
-	if refusal := checkNotFreeWorkflow(s, w, "workflow", given.GetStickyKey() != nil); refusal != nil {
+	if refusal := checkScheduleMayStart(s, w, c); refusal != nil {
 		return cause.Unserved, refusal
 	}
 	reader := Machine{st: &state.State{View: s}} // these checks change nothing
@@ -402,4 +405,9 @@ func (m *Machine) declareAllTriggers() {
 			}
 		}
 	}
+}
+
+// checkScheduleMayStart refuses a tick of a workflow that only the cluster may start.
+func checkScheduleMayStart(s state.View, w *state.Workflow, c *limpetv1.FireSchedule) *Refusal {
+	return cmp.Or(checkNotFreeWorkflow(s, w, "workflow", c.GetVerdict().GetStickyKey() != nil), checkNotTimerOnly(s, "workflow", s.MustVersion(w.Latest)))
 }

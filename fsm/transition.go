@@ -514,10 +514,13 @@ func (m *Machine) resetTaskRun(t *state.TaskRun, why taskevent.Event) {
 	s.DeleteCases(t.ID)
 	m.closeStream(t)
 	// A durable task continues with the child runs in its log, and a call with its calls.
-	if m.hasDurableLog(t) {
+	switch {
+	case m.hasDurableLog(t):
 		m.prepareStepsForReplay(t)
-	} else if !s.KeepsCalls(t) {
+	case !s.KeepsCalls(t):
 		s.DeleteChildKeys(t.ID, nil)
+	case !t.Status.Final() && !keepsFailedCalls(s.View, t): // the reset removes the cause by which the next attempt would do this
+		m.forgetFailedChildren(t.ID)
 	}
 	m.endAttempt(t, next, attemptFinal)
 }

@@ -127,6 +127,8 @@ type TimerCall struct {
 	Run RunID
 	// IsUnfinished is true until the run has ended. Until then, the run names the timer's key, and the key isn't parked.
 	IsUnfinished bool
+	// IsReplaceable is true if the run had failed or was cancelled when the timer last saw it, and a new run may take its place.
+	IsReplaceable bool
 }
 
 // Fields implements codec.Object.
@@ -134,6 +136,7 @@ func (x *TimerCall) Fields(c *codec.Codec) {
 	codec.Str(c, 1, &x.Key)
 	codec.Str(c, 2, &x.Run)
 	codec.Flag(c, 3, &x.IsUnfinished)
+	codec.Flag(c, 4, &x.IsReplaceable)
 }
 
 // IsHalted reports whether the timer has no further try, because its method runs at most once.

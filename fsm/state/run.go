@@ -314,7 +314,8 @@ func (v View) IsFirstAttemptAfterReplay(t *TaskRun) bool {
 }
 
 // ReturnRun is the reverse of DeleteRun. The run gets a new position in the list of runs, so it waits behind the runs that
-// are queued already. The caller must have checked that there is room for its output, and must replay it in the same command.
+// are queued already. The caller must have checked that there is room for its output, and must replay it in the same command,
+// or give it a new FinishedAt.
 func (s *State) ReturnRun(a *Archived) {
 	r := *a.Run
 	r.Seq = s.NextRunSeq()
