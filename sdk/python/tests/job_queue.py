@@ -26,5 +26,3 @@ class JobQueue:
                 settle, value = outcome.set_exception, error
             if not outcome.done():
                 settle(value)
-
-

@@ -3,7 +3,6 @@
 import asyncio
 import contextvars
 import uuid
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 import limpet

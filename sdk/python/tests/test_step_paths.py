@@ -426,7 +426,9 @@ async def test_failed_call_with_a_payment_below_it_does_not_start_anew(wallet: s
 # Unused steps
 
 
-@pytest.mark.parametrize(("names", "unused"), [("aab", None), ("a", "'a' (count 2), 'b'"), ("", "'a', 'a' (count 2), 'b'")])
+@pytest.mark.parametrize(
+    ("names", "unused"), [("aab", None), ("a", "'a' (count 2), 'b'"), ("", "'a', 'a' (count 2), 'b'")]
+)
 async def test_unused_steps_are_reported(
     names: str, unused: str | None, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -269,7 +269,9 @@ async def find_faults(seed: int) -> dict[int | None, set[str]]:
 
 @pytest.mark.parametrize("seed", range(SEEDS), ids="seed{}".format)
 @in_virtual_time
-async def test_kill_changes_nothing(seed: int, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_kill_changes_nothing(
+    seed: int, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if seed % 3 == 0:  # as in a busy worker, and with uvloop
         monkeypatch.setattr("limpet._instances._step_order.is_loop_idle", lambda _: False)
     assert await find_faults(seed) == {}, generate(random.Random(seed))

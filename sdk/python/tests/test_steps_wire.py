@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import functools
+import itertools
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
@@ -35,6 +36,7 @@ class Node:
     def __init__(self, script: list[Code | dict[str, Any]]) -> None:
         self.script = script
         self.events: list[str] = []  # the requests, and the functions of steps
+        self.puts: list[Any] = []
         self.streamed_calls = 0
         self.now = 0.0
 
@@ -43,9 +45,13 @@ class Node:
         assert (request.task_run_id, request.attempt, request.proof) == ("task", 2, "proof")
         if name == "PutStep":
             self.events.append(StepStatus(request.step.status).name)
+            self.puts.append(request)
         elif name == "LoadItems":
             self.events.append(f"{request.list} {request.generation} {request.start} {request.limit}")
+        elif name == "LoadChildKeys":
+            self.events.append(f"keys{request.after}")
         else:
+            assert request.with_errors
             self.events.append("check" if request.only_check else f"load{request.after}")
         outcome = self.script.pop(0) if self.script else {}
         if isinstance(outcome, Code):
@@ -82,7 +88,8 @@ async def in_method(*script: Code | dict[str, Any], max_message: int = 2**22) ->
     """Runs a block as a method, with an open call stream, and with a clock that only `Node.now` moves."""
     node, server = Node(list(script)), grpc.server(ThreadPoolExecutor(4))
     unary = grpc.unary_unary_rpc_method_handler
-    handlers = {name: unary(functools.partial(node.unary, name)) for name in ("LoadSteps", "PutStep", "LoadItems")}
+    names = "LoadSteps", "PutStep", "LoadItems", "LoadChildKeys"
+    handlers = {name: unary(functools.partial(node.unary, name)) for name in names}
     for name, handler in (handlers | {"StreamCalls": grpc.stream_stream_rpc_method_handler(node.stream_calls)}).items():
         _, service, method = generated.METHODS[name][0].split("/")
         server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, {method: handler})])
@@ -159,6 +166,48 @@ async def test_step_above_max_message_is_not_sent() -> None:
         with pytest.raises(limpet.StateError, match="max-message is 1000") as caught:
             await limpet.step("a", str, "x" * 1000)
     assert (caught.value.code, node.events) == ("limpet.state_limit", ["load0"])
+
+
+@pytest.mark.parametrize(
+    ("stores_errors", "answer", "events", "warnings"),
+    [
+        (True, {}, "load0 RAISED b DONE", 0),
+        (True, Code.INVALID_ARGUMENT, "load0 RAISED b DONE", 1),
+        (False, {}, "load0 b DONE", 1),
+    ],
+)
+async def test_error_is_stored_if_the_nodes_accept_it(
+    stores_errors: bool, answer: Any, events: str, warnings: int
+) -> None:
+    lines = []
+    async with in_method({"stores_errors": stores_errors}, *[answer] * (1 + bool(answer))) as node:
+        current_scope().task.executor.link.log = lambda *line: lines.append(line)
+        with pytest.raises(ValueError, match="literal"):
+            await limpet.step("a", int, "x")
+        await node.step("b")
+    assert [event for event, _ in itertools.groupby(node.events)] == events.split()
+    assert (node.puts[-1].step.order, [line[:3] for line in lines]) == (2, [("task", 2, "WARN")] * warnings)
+
+
+@pytest.mark.parametrize("timer", ["", "0b671a64-40d5-491e-99b0-da01ff1f3341"])
+async def test_result_of_a_stale_attempt_is_sent_again_as_a_late_result(timer: str) -> None:
+    async with in_method({}, STALE, STALE) as node:
+        scope = current_scope()
+        scope.task.call_id, scope.task.executor.link.worker_id = timer or RUN_ID, "worker"
+        with pytest.raises(asyncio.CancelledError):
+            await node.step("a")
+        await scope.steps.wait_for_writes(is_stopping=False)
+    assert [(put.late.worker_id, put.late.call_id) for put in node.puts] == [("", ""), ("worker", timer)]
+
+
+async def test_child_keys_come_in_pages_or_not_at_all() -> None:
+    pages = [{"children": [{"workflow": "w", "key": key}], "next": after} for key, after in [("a", "x"), ("b", "")]]
+    async with in_method(*pages, Code.UNIMPLEMENTED, STALE) as node:
+        task = current_scope().task
+        assert await task.load_child_keys() == [("w", "a"), ("w", "b")]
+        assert await task.load_child_keys() == [] and not task.is_cancelled
+        assert await task.load_child_keys() == [] and task.is_cancelled
+    assert node.events == ["keys", "keysx", "keys", "keys"]
 
 
 async def test_items_need_newer_nodes() -> None:

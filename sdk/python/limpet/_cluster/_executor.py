@@ -5,6 +5,10 @@
 
 `receive` needs no event loop, and `Assignment` reports from the thread of the connections. So the cluster
 learns of a start even while a method blocks the user's loop.
+
+Native code that holds the interpreter's lock freezes that thread too. A node then takes back the attempts whose starts
+it hasn't learned, and sends new ones, without end. So for some time after such a freeze, an attempt runs only when a
+node has accepted its start. Doing that always would add two requests to each call.
 """
 
 import asyncio
@@ -12,6 +16,7 @@ import contextlib
 import contextvars
 import functools
 import threading
+import time
 import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -33,6 +38,7 @@ from limpet._errors import (
     mark_error,
 )
 from limpet._instances import _failure
+from limpet._instances._hooks import raise_if_cancelled
 from limpet._instances._instances import Instances
 from limpet._instances._leftovers import FREE_RETRIES
 from limpet._state._key_state import Commit
@@ -53,6 +59,8 @@ _UNCONFIRMED_CHARACTERS = 1 << 20
 _SDK_GRACE_SECONDS = 1
 _FREE_RUN_PRIORITY = 3
 _ATTEMPT_CHECK_SECONDS = 5
+_FREEZE_SECONDS = 2 * _ATTEMPT_CHECK_SECONDS  # without a regular check
+_CAUTIOUS_SECONDS = 60  # after a freeze
 _TAKEN_BACK = "the cluster has taken this attempt back"
 
 _worker_loops: weakref.WeakSet[asyncio.AbstractEventLoop] = weakref.WeakSet()
@@ -258,6 +266,8 @@ class Executor:
         self._lock = threading.Lock()  # for the next two fields
         self._latest: dict[str, Attempt] = {}  # by task run
         self._has_stopped = False
+        self._checked_at = time.monotonic()
+        self._cautious_until = 0.0
         self._context = contextvars.copy_context()  # what the program and its lifespan have set
         _worker_loops.add(asyncio.get_running_loop())
 
@@ -303,6 +313,9 @@ class Executor:
         """Asks about the running attempts, because a node doesn't repeat a cancellation that was lost."""
         with self._lock:
             running = {task_run_id: one for task_run_id, one in self._latest.items() if not one.is_cancelled}
+        await self._cancel_stale(running)
+
+    async def _cancel_stale(self, running: dict[str, Attempt]) -> None:
         with contextlib.suppress(ClusterError):
             for task_run_id in await self.link.find_stale_attempts([one.assignment.action for one in running.values()]):
                 with self._lock:
@@ -312,7 +325,19 @@ class Executor:
         """The worker can't rely on a new stream for its checks, because an agent hides the breaks of a stream."""
         while True:
             await asyncio.sleep(_ATTEMPT_CHECK_SECONDS)
+            self._notice_freeze()
+            self._checked_at = time.monotonic()
             await self.cancel_ended_attempts()
+
+    def _notice_freeze(self) -> bool:
+        """Reports whether the process was frozen a short time ago. Either thread can be the first to wake up."""
+        if (now := time.monotonic()) - self._checked_at > _FREEZE_SECONDS:
+            self._cautious_until = now + _CAUTIOUS_SECONDS
+        return now < self._cautious_until
+
+    async def _confirm_start(self, attempt: Attempt) -> None:
+        await self.link.report(attempt.assignment.action, STARTED)
+        await self._cancel_stale({attempt.task_run_id: attempt})
 
     async def cancel_all(self) -> None:
         """Cancels all attempts, and accepts no more. It runs in the thread of the connections."""
@@ -345,6 +370,9 @@ class Executor:
     async def _execute(self, attempt: Attempt, tasks: set[asyncio.Task[None]]) -> None:
         attempt.assignment.begin()
         try:
+            if self._notice_freeze():
+                await thread.on_wire(self._confirm_start(attempt))
+                raise_if_cancelled(attempt)
             output = await self._run(attempt)
             attempt.assignment.finish(None if attempt.has_discarded_text else COMPLETED, output, attempt.commit)
         except GeneratorExit:

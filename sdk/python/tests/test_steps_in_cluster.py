@@ -1,0 +1,100 @@
+"""Steps and handles with a real node, where they depend on a namespace, the published SDK or the worker's threads."""
+
+import asyncio
+import contextlib
+import itertools
+import time
+from types import SimpleNamespace
+from typing import Any
+
+import limpet
+import pytest
+from hatchet_sdk import Context
+from job_queue import JobQueue
+from limpet._cluster import _executor
+from limpet._wire.link import STARTED, Link
+from limpet.testing import DevCluster
+
+
+async def test_calls_are_found_in_any_order_in_a_namespace(
+    limpet_cluster: DevCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HATCHET_CLIENT_NAMESPACE", "Team")
+    app, booked, orders = limpet.App(), [], iter(["ab", "ba"])
+
+    @app.stateful()
+    class Books(limpet.Stateful):
+        async def bookItem(self, item: str) -> None:
+            booked.append(item)
+
+        @limpet.method(retries=1)
+        async def order(self) -> None:
+            await asyncio.gather(*map(Books.key("ledger").bookItem, order := next(orders)))
+            assert order == "ba"
+
+    with limpet_cluster.connect(app):
+        async with app.worker("books"):
+            await Books.key("k").order()
+    assert booked == ["a", "b"]
+
+
+async def test_runs_of_the_sdk_and_warnings_belong_to_the_handle(limpet_cluster: DevCluster) -> None:
+    app, queue, children, failed = limpet.App(), JobQueue(), [], set()
+
+    async def decline() -> None:
+        raise ValueError(object())
+
+    @app.stateful()
+    class Queued(limpet.Stateful):
+        @limpet.method(retries=1)
+        async def order(self) -> None:
+            call = limpet.current_call()
+            await queue.add(lambda: call.run(child.aio_run, {"key": self.key}))
+            with contextlib.suppress(ValueError):
+                await queue.add(lambda: call.step(f"pay {self.key}", decline, at_most_once=True))
+            if self.key not in failed:
+                failed.add(self.key)
+                raise OSError("first attempt")
+
+    with limpet_cluster.connect(app):
+
+        @app.hatchet.task(name="queued-child", input_validator=dict[str, Any])
+        async def child(run_input: dict[str, Any], _: Context) -> None:
+            children.append(run_input["key"])
+
+        async with app.worker("queue", workflows=[child]):
+            calls = {key: await limpet.start(Queued.key(key).order) for key in "abc"}
+            for call in calls.values():
+                await call.result()
+    assert sorted(children) == list("abc")
+    for key, call in calls.items():
+        log = limpet_cluster.run("run", "logs", call.run_id)
+        assert log.count("get a copy that lacks") == log.count(f"the step 'pay {key}' has raised") == 1
+
+
+async def test_attempt_runs_only_after_its_start_is_accepted_if_the_process_was_frozen(
+    limpet_cluster: DevCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app, events, report = limpet.App(), [], Link.report
+    taken_back = itertools.chain([True], itertools.repeat(False))
+
+    async def report_start(link: Link, action: Any, kind: int, *more: Any, **fields: Any) -> None:
+        if kind == STARTED and next(taken_back):  # as if the assignment had waited during the freeze
+            await asyncio.to_thread(limpet_cluster.run, "run", "cancel", action.workflow_run_id)
+        await report(link, action, kind, *more, **fields)
+        if kind == STARTED and action.action_id.endswith(":work"):
+            events.append("start")
+
+    @app.stateful()
+    class Frozen(limpet.Stateful):
+        async def work(self) -> None:
+            events.append(self.key)
+
+    monkeypatch.setattr(Link, "report", report_start)
+    with limpet_cluster.connect(app):
+        async with app.worker("frozen"):
+            monkeypatch.setattr(_executor, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 33))
+            with pytest.raises(limpet.CallError, match="cancelled"):
+                await Frozen.key("old").work()
+            await Frozen.key("new").work()
+    assert events[-2:] == ["start", "new"] and "old" not in events
