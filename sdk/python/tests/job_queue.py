@@ -14,7 +14,7 @@ class JobQueue:
 
     async def add(self, job: Callable[[], Awaitable[Any]]) -> Any:
         self.consumer = self.consumer or asyncio.create_task(self._consume())
-        self._jobs.put_nowait((job, outcome := asyncio.Future()))
+        self._jobs.put_nowait((job, outcome := asyncio.Future[Any]()))
         return await outcome
 
     async def _consume(self) -> None:

@@ -72,6 +72,30 @@ async def test_runs_of_the_sdk_and_warnings_belong_to_the_handle(limpet_cluster:
         assert log.count("get a copy that lacks") == log.count(f"the step 'pay {key}' has raised") == 1
 
 
+async def test_later_attempt_runs_only_after_its_start_is_accepted(
+    limpet_cluster: DevCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app, events, report = limpet.App(), [], Link.report
+
+    async def report_start(link: Link, action: Any, kind: int, *more: Any, **fields: Any) -> None:
+        await report(link, action, kind, *more, **fields)
+        if kind == STARTED and action.retry_count:
+            events.append("start")
+
+    @app.stateful()
+    class Repeated(limpet.Stateful):
+        @limpet.method(retries=1)
+        async def work(self) -> None:
+            events.append("work")
+            assert len(events) > 1
+
+    monkeypatch.setattr(Link, "report", report_start)
+    with limpet_cluster.connect(app):
+        async with app.worker("repeater"):
+            await Repeated.key("k").work()
+    assert events[:3] == ["work", "start", "work"]
+
+
 async def test_attempt_runs_only_after_its_start_is_accepted_if_the_process_was_frozen(
     limpet_cluster: DevCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -3,7 +3,7 @@
 import asyncio
 import functools
 import selectors
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 
@@ -25,7 +25,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return self._clock.now
 
 
-def in_virtual_time(test: Callable[..., Awaitable[Any]]) -> Callable[..., Any]:
+def in_virtual_time(test: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[..., Any]:
     @functools.wraps(test)
     def run(*args: Any, **kwargs: Any) -> Any:
         with asyncio.Runner(loop_factory=VirtualLoop) as runner:

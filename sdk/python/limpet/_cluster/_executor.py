@@ -7,8 +7,8 @@
 learns of a start even while a method blocks the user's loop.
 
 Native code that holds the interpreter's lock freezes that thread too. A node then takes back the attempts whose starts
-it hasn't learned, and sends new ones, without end. So for some time after such a freeze, an attempt runs only when a
-node has accepted its start. Doing that always would add two requests to each call.
+it hasn't learned, and sends new ones, without end. So a call's later attempts run only when a node has accepted their
+start, and so do all attempts for some time after a long freeze. Doing that always would add two requests to each call.
 """
 
 import asyncio
@@ -370,7 +370,7 @@ class Executor:
     async def _execute(self, attempt: Attempt, tasks: set[asyncio.Task[None]]) -> None:
         attempt.assignment.begin()
         try:
-            if self._notice_freeze():
+            if attempt.method and (attempt.assignment.action.retry_count or self._notice_freeze()):
                 await thread.on_wire(self._confirm_start(attempt))
                 raise_if_cancelled(attempt)
             output = await self._run(attempt)
