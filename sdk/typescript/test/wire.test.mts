@@ -106,7 +106,7 @@ test('the options of a method are registered', () => {
   const registered = definition.methods.map((method) => {
     const [name, request] = registrationOf('s', definition, method);
     assert.ok(name === 'PutClassWorkflow');
-    assert.deepEqual(request.options, { stored: true, unrecorded: true, shared: false });
+    assert.deepEqual(request.options, { stored: true, unrecorded: true, shared: false, timerOnly: false });
     const { tasks } = decode<CreateWorkflowVersionRequest>('CreateWorkflowVersionRequest', request.workflow as Buffer);
     const task = tasks[0] ?? assert.fail();
     const { retries, timeout, backoffFactor, backoffMaxSeconds, scheduleTimeout, maxReassignmentsAllowed } = task;
