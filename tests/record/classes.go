@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"strconv"
 	"strings"
 	"time"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
 )
 
@@ -51,7 +53,7 @@ type classes struct {
 
 	say                        *limpet.Method[string, int]
 	add, ring, held, hold, pay *limpet.Method[string, int]
-	stall                      *limpet.Method[string, int]
+	stall, owe                 *limpet.Method[string, int]
 	countRings, clear, whisper *limpet.Method[string, int]
 }
 
@@ -85,6 +87,17 @@ func newClasses(sdk *limpet.Client) (c classes) {
 			return price, &limpet.AppError{Code: "sold_out", Message: "no lamps"}
 		}, limpet.AtMostOnce())
 	}, limpet.WithAtMostOnce())
+	collect := limpet.NewMethod(carts, "collect", func(_ *cart, ctx limpet.Context, text string) (int, error) {
+		_, postErr := limpet.Step(ctx, "post", func(context.Context) (float64, error) { return math.NaN(), nil })
+		_, chargeErr := limpet.Step(ctx, "charge", func(step context.Context) (int, error) {
+			_, err := c.whisper.Call(step, "collected", text)
+			return 0, errors.Join(err, errors.New("no receipt"))
+		})
+		return 0, limpet.RetryAfter(fmt.Errorf("not collected: %v, %v", postErr, chargeErr), 24*time.Hour) //nolint:errorlint // the pause must apply
+	}, limpet.WithTimerOnly())
+	c.owe = limpet.NewMethod(carts, "owe", func(_ *cart, ctx limpet.Context, text string) (int, error) {
+		return 0, collect.SetTimer(ctx, "collect", 0, text)
+	})
 	c.stall = limpet.NewMethod(carts, "stall", func(_ *cart, ctx limpet.Context, _ string) (int, error) {
 		<-ctx.Done()
 		return 0, ctx.Err()
@@ -156,6 +169,19 @@ func (w *work) callCarts(ctx context.Context, n int, text string) error {
 		return errors.New("the method pay has completed")
 	}
 	return errors.Join(clearErr, holdErr, whisperErr)
+}
+
+// failTimer leaves a timer that pauses, with the error of one step and the call of another.
+func (w *work) failTimer(ctx context.Context, n int, text string) error {
+	key := "owing-" + strconv.Itoa(n)
+	if _, err := w.owe.Call(ctx, key, text); err != nil {
+		return err
+	}
+	return waitFor(ctx, "the failure of the timer of "+key, func() (bool, error) {
+		res, err := w.admin.DescribeKey(w.withToken(ctx), &limpetv1.DescribeKeyRequest{Name: cartClass + "/" + key})
+		timers := res.GetStored().GetTimers()
+		return len(timers) == 1 && timers[0].GetFailures() > 0, err
+	})
 }
 
 // timeOutCalls leaves two spent calls, and a key that seems blocked.

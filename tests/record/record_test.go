@@ -102,12 +102,19 @@ func checkRareFields(t *testing.T, path string) {
 	imported := timerOfParkedKey("imported-4")
 	stalled, isBound := s.Binding(state.NewKeyID(tenant.ID, cartClass, "stalled-4"))
 	isBlocked := isBound && stalled.SeemsBlocked
+	owing, _ := keys.Get(state.NewKeyID(tenant.ID, cartClass, "owing-4"))
+	if owing == nil || len(owing.Timers) != 1 {
+		t.Fatalf("got the key %+v, want one with a timer", owing)
+	}
+	failed := owing.Timers[0]
 	var hasSteps bool
 	for task := range s.TaskRuns() {
 		hasSteps = hasSteps || s.CountMethodSteps(task.ID) == 2
 	}
 	for field, isSet := range map[string]bool{
 		"DurableLog.IsOfMethod":         hasSteps,
+		"DurableStep.ErrorKind":         len(failed.Steps) == 1 && failed.Steps[0].ErrorKind == state.StepUnstorable && failed.Steps[0].Turn == 1,
+		"KeyTimer.Calls":                len(failed.Calls) == 1,
 		"Lease.IsRestored":              isRestored,
 		"WorkerClass.Unrecorded":        isUnrecorded,
 		"KeyTimer.CallID":               imported.CallID == importedCallID,

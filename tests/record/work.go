@@ -150,7 +150,7 @@ func (w *work) doRound(ctx context.Context, n int) error {
 		return err
 	}
 	for _, do := range []func(ctx context.Context, n int, text string) error{
-		w.runWorkflows, w.leaveRunsUnfinished, w.useInboxes, w.publishMessages, w.callChats, w.callCarts, w.importAndDeleteCarts, w.callWithTicket,
+		w.runWorkflows, w.leaveRunsUnfinished, w.useInboxes, w.publishMessages, w.callChats, w.callCarts, w.failTimer, w.importAndDeleteCarts, w.callWithTicket,
 		w.timeOutCalls, w.parkCart,
 	} {
 		if err := do(ctx, n, text); err != nil {
