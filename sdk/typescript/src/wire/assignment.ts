@@ -22,6 +22,8 @@ export class Assignment {
   textError = '';
   readonly times = new CallTimes();
   #startTimer: NodeJS.Timeout | undefined = setTimeout(() => this.#reportStart(true), startDelayMs).unref();
+  /** Removes the start that the thread of the heartbeats reports if the timer can't run. */
+  #removeStartCopy: (() => void) | undefined;
   #nextIndex = 0;
   readonly #unsent: TextChunk[] = [];
   #sending: Promise<void> | undefined;
@@ -34,7 +36,9 @@ export class Assignment {
     private readonly link: Link,
     readonly action: AssignedAction,
     private readonly attempt: { readonly signal: AbortSignal },
-  ) {}
+  ) {
+    this.#removeStartCopy = link.reportStartIfBlocked(action);
+  }
 
   get signal(): AbortSignal {
     return this.attempt.signal;
@@ -68,13 +72,22 @@ export class Assignment {
     this.#reportStart(fields?.eventType === reportTypes.failed);
     if (fields) this.link.sendLater(this.#reportEnd(fields).then(this.#markReported));
     else this.#markReported();
+    if (!fields) this.#dropStartCopy();
   }
 
   #reportStart(isNeeded: boolean): void {
     if (!this.#startTimer) return;
     clearTimeout(this.#startTimer);
     this.#startTimer = undefined;
-    if (isNeeded) this.link.sendLater(this.link.report(reportOf(this.action, { eventType: reportTypes.started })));
+    if (!isNeeded) return;
+    this.link.sendLater(this.link.report(reportOf(this.action, { eventType: reportTypes.started })));
+    this.#dropStartCopy();
+  }
+
+  /** dropStartCopy must wait until the link has a report with a copy of its own, because a block can begin in between. */
+  #dropStartCopy(): void {
+    this.#removeStartCopy?.();
+    this.#removeStartCopy = undefined;
   }
 
   async #reportEnd(fields: Init<StepActionEvent>): Promise<void> {
@@ -89,7 +102,9 @@ export class Assignment {
     const report = reportOf(this.action, refusal || fields);
     const commit = report.eventType === reportTypes.completed ? this.#commit : undefined;
     this.#commit = undefined; // background work of the method can keep this object alive
-    await (commit ? this.link.commit(report, commit, times) : this.link.report(report, times));
+    const sending = commit ? this.link.commit(report, commit, times) : this.link.report(report, times);
+    this.#dropStartCopy();
+    await sending;
   }
 
   async #sendText(): Promise<void> {

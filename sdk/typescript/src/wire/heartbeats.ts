@@ -1,35 +1,23 @@
 import { Worker } from 'node:worker_threads';
 import type { Log } from '../base/log.js';
 import { messageOf } from '../errors.js';
+import { checkMs, type LoopWatch } from './blocked-loop.js';
 import type { Companion } from './companion.js';
 import { supervise } from './companion-thread.js';
-import { Connection, callHeaders, encodeRequest, type Headers, withPrefix } from './connection.js';
+import { Connection, callHeaders, encodeRequest, type Headers } from './connection.js';
+import { type Message, type Shared, standIn } from './heartbeat-thread.js';
 import type { Nodes } from './nodes.js';
+import { ReportCopies, reportNames } from './report-copies.js';
 
 const intervalMs = 4000;
 /** While heartbeats can wait behind an upload, or their connection accepts no calls, a second connection sends copies. */
 const copyMs = 1000;
 
-// The program of the thread is text, because a bundler would not copy a file for it. It sends a heartbeat whenever the
-// main thread has missed one. It also runs the companion, which saves the memory of another thread.
+// The program of the thread is text, because a bundler would not copy a file for it. It also runs the companion, which
+// saves the memory of another thread.
 const threadProgram = `
-const { parentPort, workerData: { sent, companion } } = require('node:worker_threads');
-let target, seen;
-parentPort.on('message', (message) => { target = message; });
-setInterval(() => {
-  const isBlocked = seen === (seen = Atomics.load(sent, 0));
-  if (!isBlocked || !target) return;
-  const { dial: { endpoint: { ip, port, host, address }, tls }, headers, body } = target;
-  const name = tls?.serverName || host;
-  const { connect, checkServerIdentity } = require('node:tls');
-  const options = { ...tls, host: ip, port, ALPNProtocols: ['h2'], checkServerIdentity: (_, c) => checkServerIdentity(name, c) };
-  if (!require('node:net').isIP(name)) options.servername = name;
-  const createConnection = () => (tls ? connect(options) : require('node:net').connect(port, ip));
-  const url = tls ? 'https://' + (tls.serverName || address) : 'http://' + address;
-  const session = require('node:http2').connect(url, { createConnection }).on('error', () => {});
-  session.request(headers).on('error', () => {}).on('close', () => setImmediate(() => session.close())).resume().end(body);
-  setTimeout(() => session.destroy(), ${intervalMs});
-}, ${intervalMs});
+const { parentPort, workerData: { shared, companion } } = require('node:worker_threads');
+(${standIn})(require, parentPort, shared, ${intervalMs}, ${checkMs});
 try {
   if (companion) (${supervise})(require, companion.port, companion.launch);
 } catch (error) {
@@ -38,8 +26,9 @@ try {
 }
 `;
 
-/** Heartbeats keeps the lease of a worker, also while a method blocks the event loop. */
+/** Heartbeats keeps the lease of a worker, also while a method blocks the event loop. Its thread then sends reports too. */
 export class Heartbeats {
+  readonly reports = new ReportCopies((message) => this.#post(message));
   /** The number of heartbeats that the main thread has sent. */
   readonly #sent = new Int32Array(new SharedArrayBuffer(4));
   readonly #thread: Worker | undefined;
@@ -47,11 +36,13 @@ export class Heartbeats {
   constructor(
     private readonly nodes: Nodes,
     log: Log,
+    watch: LoopWatch,
     companion: Companion['forThread'] | undefined,
   ) {
     const warn = (error: unknown) => log.warn(`a blocked event loop will lose the lease: ${messageOf(error)}`);
     try {
-      const data = { workerData: { sent: this.#sent, companion }, transferList: companion ? [companion.port] : [] };
+      const shared: Shared = { heartbeats: this.#sent, loopChecks: watch.checks, ...this.reports.memory };
+      const data = { workerData: { shared, companion }, transferList: companion ? [companion.port] : [] };
       this.#thread = new Worker(threadProgram, { eval: true, ...data, execArgv: [], env: {} });
       this.#thread.on('error', warn).unref();
     } catch (error) {
@@ -65,7 +56,8 @@ export class Heartbeats {
     const { dial } = connection;
     const request = encodeRequest('Heartbeat', { workerId });
     const all = { ...callHeaders('Heartbeat', dial.token), ...headers };
-    this.#thread?.postMessage({ dial, headers: all, body: Uint8Array.from(withPrefix(request)) });
+    const reportHeaders = reportNames.map((name) => callHeaders(name, dial.token));
+    this.#post({ target: { dial, heartbeat: { headers: all, request: new Uint8Array(request) }, reportHeaders } });
     // The stream of assignments gets the same errors.
     const sendOver = (chosen: Connection) =>
       this.nodes.callSeparately(chosen, 'Heartbeat', request, headers).catch(() => {});
@@ -91,11 +83,15 @@ export class Heartbeats {
     return () => {
       timers.forEach(clearInterval);
       spare?.close('the stream of assignments has ended');
-      this.#thread?.postMessage(undefined);
+      this.#post({ target: { dial, reportHeaders } }); // a block can begin before the next stream is open
     };
   }
 
   close(): void {
     void this.#thread?.terminate();
+  }
+
+  #post(message: Message): void {
+    this.#thread?.postMessage(message);
   }
 }

@@ -6,7 +6,8 @@ import { ClusterError, describeTooLarge, markError, messageOf } from '../errors.
 import type { FencedKey } from '../scope.js';
 import type { LoadedState } from '../state/key-state.js';
 import { Addresses } from './addresses.js';
-import { kinds } from './call-stream.js';
+import { LateCalls, LoopWatch } from './blocked-loop.js';
+import { type Kind, kinds } from './call-stream.js';
 import { Companion } from './companion.js';
 import {
   type Connection,
@@ -22,6 +23,7 @@ import { Heartbeats } from './heartbeats.js';
 import { LogLines } from './log-lines.js';
 import { Nodes } from './nodes.js';
 import { encode, type Init } from './protobuf.js';
+import type { ReportName } from './report-copies.js';
 import { Waits } from './waits.js';
 
 export const actionTypes = { start: 0, cancel: 1 } as const;
@@ -36,6 +38,7 @@ const registerMs = 28_000;
 const drainPollMs = 100;
 const leaveMs = 5000;
 const logWaitMs = 2000;
+const confirmMs = 15_000;
 const renewMs = 15_000;
 const rememberedAssignments = 10_000;
 const keysPerRequest = 1000;
@@ -78,6 +81,10 @@ const finalCodes = [
   'UNAVAILABLE',
 ];
 
+function startOf({ jobRunId, taskRunExternalId, retryCount }: Init<StepActionEvent>): Init<StepActionEvent> {
+  return { jobRunId, taskRunExternalId, retryCount, eventType: reportTypes.started };
+}
+
 /** Link connects a worker with its cluster: registration, assignments, heartbeats, reports and the drain. */
 export class Link {
   readonly nodes: Nodes;
@@ -91,6 +98,7 @@ export class Link {
   #seen: [Set<string>, Set<string>] = [new Set(), new Set()];
   readonly #unsent = new Set<Promise<unknown>>();
   readonly #lines: LogLines;
+  #watch: LoopWatch | undefined;
   #heartbeats: Heartbeats | undefined;
   #companion: Companion | undefined;
 
@@ -106,12 +114,14 @@ export class Link {
   start(wantsCompanion: boolean): void {
     if (wantsCompanion)
       this.#companion = Companion.create(this.settings, this.#headers['limpet-incarnation'], this.log);
-    this.#heartbeats = new Heartbeats(this.nodes, this.log, this.#companion?.forThread);
+    this.#watch = new LoopWatch();
+    this.#heartbeats = new Heartbeats(this.nodes, this.log, this.#watch, this.#companion?.forThread);
   }
 
   /** close fails all calls, and ends the companion and the thread. */
   async close(): Promise<void> {
     this.nodes.close();
+    this.#watch?.close();
     await this.#companion?.stop();
     this.#heartbeats?.close();
   }
@@ -128,11 +138,16 @@ export class Link {
 
   /** serve registers the worker, and receives its assignments. It throws if the cluster refuses it, or after close. */
   async serve(offer: Offer, listener: Listener): Promise<never> {
+    const calls = new LateCalls(
+      (time) => this.#watch?.wasBlockedSince(time) ?? false,
+      (actions) => this.#confirm(actions),
+      (action) => listener.onAction(action),
+    );
     for (;;) {
       await this.#register(offer);
       await within(1000, this.nodes.describe());
       try {
-        await this.nodes.retry((connection) => this.#listen(connection, listener), forever);
+        await this.nodes.retry((connection) => this.#listen(connection, listener, calls), forever);
       } catch (error) {
         if (!(error instanceof RpcError) || finalCodes.includes(error.code)) throw error;
         this.log.warn(`the stream of tasks has ended, so the worker registers again: ${error.message}`);
@@ -143,19 +158,23 @@ export class Link {
   }
 
   /** findStaleAttempts returns the task runs of those assignments whose attempts the cluster has taken from this worker. */
-  async findStaleAttempts(actions: readonly AssignedAction[]): Promise<Set<string>> {
+  async findStaleAttempts(actions: readonly AssignedAction[], patienceMs = 0): Promise<Set<string>> {
     const all = actions.map((action) => ({ taskRunId: action.taskRunExternalId, attempt: action.retryCount }));
     const stale = new Set<string>();
     try {
       while (all.length > 0) {
-        const { attempts } = await this.#call('FindStaleAttempts', { attempts: all.splice(0, keysPerRequest) }, 0);
+        const { attempts } = await this.#call(
+          'FindStaleAttempts',
+          { attempts: all.splice(0, keysPerRequest) },
+          patienceMs,
+        );
         for (const { taskRunId } of attempts) stale.add(taskRunId);
       }
     } catch (error) {
       if (!hasCode(error, 'UNIMPLEMENTED')) throw error;
       // Nodes of release 0.2.0 only know whether a run has ended.
       for (const action of actions) {
-        const { status } = await this.nodes.call('GetCall', { runId: action.workflowRunId }, { patienceMs: 0 });
+        const { status } = await this.nodes.call('GetCall', { runId: action.workflowRunId }, { patienceMs });
         if (['COMPLETED', 'FAILED', 'CANCELLED'].includes(status)) stale.add(action.taskRunExternalId);
       }
     }
@@ -173,6 +192,11 @@ export class Link {
     this.sendLater(this.#lines.send(taskRunExternalId, retryCount, level, line));
   }
 
+  /** reportStartIfBlocked has the start of an attempt reported if the event loop is blocked before the result is called. */
+  reportStartIfBlocked(attempt: Init<StepActionEvent>): (() => void) | undefined {
+    return this.#heartbeats?.reports.add('SendStepActionEvent', encodeRequest('SendStepActionEvent', startOf(attempt)));
+  }
+
   /** report repeats a report until a node accepts or refuses it, and never rejects. times is the header limpet-call-times. */
   async report(event: Init<StepActionEvent>, times = ''): Promise<void> {
     const lines = event.eventType === reportTypes.failed && this.#lines.unsentOf(event.taskRunExternalId ?? '');
@@ -180,7 +204,7 @@ export class Link {
     const request = encodeRequest('SendStepActionEvent', event);
     if (request.length > slowReportBytes) this.#reportStart(event);
     try {
-      await this.nodes.callQuickly('SendStepActionEvent', kinds.report, request, forever, times);
+      await this.#sendReport('SendStepActionEvent', kinds.report, request, times);
     } catch (error) {
       if (hasCode(error, 'UNAVAILABLE')) return; // the worker has stopped
       if (request.length <= alwaysAcceptedBytes) {
@@ -204,7 +228,7 @@ export class Link {
     const request = encodeRequest('CommitCall', { taskRunId, attempt, proof, output, commit });
     if (request.length > slowReportBytes) this.#reportStart(completion);
     try {
-      await this.nodes.callQuickly('CommitCall', kinds.commit, request, forever, times);
+      await this.#sendReport('CommitCall', kinds.commit, request, times);
     } catch (error) {
       if (hasCode(error, 'UNAVAILABLE')) return; // the worker has stopped
       // Without a report, the attempt would last until its timeout.
@@ -270,8 +294,24 @@ export class Link {
     await within(leaveMs, leaving);
   }
 
-  #reportStart({ jobRunId, taskRunExternalId, retryCount }: Init<StepActionEvent>): void {
-    this.sendLater(this.report({ jobRunId, taskRunExternalId, retryCount, eventType: reportTypes.started }));
+  #reportStart(attempt: Init<StepActionEvent>): void {
+    this.sendLater(this.report(startOf(attempt)));
+  }
+
+  /** sendReport keeps a copy for the thread of the heartbeats, unless a second upload would be too slow. */
+  async #sendReport(name: ReportName, kind: Kind, request: Buffer, times: string): Promise<void> {
+    const removeCopy = request.length <= slowReportBytes ? this.#heartbeats?.reports.add(name, request) : undefined;
+    try {
+      await this.nodes.callQuickly(name, kind, request, forever, times);
+    } finally {
+      removeCopy?.();
+    }
+  }
+
+  /** confirm implements Confirm. If no node answers the question, the attempts run, as they do without a block. */
+  async #confirm(actions: readonly AssignedAction[]): Promise<ReadonlySet<string>> {
+    await Promise.all(actions.map((action) => this.report(startOf(action))));
+    return this.findStaleAttempts(actions, confirmMs).catch(() => new Set());
   }
 
   #call<N extends Name>(name: N, request: Request<N>, patienceMs: number): Promise<Response<N>> {
@@ -302,7 +342,7 @@ export class Link {
     this.#companion?.setWorker(this.workerId, this.nodes.address);
   }
 
-  async #listen(connection: Connection, listener: Listener): Promise<never> {
+  async #listen(connection: Connection, listener: Listener, calls: LateCalls): Promise<never> {
     const stream = connection.start('ListenV2', {
       headers: { ...this.#headers, 'limpet-filters-repeats': 'true' },
       onOpen: () => {
@@ -310,7 +350,8 @@ export class Link {
         listener.onOpen();
       },
       onMessage: (action) => {
-        if (action.actionType === actionTypes.cancel || this.#isNew(action)) listener.onAction(action);
+        if (action.actionType === actionTypes.cancel) calls.cancel(action);
+        else if (this.#isNew(action)) calls.start(action);
       },
     });
     stream.sendLast({ workerId: this.workerId });
