@@ -39,6 +39,10 @@ FINDS_NODES = ("python", "typescript")
 # The hook close can store log lines with the run. In Go, it implements io.Closer, and so has no context.
 LOGS_IN_CLOSE = ("python", "typescript")
 
+# A step's function can change the state without an error. The library could notice that only by reading the state while
+# other goroutines write it, which ends the process.
+MISSES_STATE_CHANGES_OF_STEPS = ("go",)
+
 
 # The fake clusters in the following rows differ from a real cluster. Scenarios read them with `bed.differs`.
 
@@ -63,20 +67,11 @@ FAKE_NEVER_EVICTS = ("go",)
 # Calls that wait for each other end by their timeout. Only nodes search for such circles.
 FAKE_MISSES_CIRCLES = ALL
 
-# A result can have more than 4 MB. That is a limit of gRPC's messages, which only Go's fake uses.
-FAKE_ACCEPTS_LARGE_RESULTS = ("python", "typescript")
-
-# A call whose result is too large fails only after its save, because the fake doesn't tell the worker its limit.
-FAKE_SAVES_LARGE_RESULTS = ("go",)
-
 # A call can stream more than 8 MiB. Only nodes count these bytes.
 FAKE_ACCEPTS_LONG_STREAMS = ALL
 
 # Each call with the same limpet.request_id in its metadata starts a run. Only nodes remember these IDs.
 FAKE_IGNORES_REQUEST_IDS = ALL
-
-# The next attempt of a method starts at once, so that a test needn't wait.
-FAKE_IGNORES_BACKOFF = ALL
 
 # Each class of the app can be called and watched, because the fake has no list of the worker's classes.
 FAKE_SERVES_ALL_CLASSES = ("python", "typescript")
@@ -93,6 +88,3 @@ FAKE_CLOSES_AFTER_A_KILL = ("go",)
 # The fake's tool for a lost result kills the worker before the commit, so the call of a stored class runs again. The
 # other fakes kill it after the commit. A real worker can die at both moments.
 FAKE_LOSES_THE_COMMIT = ("go",)
-
-# A later attempt of a method gets the failure of its earlier child call again, because the fake never replaces a child.
-FAKE_KEEPS_FAILED_CHILDREN = ("go",)

@@ -39,6 +39,9 @@ on_stop="keep_until_idle" and idle 3s. The caller's operation "instance" is addr
 
 A stored class with "live" in its name has the stored lists "lines" and "notes", whose items are texts. The caller's
 operation "list" reads the list "name", optionally with start and limit, and returns items, length and generation.
+
+A stored class with "guarded" in its name also has the method ring. It is like run, and has the option timer_only unless
+the variable WITHOUT_OPTIONS is set.
 """
 
 import contextlib
@@ -126,6 +129,21 @@ def step(do, text="", call=None, steps=()):
                     NAME STEP_ID", "refused CODE MESSAGE" for an AppError, or "error MESSAGE". It lets cancellation pass
     together        executes each inner step concurrently, and then appends their values in the order of the steps
     detach NAME     executes the inner steps in the background, and creates KEY.NAME when they have ended in any way
+    fallback        executes the first inner step. After an error, it executes the others, and appends their values
+    finally         executes the first inner step, and then the others, also after an error or a cancellation
+    ask             awaits the call, and appends the values of its result
+    report          appends "values=A,B" to KEY.events, with the values so far
+    sleep MS        waits for these milliseconds, or for cancellation
+    fail-rich TEXT  raises an error whose member "response" is an object of a library, which contains "sk_secret"
+
+    Only Python and TypeScript have the next two. Go has no races of steps, and its context is its handle.
+
+    race HOW        executes each inner step concurrently, and appends the values of the first one that ends. Python
+                    uses asyncio.wait if HOW is "wait", and else asyncio.as_completed
+    queue NAME      takes the handle of the call, adds a job to the process's only queue, creates KEY.queued, and waits.
+                    Jobs run one at a time, in the context of the job before them. The job appends "call=CALL_ID" and
+                    "user=NAME" to KEY.events, and executes the inner steps with the handle: in its step NAME with
+                    at_most_once, or with its method run if NAME is empty
 
     The step "list" uses a stored list. Its text is "LIST OPERATION ARGUMENTS", with both spaces even if there are no
     arguments. The operations in the second group append to "values".

@@ -20,7 +20,7 @@ from differences import FAKE_IGNORES_RELEASE
 from driver import WAIT_SECONDS, Bed, Caller, probe
 from limpet._base._settings import read_claims
 
-SHARED_CLASSES = "", "stored", "live", "storedlive"
+SHARED_CLASSES = "", "stored", "live", "storedlive", "storedguarded"
 
 
 class FakeProbe(Caller):

@@ -26,6 +26,7 @@ logging.root.setLevel(logging.INFO)
 def spawn(work):
     background.add(task := asyncio.create_task(work))
     task.add_done_callback(background.discard)
+    return task
 
 
 def file_of(key, name):
@@ -65,6 +66,51 @@ async def outlast():
         await asyncio.Event().wait()
 
 
+class Response:
+    def __init__(self):
+        self.authorization = "sk_secret"
+
+
+class GatewayError(Exception):
+    def __init__(self, message):
+        super().__init__(message)
+        self.response = Response()
+
+
+async def race(how, branches):
+    tasks = [spawn(branch) for branch in branches]
+    if how != "wait":
+        return await next(asyncio.as_completed(tasks))
+    done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    return next(task for task in tasks if task in done).result()
+
+
+class Queue:
+    """Has one consumer, which inherits the context of the call that has found the queue empty."""
+
+    def __init__(self):
+        self._jobs = []
+
+    def add(self, job):
+        self._jobs.append((job, outcome := asyncio.get_running_loop().create_future()))
+        if len(self._jobs) == 1:
+            spawn(self._consume())
+        return outcome
+
+    async def _consume(self):
+        while self._jobs:
+            job, outcome = self._jobs[0]
+            try:
+                outcome.set_result(await job())
+            except Exception as error:
+                outcome.set_exception(error)
+            finally:
+                del self._jobs[0]
+
+
+queue = Queue()
+
+
 async def execute(instance, step, result):
     """Executes a step that all classes have for the scenarios of `limpet.step`, or else a step of the class."""
     key, text, steps = instance.key, step["text"], step.get("steps", [])
@@ -94,6 +140,10 @@ async def execute(instance, step, result):
         finally:
             file_of(key, text).touch()
 
+    async def job(call):
+        note(key, f"call={call.id} user={call.user or ''}")
+        return await (call.step(text, execute_all, steps, at_most_once=True) if text else call.run(execute_all, steps))
+
     match step["do"]:
         case "step" | "step-once":
             put(*(await limpet.step(text, execute_all, steps, at_most_once=step["do"] == "step-once"))["values"])
@@ -113,6 +163,31 @@ async def execute(instance, step, result):
                 put(*inner["values"])
         case "detach":
             spawn(detach())
+        case "fallback":
+            try:
+                inner = await execute_all(steps[:1])
+            except Exception:
+                inner = await execute_all(steps[1:])
+            put(*inner["values"])
+        case "finally":
+            try:
+                await execute_all(steps[:1])
+            finally:
+                await execute_all(steps[1:])
+        case "ask":
+            put(*(await method_of(step["call"])(step["call"]["argument"])).get("values", []))
+        case "report":
+            note(key, f"values={','.join(result.get('values', []))}")
+        case "sleep":
+            await asyncio.sleep(int(text) / 1000)
+        case "fail-rich":
+            raise GatewayError(text)
+        case "race":
+            put(*(await race(text, [execute_all([one]) for one in steps]))["values"])
+        case "queue":
+            outcome = queue.add(functools.partial(job, limpet.current_call()))
+            file_of(key, "queued").touch()
+            put(*(await outcome)["values"])
         case "list":
             await use_list(instance, step, result)
         case _:
@@ -457,6 +532,15 @@ def add_live_methods(base, version):
     return LiveProbe
 
 
+def add_ring(base):
+    class GuardedProbe(base):
+        @limpet.method(timer_only="WITHOUT_OPTIONS" not in os.environ)
+        async def ring(self, steps: list[Any]) -> dict[str, Any]:
+            return await self.run(steps)
+
+    return GuardedProbe
+
+
 @functools.cache
 def declare(name):
     if name.startswith("stored") and "NOT_STORED" not in os.environ:
@@ -470,6 +554,8 @@ def declare(name):
         options |= {"evict": False, "max_keys": 1} if "noevict" in name else {}
         options |= {"on_stop": "keep_until_idle", "idle": "3s"} if "keeps" in name else {}
         base = add_live_methods(base, options["version"])
+    if "guarded" in name:
+        base = add_ring(base)
     return app.stateful(name=name, **options)(type(name, (base,), {}))
 
 

@@ -8,7 +8,6 @@ import pytest
 from differences import (
     CLASS_IN_ERRORS,
     ERROR_TYPE,
-    FAKE_ACCEPTS_LARGE_RESULTS,
     FAKE_ACCEPTS_LONG_STREAMS,
     FAKE_IGNORES_RELEASE,
     FAKE_IGNORES_REQUEST_IDS,
@@ -16,7 +15,6 @@ from differences import (
     FAKE_NEVER_EVICTS,
     FAKE_RELEASES_BEFORE_THE_ANSWER,
     FAKE_RELEASES_UNKNOWN_KEYS,
-    FAKE_SAVES_LARGE_RESULTS,
     FAKE_SERVES_ALL_CLASSES,
     REFUSES_LARGE_NUMBERS,
     REFUSES_NAN,
@@ -237,13 +235,10 @@ def test_failed_call_with_save_keeps_the_changes_of_earlier_calls(bed, language,
     assert "without being saved" in line and "has failed" in line
 
 
-def test_result_that_is_too_large_fails_at_once_and_is_not_saved(bed, one_caller, key):
+def test_result_that_is_too_large_fails_at_once_and_is_not_saved(one_caller, key):
     one_caller.lines(key, "saved", add("1"))
-    if bed.differs(FAKE_ACCEPTS_LARGE_RESULTS):
-        assert one_caller.lines(key, "saved", add("2"), step("large")) == ["1", "2"]
-    else:
-        assert "bytes" in one_caller.failure("call", key.request("saved", add("2"), step("large"))).reason
-        assert one_caller.lines(key, "run") == (["1", "2"] if bed.differs(FAKE_SAVES_LARGE_RESULTS) else ["1"])
+    assert "bytes" in one_caller.failure("call", key.request("saved", add("2"), step("large"))).reason
+    assert one_caller.lines(key, "run") == ["1"]
 
 
 # Calls between keys

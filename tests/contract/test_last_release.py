@@ -1,7 +1,7 @@
 """Scenarios with an earlier release. scripts/older-libraries.sh runs them, and puts its folder into LIMPET_RELEASE.
 
 The script selects the scenarios whose names end with of_0_1_0 only for that release, which lacks their features, and
-those whose names end with since_0_2_0 for all others.
+those whose names end with since_0_2_0 or since_0_3_0 for that release and all later ones.
 """
 
 import json
@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 from driver import WAIT_SECONDS, probe, step, unique_class
-from test_stored import convert_to_stored
+from test_steps import STEP_ID, caught, drawn, durable, effects, id_of, shared_key, together
+from test_stored import add, convert_to_stored, hold, stored_lines, timer, wait_for_failures, wait_for_lines
 
 pytestmark = [pytest.mark.needs_nodes, pytest.mark.last_release]
 
@@ -139,3 +140,46 @@ def test_old_and_new_workers_share_a_stored_key_since_0_2_0(bed, language, old_p
 
 def test_deploy_makes_a_class_of_the_last_release_stored(bed, language, old_probe):
     convert_to_stored(bed, language, old_probe)
+
+
+@pytest.fixture(params=["upgrade", "downgrade"])
+def workers(request, language, release):
+    """The commands of two workers with steps: the first begins the work, and the second finishes it."""
+    old = [str(release / ".cache/probe")] if language == "go" else probe(language, release / "sdk")
+    return (old, probe(language)) if request.param == "upgrade" else (probe(language), old)
+
+
+@pytest.mark.parametrize("by_timer", [False, True], ids=["call", "timer"])
+def test_other_release_finishes_the_steps_of_a_killed_worker_since_0_3_0(bed, language, workers, by_timer):
+    key, caller = bed.key_of(unique_class("stored")), bed.caller(language)
+    ledger, other = (shared_key(bed, language, "stored") for _ in range(2))
+
+    def book(text, where=ledger):
+        return step("call", call=where.request("run", add(text)))
+
+    declined = caught(durable("card", step("fail", "no")))  # only today's worker stores this error
+    before = book("1"), book("1"), together(book("2"), book("2", other)), declined, drawn("pay")
+    steps = *before, durable("pay", STEP_ID, book("3"), *hold(), book("3")), book("4"), add("done")
+    with bed.worker(language, key.cls, command=workers[0]) as first:
+        run = caller.ask("start", key.request("run", *([timer(key, "t", "0s", *steps)] if by_timer else steps)))
+        key.wait_for("in")
+        call_id = bed.timers(key)["t"]["call_id"] if by_timer else run
+        first.kill()
+    key.file("go").touch()
+    with bed.worker(language, key.cls, command=workers[1]):
+        wait_for_lines(caller, key, 1)
+    assert effects(key) == ["pay", *[f"id={id_of(call_id, 'pay', 2)}"] * 2]
+    assert (stored_lines(caller, ledger), stored_lines(caller, other)) == (["1", "1", "2", "3", "3", "4"], ["2"])
+
+
+def test_other_release_makes_the_next_try_of_a_timer_since_0_3_0(bed, language, workers):
+    key, ledger, caller = bed.key_of(unique_class("stored")), shared_key(bed, language, "stored"), bed.caller(language)
+    paying = durable("pay", STEP_ID, step("call", call=ledger.request("run", add("1"))), step("include", "try"))
+    key.set_steps("try", step("retry-after", "8"))  # enough time to stop the first worker
+    with bed.worker(language, key.cls, command=workers[0]):
+        caller.lines(key, "run", timer(key, "t", "0s", drawn("plan"), paying, add("done")))
+        wait_for_failures(bed, caller, key, 1)
+        call_id = bed.timers(key)["t"]["call_id"]
+    with bed.worker(language, key.cls, command=workers[1]):
+        wait_for_lines(caller, key, 1)
+    assert (effects(key), stored_lines(caller, ledger)) == (["plan", *[f"id={id_of(call_id, 'pay')}"] * 2], ["1"])

@@ -95,6 +95,21 @@ def test_reads_join_stored_cached_and_new_items(one_caller, key):
     ]
 
 
+@pytest.mark.parametrize("change", [append("3"), CLEAR], ids=["append", "clear"])
+@pytest.mark.parametrize("is_cached", [True, False], ids=["cached", "loaded"])
+def test_change_of_one_list_keeps_the_items_of_another(one_caller, key, change, is_cached):
+    first = append("1"), append("a", "notes"), append("b", "notes")
+    one_caller.lines(key, "run", *first) if is_cached else run_and_release(one_caller, key, *first)
+    one_caller.lines(key, "run", change)
+    lines = [] if change is CLEAR else ["1", "3"]
+    reads = use("length", name="notes"), use("last", 5, name="notes"), use("each", name="notes"), LAST
+    for method in "peek", "run":
+        assert values(one_caller, key, method, *reads) == ["2", "a", "b", "a", "b", *lines]
+    found = values(one_caller, key, "run", append("c", "notes"), use("read", 1, 5, name="notes"), LAST)
+    assert found == ["b", "c", *lines] and values(one_caller, key, "run", LAST) == lines
+    assert (stored_items(one_caller, key), stored_items(one_caller, key, "notes")) == (lines, ["a", "b", "c"])
+
+
 def test_reads_follow_pages_of_many_items(one_caller, key):
     run_and_release(one_caller, key, fill(2100))
     items = filled(2100)

@@ -5,13 +5,13 @@ import signal
 import uuid
 
 import pytest
-from differences import FAKE_KEEPS_FAILED_CHILDREN
+from differences import MISSES_STATE_CHANGES_OF_STEPS
 from driver import WAIT_SECONDS, step, unique_class, wait_until
-from test_stored import add, hold, slow, stored_lines, timer, wait_for_lines
+from test_stored import add, hold, slow, stored_lines, timer, wait_for_failures, wait_for_lines
 
 needs_fake, needs_nodes = pytest.mark.needs_fake, pytest.mark.needs_nodes
 
-FAIL_ONCE, STEP_ID = step("fail-once"), step("step-id")
+FAIL_ONCE, STEP_ID, REPORT = step("fail-once"), step("step-id"), step("report")
 MIB = 2**20
 
 
@@ -40,6 +40,15 @@ def together(*steps):
     return step("together", steps=steps)
 
 
+def fallback(first, *others):
+    return step("fallback", steps=[first, *others])
+
+
+def ask(key, *steps, method="run"):
+    """Returns the step that calls a key, and keeps the values of the result."""
+    return step("ask", call=key.request(method, *steps))
+
+
 def values(caller, key, method, *steps):
     return caller.ask("call", key.request(method, *steps)).get("values") or []
 
@@ -51,6 +60,17 @@ def result_values(caller, run):
 def effects(key):
     """Returns the events of a key without its hooks."""
     return [event for event in key.events() if event not in ("load", "save", "rollback", "close")]
+
+
+def reports(key):
+    """Returns the values that the step REPORT has seen, each time that it ran."""
+    lines = key.file("events").read_text().splitlines()
+    return [line.removeprefix("values=").split(",") for line in lines if line.startswith("values=")]
+
+
+def logged(worker, text):
+    """Returns the lines in a worker's output that contain a text."""
+    return [line for line in worker.output().splitlines() if text in line]
 
 
 def id_of(call_id, name, count=1):
@@ -108,7 +128,7 @@ def test_steps_run_in_parallel(one_caller, key):
     assert values(one_caller, key, "retried", together(first, second), FAIL_ONCE) == ["a1", "b1"]
 
 
-def test_error_is_not_stored_and_does_not_advance_the_count(one_caller, key):
+def test_error_does_not_advance_the_count(one_caller, key):
     name = "pay é😀:1"
     failing, working = durable(name, STEP_ID, step("refuse", "no")), durable(name, STEP_ID, draw("a"))
     run = one_caller.ask("start", key.request("retried", caught(failing), working, caught(failing), FAIL_ONCE))
@@ -220,19 +240,23 @@ def test_failed_method_waits_for_its_running_step_with_at_most_once(one_caller, 
 
 
 @pytest.mark.parametrize("change", ["add", "edit", "timer", "cancel-timer", "publish", "destroy"])
-def test_step_cannot_change_its_key(bed, one_caller, key, change):
+def test_step_cannot_change_its_key(bed, language, one_caller, key, change):
     one_caller.lines(key, "run", add("old"), timer(key, "old", "1h"))
     texts = {"cancel-timer": "old", "publish": "1"}
     inner = timer(key, "new", "1h") if change == "timer" else step(change, texts.get(change, "new"))
+    if change in ("add", "edit") and language in MISSES_STATE_CHANGES_OF_STEPS:
+        assert one_caller.lines(key, "run", durable("a", inner))[-1] == "new"
+        return
     error = one_caller.failure("call", key.request("run", durable("a", inner)))
     assert "step" in error.reason.lower() and (error.code == "limpet.bad_state" or change not in ("add", "edit"))
     assert (one_caller.lines(key, "run"), list(bed.timers(key))) == (["old"], ["old"])
 
 
-def test_step_that_has_changed_the_state_is_not_stored(one_caller, key):
+def test_step_that_has_changed_the_state_does_not_run_again(language, one_caller, key):
     key.set_steps("first", caught(durable("a", draw("a"), add("new"))), FAIL_ONCE)
-    assert values(one_caller, key, "retried", step("include", "first"), drawn("a")) == ["a2"]
-    assert not stored_lines(one_caller, key)
+    [found] = values(one_caller, key, "retried", step("include", "first"), caught(drawn("a")))
+    assert found == "a1" if language in MISSES_STATE_CHANGES_OF_STEPS else "limpet step forget" in found
+    assert effects(key) == ["a"] and not stored_lines(one_caller, key)
 
 
 def test_step_reads_the_state_while_other_branches_change_it(one_caller, key):
@@ -275,7 +299,7 @@ def test_failed_child_starts_anew_unless_it_has_begun_a_step_with_at_most_once(b
     child = bed.key_of(key.cls)
     call = step("call", call=child.request("run", kind("pay", draw("pay")), step("fail", "no receipt")))
     assert "no receipt" in one_caller.failure("call", key.request("retried", draw("x"), call)).reason
-    payments = 1 if kind is once or bed.differs(FAKE_KEEPS_FAILED_CHILDREN) else 2
+    payments = 1 if kind is once else 2
     assert (effects(key), effects(child)) == (["x", "x"], ["pay"] * payments)
 
 
@@ -295,7 +319,7 @@ def test_tries_of_a_timer_share_their_steps(one_caller, key):
 @pytest.mark.parametrize("first", [[], [step("cancel-timer", "t")]], ids=["replaced", "cancelled-and-set"])
 def test_new_timer_has_no_steps_of_the_old_one(bed, one_caller, key, first):
     one_caller.lines(key, "run", timer(key, "t", "0s", drawn("a"), step("retry-after", "3600")))
-    wait_until(lambda: one_caller.let_time_pass() or bed.timers(key)["t"]["failures"], "the timer failed")
+    wait_for_failures(bed, one_caller, key, 1)
     one_caller.lines(key, "run", *first, timer(key, "t", "0s", drawn("a"), add("done")))
     wait_for_lines(one_caller, key, 1)
     assert effects(key) == ["a", "a"]

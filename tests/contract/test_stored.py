@@ -4,7 +4,7 @@ import time
 from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
-from differences import FAKE_IGNORES_BACKOFF, FAKE_LOGS_NO_FAILED_CALLS
+from differences import FAKE_LOGS_NO_FAILED_CALLS
 from driver import LANGUAGES, probe, step, to_seconds, unique_class, wait_until
 
 slow = pytest.mark.slow
@@ -14,8 +14,8 @@ def add(text):
     return step("add", text)
 
 
-def timer(key, name, after, *steps):
-    return step("timer", f"{name} {after}", key.request("run", *steps))
+def timer(key, name, after, *steps, method="run"):
+    return step("timer", f"{name} {after}", key.request(method, *steps))
 
 
 def hold():
@@ -54,6 +54,11 @@ def wait_for_lines(caller, key, count):
 
     wait_until(has_lines, f"the state had {count} lines")
     return stored_lines(caller, key)
+
+
+def wait_for_failures(bed, caller, key, count):
+    """Waits until the timer "t" has failed at least count times."""
+    wait_until(lambda: caller.let_time_pass() or bed.timers(key)["t"]["failures"] >= count, "the timer failed")
 
 
 @pytest.fixture
@@ -378,7 +383,7 @@ def test_backoff_delays_the_next_attempt(bed, one_caller, key):
     clock = time.monotonic if bed.has_nodes else bed.now
     began = clock()
     assert one_caller.lines(key, "paused", add("1"), step("fail-once")) == ["1"]
-    assert (clock() - began > 1.5) != bed.differs(FAKE_IGNORES_BACKOFF)  # a busy machine can only make it longer
+    assert clock() - began > 1.5  # a busy machine can only make it longer
 
 
 @slow

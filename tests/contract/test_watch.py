@@ -260,6 +260,15 @@ def test_cursor_of_a_shared_method_lacks_the_running_call(one_caller, live_key):
     assert (seen["lines"], seen_after(one_caller, key, seen["cursor"])) == (["1"], ["2"])
 
 
+def test_cursor_of_a_shared_method_follows_each_commit(one_caller, live_key):
+    """A call that only publishes keeps the version of the state, and a released key has no instance to ask."""
+    key, cursors = live_key, []
+    for steps, release in (say("1"), False), ([publish("2")], False), (say("3"), True), ([publish("4")], False):
+        cursors.append(one_caller.ask("call", key.request("run", *steps, CURSOR), release=release)["cursor"])
+        assert one_caller.ask("call", key.request("peek", CURSOR))["cursor"] == cursors[-1]
+    assert [seen_after(one_caller, key, cursors[1]), len(set(cursors))] == [["3", "4"], 4]
+
+
 def test_shared_method_keeps_its_state_and_its_cursor_during_later_commits(one_caller, live_key):
     key = live_key
     one_caller.lines(key, "run", *say("1"))

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log"
@@ -11,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	limpet "github.com/limpet-dev/limpet/client"
 )
@@ -61,9 +63,52 @@ func (r stepRunner[Out]) execute(ctx limpet.Context, s step, out *Out) (values [
 			log.Println("detached steps have ended:", err, mark(r.probe.Key, s.Text))
 		}()
 		return nil, nil
+	case "fallback":
+		if values, err := r.valuesOf(ctx, s.Steps[:1]); err == nil || ctx.Err() != nil {
+			return values, err
+		}
+		return r.valuesOf(ctx, s.Steps[1:])
+	case "finally":
+		_, err := r.valuesOf(ctx, s.Steps[:1])
+		_, cleanupErr := r.valuesOf(ctx, s.Steps[1:])
+		return nil, cmp.Or(cleanupErr, err)
+	case "ask":
+		answer, err := newCaller[json.RawMessage, result](r.probe.client, *s.Call).Call(ctx, s.Call.Key, s.Call.Argument)
+		return answer.Values, err
+	case "report":
+		return nil, r.probe.record("values=" + strings.Join(*r.values(out), ","))
+	case "sleep":
+		return nil, sleep(ctx, s.Text)
+	case "fail-rich":
+		return nil, &gatewayError{message: s.Text, Authorization: "sk_secret"}
 	}
 	return nil, r.do(ctx, s, out)
 }
+
+// valuesOf executes inner steps, which fill a result of their own.
+func (r stepRunner[Out]) valuesOf(ctx limpet.Context, steps []step) ([]string, error) {
+	var out Out
+	err := r.executeAll(ctx, steps, &out)
+	return *r.values(&out), err
+}
+
+func sleep(ctx context.Context, milliseconds string) error {
+	d, err := time.ParseDuration(milliseconds + "ms")
+	select {
+	case <-time.After(d):
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// gatewayError is an error that a library can't copy.
+type gatewayError struct {
+	message       string
+	Authorization string
+}
+
+func (e *gatewayError) Error() string { return e.message }
 
 func (r stepRunner[Out]) takeStep(ctx limpet.Context, s step, options ...limpet.StepOption) ([]string, error) {
 	out, err := limpet.Step(ctx, s.Text, func(ctx context.Context) (inner Out, err error) {
@@ -81,10 +126,9 @@ func (r stepRunner[Out]) draw(word string) ([]string, error) {
 }
 
 func (r stepRunner[Out]) try(ctx limpet.Context, steps []step) ([]string, error) {
-	var out Out
-	err := r.executeAll(ctx, steps, &out)
+	values, err := r.valuesOf(ctx, steps)
 	if err == nil || ctx.Err() != nil {
-		return *r.values(&out), err
+		return values, err
 	}
 	if interrupted, ok := errors.AsType[*limpet.StepInterruptedError](err); ok {
 		return []string{fmt.Sprintf("interrupted %s %s", interrupted.Name, interrupted.ID)}, nil

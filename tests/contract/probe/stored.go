@@ -4,6 +4,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -223,5 +224,12 @@ func declareStored(c *limpet.Client, name string) limpet.AnyClass {
 	limpet.NewMethod(class, "short", (*storedProbe).run, limpet.WithExecutionTimeout(time.Second))
 	limpet.NewMethod(class, "paused", (*storedProbe).run, limpet.WithRetries(2), limpet.WithBackoff(2, 2*time.Second))
 	limpet.NewMethod(class, "hasty", (*storedProbe).run, limpet.WithScheduleTimeout(time.Second))
+	switch {
+	case !strings.Contains(name, "guarded"):
+	case os.Getenv("WITHOUT_OPTIONS") != "":
+		limpet.NewMethod(class, "ring", (*storedProbe).run)
+	default:
+		limpet.NewMethod(class, "ring", (*storedProbe).run, limpet.WithTimerOnly())
+	}
 	return class
 }

@@ -46,6 +46,41 @@ async function waitForFile(key, name, signal) {
 // Python's bytes arrive as a string if they are UTF-8.
 const bytesOf = (data) => Buffer.from(typeof data === 'string' || data instanceof Uint8Array ? data : undefined);
 
+class Reply {
+  authorization = 'sk_secret';
+}
+
+class GatewayError extends Error {
+  response = new Reply();
+}
+
+const jobs = [];
+
+/** enqueue runs jobs one at a time. Like p-queue, it starts each job in the context of the job before it. */
+function enqueue(job) {
+  return new Promise((resolve) => {
+    jobs.push(async () => {
+      const outcome = job();
+      await Promise.allSettled([outcome]);
+      resolve(outcome);
+      jobs.shift();
+      void jobs[0]?.();
+    });
+    if (jobs.length === 1) void jobs[0]();
+  });
+}
+
+/** useQueue executes the step "queue". */
+function useQueue(key, name, executeInner) {
+  const call = limpet.currentCall();
+  const outcome = enqueue(async () => {
+    note(key, `call=${call.id} user=${call.user ?? ''}`);
+    return name ? call.step(name, executeInner, { atMostOnce: true }) : call.run(executeInner);
+  });
+  writeFileSync(fileOf(key, 'queued'), '');
+  return outcome;
+}
+
 /** execute executes a step that all classes have for the scenarios of `limpet.step`, or else one of the class's `own`. */
 async function execute(instance, own, { do: action, text, call, steps = [] }, result) {
   const { key } = instance;
@@ -88,6 +123,25 @@ async function execute(instance, own, { do: action, text, call, steps = [] }, re
       return put((await Promise.all(steps.map((one) => executeAll([one])))).flatMap(({ values }) => values));
     case 'detach':
       return void Promise.allSettled([attempt()]).then(() => writeFileSync(fileOf(key, text), ''));
+    case 'fallback': {
+      const { signal } = instance;
+      const fallBack = () => signal.throwIfAborted() ?? executeAll(steps.slice(1));
+      return put((await executeAll(steps.slice(0, 1)).catch(fallBack)).values);
+    }
+    case 'finally':
+      return executeAll(steps.slice(0, 1)).finally(() => executeAll(steps.slice(1)));
+    case 'ask':
+      return put((await methodOf(call)(call.argument)).values ?? []);
+    case 'report':
+      return note(key, `values=${result.values ?? ''}`);
+    case 'sleep':
+      return sleep(Number(text), undefined, { signal: instance.signal });
+    case 'fail-rich':
+      throw new GatewayError(text);
+    case 'race':
+      return put((await Promise.race(steps.map((one) => executeAll([one])))).values);
+    case 'queue':
+      return put((await useQueue(key, text, () => executeAll(steps))).values);
     case 'list':
       return useList(instance, text, put, async () => put((await executeAll(steps)).values));
     default:
@@ -417,6 +471,16 @@ function liveClass(Base, options) {
   return [Live, { ...options, methods, version, maxKeys: 3, ...noEvict, ...keeps }];
 }
 
+/** guardedClass returns the class and the options with the method ring. */
+function guardedClass(Base, options) {
+  class Guarded extends Base {
+    ring(steps) {
+      return this.run(steps);
+    }
+  }
+  return [Guarded, { ...options, methods: { ...options.methods, ring: { timerOnly: !process.env.WITHOUT_OPTIONS } } }];
+}
+
 function declare(name) {
   if (classes.has(name)) return classes.get(name);
   const [type, options] =
@@ -427,7 +491,8 @@ function declare(name) {
         : [Probe, { name, maxKeys: 3, methods }];
   // Callers know all methods, except with the last release, which has neither these options nor Stored.
   const hasLiveMethods = mode === 'caller' ? limpet.Stored : isLive(name);
-  classes.set(name, app.stateful(...(hasLiveMethods ? liveClass(type, options) : [type, options])));
+  const declared = hasLiveMethods ? liveClass(type, options) : [type, options];
+  classes.set(name, app.stateful(...(name.includes('guarded') ? guardedClass(...declared) : declared)));
   return classes.get(name);
 }
 
