@@ -35,8 +35,9 @@ func newScriptBed(t *testing.T) *scriptBed {
 	add := func(name string, opts ...limpet.MethodOption) *limpet.Method[string, struct{}] {
 		return limpet.NewMethod(class, name, func(_ *stepper, ctx limpet.Context, script string) (none struct{}, err error) {
 			b.add("%s", script)
-			if run, ok := b.scripts.Load(script); ok {
-				err = run.(func(limpet.Context) error)(ctx)
+			found, _ := b.scripts.Load(script)
+			if run, ok := found.(func(limpet.Context) error); ok {
+				err = run(ctx)
 			}
 			return none, err
 		}, opts...)

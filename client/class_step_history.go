@@ -51,7 +51,7 @@ func (s *methodSteps) keepError(step *methodStep, outcome *limpetv1.MethodStep, 
 	s.kept[step] = kept
 	switch {
 	case lacks != "":
-		kept.problem = fmt.Sprintf("its copy would lack %s", lacks)
+		kept.problem = "its copy would lack " + lacks
 	case len(kept.records) >= limpetv1.MaxCallStepErrors || kept.bytes > limpetv1.MaxCallStepErrorBytes:
 		kept.problem = fmt.Sprintf("a call can store only %d errors, with %d bytes together", limpetv1.MaxCallStepErrors, limpetv1.MaxCallStepErrorBytes)
 	default:

@@ -70,12 +70,12 @@ func generatePart(r *rand.Rand, name string, depth int) part {
 		}
 		return p
 	}
-	switch choice := r.IntN(3 + 2*depth); {
-	case choice == 0:
+	switch r.IntN(3 + 2*depth) {
+	case 0:
 		return payment(name, false)
-	case choice == 1:
+	case 1:
 		return part{kind: retryPart, name: name + " retried"}
-	case choice == 2:
+	case 2:
 		return part{kind: tryPart, parts: []part{payment(name+" card", true), generatePart(r, name+" wallet", depth/2)}}
 	}
 	p := part{kind: []partKind{rowPart, parallelPart}[r.IntN(2)]}
@@ -244,7 +244,8 @@ func runShop(t *testing.T, seed uint64, method part, killAfter int) (hasKilled b
 	var killing sync.WaitGroup
 	cluster = limpettest.New(t, limpet.WithLogger(slog.New(slog.DiscardHandler)), intercept(func(request, reply any, send func() error) error {
 		err := send()
-		if r, ok := request.(*limpetv1.PutStepRequest); ok && err == nil && !reply.(*limpetv1.PutStepResponse).GetIsStale() && s.countWrite(r) == killAfter {
+		res, _ := reply.(*limpetv1.PutStepResponse)
+		if r, ok := request.(*limpetv1.PutStepRequest); ok && err == nil && !res.GetIsStale() && s.countWrite(r) == killAfter {
 			killing.Go(cluster.KillWorker)
 			time.Sleep(time.Nanosecond) // virtual time passes only after the kill
 		}
