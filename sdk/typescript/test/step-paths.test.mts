@@ -1,5 +1,6 @@
 // A later attempt takes the same path as the earlier one, and no result of a function is thrown away.
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
 import { test } from 'node:test';
 import { setImmediate as tick } from 'node:timers/promises';
@@ -365,4 +366,21 @@ test('a retry does not start a failed call again if a completed call below it ha
     await assert.rejects(carts.key('order').retried(register(() => carts.key('refund').run(refund))));
     assert.equal(effects.length, payments);
   }
+});
+
+test('a step hands over its error under fake timers that were enabled before the library was loaded', () => {
+  const program = `
+    require('node:test').mock.timers.enable();
+    const { App, Stored, step } = require('limpet');
+    class Order extends Stored {
+      pay() {
+        return step('card', () => Promise.reject(new Error('declined'))).catch(({ message }) => message);
+      }
+    }
+    const app = new App();
+    const orders = app.stateful(Order, { state: {} });
+    new (require('limpet/testing').FakeCluster)(app);
+    orders.key('k').pay().then(console.log);`;
+  const options = { cwd: new URL('..', import.meta.url), encoding: 'utf8' } as const;
+  assert.equal(execFileSync(process.execPath, ['--no-warnings', '-e', program], options), 'declined\n');
 });

@@ -1,5 +1,5 @@
 import { setMaxListeners } from 'node:events';
-import { setImmediate } from 'node:timers/promises';
+import { scheduler } from 'node:timers/promises';
 
 // Connections and their timers keep no process alive. Only the work that a program waits for does, with keepAlive.
 
@@ -7,8 +7,10 @@ export function pause(ms: number): Promise<undefined> {
   return new Promise((resolve) => setTimeout(resolve, ms, undefined).unref());
 }
 
-/** nextTurn waits for the next turn of the event loop. It is the original function, which a test's fake timers don't stop. */
-export const nextTurn: () => Promise<void> = setImmediate;
+/** nextTurn waits for the next turn of the event loop. A test's fake timers replace setImmediate, but not scheduler.yield. */
+export function nextTurn(): Promise<void> {
+  return scheduler.yield();
+}
 
 let users = 0;
 let aliveTimer: NodeJS.Timeout | undefined;

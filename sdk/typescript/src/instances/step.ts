@@ -1,5 +1,5 @@
-import { setImmediate as yieldToLoop } from 'node:timers/promises';
 import { aBoolean, checkOptions, invalid, isText, show } from '../base/options.js';
+import { nextTurn } from '../base/waiting.js';
 import { NonRetryableError } from '../errors.js';
 import { currentPlace, currentStep, type Scope, StepScope, type Task } from '../scope.js';
 import { titleOfStep } from './step-values.js';
@@ -66,7 +66,7 @@ export function takeStep(
       if (!steps.isOver && !steps.hasMethodFailed) throw error;
       if (steps.task.signal.aborted) tasksWithCancelledSteps.add(steps.task);
       result.catch(() => {}); // the method may never await this step
-      await yieldToLoop(); // a loop that swallows the cancellation must not block the worker
+      await nextTurn(); // a loop that swallows the cancellation must not block the worker
       throw error;
     });
   return result;
