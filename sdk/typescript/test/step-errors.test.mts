@@ -150,3 +150,13 @@ test('each difference between an error and its copy is named', () => {
     assert.match(encodeError(error).lacks.join(), lack);
   }
 });
+
+for (const atMostOnce of [false, true]) {
+  test(`a method gets an error that the library can't read, with atMostOnce ${atMostOnce}`, async (t) => {
+    const error = Object.assign(new AggregateError([], 'invalid'), { errors: { card: 'expired' } });
+    const { caught, runs, firstWarnings } = await fallBack(t, () => Promise.reject(error), atMostOnce);
+    assert.equal(caught[0], error);
+    assert.equal(runs, atMostOnce ? 1 : 2);
+    assert.match(firstWarnings.join(), /lack all parts of the error/);
+  });
+}

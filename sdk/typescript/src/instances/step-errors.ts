@@ -74,14 +74,22 @@ interface Room {
   readonly lacks: Set<string>;
 }
 
+type EncodedError = Pick<MethodStep, 'value' | 'error'> & { lacks: string[] };
+
 /**
  * encodeError returns the fields of a step's error. Members that aren't JSON, or are too large, are left out. `lacks` names
  * each difference between the error and its copy, apart from the stack.
  */
-export function encodeError(
-  error: unknown,
-  counts?: ChildCounts,
-): Pick<MethodStep, 'value' | 'error'> & { lacks: string[] } {
+export function encodeError(error: unknown, counts?: ChildCounts): EncodedError {
+  try {
+    return encodeReadable(error, counts);
+  } catch {
+    // A getter has thrown, or a standard member has an unusual type. The method must still get its own error.
+    return { ...encodeReadable(new Error("the error can't be read"), counts), lacks: ['all parts of the error'] };
+  }
+}
+
+function encodeReadable(error: unknown, counts: ChildCounts | undefined): EncodedError {
   const room = { length: maxDetailLength, errors: maxNestedErrors, lacks: new Set<string>() };
   const typescript = describe(error, room, '');
   const shown = 'thrown' in typescript && room.lacks.size > 0 ? JSON.parse(typescript.thrown) : error;
