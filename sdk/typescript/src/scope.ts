@@ -186,6 +186,8 @@ export class Scope implements ChildCounter {
 /** StepScope is one execution of a step's function. Promises and timers that it starts inherit the scope, and can outlive it. */
 export class StepScope implements ChildCounter {
   hasEnded = false;
+  /** True if the function has ended with an error. */
+  hasFailed = false;
   /** The JSON of the streamed chunks, and the size of a list with all of them. Chunks beyond the limit aren't kept. */
   readonly chunks: string[] = [];
   streamedBytes = 1;

@@ -134,6 +134,32 @@ test('a job that a failed attempt has left in the queue does not repeat the call
   assert.deepEqual(await read('wallet'), { count: 1 });
 });
 
+test('a job that a failed step has left in the queue does not repeat the call of its next execution', async () => {
+  const { carts, register, run, read } = scripted({ count: 0 });
+  const add = register((self) => ++self.state.count);
+  const queue = new PQueue({ concurrency: 1, autoStart: false });
+  const jobs: Promise<unknown>[] = [];
+  const pay = () => {
+    const call = currentCall();
+    if (jobs.push(queue.add(() => call.run(() => carts.key('wallet').run(add)))) === 1) fail();
+    queue.start();
+    return Promise.allSettled(jobs).then((ends) => ends.map(({ status }) => status));
+  };
+  assert.deepEqual(await run('k', () => step('pay', pay).catch(() => step('pay', pay))), ['rejected', 'fulfilled']);
+  assert.deepEqual(await read('wallet'), { count: 1 });
+});
+
+test("a step of the method's handle inside another step causes a warning", async (t) => {
+  const warnings = captureWarnings(t);
+  await scripted({}).run('k', async () => {
+    const call = currentCall();
+    await Promise.all(['a', 'b'].map((name) => call.step(name, () => tick())));
+    assert.deepEqual(warnings, []);
+    await call.step('deposit', () => call.step('charge', () => 1));
+  });
+  assert.match(warnings.join(), /inside the step 'deposit'.*one after the other/);
+});
+
 test('the handles of a step, a hook and a shared method take no step', async () => {
   const refuses = (reason: RegExp) => () => assert.rejects(currentCall().step('inner', fail), reason);
   const { run, peek } = scripted({}, refuses(/in a hook/));

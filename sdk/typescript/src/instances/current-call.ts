@@ -1,7 +1,7 @@
-import { show } from '../base/options.js';
 import { NonRetryableError } from '../errors.js';
 import { currentPlace, currentStep, type Scope, StepScope, type Task } from '../scope.js';
 import { type StepOptions, type StepResult, takeStep } from './step.js';
+import { titleOfStep } from './step-values.js';
 
 // The free functions, such as step and stepId, find their call in the asynchronous context. Many queues start a job in the
 // context of the job before it, which can belong to another key. No library can see that, so a handle keeps its own scope.
@@ -32,7 +32,7 @@ export interface CurrentCall {
   ): Promise<StepResult<Awaited<T>>>;
   /**
    * Calls fn as this call: its calls of other keys, its text, its log lines and its use of the state belong to this call.
-   * It throws once the method has ended with an error or a cancellation.
+   * It throws once the method has ended with an error or a cancellation, or the handle's step with an error.
    */
   run<T>(fn: () => T): T;
 }
@@ -71,7 +71,10 @@ function createHandle(place: Scope | StepScope, scope: Scope, { callId, runId, u
   return {
     id: callId ?? runId,
     user,
-    step: (name, fn, options) => takeStep(place, name, fn, options, true) as Promise<never>,
+    step(name, fn, options) {
+      warnIfInStep(place);
+      return takeStep(place, name, fn, options, true) as Promise<never>;
+    },
     run(fn) {
       if (typeof fn !== 'function') {
         throw new TypeError(
@@ -82,15 +85,23 @@ function createHandle(place: Scope | StepScope, scope: Scope, { callId, runId, u
       if (scope.hasEnded && (!scope.hasReturned || scope.task?.signal.aborted)) {
         throw new NonRetryableError("run doesn't call its function, because the attempt has failed or was cancelled");
       }
-      const ambient = currentStep();
-      if (place === scope && ambient?.scope === scope) {
-        scope.warnOnce(
-          'run',
-          `the method's handle is used inside the step ${show(ambient.name)}, so the work in its run belongs to the ` +
-            "method, and not to the step; call currentCall() inside the step's function",
-        );
+      // The job would call other keys as the method, and the step's next execution would call them again.
+      if (place instanceof StepScope && place.hasFailed) {
+        throw new NonRetryableError(`run doesn't call its function, because ${titleOfStep(place.name)} has failed`);
       }
+      warnIfInStep(place);
       return place.run(fn);
     },
   };
+}
+
+/** warnIfInStep can't refuse the work, because a queue can also start a job of the method in the context of a step. */
+function warnIfInStep(place: Scope | StepScope): void {
+  const ambient = currentStep();
+  if (ambient?.scope !== place) return;
+  ambient.scope.warnOnce(
+    'handle',
+    `the method's handle is used inside ${titleOfStep(ambient.name)}, so this work belongs to the method, although a ` +
+      "later attempt skips it. For run, call currentCall() inside the step's function; take steps one after the other",
+  );
 }

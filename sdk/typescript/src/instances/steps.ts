@@ -326,6 +326,7 @@ export class Steps {
     try {
       return { value: await running.run(guard ? () => guard.call(fn) : fn) };
     } catch (error) {
+      running.hasFailed = true;
       return { error };
     } finally {
       this.#running.delete(running);
