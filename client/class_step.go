@@ -49,9 +49,10 @@ func AtMostOnce() StepOption { return func(o *stepOptions) { o.isAtMostOnce = tr
 // stored; see [StepID] and [AtMostOnce].
 //
 // If the method goes on to a step with another name or to a call, the error is stored first. After a lost worker, the next attempt
-// gets a copy of it, and so takes the same fallback. After a failed attempt, fn runs again. An error after the end of ctx isn't
-// stored. Neither is an error whose copy wouldn't be exact; Step logs a warning instead. A copy is exact if the chain has only errors
-// from [errors.New], [errors.Join], [fmt.Errorf], this package and package context. Check it with [errors.Is] or [errors.As], not with ==.
+// gets a copy of it, and so takes the same fallback. After a failed attempt, fn runs again. Step logs a warning instead if the
+// error has come after the end of ctx, or if its copy wouldn't be exact. A copy is exact if the chain has only errors from
+// [errors.New], [errors.Join], [fmt.Errorf], this package and package context. Check it with [errors.Is] or [errors.As], not with
+// ==.
 //
 // If the cluster has taken the attempt back, Step returns the cause of the cancellation, and the result of the method is discarded.
 // A result that fn still returns is stored for later attempts, unless one of them has begun at another worker. If the method fails or
@@ -222,6 +223,9 @@ func (s *methodSteps) runAndStore(ctx context.Context, step *methodStep, options
 			err = s.storeUnstorable(step, outcome, unstorable)
 		}
 	case ctx.Err() != nil: // a cancelled function doesn't know whether it took effect
+		if !options.isAtMostOnce {
+			s.keepCancellation(step)
+		}
 		return "", failure
 	case options.isAtMostOnce:
 		earlier, err = s.storeFailure(step, outcome, failure)

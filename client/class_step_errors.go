@@ -140,6 +140,12 @@ func describeChain(root error) (chain, lacks []string) {
 // is "" if the copy is exact. counters can be nil.
 func encodeStepError(err error, counters *childCounters) (text, value, lacks string) {
 	const maxTextBytes = 4 << 10 // nodes keep no more
+	defer func() {
+		if recover() != nil { // the methods of a nil pointer can panic, and the step must still return its error
+			text, value, _ = encodeStepError(fmt.Errorf("an error of the type %T can't be read", err), counters)
+			lacks = "all parts of the error"
+		}
+	}()
 	chain, missing := describeChain(err)
 	shorten := func(message string) string {
 		short := input.Cut(input.Clean(message), maxStepErrorBytes)

@@ -59,6 +59,18 @@ func (s *methodSteps) keepError(step *methodStep, outcome *limpetv1.MethodStep, 
 	}
 }
 
+// keepCancellation makes storeKeptErrors warn of a function that has failed after the end of its context. The usual cause is a
+// deadline around Step, and a fallback after it.
+func (s *methodSteps) keepCancellation(step *methodStep) {
+	if s.isCancelled() {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.kept[step] = cmp.Or(s.kept[step], new(keptErrors))
+	s.kept[step].problem = "the step's context had ended; set a deadline inside the function instead"
+}
+
 // storeKeptErrors stores the kept errors of all steps but next, which can be nil. It warns of errors that can't be stored.
 func (s *methodSteps) storeKeptErrors(next *methodStep) error {
 	// A goroutine must also wait for the errors that another goroutine is storing, because its own work may depend on them.

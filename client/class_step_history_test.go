@@ -197,6 +197,7 @@ func TestErrorThatCannotBeStoredCausesOneWarning(t *testing.T) {
 	}{
 		"lack the type *url.Error": {failure: fmt.Errorf("pay: %w", secret), rounds: 2},
 		"a part of its message":    {failure: errors.New("\xff"), rounds: 2},
+		"all parts of the error":   {failure: (*url.Error)(nil), rounds: 2},
 		"the cluster is too old":   {failure: errInjected, rounds: 2, isOld: true},
 		"store only 1000 errors":   {failure: errInjected, rounds: limpetv1.MaxCallStepErrors + 2},
 	} {
@@ -246,7 +247,7 @@ func TestInexactErrorOfAnAtMostOnceStepCausesAWarningInTheFirstAttempt(t *testin
 	}
 }
 
-func TestCancelledStepStoresNoError(t *testing.T) {
+func TestCancelledStepStoresNoErrorAndItsFallbackCausesAWarning(t *testing.T) {
 	testkit.Within(t, time.Second, func(t *testing.T) {
 		writes := new(journal)
 		b := newStepBed(t, writes.writes())
@@ -254,10 +255,11 @@ func TestCancelledStepStoresNoError(t *testing.T) {
 			ctx, cancel := context.WithTimeout(method, time.Second)
 			defer cancel()
 			_ = do(ctx, "card", func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() })
+			b.wantWarnings(0, "limpet:")
 			return new(journal).step(method, "wallet", nil)
 		}))
 		writes.want(t, "wallet 1 DONE #2")
-		b.wantWarnings(0, "limpet:")
+		b.wantWarnings(1, "isn't stored, because the step's context had ended")
 	})
 }
 
