@@ -9,7 +9,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from datetime import timedelta
-from typing import Any
+from typing import Any, ClassVar
 
 import aiohttp
 import httpx
@@ -142,6 +142,26 @@ def with_context(error: Exception) -> Exception:
     return error
 
 
+class Registered(Exception):
+    """As in some API clients, each subclass registers itself for its status."""
+
+    by_status: ClassVar[dict[int, type[Exception]]] = {}
+    status = 0
+
+    def __init_subclass__(cls) -> None:
+        cls.by_status[cls.status] = cls
+
+    def __init__(self, message: str) -> None:
+        self._message = message
+
+    def __str__(self) -> str:
+        return self._message
+
+
+class NotFound(Registered):
+    status = 404
+
+
 def local_error() -> Exception:
     class Local(Exception):
         pass
@@ -176,3 +196,22 @@ def test_copy_is_exact_or_names_what_it_lacks(error: Exception, missing: str) ->
     encoded = encode_error(error)
     assert encoded.missing == missing and "secret" not in encoded.json
     assert (type(rebuild_error(encoded.json, encoded.reason)) is type(error)) == (not missing)
+
+
+@pytest.mark.parametrize("at_most_once", [False, True])
+async def test_copy_does_not_enter_a_registry_of_subclasses(at_most_once: bool) -> None:
+    async def fetch(message: str) -> None:
+        raise Registered.by_status[404](message)
+
+    async def fetch_twice(_: object) -> list[str]:
+        messages = []
+        for message in "first", "second":
+            try:
+                await limpet.step("fetch", fetch, message, at_most_once=at_most_once)
+            except NotFound as error:
+                messages.append(str(error))
+        return messages
+
+    async with keys_of(dict) as keys:
+        assert await keys.run(fetch_twice) == ["first", "second"]
+    assert Registered.by_status == {404: NotFound}

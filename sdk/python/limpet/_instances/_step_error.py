@@ -40,6 +40,15 @@ class Children(NamedTuple):
     used_positions: dict[str, int]
 
 
+class _Copy:
+    """The first base of a copy's subclass. It hides the error's own hook, which could register the subclass."""
+
+    __slots__ = ()
+
+    def __init_subclass__(cls) -> None:
+        pass
+
+
 class EncodedError(NamedTuple):
     json: str
     reason: str  # the text for people
@@ -129,7 +138,7 @@ def _rebuild_as(cls: type[Exception], name: str, message: str, is_final: bool, s
         members["__getattr__"] = _explain_missing(cls, missing)
     bases = (NonRetryableError,) if cls is Exception else (cls, NonRetryableError)
     try:
-        return create(type(name, bases if lacks_finality else (cls,), members))
+        return create(type(name, (_Copy, *bases) if lacks_finality else (_Copy, cls), members))
     except Exception:  # the class refuses subclasses
         if is_alike:
             return error
