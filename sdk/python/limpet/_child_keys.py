@@ -45,6 +45,8 @@ def claim_key(scope: Scope, index: int, workflow: str, request: Request) -> str:
     )
     call = _name_call(workflow, digest := hash_call(request))
     earlier = scope.task.earlier_calls.get((prefix, call), ())
+    if not earlier and not prefix:  # only a step's stored error needs the positions of new calls
+        return f"{position}-{digest}"
     with scope.positions_lock:  # `limpet.blocking` makes its calls in another thread
         used = scope.used_positions.get(call, -1)
         unused = bisect.bisect_right(earlier, used)

@@ -10,7 +10,7 @@ from typing import Any
 import limpet
 import pytest
 import uvloop
-from limpet._task import StepRecord, StepStatus
+from limpet._task import StepRecord, StepStatus, current_scope
 from limpet.testing import FakeCluster, _fake_cluster
 from scripted import keys_of
 from virtual_time import VirtualLoop, in_virtual_time
@@ -449,3 +449,40 @@ async def test_unused_steps_are_reported(
         await keys.run(method)
     assert [f"unused: {unused};" in line for line in caplog.messages] == [True] * bool(unused)
     assert reports == [3 - len(names)] * bool(unused)
+
+
+async def test_loop_of_errors_and_calls_needs_no_memory_for_each_round() -> None:
+    app, bank = limpet.App(), Bank(card=50)
+
+    @app.stateful()
+    class Poller(limpet.Stateful):
+        async def note(self, number: int) -> None:
+            pass
+
+        async def poll(self) -> tuple[int, int]:
+            if not bank.events:
+                await bank.step("unused")
+            for number in range(50):
+                with contextlib.suppress(Declined):
+                    await bank.step("card")
+                await Poller.key("log").note(number)
+            scope: Any = current_scope()
+            return len(scope.steps._order._handed), len(scope.used_positions)
+
+    async with FakeCluster(app) as cluster:
+        cluster.kill_worker_after_step("unused")
+        assert await Poller.key("k").poll() == (0, 0)
+
+
+async def test_stored_loser_of_a_race_is_not_reported_as_lost(caplog: pytest.LogCaptureFixture) -> None:
+    bank, tasks = Bank(), []
+
+    async def race(_: object) -> None:
+        tasks.extend(asyncio.create_task(bank.step(means)) for means in ("card", "wallet"))
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+
+    async with keys_of(dict) as keys:
+        await keys.run(race)
+        await asyncio.gather(*tasks, return_exceptions=True)
+        assert [len(run.steps.records) for _, run, _ in keys.cluster._runs.values()] == [2]
+    assert "isn't stored" not in caplog.text

@@ -40,6 +40,7 @@ class StepOrder:
         self.highest = 0  # the latest number, including the stored ones
         self._line: list[Place] = []  # a heap, whose first place has never left
         self._stored: list[float] = []  # a heap of the stored numbers; its first one hasn't been handed over
+        self._last_stored = 0.0
         self._handed: set[float] = set()  # the numbers that are still in `_stored`, although they were handed over
         self._iterations_left = 0  # of the current turn
         self._turn_loop: asyncio.AbstractEventLoop | None = None
@@ -47,7 +48,8 @@ class StepOrder:
 
     def add_stored(self, numbers: Iterable[float]) -> None:
         self._stored = sorted(set(numbers))
-        self.highest = max(0, int(self._stored[-1])) if self._stored else 0
+        self._last_stored = max(self._stored, default=0)
+        self.highest = max(0, int(self._last_stored))
 
     def next_number(self) -> int:
         self.highest += 1
@@ -82,7 +84,7 @@ class StepOrder:
 
     def note_handed(self, place: Place, *, needs_turn: bool) -> None:
         """Notes that a step returns now. It needs no turn if no task stands between the step and the method."""
-        if self._stored:
+        if self._stored and place.number <= self._last_stored:
             self._handed.add(place.number)
             while self._stored and self._stored[0] in self._handed:
                 self._handed.remove(heapq.heappop(self._stored))

@@ -100,6 +100,10 @@ class _RunningStep:
     def is_cancelled(self) -> bool:
         return bool(self.caller and self.caller.cancelling())
 
+    @property
+    def waits_for_turn(self) -> bool:
+        return bool(self.place and self.place.waiter)
+
 
 @dataclass
 class _Ending:
@@ -203,7 +207,7 @@ class Steps:
 
     def warn_if_running(self) -> None:
         """Logs one warning if the method has returned before a step that it hasn't cancelled."""
-        names = [name for name, step in self._running.items() if not step.is_cancelled]
+        names = [name for name, step in self._running.items() if not (step.is_cancelled or step.waits_for_turn)]
         if names and not self._task.is_cancelled:
             _log.warning(
                 f"a method has returned while its step {names[0]!r} is running, in call {self._call_id}, "
