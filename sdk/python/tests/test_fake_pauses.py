@@ -1,7 +1,8 @@
 """The pauses between attempts in a `FakeCluster`, and its limit for results."""
 
 import asyncio
-from datetime import timedelta
+import contextlib
+from datetime import datetime, timedelta
 from typing import Any
 
 import limpet
@@ -32,9 +33,38 @@ class Job(limpet.Stored[dict[str, Any]]):
     async def fail_for_long(self) -> None:
         raise limpet.RetryAfterError(after="1h")
 
+    @limpet.method(retries=1, backoff="5s")
+    async def fail_on_first_call(self) -> None:
+        events.append("child")
+        if events.count("child") <= 2:
+            raise limpet.RetryAfterError(after="1s")
+
+    @limpet.method(retries=1, backoff="5s")
+    async def fail_before_its_call(self) -> None:
+        call = await limpet.start(Job.key("child").fail_on_first_call)
+        events.append("parent")
+        assert events.count("parent") > 1
+        await call.result()
+
     async def answer(self, size: int) -> str:
         self.state["size"] = size
         return "x" * size
+
+
+@app.stateful()
+class Monitor(limpet.Stored[dict[str, Any]]):
+    async def plan(self, timer: tuple[str, bool]) -> None:
+        self.timer("check", at=datetime.fromisoformat(timer[0])).check(timer)
+
+    async def check(self, timer: tuple[str, bool]) -> None:
+        events.append("check")
+        assert events.count("check") < 50, "the clock moves without end"
+        with contextlib.suppress(limpet.CallError):
+            await Job.key(self.key).fail()  # pauses for 11 s
+        if timer[1]:
+            await self.plan(((datetime.fromisoformat(timer[0]) + timedelta(seconds=5)).isoformat(), True))
+        else:
+            self.timer("check", after="5s").check(timer)
 
 
 @app.stateful(keep="1m")
@@ -96,6 +126,25 @@ async def test_failing_timers_do_not_move_the_clock_for_ever() -> None:
         assert cluster.timers(Job, "b")["timer"].failures == 0
         await cluster.advance("1s")
         assert cluster.timers(Job, "b")["timer"].failures == 1
+
+
+@pytest.mark.parametrize(("first_checks", "has_fixed_rate"), [([1, 9], False), ([1], True)])
+async def test_timers_that_call_a_failing_key_do_not_move_the_clock_for_ever(
+    first_checks: list[int], has_fixed_rate: bool
+) -> None:
+    async with FakeCluster(app) as cluster:
+        began = cluster.now
+        for seconds in first_checks:
+            await Monitor.key(seconds).plan(((began + timedelta(seconds=seconds)).isoformat(), has_fixed_rate))
+        await cluster.advance("1s")
+        assert cluster.now - began == timedelta(seconds=12)
+    assert events.count("fail") == 4 * events.count("check")
+
+
+async def test_call_that_fails_in_the_pause_of_its_parent_starts_anew() -> None:
+    async with FakeCluster(app):
+        await Job.key("a").fail_before_its_call()
+    assert events.count("child") == 3
 
 
 async def test_result_above_max_message_fails_without_a_commit() -> None:

@@ -82,6 +82,7 @@ class _Run:
     method: str = ""  # in lower case; empty for a free run
     shown: list[Update] = field(default_factory=list)  # the updates of the latest attempt, while the call runs
     timer_call_id: str = ""
+    timer_began: datetime | None = None
     moves_clock: bool = True  # in its pauses; see `_fake_pauses`
     children: dict[tuple[str, str], str] = field(default_factory=dict)  # run IDs by workflow and child key
     steps: FakeSteps = field(default_factory=FakeSteps)
@@ -304,7 +305,7 @@ class FakeCluster:
         store = self._store
         end, rounds = store.now + _options.delay("duration", duration), 0
         while True:
-            self._start_due_timers()
+            self._start_due_timers(moves_clock=store.now <= end)
             if started := self._ending_timer_calls():
                 if (rounds := rounds + 1) > _MAX_ROUNDS:
                     raise RuntimeError("timers that are due at once set each other without end; compare at= with now")
@@ -424,7 +425,7 @@ class FakeCluster:
                 return
             method = next(one for one in cls.methods.values() if one.name.lower() == timer.method)
             request = Request(cls, method, {"key": key, **timer._envelope}, {})
-            run = _Run(steps=timer._steps, children=timer._children, moves_clock=moves_clock)
+            run = _Run(steps=timer._steps, children=timer._children, timer_began=self.now, moves_clock=moves_clock)
             timer._run_id, run.timer_call_id = run.id, timer._call_id
             task = self._start(request, run)
             self._timer_calls[task] = cls, key
@@ -491,7 +492,9 @@ class FakeCluster:
             self._runs[run_id][2].cancel()
         run.has_destroyed = commit.destroys
         if commit.timers:
-            self._start_due_timers()
+            # A timer whose pauses have outlasted its interval would otherwise move the clock for ever.
+            is_late = run.timer_began is not None and run.timer_began < self._store.now
+            self._start_due_timers(moves_clock=run.moves_clock and not is_late)
         return True
 
     async def _execute(self, request: Request, run: _Run) -> Any:
@@ -506,6 +509,8 @@ class FakeCluster:
             return output
 
         async def pause(duration: timedelta) -> None:
+            if not run.moves_clock and not run.timer_call_id:  # a call by a timer that a pause has started
+                return
             if run.timer_call_id:  # the key's waiting calls run meanwhile
                 await turn.aclose()
             await self._pauses.pause(duration, moves_clock=run.moves_clock)
@@ -632,6 +637,7 @@ class FakeCluster:
                 raise _worker_lost(run)
             if pause and delay > timedelta():
                 await pause(delay)
+                self._forget_failures(run)  # calls can fail during the pause
             run.restart()
 
     async def _bind(self, cls: Class, key: str, *, is_shared: bool) -> int:
@@ -724,12 +730,15 @@ class _Transport:
         return run_id
 
     def _start(self, request: Request) -> str:
-        run = _Run(user=None if current_scope() else _user.get())  # the calls of a method don't inherit its user
+        scope = current_scope()
+        run = _Run(user=None if scope else _user.get())  # the calls of a method don't inherit its user
+        if scope and isinstance(scope.task, _Attempt):
+            run.moves_clock = scope.task.run.moves_clock
         if request.idempotency_key:
-            scope = request.cls.workflow_name(request.method), request.input["key"], request.idempotency_key, run.user
-            if (earlier := self._idempotent.setdefault(scope, run.id)) != run.id:
+            call = request.cls.workflow_name(request.method), request.input["key"], request.idempotency_key, run.user
+            if (earlier := self._idempotent.setdefault(call, run.id)) != run.id:
                 if self._cluster._runs[earlier][0].input.get("input") != request.input.get("input"):
-                    raise ClusterError(f"an earlier call with the idempotency_key {scope[2]!r} had another input")
+                    raise ClusterError(f"an earlier call with the idempotency_key {call[2]!r} had another input")
                 return earlier
         self._cluster._start(request, run)
         return run.id

@@ -4,7 +4,8 @@ A test can await a call without `advance`, so a pause moves the clock itself, wi
 each moment at which something is due, and lets the work of that moment run.
 
 A timer that a pause has started doesn't move the clock with its own pauses. Otherwise, two failing timers could start
-each other for ever. Its pause ends when something else moves the clock.
+each other for ever. Its pause ends when something else moves the clock. The pauses of the calls that it makes take no
+time, because `advance` waits for them.
 """
 
 import asyncio
