@@ -193,8 +193,8 @@ func TestCallPausesFromItsSecondLostWorkerOn(t *testing.T) {
 	p := newStoredPlayer(t, storedClass+"trigger r c.a sticky=c/1\ntrigger s c.a sticky=c/2\ntrigger behind c.a sticky=c/1")
 	p.applyAll(settingsCommand(&limpetv1.Settings{MaxRequeues: 20}))
 	p.playText("lose one\nattach one\n? r.a => ASSIGNED attempt=1...")
-	for _, least := range []time.Duration{1, 2, 4, 8, 16, 32, 60, 60} {
-		least *= time.Second
+	for _, seconds := range []int{1, 2, 4, 8, 16, 32, 60, 60} {
+		least := time.Duration(seconds) * time.Second
 		p.playText("lose one\nattach one\n? why r.a => RETRY_BACKOFF/LOST_WORKERS...")
 		if line := fsm.LineReason(p.m.Peek(), p.task("r.a")); line.Causes[0].Code != cause.FrontInCrashPause {
 			t.Errorf("the next call waits because of %v", line)

@@ -13,7 +13,8 @@ import (
 // it has made is spent. An operator can then remove the step, with its errors and its calls. Its ID stays the same, so a service
 // with idempotency keys still recognizes a repeated request.
 //
-// An attempt reads all steps once, so none can be removed while an attempt runs.
+// An attempt reads all steps once, so none can be removed while an attempt runs. Neither can a step with an unfinished call: the
+// operator would see that nothing has been paid, and then both this call and the next one would pay.
 
 // forgetStep removes a step of a call or of a timer.
 func (m *Machine) forgetStep(c *limpetv1.ForgetStep) (Result, *Refusal) {
@@ -63,10 +64,23 @@ func (f forgottenStep) hasCall(child *state.ChildKey) bool {
 	return f.id != "" && stepOfChildKey(given) == f.id
 }
 
-// checkIsIn returns a refusal unless the step has an entry or a call in a record.
-func (f forgottenStep) checkIsIn(a *state.Archived) *Refusal {
+// checkCallHasEnded returns a refusal if a call belongs to the step, and is unfinished.
+func (f forgottenStep) checkCallHasEnded(s state.View, child *state.ChildKey) *Refusal {
+	if r, ok := s.Run(child.Run); ok && !r.Status.Final() && f.hasCall(child) {
+		return refuse(CodeConflict, "name", f.GetName(), cause.ForgottenStepHasCall, string(r.ID))
+	}
+	return nil
+}
+
+// checkIsIn returns a refusal unless the step has an entry or a call in a record, and nothing uses it.
+func (f forgottenStep) checkIsIn(s state.View, a *state.Archived) *Refusal {
 	if t := a.Tasks[0]; t.Status.Held() {
 		return refuse(CodeConflict, "name", f.GetName(), cause.ForgottenStepInUse, string(t.Run))
+	}
+	for _, child := range a.Children {
+		if refusal := f.checkCallHasEnded(s, child); refusal != nil {
+			return refusal
+		}
 	}
 	if !slices.ContainsFunc(a.Steps, f.hasEntry) && !slices.ContainsFunc(a.Children, f.hasCall) {
 		return f.refuseUnknown()
@@ -101,14 +115,14 @@ func (m *Machine) forgetStepOfRun(c *limpetv1.ForgetStep) *Refusal {
 	case r == nil:
 		return refuse(CodeNotFound, "run", c.GetRunId(), cause.ReplayedUnknown)
 	case r.IsTimerCall() && r.Status.Final():
-		return refuse(CodeConflict, "run", c.GetRunId(), cause.ForgottenStepOfTry, r.Sticky.Timer)
+		return refuse(CodeConflict, "run", c.GetRunId(), cause.ForgottenStepOfTry, r.Sticky.Timer, r.Sticky.ID.Name())
 	}
 	a, callID := past.recordOf(s.View, r), string(r.ID)
 	if r.IsTimerCall() {
 		callID = TimerCallID(s.View, r)
 	}
 	f := newForgottenStep(c.GetStep(), callID)
-	if refusal := f.checkIsIn(a); refusal != nil {
+	if refusal := f.checkIsIn(s.View, a); refusal != nil {
 		return refusal
 	}
 	if r.Status.Final() {
@@ -155,11 +169,16 @@ func (m *Machine) forgetStepOfTimer(c *limpetv1.ForgetStep) *Refusal {
 	f := newForgottenStep(c.GetStep(), t.CallID)
 	if t.IsRunning {
 		try := s.MustRun(t.Run)
-		if refusal := f.checkIsIn(s.Archive(try)); refusal != nil {
+		if refusal := f.checkIsIn(s.View, s.Archive(try)); refusal != nil {
 			return refusal
 		}
 		m.removeStep(try, f)
 		return nil
+	}
+	for _, x := range t.Calls {
+		if refusal := f.checkCallHasEnded(s.View, &state.ChildKey{Key: x.Key, Run: x.Run}); refusal != nil {
+			return refusal
+		}
 	}
 	before := len(t.Steps) + len(t.Calls)
 	t.Steps = slices.DeleteFunc(slices.Clone(t.Steps), func(x state.DurableStep) bool { return f.hasEntry(&x) })
@@ -170,6 +189,7 @@ func (m *Machine) forgetStepOfTimer(c *limpetv1.ForgetStep) *Refusal {
 	for n := range t.Steps {
 		t.Steps[n].Node = int64(n) + 1
 	}
+	t.DueAt = min(t.DueAt, s.Now().Add(minTimerPause)) // the pause can have grown to ten minutes. It is 0 for a halted timer
 	s.UnparkKeys(read.heads)
 	m.setKeyTimer(k.ID, i, t)
 	if len(read.heads) > 0 && s.KeyHasRuns(k.ID) {

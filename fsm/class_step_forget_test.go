@@ -57,6 +57,7 @@ func TestForgettingAStepOfACall(t *testing.T) {
 		{"a step that has only a call", "fail r.a\nforget pay r\nretry r\ntrigger again c.a sticky=c/3 parent=r.a step=pay\n? same other again => false" + stays},
 		{"the audit log", "fail r.a\nforget post#2 r\n? audit => ...ada step forget r -> step \"post\" #2..."},
 		{"not while an attempt runs", "forget post r\n? refusal => CONFLICT...STEP_IN_USE..." + stays},
+		{"not with an unfinished call", "trigger slow c.a sticky=c/4 parent=r.a step=wait\nfail r.a\nforget wait r\n? refusal => CONFLICT...STEP_IN_USE/CALL(slow)"},
 		{"not an unknown step", "fail r.a\nforget post#3 r\n? refusal => NOT_FOUND...STEP_UNKNOWN/NAME(3)" + stays},
 		{"not of a call that can't run again", "commit r.a n=1\nforget post r\n? refusal => CONFLICT...CALL_NOT_REPEATED..." + stays},
 	})
@@ -87,6 +88,17 @@ func TestForgettingAStepOfATimer(t *testing.T) {
 		{"not while its try runs", "sleep 2s\nforget post c/1 t\n? refusal => CONFLICT...STEP_IN_USE..."},
 		{"not of an unknown timer", "forget post c/1 u\n? refusal => NOT_FOUND...TIMER_UNKNOWN"},
 		{"not of an unknown key", "forget post c/9 t\n? refusal => NOT_FOUND...TIMER_UNKNOWN"},
-		{"not of a try that has ended", "forget post fired\n? refusal => CONFLICT...STEP_OF_TIMER(t)"},
+		{"not of a try that has ended", "forget post fired\n? refusal => CONFLICT...STEP_OF_TIMER(t, c/1)"},
+		{"a long pause ends after two seconds", "sleep 2s\nname-timer c/1 t second\nfail-for second.a 1h" + forget + "sleep 1999ms\nname-timer c/1 t still\n? same second still => true\nsleep 1ms" + isGone},
+		{"not with an unfinished call", `
+			sleep 2s
+			name-timer c/1 t second
+			trigger slow c.a sticky=c/4 parent=second.a step=wait
+			fail second.a
+			forget wait c/1 t
+			? refusal => CONFLICT...STEP_IN_USE/CALL(slow)
+			cancel slow
+			forget wait c/1 t
+			? refusal => none`},
 	})
 }

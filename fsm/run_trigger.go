@@ -114,7 +114,7 @@ func (m *Machine) startPlannedRuns(tenant state.TenantID, plans []runPlan) Resul
 func (m *Machine) planRun(tenant state.TenantID, spec *limpetv1.RunSpec) (runPlan, *Refusal) {
 	p, refusal := m.planRunOfAnyCaller(tenant, spec)
 	if refusal == nil && p.existingRun == "" {
-		refusal = cmp.Or(checkNotTimerOnly(m.st.View, "name", p.version), checkTryHasNotEnded(m.st.View, spec))
+		refusal = cmp.Or(checkNotTimerOnly(m.st.View, "method", p.version), checkTryHasNotEnded(m.st.View, spec))
 	}
 	return p, refusal
 }

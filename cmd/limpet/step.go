@@ -28,10 +28,10 @@ func newForgetStep(c *client) *cobra.Command {
 this step, for example because its result can't be stored, or no longer fits its type.
 
 The step's function runs again, so a payment in it can be made twice. The step keeps its ID, which a service with idempotency
-keys recognizes. All other steps stay.
+keys recognizes. But its calls of other keys are new calls, whose own steps have new IDs. All other steps stay.
 
-A timer takes the step in its next try. A call that has ended takes it after ` + "`limpet run retry`" + `. The command is refused
-while an attempt is running.`,
+A timer tries again within two seconds. A call that has ended takes the step after ` + "`limpet run retry`" + `. The command is
+refused while an attempt is running, and while a call of the step is unfinished.`,
 		Annotations: map[string]string{"name": "NAME", "space": "--key"},
 		Example:     "  limpet step forget notify --key order/17 --timer remind\n  limpet step forget model --count 2 --run 01978f",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -55,7 +55,7 @@ while an attempt is running.`,
 	cmd.Flags().StringVar(&req.Run, "run", "", "ID of the call that has the step")
 	cmd.Flags().StringVar(&key, "key", "", "CLASS/KEY of the timer that has the step")
 	cmd.Flags().StringVar(&req.Timer, "timer", "", "name of the timer that has the step")
-	cmd.Flags().Int32Var(&req.Count, "count", 1, "number of the step among the steps with this name")
+	cmd.Flags().Int32Var(&req.Count, "count", 1, "2 for the step NAME #2, and so on")
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation; scripts need this flag")
 	return cmd
 }
@@ -74,5 +74,5 @@ func chooseOwnerOfStep(req *limpetv1.ForgetStepRequest, key string) (owner, next
 	case !hasSlash:
 		return "", "", fmt.Errorf("--key is %q: must be a class, a slash and a key, such as order/17", key)
 	}
-	return fmt.Sprintf("the timer %q of %s", req.GetTimer(), key), "the timer's next try runs its function again", nil
+	return fmt.Sprintf("the timer %q of %s", req.GetTimer(), key), "its function runs again in the timer's next try, which is due within 2s", nil
 }

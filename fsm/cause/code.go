@@ -556,6 +556,7 @@ const (
 	MethodTimerOnly       Code = "METHOD_IS_TIMER_ONLY"
 	ForgottenStepUnknown  Code = "STEP_UNKNOWN/NAME"
 	ForgottenStepInUse    Code = "STEP_IN_USE"
+	ForgottenStepHasCall  Code = "STEP_IN_USE/CALL"
 	ForgottenStepOfTry    Code = "STEP_OF_TIMER"
 	TimerUnknown          Code = "TIMER_UNKNOWN"
 )

@@ -155,7 +155,7 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 	},
 	cause.CrashPause: {
 		Wait, "the call has lost several workers, and the next attempt starts in {2}", "the pause between attempts has ended", diagnosticCommand("limpet run get {run} --events"),
-		"A call may be what crashes its workers, so it pauses from its second lost worker on, for longer each time. Read the last lines in the logs of these workers.",
+		"A call may be what crashes its workers, so it pauses from its second lost worker on, for longer each time, until it fails by the setting max-requeues. Read the last lines in the logs of these workers.",
 	},
 	cause.WorkflowPaused: {
 		Blocked, "the workflow {1q} is paused", "somebody unpauses the workflow", solvingCommand("limpet workflow unpause {1}"),

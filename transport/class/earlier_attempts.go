@@ -108,6 +108,6 @@ func describeUnusedSteps(steps []*limpetv1.StepName) string {
 	if more := len(steps) - len(names); more > 0 {
 		names = append(names, fmt.Sprintf("and %d more", more))
 	}
-	return "the method has left stored steps of an earlier attempt unused: " + strings.Join(names, ", ") + ". It has taken another path, so an effect " +
-		"may have happened twice. Keep the names of steps in a deploy, and make a step of each decision that later steps depend on"
+	return "the method has left stored steps of an earlier attempt unused: " + strings.Join(names, ", ") + ". If it has taken other steps in their place, " +
+		"an effect has happened twice. Keep the names of steps in a deploy, and make a step of each decision that later steps depend on"
 }

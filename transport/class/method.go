@@ -84,7 +84,7 @@ func UnknownMethodError(ctx context.Context, view state.View, tenant state.Tenan
 			continue
 		}
 		classes = append(classes, v.KeySpace)
-		if strings.EqualFold(v.KeySpace, class) && len(methods) < maxNamesInHint {
+		if strings.EqualFold(v.KeySpace, class) && !v.TimerOnly && len(methods) < maxNamesInHint {
 			methods = append(methods, name)
 		}
 	}

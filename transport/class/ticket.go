@@ -57,6 +57,9 @@ func CreateTicket(ctx context.Context, d *call.Cluster, cfg TicketConfig, r *lim
 		RequestsPerSecond: cmp.Or(r.GetRequestsPerSecond(), defaultTicketRate), MaxArgumentBytes: cmp.Or(r.GetMaxArgumentBytes(), defaultTicketArgumentBytes),
 	}
 	for _, method := range r.GetMethods() {
+		if w, ok := view.Workflow(tenant, t.Class+"."+strings.ToLower(method)); ok && view.MustVersion(w.Latest).TimerOnly {
+			return nil, input.Invalid("methods", method, "has the option timer_only, so no browser can call it", "leave it out of the ticket")
+		}
 		if method = strings.ToLower(method); !t.HasMethod(method) {
 			t.Methods = append(t.Methods, method)
 		}
