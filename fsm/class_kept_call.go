@@ -132,7 +132,7 @@ func (m *Machine) keepCallsOfTry(r *state.Run, callID string) (kept []state.Time
 	}
 	hasOutcome, hasMark := map[string]bool{}, map[state.RunID]bool{} // never iterated, because the order of a map is random
 	for x := range s.MethodSteps(try, 0) {
-		if x.ErrorKind == 0 { // the function of an interrupted step doesn't run again either
+		if x.ErrorKind == 0 && x.State != state.StepOpen { // an operator can forget an interrupted step, and must then know its calls
 			hasOutcome[ids.ForStep(callID, x.Name, x.Count)] = true
 		}
 	}

@@ -64,10 +64,22 @@ func (f forgottenStep) hasCall(child *state.ChildKey) bool {
 	return f.id != "" && stepOfChildKey(given) == f.id
 }
 
-// checkCallHasEnded returns a refusal if a call belongs to the step, and is unfinished.
+// checkCallHasEnded returns a refusal if a call belongs to the step, and it or a run below it is unfinished.
 func (f forgottenStep) checkCallHasEnded(s state.View, child *state.ChildKey) *Refusal {
-	if r, ok := s.Run(child.Run); ok && !r.Status.Final() && f.hasCall(child) {
-		return refuse(CodeConflict, "name", f.GetName(), cause.ForgottenStepHasCall, string(r.ID))
+	if !f.hasCall(child) {
+		return nil
+	}
+	isVisited := map[state.RunID]bool{child.Run: true} // never iterated, because the order of a map is random
+	for todo := []state.RunID{child.Run}; len(todo) > 0; todo = todo[1:] {
+		if r, ok := s.Run(todo[0]); ok && !r.Status.Final() {
+			return refuse(CodeConflict, "name", f.GetName(), cause.ForgottenStepHasCall, string(r.ID))
+		}
+		call := state.TaskRunID(todo[0]) // the only task run of a call has the ID of its run, which can have left the state
+		for r := s.NextChildRun(call, ""); r != nil; r = s.NextChildRun(call, r.ID) {
+			if !isVisited[r.ID] {
+				isVisited[r.ID], todo = true, append(todo, r.ID)
+			}
+		}
 	}
 	return nil
 }
@@ -166,6 +178,9 @@ func (m *Machine) forgetStepOfTimer(c *limpetv1.ForgetStep) *Refusal {
 		return refuse(CodeNotFound, "timer", c.GetTimer(), cause.TimerUnknown)
 	}
 	t := k.Timers[i]
+	if t.IsHalted() {
+		return refuseWithReason(CodeConflict, "timer", c.GetTimer(), *t.Problem)
+	}
 	f := newForgottenStep(c.GetStep(), t.CallID)
 	if t.IsRunning {
 		try := s.MustRun(t.Run)
@@ -189,7 +204,7 @@ func (m *Machine) forgetStepOfTimer(c *limpetv1.ForgetStep) *Refusal {
 	for n := range t.Steps {
 		t.Steps[n].Node = int64(n) + 1
 	}
-	t.DueAt = min(t.DueAt, s.Now().Add(minTimerPause)) // the pause can have grown to ten minutes. It is 0 for a halted timer
+	t.DueAt = min(t.DueAt, s.Now().Add(minTimerPause)) // the pause can have grown to ten minutes
 	s.UnparkKeys(read.heads)
 	m.setKeyTimer(k.ID, i, t)
 	if len(read.heads) > 0 && s.KeyHasRuns(k.ID) {

@@ -58,6 +58,14 @@ func TestForgettingAStepOfACall(t *testing.T) {
 		{"the audit log", "fail r.a\nforget post#2 r\n? audit => ...ada step forget r -> step \"post\" #2..."},
 		{"not while an attempt runs", "forget post r\n? refusal => CONFLICT...STEP_IN_USE..." + stays},
 		{"not with an unfinished call", "trigger slow c.a sticky=c/4 parent=r.a step=wait\nfail r.a\nforget wait r\n? refusal => CONFLICT...STEP_IN_USE/CALL(slow)"},
+		{"not with an unfinished call below one that has left the memory", `
+			trigger refund c.a sticky=c/4 parent=r.a step=wait
+			trigger slow c.a sticky=c/5 parent=refund.a key=k
+			fail refund.a
+			fail r.a
+			archive
+			forget wait r
+			? refusal => CONFLICT...STEP_IN_USE/CALL(slow)`},
 		{"not an unknown step", "fail r.a\nforget post#3 r\n? refusal => NOT_FOUND...STEP_UNKNOWN/NAME(3)" + stays},
 		{"not of a call that can't run again", "commit r.a n=1\nforget post r\n? refusal => CONFLICT...CALL_NOT_REPEATED..." + stays},
 	})
@@ -90,6 +98,21 @@ func TestForgettingAStepOfATimer(t *testing.T) {
 		{"not of an unknown key", "forget post c/9 t\n? refusal => NOT_FOUND...TIMER_UNKNOWN"},
 		{"not of a try that has ended", "forget post fired\n? refusal => CONFLICT...STEP_OF_TIMER(t, c/1)"},
 		{"a long pause ends after two seconds", "sleep 2s\nname-timer c/1 t second\nfail-for second.a 1h" + forget + "sleep 1999ms\nname-timer c/1 t still\n? same second still => true\nsleep 1ms" + isGone},
+		{"not an interrupted step with an unfinished call", `
+			sleep 2s
+			name-timer c/1 t second
+			step second.a wait started
+			trigger slow c.a sticky=c/4 parent=second.a step=wait
+			fail second.a
+			forget wait c/1 t
+			? refusal => CONFLICT...STEP_IN_USE/CALL(slow)`},
+		{"not of a timer that has no further try", `
+			workflow c.a NONE a:key=input.key;turns;stored;reassignments=0
+			sleep 2s
+			name-timer c/1 t second
+			fail second.a
+			forget post c/1 t
+			? refusal => CONFLICT...HALTED...`},
 		{"not with an unfinished call", `
 			sleep 2s
 			name-timer c/1 t second

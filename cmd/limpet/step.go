@@ -30,8 +30,8 @@ this step, for example because its result can't be stored, or no longer fits its
 The step's function runs again, so a payment in it can be made twice. The step keeps its ID, which a service with idempotency
 keys recognizes. But its calls of other keys are new calls, whose own steps have new IDs. All other steps stay.
 
-A timer tries again within two seconds. A call that has ended takes the step after ` + "`limpet run retry`" + `. The command is
-refused while an attempt is running, and while a call of the step is unfinished.`,
+A timer that pauses between two tries starts its next try within two seconds. A call that has ended takes the step after
+` + "`limpet run retry`" + `. The command is refused while an attempt is running, and while a call that the step has made is unfinished.`,
 		Annotations: map[string]string{"name": "NAME", "space": "--key"},
 		Example:     "  limpet step forget notify --key order/17 --timer remind\n  limpet step forget model --count 2 --run 01978f",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -74,5 +74,5 @@ func chooseOwnerOfStep(req *limpetv1.ForgetStepRequest, key string) (owner, next
 	case !hasSlash:
 		return "", "", fmt.Errorf("--key is %q: must be a class, a slash and a key, such as order/17", key)
 	}
-	return fmt.Sprintf("the timer %q of %s", req.GetTimer(), key), "its function runs again in the timer's next try, which is due within 2s", nil
+	return fmt.Sprintf("the timer %q of %s", req.GetTimer(), key), "its function runs again in the timer's next attempt", nil
 }
