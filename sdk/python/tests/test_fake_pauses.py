@@ -153,3 +153,38 @@ async def test_result_above_max_message_fails_without_a_commit() -> None:
         with pytest.raises(limpet.CallError, match="too large"):
             await Job.key("a").answer(4 << 20)
         assert await limpet.read_state(Job, "a") == {"size": 4_000_000}
+
+
+@pytest.mark.parametrize(("end", "calls"), [("fails", 2), ("is spent", 1), ("is shared", 2)])
+async def test_fate_of_a_call_is_decided_when_the_next_try_of_its_timer_starts(end: str, calls: int) -> None:
+    shops, may_end, started = limpet.App(), asyncio.Event(), []
+
+    @shops.stateful()
+    class Shop(limpet.Stored[dict[str, Any]]):
+        async def plan(self) -> None:
+            self.timer("order", after="1s").order()
+
+        async def order(self) -> None:
+            async def begin() -> None:
+                started.append(await limpet.start(Shop.key("bank").pay))
+                raise ValueError
+
+            await limpet.step("begin", begin)
+
+        @limpet.method(shared=end == "is shared")
+        async def pay(self) -> None:
+            await may_end.wait()
+            if end == "is spent":
+                await limpet.step("pay", asyncio.sleep, 0, at_most_once=True)
+            raise ValueError
+
+    async with FakeCluster(shops) as cluster:
+        await Shop.key("ann").plan()
+        await cluster.advance("1s")
+        if end != "is shared":
+            may_end.set()
+            with pytest.raises(limpet.CallError):
+                await started[0].result()
+        await cluster.advance("2s")
+        may_end.set()
+    assert (len(started), len({call.run_id for call in started})) == (2, calls)

@@ -425,6 +425,9 @@ class FakeCluster:
                 return
             method = next(one for one in cls.methods.values() if one.name.lower() == timer.method)
             request = Request(cls, method, {"key": key, **timer._envelope}, {})
+            timer._children = {
+                child: run_id for child, run_id in timer._children.items() if self._is_kept_for_timer(child[1], run_id)
+            }
             run = _Run(steps=timer._steps, children=timer._children, timer_began=self.now, moves_clock=moves_clock)
             timer._run_id, run.timer_call_id = run.id, timer._call_id
             task = self._start(request, run)
@@ -440,18 +443,14 @@ class FakeCluster:
         del self._timer_calls[task]
         if task.cancelled() or task.exception():
             self._store.pause(timer, None if task.cancelled() else task.exception())
-            timer._children = {
-                child: run_id for child, run_id in timer._children.items() if self._is_kept_for_timer(child[1], run_id)
-            }
 
     def _is_kept_for_timer(self, child_key: str, run_id: str) -> bool:
-        """Reports whether the next try of a timer finds a call again. Only calls inside steps can be found."""
+        """Reports whether a timer's new try finds a call again. Only calls inside steps can be found."""
         request, _, task = self._runs[run_id]
-        if not is_key_of_step(child_key):
+        if not is_key_of_step(child_key) or request.method.options.shared:
             return False
-        if task.done() and (task.cancelled() or task.exception()):
-            return self._is_spent(run_id)
-        return not (task.done() and request.method.options.shared)
+        has_failed = task.done() and (task.cancelled() or task.exception())
+        return not has_failed or self._is_spent(run_id)
 
     def _forget_failures(self, run: _Run) -> None:
         """Lets the attempt after a failed one try again. After a lost worker, it must take the same path instead."""
