@@ -178,7 +178,7 @@ class Scope:
     steps: object = None  # the attempt's `Steps`, from the method's first step on
     sole_task: object = None  # a stored method's asyncio task, until other code uses the state or takes a step
     owner: asyncio.Task[Any] | None = None  # the asyncio task of a method or hook, while it runs
-    has_failed: bool = False  # true once the method has raised an error or a cancellation
+    has_failed: bool = False  # true once the method or the step's function has raised an error or a cancellation
     refused_steps: set[str] = field(default_factory=set)  # the names in the warnings about steps that came too late
     used_positions: dict[str, int] = field(default_factory=dict)  # see `_child_keys`
     positions_lock: threading.Lock = field(default_factory=threading.Lock)

@@ -97,7 +97,7 @@ async def test_handle_outlives_its_method() -> None:
         with keys.cluster.as_user("ann"):
             call, call_id = await keys.run(lambda _: (limpet.current_call(), limpet.current_call_id()))
         assert (call.id, call.user) == (call_id, "ann")
-        with pytest.raises(limpet.CallError, match="the step 'late' has outlived its method"):
+        with pytest.raises(limpet.CallError, match=r"the step 'late' has outlived its method.*queue.*current_call"):
             await keys.run(lambda _: call.step("late", pytest.fail))
 
 
@@ -162,3 +162,30 @@ async def test_jobs_of_an_ended_attempt_neither_pay_nor_end_the_queue(end: str) 
         await Shop.key("ann").order()
         await queue.add(lambda: pay("bob"))
     assert (payments, len(attempts)) == (["card", "fee", "bob"], 2)
+
+
+@pytest.mark.parametrize("end", ["error", "timeout"])
+@in_virtual_time
+async def test_job_of_a_failed_step_does_not_repeat_the_call_of_its_retry(end: str) -> None:
+    app, queue, payments, jobs = limpet.App(), JobQueue(), [], []
+
+    async def pay() -> None:
+        call = limpet.current_call()
+        jobs.append(asyncio.create_task(queue.add(lambda: call.run(Shop.key("bank").wallet))))
+        if end == "error" and len(jobs) == 1:
+            raise ValueError
+        await asyncio.shield(jobs[-1])
+
+    @app.stateful()
+    class Shop(limpet.Stateful):
+        async def wallet(self) -> None:
+            payments.append("wallet")
+
+        async def order(self) -> None:
+            with pytest.raises((ValueError, TimeoutError)):
+                await asyncio.wait_for(limpet.step("pay", pay), 1)
+            await limpet.step("pay", pay)
+
+    async with FakeCluster(app):
+        await asyncio.gather(queue.add(lambda: asyncio.sleep(5)), Shop.key("ann").order())
+    assert payments == ["wallet"] and "outlived the step 'pay'" in str(jobs[0].exception())

@@ -2,11 +2,15 @@
 
 import asyncio
 import contextlib
+import http.client
+import io
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any
+import types
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from typing import Annotated, Any
 
 import limpet
+import pydantic
 import pytest
 from limpet._task import StepStatus
 from limpet.testing import FakeCluster, _fake_cluster, _fake_steps
@@ -199,8 +203,9 @@ async def test_timer_whose_result_cannot_be_stored_posts_once(
         await shop.key("k").plan()
         await cluster.advance("7s")
     assert (posts, [error.code for error in errors]) == ([1], [code] * 3)
-    assert str(errors[1]).startswith(str(errors[0])) and "forget" not in str(errors[0])
-    assert "`limpet step forget 'post it' --key CLASS/KEY --timer TIMER`" in str(errors[2])
+    assert len({str(error).partition("; the function has run")[0] for error in errors}) == 1
+    command = "`limpet step forget 'post it' --key shop/k --timer TIMER`"
+    assert [str(error).count(command) for error in errors] == [1] * 3
 
 
 async def test_next_use_after_an_unstorable_result_runs_with_the_same_id() -> None:
@@ -243,3 +248,47 @@ async def test_value_that_no_longer_fits_names_the_command() -> None:
             await shop.key("k").order()
     assert f"`limpet step forget pay --run {caught.value.run_id} --count 2`" in caught.value.reason
     assert "rename" not in caught.value.reason
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize("returns", [Any, dict[str, Any], Annotated[Any, pydantic.AfterValidator(lambda value: value)]])
+async def test_response_is_neither_read_nor_quoted(returns: Any, is_nested: bool) -> None:
+    socket: Any = types.SimpleNamespace(makefile=lambda _: io.BytesIO(b"HTTP/1.1 200 OK\r\n\r\nsecret"))
+    response = http.client.HTTPResponse(socket)
+    response.begin()
+    value = {"answers": [response]} if is_nested else response
+    async with shop_with(lambda _: limpet.step("post", lambda: value, returns=returns)) as (cluster, shop):
+        with pytest.raises(limpet.CallError, match=r"has the type HTTPResponse.*Return plain data") as caught:
+            await shop.key("k").order()
+        [(_, run, _)] = cluster._runs.values()
+    assert "secret" not in f"{caught.value.reason} {run.steps.load()}" and "returns=" not in caught.value.reason
+    if returns in (Any, dict[str, Any]):  # a type with its own code must get the chance to store the value
+        assert response.read() == b"secret"
+
+
+async def test_iterable_field_of_a_model_is_stored() -> None:
+    class Page(pydantic.BaseModel):
+        items: Iterable[int]
+
+    async def order(_: Any) -> list[int]:
+        return list((await limpet.step("page", lambda: Page(items=[1, 2]), returns=Page)).items)
+
+    async with shop_with(order) as (_, shop):
+        assert await shop.key("k").order() == [1, 2]
+
+
+@pytest.mark.parametrize("end", ["timeout", "cancellation", "wait_for"])
+@in_virtual_time
+async def test_function_that_its_attempt_cancels_is_named(end: str, caplog: pytest.LogCaptureFixture) -> None:
+    async def order(_: Any) -> None:
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(limpet.step("mail", Mailer().send, 3600), 2 if end == "wait_for" else None)
+
+    async with shop_with(order, timeout="5s") as (_, shop):
+        call = await limpet.start(shop.key("k").order)
+        await asyncio.sleep(1)
+        if end == "cancellation":
+            await call.cancel()
+        await asyncio.sleep(100)
+    warnings = ["the step 'mail' was cancelled" in line and "step_id" in line for line in caplog.messages]
+    assert warnings == ([] if end == "wait_for" else [True])

@@ -196,9 +196,10 @@ async def test_lambda_can_return_an_awaitable() -> None:
 
 
 @pytest.mark.parametrize("value", [Receipt(cents=1), Text("a"), {"at": NOW}, (1, 2), object()])
-async def test_value_without_a_type_asks_for_one_first(value: Any) -> None:
+async def test_value_without_a_type_names_the_problem_before_the_advice(value: Any) -> None:
     reason = (await failure_of(lambda _: limpet.step("a", lambda: value))).reason
-    assert reason.startswith("annotate the function's result, or pass returns=") and "field" not in reason
+    assert reason.startswith("the value of the step 'a' can't be stored exactly: value") and "field" not in reason
+    assert reason.index("Return plain data") < reason.index("annotate the function's result, or pass returns=")
 
 
 async def test_unusable_function_is_refused_before_it_runs() -> None:

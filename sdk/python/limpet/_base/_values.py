@@ -44,6 +44,7 @@ Warn = Callable[[str], object]
 
 BYTES_MEMBER = "$limpet.bytes"
 _SCALARS = frozenset([str, int, bool, type(None)])
+_FLAT = _SCALARS | {float}
 _SEQUENCES = (list, tuple, deque)
 _CONTAINERS = (Mapping, *_SEQUENCES, set, frozenset)
 _UNKNOWN: Any = object()  # stands for the arrival of a value that only the receiver can judge
@@ -274,6 +275,18 @@ def _parts(value: Any) -> list[tuple[Any, Any]]:
     if isinstance(value, (*_SEQUENCES, set, frozenset)):
         return list(enumerate(value))
     return list((value if isinstance(value, Mapping) else _fields(value) or {}).items())
+
+
+def find_iterator(value: Any, root: str) -> tuple[str, Any] | None:
+    """Returns the path of an iterator in a value, and the unread iterator. It ignores those of `Iterable` fields."""
+    queue, seen = [(root, value)], set()
+    for path, part in queue:
+        if isinstance(part, Iterator) and type(part).__name__ != "ValidatorIterator":
+            return path, part
+        if id(part) not in seen:
+            seen.add(id(part))
+            queue += [(f"{path}.{name}", item) for name, item in _parts(part) if type(item) not in _FLAT]
+    return None
 
 
 class _Comparison:

@@ -117,7 +117,8 @@ class CurrentCall:
         in the event loop, so pass blocking code as `call.run(limpet.to_thread, function)`.
 
         After the attempt has failed or was cancelled, it raises `RuntimeError` in all tasks but the method's own. The
-        next attempt queues its jobs again, so a job that is left in a queue would repeat their calls.
+        next attempt queues its jobs again, so a job that is left in a queue would repeat their calls. For the same
+        reason, the handle of a step raises it after the step's function has failed or was cancelled.
         """
         if not callable(function):
             if asyncio.iscoroutine(function):
@@ -130,6 +131,8 @@ class CurrentCall:
             raise RuntimeError(
                 f"the job has outlived its attempt of the call {self._id}, which has failed or was cancelled"
             )
+        if isinstance(self._scope, StepScope) and self._scope.has_failed:
+            raise RuntimeError(f"the job has outlived the step {self._scope.name!r}, which has failed or was cancelled")
         return await self._run(lambda: function(*args, **kwargs))
 
     def _is_over(self) -> bool:

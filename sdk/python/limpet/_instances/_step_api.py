@@ -93,7 +93,10 @@ async def step(
     try:
         result_type = find_result_type(function) if returns is FROM_ANNOTATION else step_type_of(returns)
     except TypeError as error:
-        raise TypeError(f"the step {name!r} needs another type for its value: pass it as returns=; {error}") from None
+        raise TypeError(
+            f"the step {name!r} can't use the type of its value: {error}. "
+            "Return plain data, such as a dict, or pass a type that pydantic supports as returns="
+        ) from None
     return await steps.take(name, lambda: call_function(function, arguments), result_type, at_most_once)
 
 

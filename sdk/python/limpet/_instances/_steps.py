@@ -39,7 +39,7 @@ from limpet._instances._kept_errors import KeptErrors
 from limpet._instances._step_error import COPY_ADVICE, Children, encode_error, read_children
 from limpet._instances._step_function import ReturnedAfterCancel
 from limpet._instances._step_order import Place, StepOrder
-from limpet._instances._step_value import check_size, encode_value, read_record
+from limpet._instances._step_value import advise_to_forget, check_size, encode_value, read_record
 from limpet._state._step_type import StepType
 from limpet._task import Scope, StepRecord, StepScope, StepStatus, current_scope, enter_step
 
@@ -47,7 +47,7 @@ Identity = tuple[str, int]  # the name and the count of a step
 
 MAX_STEPS = 10_000
 _MAX_UNUSED_STEPS = 1000  # in a report to a node
-_MAX_NAMED_STEPS = 20  # in the warnings of one attempt about unused or refused steps
+_MAX_NAMED_STEPS = 20  # in the warnings of one attempt about unused, refused or cancelled steps
 # A function runs only if the cluster has confirmed the attempt within this time.
 _CONFIRMED_SECONDS = 0.5
 # How long an attempt that ends waits for its running steps, and then for their writes.
@@ -69,7 +69,11 @@ def refuse_outlived(name: str, method: Scope) -> RuntimeError:
 
 
 def outlived(name: str) -> RuntimeError:
-    return RuntimeError(f"the step {name!r} has outlived its method: await each step before the method returns")
+    return RuntimeError(
+        f"the step {name!r} has outlived its method: await each step before the method returns. A queue that calls "
+        "share can also run a job as an earlier call: take call = limpet.current_call() in the method, "
+        "and use call.step in the job"
+    )
 
 
 def _warn_of_refusal(name: str, method: Scope) -> None:
@@ -114,6 +118,7 @@ class _Ending:
     is_once: bool
     problem: str = ""  # why the error of an ordinary step can't be stored
     needs_write: bool = True
+    has_stored_error: bool = False  # true once a node has the error about a result that can't be stored
     earlier: StepRecord | None = None  # the outcome that a node had already
     write: asyncio.Task[None] | None = field(default=None, repr=False)  # only while it is pending
 
@@ -146,6 +151,7 @@ class Steps:
         self._children: dict[Identity, Children] = {}  # the calls of functions that have left no outcome
         self._confirmed_at: float | None = None  # when the latest successful request was sent; None before the load
         self._asking = asyncio.Lock()
+        self._interruptions = 0  # the warnings about functions that the end of the attempt has cancelled
 
     async def take(self, name: str, run: Callable[[], Awaitable[Any]], result_type: StepType, is_once: bool) -> Any:
         # A step that only waits for its turn is no longer running, as far as the method can know.
@@ -262,7 +268,7 @@ class Steps:
             await self._task.stream(dump_compactly(chunk) if is_json else chunk, is_json)
         await self._wait_for_turn(step, record.name)
         self._advance(identity)
-        return read_record(record, result_type, self._task)
+        return read_record(record, result_type, self._method)
 
     async def _replay_error(
         self, step: _RunningStep, errors: deque[tuple[float, StepRecord]], result_type: StepType
@@ -273,7 +279,7 @@ class Steps:
         errors.popleft()  # a step that has lost a race leaves the error to the next use of its name
         if children := read_children(record.value):
             self._children[record.name, record.number] = children
-        return read_record(record, result_type, self._task)
+        return read_record(record, result_type, self._method)
 
     # Steps whose functions run in this attempt
 
@@ -307,11 +313,22 @@ class Steps:
         except BaseException:
             if not is_once:
                 self._occupied.remove(identity)
+                self._warn_if_interrupted(name)
             raise
         if cancellation:
             self._keep_pending(ending)
             raise cancellation
         return await self._deliver(step, ending, result_type, is_pending=False)
+
+    def _warn_if_interrupted(self, name: str) -> None:
+        """Names an ordinary step whose function has ended without a result because its attempt is over."""
+        if self._task.is_cancelled and not self._task.is_abandoned and self._interruptions < _MAX_NAMED_STEPS:
+            self._interruptions += 1
+            self._task.warn(
+                f"the function of the step {name!r} was cancelled, because its attempt has timed out or was cancelled, "
+                f"in call {self._call_id}. It may have taken effect, and a later attempt runs it again: "
+                "pass limpet.step_id() as an idempotency key, or give the method a longer timeout"
+            )
 
     async def _run_function(
         self, identity: Identity, run: Callable[[], Awaitable[Any]], result_type: StepType, is_once: bool
@@ -327,7 +344,10 @@ class Steps:
             except ReturnedAfterCancel as late:
                 result, status, cancellation = late.value, StepStatus.DONE, late.cancellation
             except Exception as error:
-                result, status = error, StepStatus.FAILED
+                result, status, scope.has_failed = error, StepStatus.FAILED, True
+            except BaseException:
+                scope.has_failed = True
+                raise
         duration_us = round((time.monotonic() - began) * 1e6)
         if status == StepStatus.FAILED or not self._method.is_open:
             await self._stop_if_over(name)
@@ -392,11 +412,13 @@ class Steps:
         elif record.status != StepStatus.UNSTORABLE:
             self._advance(ending.identity)
         if earlier and (earlier.status, earlier.value) != (record.status, record.value):
-            return read_record(earlier, result_type, self._task)
+            return read_record(earlier, result_type, self._method)
+        if ending.has_stored_error:
+            raise advise_to_forget(ending.result, record, self._method)
         if record.status != StepStatus.DONE:
             raise ending.result
         # A later use of the name can have another type.
-        return read_record(record, result_type, self._task) if is_pending else ending.result
+        return read_record(record, result_type, self._method) if is_pending else ending.result
 
     async def _store(self, ending: _Ending) -> None:
         """Does nothing after the attempt has ended. A foreground and a background write can run at the same time."""
@@ -407,6 +429,7 @@ class Steps:
                     ending.earlier = await self._put(record)
                 elif self._task.stores_errors:
                     await self._put(record)
+                    ending.has_stored_error = True
                 else:
                     self._kept_errors.warn(record.name, "the nodes are too old for that: upgrade them")
             except StateError as refusal:

@@ -29,6 +29,7 @@ class StepType:
             self._type = StateType("a step", dict[str, annotation])
         except TypeError as error:
             raise TypeError(f"pydantic doesn't support {annotation!r}: {error.__cause__ or error}") from None
+        self.can_convert = self._type.can_convert
 
     def encode(self, value: Any) -> tuple[str, Any]:
         """Returns the JSON of a value, and the value that later attempts will read from this JSON."""
