@@ -85,6 +85,71 @@ test('timers that always fail do not move the clock without end', async () => {
   await cluster.stop();
 });
 
+for (const [kind, firstSeconds] of [
+  ['an interval', [1, 9]],
+  ['a fixed rate', [1]],
+] as const) {
+  test(`timers with ${kind} that call a failing key do not move the clock without end`, async () => {
+    let [checks, attempts] = [0, 0];
+    class Monitor extends Stored<object> {
+      plan(atMs: number) {
+        this.timer('check', { at: new Date(atMs) }).check(atMs);
+      }
+      async check(atMs: number): Promise<void> {
+        if (++checks > 50) return;
+        await monitors
+          .key(`target of ${this.key}`)
+          .probe()
+          .catch(() => {}); // pauses for 11 s
+        this.plan((kind === 'a fixed rate' ? atMs : cluster.now.getTime()) + 5000);
+      }
+      probe() {
+        attempts++;
+        fail();
+      }
+    }
+    const app = new App();
+    const monitors = app.stateful(Monitor, { state: {}, methods: { probe: { retries: 3, backoff: '5s' } } });
+    const cluster = new FakeCluster(app);
+    const began = cluster.now.getTime();
+    for (const seconds of firstSeconds) await monitors.key(seconds).plan(began + seconds * 1000);
+    await cluster.advance('1s');
+    assert.deepEqual([cluster.now.getTime() - began, attempts], [12_000, 4 * checks]);
+  });
+}
+
+for (const kind of ['attempt', 'try'] as const) {
+  test(`a call that fails before the next ${kind} of its parent starts anew`, async () => {
+    const seen: string[] = [];
+    class Job extends Stored<object> {
+      plan() {
+        this.timer('t').parent();
+      }
+      async parent(): Promise<void> {
+        await step('begin', () => {
+          jobs
+            .key('child')
+            .child()
+            .catch(() => {});
+          if (seen.push('parent') === 1) fail();
+        });
+      }
+      child() {
+        seen.push('child');
+        throw new RetryAfterError('later', { after: '1s' });
+      }
+    }
+    const app = new App();
+    const parent = kind === 'try' ? {} : { retries: 1, backoff: '5s' };
+    const jobs = app.stateful(Job, { state: {}, methods: { parent, child: { retries: 1 } } });
+    const cluster = new FakeCluster(app);
+    await jobs.key('k').plan();
+    await cluster.advance('1m');
+    await cluster.stop();
+    assert.deepEqual(seen, ['parent', 'child', 'child', 'parent', 'child', 'child']);
+  });
+}
+
 test('a result above the default max-message fails its call for good, and is neither committed nor saved', async () => {
   let [runs, saves] = [0, 0];
   const large = () => 'x'.repeat(4 << 20);

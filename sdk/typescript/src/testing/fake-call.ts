@@ -34,8 +34,10 @@ export class FakeCall implements Call<unknown> {
   readonly children = new Set<FakeCall>();
   /** The number of attempts that have ended with an error or a timeout. */
   failures = 0;
-  /** False if the call waits for the clock in the pause between two attempts; see FakePauses. */
+  /** False if the pauses between the call's attempts don't move the clock; see FakePauses. */
   movesClock = true;
+  /** The time at which a timer has started the call. It is infinite for other calls. */
+  timerBeganMs = Number.POSITIVE_INFINITY;
   /** The value of hasAtMostOnceWork when the call has failed. An unfinished call below it may have counted then. */
   #wasSpent = false;
   readonly #chunks: SentChunk[] = [];

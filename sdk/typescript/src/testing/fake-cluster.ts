@@ -169,6 +169,11 @@ export class FakeCluster {
         while (started.some(canEnd)) await this.#nextChange();
         continue;
       }
+      const resuming = this.#pauses.letResumedCallsRun();
+      if (resuming) {
+        await resuming;
+        continue;
+      }
       const unused = store.rows.filter(
         ({ definition, key, timers }) => timers.length === 0 && !this.#isBusy(definition, key),
       );
@@ -307,7 +312,7 @@ export class FakeCluster {
   }
 
   /** startOnce starts a call, or returns the earlier call with the same idempotency key. */
-  #startOnce(request: FakeRequest): FakeCall {
+  #startOnce(request: FakeRequest, parent?: FakeCall): FakeCall {
     const { method, key, idempotencyKey, user } = request;
     const isSame = ({ request: other }: FakeCall) =>
       other.idempotencyKey === idempotencyKey && other.method === method && other.key === key && other.user === user;
@@ -315,7 +320,7 @@ export class FakeCluster {
     if (earlier && !isDeepStrictEqual(earlier.request.input, request.input)) {
       throw new ClusterError(`an earlier call with the idempotencyKey ${show(idempotencyKey)} had another input`, 409);
     }
-    return earlier ?? this.#start(new FakeCall(request));
+    return earlier ?? this.#start(Object.assign(new FakeCall(request), { movesClock: parent?.movesClock ?? true }));
   }
 
   /** startOrFindChild starts a call. A method's next attempt can get its earlier call instead. */
@@ -329,7 +334,7 @@ export class FakeCluster {
     const storing = currentStep() ? undefined : stepsOf(scope)?.storeErrors();
     if (storing) await storing;
     scope.task?.signal.throwIfAborted();
-    return findOrStart(() => this.#startOnce(request));
+    return findOrStart(() => this.#startOnce(request, parent));
   }
 
   #find(runId: string, { method, key }: Address): FakeCall {
@@ -383,6 +388,7 @@ export class FakeCluster {
       const options = { metadata: {}, signal: undefined, idempotencyKey: undefined, callId: timer.callId };
       timer.call = new FakeCall({ definition, method, key, input: inputOf(timer), ...options });
       timer.call.movesClock = movesClock;
+      timer.call.timerBeganMs = this.#store.nowMs;
       this.#children.beginTry(timer.call);
       void this.#enqueue(timer.call, timer);
     }
@@ -394,7 +400,9 @@ export class FakeCluster {
     this.#store.commit(call, commit);
     call.hasCommitted = true;
     call.releasesKey ||= commit.destroy;
-    if (commit.timers.length > 0) this.#startDueTimers(call.movesClock);
+    // A timer whose pauses have outlasted its interval would otherwise move the clock for ever.
+    const isLate = call.timerBeganMs < this.#store.nowMs;
+    if (commit.timers.length > 0) this.#startDueTimers(call.movesClock && !isLate);
   }
 
   async #replace(definition: Definition, key: string, state: object): Promise<void> {

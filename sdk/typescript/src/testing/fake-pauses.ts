@@ -27,11 +27,15 @@ export function pauseAfter({ request, failures }: FakeCall, retryAfterMs: number
  * so the call itself moves the clock, and stops at each due timer on the way.
  *
  * A timer that a pause has started doesn't move the clock in its own pauses, until the next `advance` or `stop`. No test
- * awaits its call, and two failing timers would otherwise start each other without end.
+ * awaits its call, and two failing timers would otherwise start each other without end. The pauses of the calls that it makes
+ * take no time, because `advance` waits for them.
  */
 export class FakePauses {
   /** The end of each pause. */
   readonly #ends = new Map<FakeCall, number>();
+  /** The calls whose pauses have ended since the latest wait for them, and the time of that wait. */
+  readonly #resumed = new Set<FakeCall>();
+  #settledMs = Number.NaN;
 
   constructor(
     private readonly store: FakeStore,
@@ -52,7 +56,7 @@ export class FakePauses {
   /** pass waits until a pause is over, or its call is cancelled. Before each move of the clock, it awaits letOthersRun. */
   async pass(call: FakeCall, ms: number, letOthersRun?: () => Promise<void>): Promise<void> {
     const { store, host } = this;
-    const endMs = store.nowMs + ms;
+    const endMs = store.nowMs + (call.movesClock || host.timerCalls.has(call) ? ms : 0);
     this.#ends.set(call, endMs);
     host.noteChange();
     for (;;) {
@@ -63,11 +67,34 @@ export class FakePauses {
         await host.nextChange();
         continue;
       }
+      const resuming = this.letResumedCallsRun();
+      if (resuming) {
+        await resuming;
+        continue;
+      }
       store.moveClock(this.nextStopMs);
       host.startDueTimers();
       host.noteChange();
     }
     this.#ends.delete(call);
+    this.#resumed.add(call);
+  }
+
+  /**
+   * letResumedCallsRun must precede a move of the clock, so that an attempt runs at the end of its pause. It returns undefined
+   * if the clock can move now. It waits at most once at each time.
+   */
+  letResumedCallsRun(): Promise<void> | undefined {
+    const { store } = this;
+    const hasWork = () =>
+      [...this.#ends.values()].some((endMs) => endMs <= store.nowMs) ||
+      [...this.#resumed].some((call) => !call.hasEnded && !this.#ends.has(call));
+    const wait = async (atMs: number) => {
+      for (let turns = 0; turns < maxTurns && hasWork(); turns++) await nextTurn();
+      this.#settledMs = atMs;
+      this.#resumed.clear();
+    };
+    return this.#settledMs !== store.nowMs && hasWork() ? wait(store.nowMs) : undefined;
   }
 
   async #letTimersRun(): Promise<void> {
