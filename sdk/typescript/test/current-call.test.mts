@@ -114,7 +114,7 @@ test('a handle needs a call, and takes no step after its method', async () => {
     return self.runId;
   });
   assert.deepEqual([call.id, call.user], [runId, undefined]);
-  await run('other', () => assert.rejects(call.step('s', fail), /outlived its method/));
+  await run('other', () => assert.rejects(call.step('s', fail), /outlived its method.*queue.*currentCall/));
   assert.throws(() => call.run(currentCall), /only during a call/);
   assert.throws(() => call.run(Promise.resolve() as Loose), /needs a function/);
 });

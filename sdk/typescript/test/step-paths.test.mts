@@ -202,11 +202,18 @@ for (const [cause, code, fn] of [
     const { cluster, carts, register, run } = scripted({ count: 0 });
     let posts = 0;
     const notify = register((self) => step('notify', () => ++posts && fn(self)));
-    await run('k', (self) => self.timer('t').run(notify));
-    await cluster.advance('1m');
-    const { failures, error } = cluster.timers(carts, 'k').t ?? assert.fail();
-    assert.deepEqual([posts, failures, error?.code], [1, 5, code]);
-    assert.match(String(error?.reason), /`limpet step forget 'notify' --key CLASS\/KEY --timer TIMER`/);
+    await run("k'$x", (self) => self.timer('t').run(notify));
+    for (const [duration, tries] of [
+      ['0s', 1],
+      ['1m', 5],
+    ] as const) {
+      await cluster.advance(duration);
+      const { failures, error } = cluster.timers(carts, "k'$x").t ?? assert.fail();
+      assert.deepEqual([posts, failures, error?.code], [1, tries, code]);
+      assert.deepEqual(error?.reason.match(/`limpet .*?`/g), [
+        "`limpet step forget 'notify' --key 'cart/k'\\''$x' --timer TIMER`",
+      ]);
+    }
   });
 }
 

@@ -99,7 +99,7 @@ test('a step that is checking its attempt does not begin after its method has fa
     await stepsOf(scope)?.waitForRunning();
     return { isStale: false };
   });
-  await assert.rejects(take('b', fail), /outlived its method/);
+  await assert.rejects(take('b', fail), /outlived its method.*queue.*currentCall/);
   assert.deepEqual(requests, ['load 0', 'put a']);
 });
 

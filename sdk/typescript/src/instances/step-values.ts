@@ -1,13 +1,18 @@
 import { show } from '../base/options.js';
 import { addNote } from '../base/stack.js';
 import { codes, isError, messageOf, StateError } from '../errors.js';
-import { type StepScope, stepStatuses, type Task } from '../scope.js';
+import { type Scope, type StepScope, stepStatuses, type Task } from '../scope.js';
 import { decodeExactly, encodeExactly } from '../state/json.js';
 import { maxStepStreamedBytes, maxStepValueBytes } from '../state/limits.js';
 import type { MethodStep, StepName } from '../wire/generated.js';
 import { decodeError } from './step-errors.js';
 
 // The stored form of a step's result, and the value or error that a method gets for a stored step.
+
+/** outlivedAdvice ends the error for a step whose method has ended. */
+export const outlivedAdvice =
+  'A queue that calls share can also run a job as an earlier call: take call = currentCall() in the method, and use ' +
+  'call.step in the job';
 
 export function titleOfStep(name: string): string {
   return `the step ${show(name)}`;
@@ -33,28 +38,35 @@ export function encodeStreamed({ name, chunks, streamedBytes }: StepScope): stri
 }
 
 /** outcomeOf returns the value of a stored step, or throws its error. */
-export function outcomeOf(stored: MethodStep, task: Task): unknown {
+export function outcomeOf(stored: MethodStep, scope: Scope): unknown {
   if (stored.status === stepStatuses.done) {
     try {
       return decodeExactly('result', stored.value);
     } catch (error) {
       const problem = `the stored result of ${titleOfStep(stored.name)} can't be read: ${messageOf(error)}`;
-      throw new StateError(`${problem}. ${adviseToForget(stored, task)}`);
+      throw new StateError(`${problem}. ${adviseToForget(stored, scope)}`);
     }
   }
   const error = decodeError(stored);
   if (stored.status === stepStatuses.unstorable) {
     const problem = `${messageOf(error)}. This error is from an earlier attempt, in which the function has returned`;
     const code = error instanceof StateError ? error.code : undefined;
-    throw new StateError(`${problem}. ${adviseToForget(stored, task)}`, code);
+    throw new StateError(`${problem}. ${adviseToForget(stored, scope)}`, code);
   }
   const note = `stored error of ${titleOfStep(stored.name)} from an earlier attempt; its function didn't run again`;
   if (isError(error)) addNote(error, note);
   throw error;
 }
 
-function adviseToForget({ name, count }: StepName, { callId, runId }: Task): string {
-  const call = callId ? '--key CLASS/KEY --timer TIMER' : `--run ${runId}`;
-  const command = `limpet step forget ${show(name)} ${call}${count > 1 ? ` --count ${count}` : ''}`;
+/** adviseToForget names the command that removes a step. A worker doesn't know the name of the timer that has made its call. */
+export function adviseToForget({ name, count }: StepName, { definition, key, task }: Scope): string {
+  const { callId, runId } = task as Task;
+  const call = callId ? `--key ${quoteForShell(`${definition.name}/${key}`)} --timer TIMER` : `--run ${runId}`;
+  const command = `limpet step forget ${quoteForShell(name)} ${call}${count > 1 ? ` --count ${count}` : ''}`;
   return `\`${command}\` removes the step, and its function then runs again`;
+}
+
+/** quoteForShell keeps a shell from expanding a name or a key, which can come from a user. */
+function quoteForShell(text: string): string {
+  return `'${text.replaceAll("'", "'\\''")}'`;
 }

@@ -2,7 +2,7 @@ import { aBoolean, checkOptions, invalid, isText, show } from '../base/options.j
 import { nextTurn } from '../base/waiting.js';
 import { NonRetryableError } from '../errors.js';
 import { currentPlace, currentStep, type Scope, StepScope, type Task } from '../scope.js';
-import { titleOfStep } from './step-values.js';
+import { outlivedAdvice, titleOfStep } from './step-values.js';
 import { Steps, warnOfSkippedStep } from './steps.js';
 
 // The functions with which a method takes steps, and their checks. steps.ts executes the steps.
@@ -95,7 +95,7 @@ function stepsAt(place: Scope | StepScope | undefined, name: string): Steps {
   if (scope.shared) throw refuse("is in a shared method; use a method that isn't shared");
   if (scope.hasEnded) {
     if (scope.task?.signal.aborted) warnOfSkippedStep(scope, name);
-    throw refuse('is in work that has outlived its method; let the method await that work');
+    throw refuse(`is in work that has outlived its method; let the method await that work. ${outlivedAdvice}`);
   }
   if (place instanceof StepScope && !place.hasEnded) {
     throw refuse(`is inside ${titleOfStep(place.name)}; take both steps in the method, one after the other`);

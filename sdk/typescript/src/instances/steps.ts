@@ -12,7 +12,7 @@ import { EarlierSteps, isOrdinaryError, keyOf } from './earlier-steps.js';
 import { KeptErrors } from './kept-errors.js';
 import { decodeChildCounts, encodeError } from './step-errors.js';
 import { type Slot, StepOrder } from './step-order.js';
-import { encodeResult, encodeStreamed, outcomeOf, titleOfStep } from './step-values.js';
+import { adviseToForget, encodeResult, encodeStreamed, outcomeOf, outlivedAdvice, titleOfStep } from './step-values.js';
 
 /** A function starts only if the cluster has confirmed the attempt in answer to a request that is at most this old. */
 const confirmedMs = 500;
@@ -271,7 +271,7 @@ export class Steps {
     }
     if (isOrdinaryError(stored)) {
       use.position.counts = decodeChildCounts(stored) ?? use.position.counts;
-      return outcomeOf(stored, this.task);
+      return outcomeOf(stored, this.scope);
     }
     const chunks = splitJson(stored.streamed.trim()).flatMap((json) => json.trim() || []);
     await Promise.all(
@@ -280,7 +280,7 @@ export class Steps {
       ),
     );
     use.hasOutcome = true;
-    return outcomeOf(stored, this.task);
+    return outcomeOf(stored, this.scope);
   }
 
   async #run(use: Use, fn: () => unknown, atMostOnce: boolean): Promise<unknown> {
@@ -354,14 +354,16 @@ export class Steps {
       if (use.hasOutcome || !(error instanceof StateError)) throw error;
       const { lacks: _, ...fields } = encodeError(error, running.counts);
       await this.#putError({ ...ended, ...fields, status: stepStatuses.unstorable }).catch((problem: unknown) => {
-        if (this.isOver) return;
+        if (this.isOver) throw error;
         this.scope.warnOnce(
           `unstorable ${running.name}`,
           `the function of ${titleOfStep(running.name)} has returned, but neither its result nor the error about it is ` +
             `stored, so a later attempt runs it again: ${messageOf(problem)}`,
         );
+        throw error;
       });
-      throw error;
+      const problem = `${error.message}. The function has returned, so later attempts get this error`;
+      throw new StateError(`${problem}. ${adviseToForget(ended, this.scope)}`, error.code);
     }
   }
 
@@ -389,7 +391,7 @@ export class Steps {
     use.hasOutcome = true;
     this.#kept.drop(running.name);
     if ('error' in ending && earlier.value === outcome.value) throw ending.error;
-    return outcomeOf(earlier, this.task);
+    return outcomeOf(earlier, this.scope);
   }
 
   /** encodeFailure encodes the error of a step with atMostOnce. It warns now, because only later attempts get the copy. */
@@ -450,7 +452,7 @@ function newPosition(name: string, count: number): Position {
 }
 
 function outlivedError(): Error {
-  return new NonRetryableError('a step has outlived its method; let the method await it');
+  return new NonRetryableError(`a step has outlived its method; let the method await it. ${outlivedAdvice}`);
 }
 
 /** findStateChange returns the error for a function that has changed the state. */
