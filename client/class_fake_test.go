@@ -203,6 +203,84 @@ func TestPausesOfFailingTimersEnd(t *testing.T) {
 	})
 }
 
+func TestPeriodicTimersThatCallAFailingKeyDoNotMoveTheClockWithoutEnd(t *testing.T) {
+	for _, hasFixedRate := range []bool{false, true} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			b := newScriptBed(t)
+			began := b.cluster.Now()
+			for key, first := range map[string]time.Duration{"a": time.Second, "b": 9 * time.Second} {
+				due := began.Add(first)
+				b.on("probe "+key, failStep)
+				b.on(key, func(ctx limpet.Context) error {
+					if _ = callScript(ctx, b.paused, "probe "+key); b.cluster.Now().Sub(began) > time.Hour {
+						return nil
+					}
+					if !hasFixedRate {
+						due = b.cluster.Now()
+					}
+					due = due.Add(5 * time.Second)
+					return b.plain.SetTimer(ctx, "t", max(0, due.Sub(b.cluster.Now())), key)
+				})
+				b.setTimer(key, b.plain, first, key)
+			}
+			if b.cluster.Advance(time.Second); b.cluster.Now().Sub(began) != 11*time.Second {
+				t.Errorf("the clock has moved by %v, want one pause more than a second", b.cluster.Now().Sub(began))
+			}
+		})
+	}
+}
+
+func TestCallThatFailsInThePauseOfItsParentStartsAnew(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newScriptBed(t)
+		b.on("card", func(limpet.Context) error { return limpet.RetryAfter(errInjected, time.Second) })
+		b.on("order", func(ctx limpet.Context) error {
+			if ctx.RetryCount() > 0 {
+				wantCode(t, callScript(ctx, b.retried, "card"), limpet.CodeCrash)
+				return nil
+			}
+			_, err := b.retried.Start(ctx, "card", "card")
+			synctest.Wait()
+			return errors.Join(err, errInjected)
+		})
+		wantNoError(t, callScript(t.Context(), b.paused, "order"))
+		if got := strings.Count(b.String(), "card"); got != 4 {
+			t.Errorf("got the attempts %s, want two calls of the card with two attempts each", b)
+		}
+	})
+}
+
+func TestNextTryOfATimerKeepsACallThatHasBecomeSpentButNoSharedCall(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newScriptBed(t)
+		mayPay, mayRead := make(chan struct{}), make(chan struct{})
+		b.on("read", func(limpet.Context) error { <-mayRead; return nil })
+		b.on("wallet", func(ctx limpet.Context) error {
+			<-mayPay
+			return new(journal).step(ctx, "pay", nil, limpet.AtMostOnce())
+		})
+		b.on("refund", func(ctx limpet.Context) error {
+			_, err := b.plain.Start(ctx, "wallet", "wallet")
+			return errors.Join(err, errInjected)
+		})
+		b.on("try", func(ctx limpet.Context) error {
+			return do(ctx, "charge", func(ctx context.Context) error {
+				_, err := b.shared.Start(ctx, "read", "read")
+				return errors.Join(err, callScript(ctx, b.plain, "refund"))
+			})
+		})
+		b.setTimer("k", b.plain, time.Second, "try")
+		b.cluster.Advance(time.Second)
+		close(mayPay)
+		synctest.Wait()
+		b.cluster.Advance(2 * time.Second)
+		close(mayRead)
+		if synctest.Wait(); strings.Count(b.String(), "refund") != 1 || strings.Count(b.String(), "read") != 2 {
+			t.Errorf("got the calls %s, want one refund and two reads", b)
+		}
+	})
+}
+
 func TestFakeRefusesAResultBeyondMaxMessageBeforeTheSave(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		s := newCounterService(t)

@@ -45,10 +45,12 @@ func (n *node) forgetChildren(r *run) {
 	maps.DeleteFunc(n.children, func(name childName, child *run) bool {
 		isOwn := name.parent == r.id || r.timer != nil && name.parent == r.timer.callID
 		switch {
-		case !isOwn || !child.hasEnded || child.isSpent:
+		case !isOwn:
 			return false
-		case child.output != nil:
-			return isNewTry && child.isShared // it has only read, and its result is outdated
+		case isNewTry && child.isShared: // it only reads, and its result would be outdated
+			return true
+		case !child.hasEnded || child.output != nil || child.isSpent || child.hasAtMostOnceWork(): // such work can begin after its end
+			return false
 		}
 		return isNewTry || child.failure != ""
 	})

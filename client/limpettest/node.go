@@ -83,6 +83,7 @@ type run struct {
 	holdsClock bool
 	// wasDueInPause is true if the timer of this call has become due while another run was pausing.
 	wasDueInPause bool
+	timerBegan    time.Time // when a timer has started this call
 
 	attempt, failures int32
 	timeout           *time.Timer             // set while the worker executes an attempt
@@ -112,7 +113,7 @@ func (n *node) update(change func()) {
 	defer n.mu.Unlock()
 	change()
 	for isSettled := false; !isSettled; isSettled = !n.passPause() {
-		n.startDueTimers()
+		n.startDueTimers(false)
 		n.resumeRuns()
 		n.deleteExpiredKeys()
 		n.assign()
@@ -394,6 +395,8 @@ func (n *node) complete(r *run, output string, commit *limpetv1.Commit) {
 		n.loseWorker()
 	case r.commits:
 		n.commit(r, output, commit)
+		// A timer whose pauses have outlasted its interval would otherwise move the clock for ever.
+		n.startDueTimers(r.stemsFromPause() || r.timer != nil && r.timerBegan.Before(n.now))
 	default:
 		r.output = &output
 		n.end(r)

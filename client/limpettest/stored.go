@@ -250,8 +250,8 @@ func (n *node) deleteKey(key keyName) {
 	n.release(key, "released")
 }
 
-// startDueTimers queues a call for each timer that is due, the earliest first.
-func (n *node) startDueTimers() {
+// startDueTimers queues a call for each timer that is due, the earliest first. isAfterPause is true if an earlier pause has made them due.
+func (n *node) startDueTimers(isAfterPause bool) {
 	var due []*run
 	for key, k := range n.stored {
 		for _, t := range k.timers {
@@ -261,7 +261,8 @@ func (n *node) startDueTimers() {
 					Input json.RawMessage `json:"input,omitempty"`
 					Hints json.RawMessage `json:"hints,omitempty"`
 				}{key.key, t.Argument, t.hints}))
-				t.run.key, t.run.timer, t.run.wasDueInPause = key, t, slices.ContainsFunc(n.unfinished, (*run).isPaused)
+				t.run.key, t.run.timer, t.run.timerBegan = key, t, n.now
+				t.run.wasDueInPause = isAfterPause || slices.ContainsFunc(n.unfinished, (*run).isPaused)
 				t.run.metadata[limpetv1.MetadataPinCall] = t.callID
 				due = append(due, t.run)
 			}
