@@ -85,7 +85,7 @@ func (s *methodSteps) storeKeptErrors(next *methodStep) error {
 			s.warnOfUnstoredError(step, problem)
 			continue
 		}
-		if err := s.storeError(step, record); err != nil {
+		if _, err := s.storeError(step, record); err != nil {
 			return err
 		}
 		s.mu.Lock()
@@ -128,19 +128,30 @@ func storeErrorsBeforeCall(ctx context.Context) error {
 	return nil
 }
 
+// warnOfCallAfterFailedStep warns if ctx belongs to a function that has failed, which has usually left a job in a queue. It doesn't
+// refuse the call, because a program can also clean up with this context.
+//
+//nolint:contextcheck // requests use the context of the method; see class_step_store.go
+func warnOfCallAfterFailedStep(ctx context.Context) {
+	if task := taskOf(ctx); task != nil && task.step != nil && task.step.hasFailed.Load() && ctx.Err() == nil {
+		methodStepsOf(task).warnOnce("leftover", task.step.name, fmt.Sprintf("a call uses the context of the step %q after its function has failed, "+
+			"so a retry of the step can repeat this call. Before the function returns, wait for its jobs, or cancel their context", task.step.name))
+	}
+}
+
 // storeError stores an error with the status RAISED or UNSTORABLE. If the cluster refuses it, storeError only warns, because the
 // method needs the error only after a lost worker.
-func (s *methodSteps) storeError(step *methodStep, record *limpetv1.MethodStep) error {
+func (s *methodSteps) storeError(step *methodStep, record *limpetv1.MethodStep) (isStored bool, _ error) {
 	if !s.storesErrors.Load() {
 		s.warnOfUnstoredError(step, "the cluster is too old; upgrade its nodes")
-		return nil
+		return false, nil
 	}
 	_, err := s.sendStep(step, record)
 	if refusal, ok := errors.AsType[*StateError](err); ok {
 		s.warnOfUnstoredError(step, refusal.Message)
-		return nil
+		return false, nil
 	}
-	return err
+	return err == nil, err
 }
 
 func (s *methodSteps) warnOfUnstoredError(step *methodStep, problem string) {
@@ -149,11 +160,15 @@ func (s *methodSteps) warnOfUnstoredError(step *methodStep, problem string) {
 }
 
 // storeUnstorable records that the result of an ordinary step's function can't be stored, so that later attempts don't repeat its
-// effect. It returns failure, unless the request fails.
+// effect. It returns failure with advice, unless the request fails.
 func (s *methodSteps) storeUnstorable(step *methodStep, outcome *limpetv1.MethodStep, failure *StateError) error {
 	record := &limpetv1.MethodStep{Status: limpetv1.MethodStep_UNSTORABLE, DurationUs: outcome.GetDurationUs(), Order: outcome.GetOrder()}
 	record.Error, record.Value, _ = encodeStepError(failure, step.counters())
-	return cmp.Or[error](s.storeError(step, record), failure)
+	if isStored, err := s.storeError(step, record); !isStored {
+		return cmp.Or[error](err, failure)
+	}
+	return &StateError{failure.Code, fmt.Sprintf("%s; the function has run, so later attempts get this error until you remove it with %s",
+		failure.Message, s.forgetCommand(step.stepKey))}
 }
 
 // takeStoredError returns the next error that the step had in earlier attempts, or nil.
@@ -190,15 +205,18 @@ func (s *methodSteps) logStoredError(step *methodStep) {
 
 // forgetCommand returns the command that removes a stored step. A worker doesn't know the name of the timer that has made its call.
 func (s *methodSteps) forgetCommand(step stepKey) string {
-	command := fmt.Sprintf("limpet step forget %q --run %s", step.name, s.task.RunID())
+	command := fmt.Sprintf("limpet step forget %s --run %s", quoteForShell(step.name), s.task.RunID())
 	if timerCallID(s.task) != "" {
-		command = fmt.Sprintf("limpet step forget %q --key %q --timer TIMER", step.name, s.task.scope.class+"/"+s.task.scope.key)
+		command = fmt.Sprintf("limpet step forget %s --key %s --timer TIMER", quoteForShell(step.name), quoteForShell(s.task.scope.class+"/"+s.task.scope.key))
 	}
 	if step.count > 1 {
 		command += fmt.Sprintf(" --count %d", step.count)
 	}
 	return "`" + command + "`"
 }
+
+// quoteForShell keeps a shell from expanding a name or a key, which can come from a user.
+func quoteForShell(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }
 
 // hasStoredSteps reports whether the assignment announces steps of earlier attempts. Most calls have none, and skip the decoding.
 func hasStoredSteps(task *taskContext) bool {

@@ -270,6 +270,9 @@ func TestFunctionWhoseResultCannotBeStoredDoesNotRunInLaterAttempts(t *testing.T
 			wantCode(t, b.call(func(ctx limpet.Context, _ *stepper) error {
 				_, _ = stepWithResult(ctx, "notify", 1)
 				_, err := limpet.Step(ctx, "notify", func(context.Context) (any, error) { b.runs.Add(1); return result, nil })
+				if strings.Count(fmt.Sprint(err), "limpet step forget 'notify' --run ") != 1 {
+					t.Errorf("got %v in attempt %d, want the command once", err, ctx.RetryCount())
+				}
 				if ctx.RetryCount() == 0 {
 					return errInjected
 				}
@@ -371,6 +374,23 @@ func TestUnusedStepsAreReportedBeforeTheCompletion(t *testing.T) {
 				got.want(t, c.want)
 				b.wantWarnings(strings.Count(c.want, "unstorable"), `\"unstorable\". It has taken another path`)
 			})
+		})
+	}
+}
+
+func TestCallWithTheContextOfAFailedStepCausesOneWarning(t *testing.T) {
+	for warnings, failure := range []error{nil, errInjected} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			b := newStepBed(t)
+			wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+				jobs := make(chan context.Context, 1)
+				_ = do(ctx, "pay", func(ctx context.Context) error { jobs <- ctx; return failure })
+				job := <-jobs
+				_, first := b.method.Call(job, "wallet", struct{}{})
+				_, second := b.method.Call(job, "wallet", struct{}{})
+				return errors.Join(first, second)
+			}))
+			b.wantWarnings(warnings, "after its function has failed")
 		})
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"reflect"
 	"runtime"
 	"sync"
+	"sync/atomic"
 
 	"github.com/google/uuid"
 
@@ -32,6 +33,8 @@ type runningStep struct {
 
 	// text keeps the incomplete character at the end of this step's chunks, so that parallel steps can't split it.
 	text streamedText
+	// hasFailed is true once the function has returned an error.
+	hasFailed atomic.Bool
 
 	mu sync.Mutex
 	// chunks is a JSON array without its closing bracket, or empty. It stops growing when it exceeds the limit.
@@ -90,6 +93,7 @@ func (s *methodSteps) runFunction(ctx context.Context, step *methodStep, fn step
 		streamed = task.step.end()
 	}()
 	result, err = fn(task)
+	task.step.hasFailed.Store(err != nil)
 	if !task.scope.hasEnded.Load() {
 		_ = task.endText() // the chunk is recorded anyway, and its loss must not discard the result
 	}

@@ -143,7 +143,7 @@ func TestResultOfAStepMustFitItsType(t *testing.T) {
 				_, err = limpet.Step(ctx, "a", b.draw)
 			}
 			return errors.Join(err, errInjected)
-		}), limpet.CodeBadState, `value is "text"`, "`limpet step forget \"a\" --run ", "its function runs again")
+		}), limpet.CodeBadState, `value is "text"`, "`limpet step forget 'a' --run ", "its function runs again")
 		b.wantRuns(0)
 	})
 }

@@ -307,6 +307,7 @@ func (w *workflow) triggerRequest(ctx context.Context, in any, t *runOptions) (*
 		}
 		r.AdditionalMetadata = new(string(raw))
 	}
+	warnOfCallAfterFailedStep(ctx)
 	if err := storeErrorsBeforeCall(ctx); err != nil {
 		return nil, err
 	}
