@@ -43,7 +43,7 @@ def key(bed, language):
 @pytest.mark.parametrize("place", [0, 1, 2])
 def test_race_has_the_same_winner_in_each_attempt(one_caller, key, how, place):
     offers = [caught(drawn_after(name, "decided"), mark(name)) for name in ("x", "y")]
-    offers.insert(place, drawn("winner"))
+    offers.insert(place, caught(drawn("winner"), mark("winner")))  # a shorter chain of promises would always win
     losers = mark("decided"), step("wait", "x"), step("wait", "y")
     one_caller.lines(key, "retried", step("race", how, steps=offers), REPORT, *losers, FAIL_ONCE)
     assert reports(key) == [["winner1"]] * 2
