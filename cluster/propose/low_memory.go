@@ -79,6 +79,8 @@ func reserveFor(cmd fsm.Command, size int, view func() state.View) memoryReserve
 		return reserveLarge
 	case *limpetv1.Command_PutSchedules, *limpetv1.Command_PutFilter, *limpetv1.Command_PutWebhook:
 		return reserveLarge
+	case *limpetv1.Command_ForgetStep: // it returns a call from the history
+		return reserveLarge
 	case *limpetv1.Command_RegisterWorker, *limpetv1.Command_PutWorkerLabels, *limpetv1.Command_PutStep:
 		return reserveSmall
 	}

@@ -41,8 +41,8 @@ def test_caller_cannot_pretend_to_be_a_timer(one_caller, key):
 def test_http_and_tickets_cannot_call_it(bed, one_caller, key):
     status, answer = bed.post(key, "ring", json.dumps([CHARGE]))
     assert status == 400 and REFUSAL in json.dumps(answer)
-    ticket = one_caller.ask("ticket", key.request("run"), user="ann", methods=["ring"], watch=False)
-    assert (bed.post_with_ticket(ticket, key, "ring", CHARGE), effects(key)) == (400, [])
+    refusal = one_caller.failure("ticket", key.request("run"), user="ann", methods=["ring"], watch=False)
+    assert "timer_only" in refusal.reason and effects(key) == []
 
 
 @slow

@@ -71,7 +71,12 @@ for (const [cause, takeBack] of Object.entries<(executor: Executor) => unknown>(
       instances: new Instances(definition, log, async () => []),
       method: definition.methods[0],
     };
-    const link: Loose = { sendLater() {}, async report() {}, findStaleAttempts: async () => new Set(['first']) };
+    const link: Loose = {
+      sendLater() {},
+      async report() {},
+      reportStartIfBlocked: () => () => {},
+      findStaleAttempts: async () => new Set(['first']),
+    };
     const executor = new Executor(link, new Map([['hang', handler]]), log, fail, () => false);
     executor.receive(actionOf('first', 1));
     await waitFor('the method', () => seen.length > 0);
@@ -93,6 +98,7 @@ function workerOf(definition: Loose) {
   const link: Loose = {
     nodes: { maxMessage: 1000 },
     sendLater() {},
+    reportStartIfBlocked: () => () => {},
     report: record('report'),
     commit: record('commit'),
   };
