@@ -52,7 +52,10 @@ func (m *Machine) putStep(c *limpetv1.PutStep) (Result, *Refusal) {
 		return Result{}, refusal
 	}
 	if stepErrorKind(s.View, step) != 0 {
-		return Result{}, m.putStepError(t, step)
+		if _, isRepeated := s.StepError(t.ID, step.GetName(), step.GetCount(), step.GetOrder()); isRepeated {
+			return Result{}, nil
+		}
+		return Result{}, m.storeStep(t, step, nil)
 	}
 	old, exists := s.NamedStep(t.ID, step.GetName(), step.GetCount())
 	switch {
@@ -64,9 +67,15 @@ func (m *Machine) putStep(c *limpetv1.PutStep) (Result, *Refusal) {
 	case step.GetStatus() == limpetv1.MethodStep_STARTED: // a repeated request
 		return Result{}, nil
 	}
-	x := newMethodStep(s.View, t, step, old)
-	if refusal := checkRoomForMethodStep(s.View, t, x, old); refusal != nil {
-		return Result{}, refusal
+	return Result{}, m.storeStep(t, step, old)
+}
+
+// storeStep stores the start, an error or the outcome of a step if it has room. open is the step's stored start, or nil.
+func (m *Machine) storeStep(t *state.TaskRun, step *limpetv1.MethodStep, open *state.DurableStep) *Refusal {
+	s := m.st
+	x := newMethodStep(s.View, t, step, open)
+	if refusal := checkRoomForMethodStep(s.View, t, x, open); refusal != nil {
+		return refusal
 	}
 	m.markTaskStarted(t.ID)
 	s.SetMethodStep(x)
@@ -74,7 +83,7 @@ func (m *Machine) putStep(c *limpetv1.PutStep) (Result, *Refusal) {
 		m.markCallsAbove(s.MustRun(t.Run))
 	}
 	m.addRunChangedEffect(t)
-	return Result{}, nil
+	return nil
 }
 
 // findRunningCall returns the call whose current attempt has sent a command about its steps.
@@ -101,22 +110,6 @@ func stepErrorKind(s state.View, step *limpetv1.MethodStep) state.StepErrorKind 
 		return state.StepUnstorable
 	}
 	return 0
-}
-
-// putStepError stores the error of an ordinary step, unless the request is repeated.
-func (m *Machine) putStepError(t *state.TaskRun, step *limpetv1.MethodStep) *Refusal {
-	s := m.st
-	if _, isRepeated := s.StepError(t.ID, step.GetName(), step.GetCount(), step.GetOrder()); isRepeated {
-		return nil
-	}
-	x := newMethodStep(s.View, t, step, nil)
-	if refusal := checkRoomForMethodStep(s.View, t, x, nil); refusal != nil {
-		return refusal
-	}
-	m.markTaskStarted(t.ID)
-	s.SetMethodStep(x)
-	m.addRunChangedEffect(t)
-	return nil
 }
 
 // forgetRaisedErrors is called when an attempt has failed, so that the next one runs the functions of these steps again.
