@@ -83,8 +83,8 @@ func (m *Machine) endCallOfAnotherKey(r *state.Run) {
 	}
 }
 
-// markCallsAbove tells the calls above r that it does work which must not be done twice. A call that has failed meanwhile becomes
-// spent, in case its own parent hasn't replaced it yet.
+// markCallsAbove sets HasSpentChild in the ancestors of r, because r does work that must not be done twice. An ancestor that has
+// already failed becomes spent, so that a later retry of its parent doesn't replace it.
 func (m *Machine) markCallsAbove(r *state.Run) {
 	s := m.st
 	for s.Has(feature.SpentDescendants) {
@@ -159,7 +159,7 @@ func (m *Machine) keepCallsOfTry(r *state.Run, callID string) (kept []state.Time
 	return kept
 }
 
-// settleKeptCall tells a timer of the key id that the call t has ended. The timer can have been removed.
+// settleKeptCall records the end of the call t in the timer that keeps it. id is the timer's key. It does nothing if the timer is gone.
 func (m *Machine) settleKeptCall(id state.KeyID, t *state.TaskRun) {
 	k, ok := m.st.StoredKey(id)
 	for i := 0; ok && i < len(k.Timers); i++ {

@@ -70,7 +70,7 @@ func CanPark(v state.View, id state.KeyID) bool {
 	return isLive
 }
 
-// KeysToRead returns the keys whose heads a command needs: those of an import, of a deletion, or of a timer whose step is forgotten.
+// KeysToRead returns the keys whose heads a command needs, because it imports or deletes them, or forgets a step of their timer.
 func KeysToRead(c Command) []state.KeyID {
 	return slices.Concat(keysOfImport(c.GetImportStoredKeys()), keysOfDeletion(c.GetDeleteStoredKeys()), keysOfForgottenStep(c.GetForgetStep()))
 }

@@ -60,7 +60,8 @@ A timer that pauses between two tries starts its next try within two seconds. A 
 	return cmd
 }
 
-// chooseOwnerOfStep checks the flags, and adds the key to the request. It describes the call or the timer, and what happens next.
+// chooseOwnerOfStep checks the flags, and adds the key to the request. owner names the call or the timer in the confirmation, and
+// next is the advice after success, with {} for the ID of the run.
 func chooseOwnerOfStep(req *limpetv1.ForgetStepRequest, key string) (owner, next string, _ error) {
 	var hasSlash bool
 	req.Space, req.Key, hasSlash = strings.Cut(key, "/")

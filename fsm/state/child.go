@@ -76,8 +76,8 @@ func (v View) HasChildKeys(parent TaskRunID) (found bool) {
 // KeepsCalls reports whether a task run follows the rules in fsm/class_kept_call.go.
 func (v View) KeepsCalls(t *TaskRun) bool { return v.Has(feature.KeptCalls) && v.IsCall(t) }
 
-// MoveChildRun gives a run another parent, which finds it by the same key, and can lend it its slots. The IDs of both parents must
-// have the same length, because the sizes in the state don't change.
+// MoveChildRun changes the parent of a run, so that the run can borrow the new parent's slots. The caller must store the new dedupe
+// key. The IDs of both parents must have the same length, because MoveChildRun doesn't update the counts of bytes.
 func (s *State) MoveChildRun(old *Run, parent *TaskRun) {
 	r := *old
 	r.ParentRun, r.ParentTaskRun, r.KeptBy = parent.Run, parent.ID, ""

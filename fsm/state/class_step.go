@@ -13,7 +13,7 @@ import (
 // EarlierTry is the attempt of a step that an earlier try of its timer has run.
 const EarlierTry = -1
 
-// StepErrorKind tells why an ordinary step has given the method an error.
+// StepErrorKind is the cause of an ordinary step's error.
 type StepErrorKind uint8
 
 const (
