@@ -722,7 +722,15 @@ type NodeStorage struct {
 	// True if a read or the daily check has found values that don't match their checksums.
 	HasWrongValues bool `protobuf:"varint,6,opt,name=has_wrong_values,json=hasWrongValues,proto3" json:"has_wrong_values,omitempty"`
 	// Directories with files that the node has set aside. They can contain deleted state.
-	SetAside      []string `protobuf:"bytes,7,rep,name=set_aside,json=setAside,proto3" json:"set_aside,omitempty"`
+	SetAside []string `protobuf:"bytes,7,rep,name=set_aside,json=setAside,proto3" json:"set_aside,omitempty"`
+	// Describes the files that are damaged or missing, until the node has repaired them; usually empty.
+	Damage string `protobuf:"bytes,8,opt,name=damage,proto3" json:"damage,omitempty"`
+	// Why the latest try to repair the damage has failed, with the next step; usually empty.
+	RepairProblem string `protobuf:"bytes,9,opt,name=repair_problem,json=repairProblem,proto3" json:"repair_problem,omitempty"`
+	// Why the latest erasure has failed or can't begin; empty after a successful one.
+	ErasureProblem string `protobuf:"bytes,10,opt,name=erasure_problem,json=erasureProblem,proto3" json:"erasure_problem,omitempty"`
+	// Why the latest automatic backup of this node has failed; empty after a successful one.
+	BackupProblem string `protobuf:"bytes,11,opt,name=backup_problem,json=backupProblem,proto3" json:"backup_problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -804,6 +812,34 @@ func (x *NodeStorage) GetSetAside() []string {
 		return x.SetAside
 	}
 	return nil
+}
+
+func (x *NodeStorage) GetDamage() string {
+	if x != nil {
+		return x.Damage
+	}
+	return ""
+}
+
+func (x *NodeStorage) GetRepairProblem() string {
+	if x != nil {
+		return x.RepairProblem
+	}
+	return ""
+}
+
+func (x *NodeStorage) GetErasureProblem() string {
+	if x != nil {
+		return x.ErasureProblem
+	}
+	return ""
+}
+
+func (x *NodeStorage) GetBackupProblem() string {
+	if x != nil {
+		return x.BackupProblem
+	}
+	return ""
 }
 
 type RemoveNodeRequest struct {
@@ -11852,7 +11888,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"disk_fails\x18\x15 \x01(\bR\tdiskFails\x12\x18\n" +
 	"\ahealthy\x18\x16 \x01(\bR\ahealthy\x12\x16\n" +
 	"\x06health\x18\x17 \x01(\tR\x06health\x120\n" +
-	"\astorage\x18\x18 \x01(\v2\x16.limpet.v1.NodeStorageR\astorage\"\x97\x02\n" +
+	"\astorage\x18\x18 \x01(\v2\x16.limpet.v1.NodeStorageR\astorage\"\xa6\x03\n" +
 	"\vNodeStorage\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x01 \x01(\x03R\tdiskBytes\x12%\n" +
@@ -11861,7 +11897,12 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x0ferased_until_ms\x18\x04 \x01(\x03R\rerasedUntilMs\x12,\n" +
 	"\x12is_erasure_overdue\x18\x05 \x01(\bR\x10isErasureOverdue\x12(\n" +
 	"\x10has_wrong_values\x18\x06 \x01(\bR\x0ehasWrongValues\x12\x1b\n" +
-	"\tset_aside\x18\a \x03(\tR\bsetAside\"=\n" +
+	"\tset_aside\x18\a \x03(\tR\bsetAside\x12\x16\n" +
+	"\x06damage\x18\b \x01(\tR\x06damage\x12%\n" +
+	"\x0erepair_problem\x18\t \x01(\tR\rrepairProblem\x12'\n" +
+	"\x0ferasure_problem\x18\n" +
+	" \x01(\tR\x0eerasureProblem\x12%\n" +
+	"\x0ebackup_problem\x18\v \x01(\tR\rbackupProblem\"=\n" +
 	"\x11RemoveNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x14\n" +

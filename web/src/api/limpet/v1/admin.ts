@@ -192,6 +192,14 @@ export interface NodeStorage {
   hasWrongValues: boolean;
   /** Directories with files that the node has set aside. They can contain deleted state. */
   setAside: string[];
+  /** Describes the files that are damaged or missing, until the node has repaired them; usually empty. */
+  damage: string;
+  /** Why the latest try to repair the damage has failed, with the next step; usually empty. */
+  repairProblem: string;
+  /** Why the latest erasure has failed or can't begin; empty after a successful one. */
+  erasureProblem: string;
+  /** Why the latest automatic backup of this node has failed; empty after a successful one. */
+  backupProblem: string;
 }
 
 export interface RemoveNodeRequest {
