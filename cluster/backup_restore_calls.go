@@ -8,7 +8,6 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/cluster/logstore"
-	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/cluster/recovery"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -25,12 +24,6 @@ const restoreTimeout = 10 * time.Minute
 // SaveSnapshot writes the whole state to w, including everything that was committed before the call. It works on every
 // node without a damaged file, and the node continues to apply entries meanwhile.
 func (n *Node) SaveSnapshot(ctx context.Context, w io.Writer) (clusterapi.Snapshot, error) {
-	if n.values.WasDamaged() { // an automatic backup would stop the node soon after each start
-		if n.Leading() && member.CountVoters(n.nodes.Servers()) > 1 {
-			n.handOverLeadership(ctx) // only the leader makes automatic backups
-		}
-		return clusterapi.Snapshot{}, fmt.Errorf("%w: a file of the stored state of %s is damaged; save the backup at another node, or restore an earlier one", ErrRefused, n.Name())
-	}
 	current, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
 	if err := n.Barrier(current); err != nil {

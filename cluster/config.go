@@ -84,6 +84,9 @@ type Config struct {
 	// OnIsolated is called with true when the node has had no contact with a leader for IsolatedAfter, and with false
 	// when it has contact again. It may be nil.
 	OnIsolated func(isolated bool)
+	// OnRepairing is called with true, repeatedly, while the node's stored values are damaged and another node can serve its
+	// callers, and with false when that has ended. It may be nil.
+	OnRepairing func(isRepairing bool)
 	// BootstrapCommand returns the command that the first leader proposes while the state has no cluster id. It may be
 	// nil.
 	BootstrapCommand func() fsm.Command

@@ -94,6 +94,7 @@ type Node struct {
 	lastTracedRun  atomic.Pointer[state.RunEnd]
 	levelRaise     levelRaise
 	valuesStalled  chan struct{} // capacity 1; signals that entries wait for the disk of the values
+	repair         repairStatus
 	fatalOnce      sync.Once
 
 	ctx       context.Context //nolint:containedctx // ends when the node closes
@@ -124,6 +125,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	id := make([]byte, 4)
 	rand.Read(id)
 	n := &Node{cfg: cfg, log: cfg.Logger, incarnation: hex.EncodeToString(id), valuesStalled: make(chan struct{}, 1)}
+	n.repair.damaged = make(chan struct{}, 1)
 	n.evaluator.Budget = cfg.Budget
 	n.leaderContact = member.NewContact(n.awakeClock.Now())
 	n.ctx, n.stop = context.WithCancel(context.WithoutCancel(ctx))
@@ -164,7 +166,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 	}
 	if n.peerPort, err = peer.New(peer.Config{
 		Name: n.cfg.Name, Keys: n.keys.ClusterKeys(), Listener: ln, Advertise: n.cfg.PeerAdvertise, Dial: n.cfg.Network.Dial, Serve: n.servePeer, Log: n.log,
-		ServeValues: n.values.Serve,
+		ServeValues: n.values.Serve, ServeRepair: n.serveRepair,
 	}); err != nil {
 		return errors.Join(err, ln.Close())
 	}
@@ -201,7 +203,7 @@ func (n *Node) start() {
 	n.wg.Go(n.peerPort.Run)
 	for _, run := range slices.Concat([]func(context.Context){
 		n.forwarder.Run, n.reportHeartbeats, n.suspectOldSessions, n.watchLeaderContact, n.voter.Run,
-		history.NewCopier(n.history, copierHost{n}).Run, n.stepDownAtStalls, n.eraser.Run,
+		history.NewCopier(n.history, copierHost{n}).Run, n.stepDownAtStalls, n.watchValues, n.eraser.Run,
 	}, n.group.Loops(), n.nodes.Loops()) {
 		n.wg.Go(func() { run(n.ctx) })
 	}
@@ -345,11 +347,11 @@ func (n *Node) ProposeWithin(ctx context.Context, maxWait time.Duration, cmd fsm
 // fatal reports an error after which the node can't continue. Only the first call has an effect.
 func (n *Node) fatal(err error) {
 	n.fatalOnce.Do(func() {
-		n.log.Error("fatal error, stopping this node", "error", err)
 		if n.cfg.Fatal == nil {
 			panic(err)
 		}
-		n.cfg.Fatal(err)
+		n.cfg.Fatal(err) // first, because the log's output can be on the disk that hangs
+		n.log.Error("fatal error, stopping this node", "error", err)
 	})
 }
 

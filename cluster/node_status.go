@@ -202,6 +202,10 @@ func (n *Node) Checks() []clusterapi.Check {
 	} else if err := n.values.Err(); err != nil && closing == "" {
 		disk = "could not use the stored state"
 	}
+	damaged := ""
+	if n.repair.isServedElsewhere.Load() {
+		damaged = "the stored state of this node is damaged"
+	}
 	incomplete, repair := n.voter.Explain(lost == "")
 	if incomplete != "" { // the other checks fail for the same reason
 		start, wait = repair, repair
@@ -210,6 +214,7 @@ func (n *Node) Checks() []clusterapi.Check {
 		{Name: "process", Wrong: closing, Next: "use another node until this node is started again"},
 		{Name: "disk", Wrong: disk, Next: "free space on the disk or repair it, then start this node again"},
 		{Name: "data", Wrong: incomplete, Next: repair},
+		{Name: "values", Wrong: damaged, Next: cmp.Or(n.repair.latestProblem(), "wait until this node has copied the stored state from another node")},
 		{Name: "formed", Wrong: n.nodes.FormationStatus(), Next: start},
 		{Name: "member", Wrong: n.nodes.Outside(), Next: "stop this node, or start it again to join the cluster"},
 		{Name: "leader", Wrong: lost, Next: wait},

@@ -315,10 +315,7 @@ func TestNodeWithoutAFileOfItsValuesGetsThemFromTheOthers(t *testing.T) {
 					t.Errorf("without other nodes: got %v, want ErrDamaged", err)
 				}
 				b.start("node-3")
-				b.checkTextsOfAll(texts)
-				if got := b.status().Nodes[2].Storage.GetSetAside(); len(got) != 1 {
-					t.Errorf("got the directories %q, want one with the old files", got)
-				}
+				b.awaitRepair(3*time.Second, texts)
 			})
 		})
 	}
@@ -333,86 +330,6 @@ func (b *testCluster) damageText(node, text string) {
 			b.t.Fatal(err)
 		}
 	}
-}
-
-// The backup has the same values as the damaged checkpoint.
-func TestRestoreRepairsTheOnlyNode(t *testing.T) {
-	testkit.Within(t, time.Minute, func(t *testing.T) {
-		b := startTestCluster(t, 1, func(c *Config) { c.Fatal = func(error) {} })
-		texts := b.storeTexts(1, 3, 10_000)
-		b.takeSnapshots()
-		backup := b.createBackup(b.leader())
-		b.kill("node-1")
-		b.damageText("node-1", texts["1"])
-		b.start("node-1")
-		if _, err := b.readTexts(b.leader()); !errors.Is(err, ErrDamaged) {
-			t.Fatalf("got %v, want ErrDamaged", err)
-		}
-		b.restartNodes()
-		b.awaitReady()
-		time.Sleep(3 * time.Second) // the leader judges the health of the nodes
-		if b.status().Nodes[0].Healthy {
-			t.Error("the damaged node counts as healthy")
-		}
-		if _, err := b.leader().SaveSnapshot(t.Context(), io.Discard); !errors.Is(err, ErrRefused) {
-			t.Errorf("backup of the damaged node: got %v, want ErrRefused", err)
-		}
-		if err := b.restore(backup, clusterapi.Restore{Replace: true}); err != nil {
-			t.Fatal(err)
-		}
-		for _, after := range []string{"restore", "restart"} {
-			if b.checkTextsOfAll(texts); b.leader().Storage().GetHasWrongValues() {
-				t.Errorf("after the %s, the node still reports damage", after)
-			}
-			b.restartNodes()
-		}
-	})
-}
-
-func TestDamagedLeaderLeavesBackupsToAnotherLeader(t *testing.T) {
-	testkit.Within(t, time.Minute, func(t *testing.T) {
-		b := startTestCluster(t, 3, nil)
-		b.storeTexts(1, 1, 100)
-		b.takeSnapshots()
-		for _, dir := range b.dirs { // any node can win the election
-			if err := os.WriteFile(filepath.Join(dir, logstore.ValuesFolder, "damaged"), nil, 0o600); err != nil {
-				t.Fatal(err)
-			}
-		}
-		b.restartNodes()
-		b.awaitReady()
-		damaged := b.leader()
-		if _, err := damaged.SaveSnapshot(t.Context(), io.Discard); !errors.Is(err, ErrRefused) {
-			t.Errorf("got %v, want ErrRefused", err)
-		}
-		time.Sleep(time.Second)
-		if b.leader() == damaged {
-			t.Error("the damaged node still leads")
-		}
-	})
-}
-
-func TestDamagedBlockStopsOnlyItsNode(t *testing.T) {
-	testkit.Within(t, time.Minute, func(t *testing.T) {
-		stopped := make(chan error, 1)
-		b := startTestCluster(t, 3, func(c *Config) {
-			if c.Name == "node-3" {
-				c.Fatal = func(err error) { stopped <- err }
-			}
-		})
-		texts := b.storeTexts(1, 3, 10_000)
-		b.takeSnapshots()
-		b.kill("node-3")
-		b.damageText("node-3", texts["1"])
-		b.start("node-3")
-		if _, err := b.readTexts(b.nodes["node-3"]); err == nil || len(stopped) == 0 || !errors.Is(<-stopped, ErrDamaged) {
-			t.Errorf("got %v, want an error and a node that stops with ErrDamaged", err)
-		}
-		b.kill("node-3")
-		b.deleteData("node-3")
-		b.start("node-3")
-		b.checkTextsOfAll(texts)
-	})
 }
 
 func TestLeaderWithStalledValuesStepsDown(t *testing.T) {

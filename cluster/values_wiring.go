@@ -27,14 +27,17 @@ import (
 func (n *Node) openValues(snapshots raft.SnapshotStore) (err error) {
 	n.values, err = valuestore.Open(valuestore.Config{
 		Dir: n.cfg.DataDir, FS: n.cfg.ValuesFS, Disk: n.cfg.Disk, Fatal: n.fatal, Log: n.log.Named("state"),
-		Stalled: func() {
-			select {
-			case n.valuesStalled <- struct{}{}:
-			default:
-			}
-		},
+		HasPeers: len(n.cfg.Join) > 0, Stalled: func() { wake(n.valuesStalled) }, Damaged: func() { wake(n.repair.damaged) },
 	}, snapshots)
 	return err
+}
+
+// wake sends a signal to a channel with the capacity 1, unless a signal is already waiting.
+func wake(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
 }
 
 // stepDownAtStalls hands the leadership over when this node can't apply entries or load keys because its disk stalls, until ctx ends.
@@ -162,8 +165,11 @@ func (n *Node) addEmptyEntry(ctx context.Context) (index uint64, err error) {
 func (n *Node) Storage() *limpetv1.NodeStorage {
 	stats := n.values.Stats()
 	out := &limpetv1.NodeStorage{
-		DiskBytes: stats.DiskBytes, ReceivedBytes: stats.ReceivedBytes, ExpectedBytes: stats.ExpectedBytes, HasWrongValues: stats.HasWrongValues,
+		DiskBytes: stats.DiskBytes, ReceivedBytes: stats.ReceivedBytes, ExpectedBytes: stats.ExpectedBytes,
 		SetAside: n.storage.SetAsideFolders(),
+	}
+	if severity, damage := n.values.Damage(); severity != valuestore.Intact {
+		out.HasWrongValues, out.Damage, out.RepairProblem = true, damage, n.repair.latestProblem()
 	}
 	var until time.Time
 	if until, out.IsErasureOverdue = n.eraser.Status(); !until.IsZero() {

@@ -38,9 +38,6 @@ const (
 	minRetryPause, pausePerWork = time.Minute, 10
 	// A snapshot follows each time that a compaction has rewritten this share of the values, and at least minBytesPerSnapshot.
 	snapshotsPerRound, minBytesPerSnapshot = 8, 256 << 20
-	// rescueTime is how long a node with a damaged file waits after its start. A round or a check would stop it again, before an
-	// operator could export the intact keys or restore a backup.
-	rescueTime = time.Hour
 	// recordKey is the key of the record in Raft's stable store.
 	recordKey = "limpet.erasure"
 )
@@ -51,7 +48,6 @@ type Values interface {
 	LimitCompactions(bytesPerSecond int64)
 	Check(ctx context.Context) error
 	TryPrune()
-	WasDamaged() bool
 }
 
 // Config connects an [Eraser] to its node.
@@ -138,10 +134,8 @@ func (e *Eraser) Run(ctx context.Context) {
 	var failedAt time.Time
 	var wantedPause time.Duration
 	pause := func() time.Duration { return min(wantedPause, e.deadline()/roundsPerDeadline/4).Round(time.Second) }
-	started := time.Now()
 	for range awake.Ticks(ctx, tick) {
-		awaitsRescue := e.cfg.Values.WasDamaged() && time.Since(started) < rescueTime
-		if awaitsRescue || time.Since(failedAt) < pause() || e.cfg.View().ClusterID() == "" {
+		if time.Since(failedAt) < pause() || e.cfg.View().ClusterID() == "" {
 			continue
 		}
 		began := time.Now()
@@ -179,8 +173,8 @@ func (e *Eraser) checkIfDue(ctx context.Context) error {
 		return context.Cause(ctx)
 	}
 	r.Checked = time.Now()
-	// The store itself reports wrong values, and another check wouldn't change that.
-	if err := e.cfg.Values.Check(ctx); err != nil && !errors.Is(err, state.ErrWrongValues) {
+	// The store itself reports damage, and another check wouldn't change that.
+	if err := e.cfg.Values.Check(ctx); err != nil && !errors.Is(err, state.ErrWrongValues) && !errors.Is(err, logstore.ErrDamaged) {
 		return fmt.Errorf("check the stored state: %w", err)
 	}
 	return e.save(r)

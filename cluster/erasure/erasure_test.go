@@ -34,7 +34,6 @@ type fakeNode struct {
 	backupUntil   time.Time
 	checkErr      error
 	rate          int64 // only the eraser changes it
-	wasDamaged    bool  // changes only while the node is stopped
 	// A compaction has slices of 1 GB. The old files need room until two snapshots have followed, and Prune.
 	slices, free, oldFiles int64
 	erased, checks         []string
@@ -112,8 +111,6 @@ func (n *fakeNode) eraseLog(_ context.Context, snapshot, upTo uint64) error {
 	return nil
 }
 
-func (n *fakeNode) WasDamaged() bool { return n.wasDamaged }
-
 func (n *fakeNode) LimitCompactions(rate int64) { n.rate = rate }
 
 func (n *fakeNode) TryPrune() {
@@ -175,12 +172,6 @@ func TestRoundsKeepTheDeadlineAndADayOfTheLog(t *testing.T) {
 			72, false,
 		},
 		"long stop": {func(n *fakeNode) { n.stop(); n.sleepUntil(90); n.start() }, []string{"48 until 24", "90 until 90"}, []string{"24", "48", "90"}, 90, false},
-		"long stop after damage": {
-			func(n *fakeNode) { n.stop(); n.sleepUntil(90); n.wasDamaged = true; n.start() },
-			[]string{"48 until 24", "91 until 91"},
-			[]string{"24", "48", "91"},
-			91, false,
-		},
 		"shorter deadline": {
 			func(n *fakeNode) { n.sleepUntil(60); n.setDeadline(36 * time.Hour) },
 			[]string{"48 until 24", "60 until 60", "72 until 60", "84 until 72", "96 until 84"},

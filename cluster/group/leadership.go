@@ -211,11 +211,16 @@ const (
 // HandOver transfers leadership to another node and waits until this node is no longer the leader. It does not wait for
 // Raft's own future, because Raft never completes that future if it is shut down at the same time.
 func (g *Group) HandOver(ctx context.Context) error {
+	return g.HandOverTo(ctx, func(raft.ServerID) bool { return true })
+}
+
+// HandOverTo is like HandOver, but considers only the servers for which isEligible returns true.
+func (g *Group) HandOverTo(ctx context.Context, isEligible func(raft.ServerID) bool) error {
 	tick := time.NewTicker(handOverCheckInterval)
 	defer tick.Stop()
 	attempts := map[raft.ServerID]int{}
 	for range handOverAttempts {
-		successor, ok := g.chooseSuccessor(attempts)
+		successor, ok := g.chooseSuccessor(attempts, isEligible)
 		if !ok {
 			break
 		}
@@ -239,10 +244,10 @@ func (g *Group) HandOver(ctx context.Context) error {
 	return errNoSuccessor
 }
 
-// chooseSuccessor returns the voter that should become the leader, or false if there is no other voter. It prefers voters
+// chooseSuccessor returns the voter that should become the leader, or false if no other voter is eligible. It prefers voters
 // that answer, then voters with few earlier attempts, then voters with a recent log. Raft's own choice considers only the
 // log, so in an idle cluster it picks a dead node again and again.
-func (g *Group) chooseSuccessor(attempts map[raft.ServerID]int) (raft.Server, bool) {
+func (g *Group) chooseSuccessor(attempts map[raft.ServerID]int, isEligible func(raft.ServerID) bool) (raft.Server, bool) {
 	type candidate struct {
 		raft.Server
 		silence int // 1 if the server doesn't answer
@@ -251,7 +256,7 @@ func (g *Group) chooseSuccessor(attempts map[raft.ServerID]int) (raft.Server, bo
 	var list []candidate
 	last, since := g.raft.LastIndex(), time.Now().Add(-g.cfg.Raft.Heartbeat)
 	for _, s := range g.otherServers() {
-		if s.Suffrage != raft.Voter {
+		if s.Suffrage != raft.Voter || !isEligible(s.ID) {
 			continue
 		}
 		c := candidate{Server: s}

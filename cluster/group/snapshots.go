@@ -132,6 +132,13 @@ func (g *Group) TakeSnapshot(ctx context.Context) (index uint64, err error) {
 	return g.latestSnapshot().Index, err
 }
 
+// LacksLatestSnapshot reports whether Raft's latest snapshot has disappeared from the disk. After an error, the result is false.
+func (g *Group) LacksLatestSnapshot() bool {
+	latest := g.latestSnapshot().Index // before the list, because Raft registers a snapshot after it has stored it
+	kept, err := g.cfg.Store.Snapshots.List()
+	return err == nil && latest > 0 && (len(kept) == 0 || kept[0].Index < latest)
+}
+
 // removeGap removes the entries that don't lead to a snapshot, whose last entry is end. Then the log can continue after end.
 func (g *Group) removeGap(end raftnet.EntryID) error {
 	if end.Index == 0 {

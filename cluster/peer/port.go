@@ -38,6 +38,8 @@ type Config struct {
 	Serve func(conn net.Conn, from string)
 	// ServeValues is like Serve, for a connection from [Port.DialValues] of a node of the same cluster.
 	ServeValues func(conn net.Conn, from string)
+	// ServeRepair is like ServeValues, for a connection from [Port.DialRepair].
+	ServeRepair func(conn net.Conn, from string)
 	Log         hclog.Logger
 }
 
@@ -175,8 +177,12 @@ func (p *Port) handleAccepted(conn *trackedConn, end func()) {
 		p.logRefusal(conn.RemoteAddr(), fmt.Errorf("node %q, for Raft: %w", s.name, errOtherCluster))
 		return
 	}
-	if s.purpose() == valuesProtocol {
+	switch s.purpose() {
+	case valuesProtocol:
 		p.cfg.ServeValues(conn, s.name)
+		return
+	case repairProtocol:
+		p.cfg.ServeRepair(conn, s.name)
 		return
 	}
 	if !p.markAsRaftConn(conn) {
@@ -351,6 +357,11 @@ func (p *Port) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn,
 // must come from [Target].
 func (p *Port) DialValues(ctx context.Context, target raft.ServerAddress) (net.Conn, error) {
 	return p.dialTarget(ctx, target, valuesProtocol, handshakeTimeout)
+}
+
+// DialRepair is like DialValues, for a transfer in the other direction: this node asks for the other node's values.
+func (p *Port) DialRepair(ctx context.Context, target raft.ServerAddress) (net.Conn, error) {
+	return p.dialTarget(ctx, target, repairProtocol, handshakeTimeout)
 }
 
 func (p *Port) dialTarget(ctx context.Context, target raft.ServerAddress, purpose string, silence time.Duration) (net.Conn, error) {

@@ -139,7 +139,7 @@ func (s *StoppedNode) saveValues(ctx context.Context, id state.ValuesID, others 
 	}
 	for _, o := range others {
 		if err := s.values.CopyTo(ctx, o.values, id, func(bytes int64) { s.Progress(o.Name, bytes, id.Bytes) }); err != nil {
-			if errors.Is(s.values.Err(), logstore.ErrDamaged) {
+			if errors.Is(err, logstore.ErrDamaged) {
 				return errors.New("nothing was changed, because a file of the stored state in this directory is damaged: recover without it")
 			}
 			return fmt.Errorf("nothing was changed, because the stored state could not be copied to %q: %w", o.Dir, err)

@@ -128,6 +128,9 @@ func (s *Store) useCheckpoint(id state.ValuesID) (dir string, release func(), er
 
 // Flush moves the earlier writes from memory to files. A checkpoint that follows then delays reads and writes only briefly.
 func (s *Store) Flush(ctx context.Context) error {
+	if err := s.refuseIfBroken(); err != nil {
+		return err
+	}
 	r, err := s.Read(ctx)
 	if err != nil || r.db == nil {
 		return err
@@ -149,8 +152,11 @@ func (s *Store) Checkpoint(id state.ValuesID) (wait func(context.Context) error,
 		if s.needsRepair() && s.files.isVerified(id) {
 			return nil // links to the damaged files would replace the received checkpoint
 		}
-		if s.WasDamaged() {
-			s.markDamaged() // the previous snapshot may have had intact files
+		if err := s.refuseIfBroken(); err != nil {
+			return err
+		}
+		if s.needsRepair() {
+			s.createDamageFile() // the previous snapshot may have had intact files
 		}
 		db := s.live.Load()
 		if db == nil {
@@ -170,6 +176,10 @@ func (s *Store) saveLive(db *database, id state.ValuesID, prefix string) (dir st
 	dir = s.newPath(prefix)
 	if err = db.seal(id); err == nil {
 		err = db.Checkpoint(dir)
+	}
+	if isDamage(err) {
+		db.noteDamage(err)
+		err = s.damageError(err)
 	}
 	if err != nil {
 		return "", fmt.Errorf("save the stored state: %w", err)
@@ -205,16 +215,22 @@ func (s *Store) publish(draft string, c *checkpoint) error {
 }
 
 // Restore replaces all values with the checkpoint of a snapshot, whose state is view. Readers keep their values.
-// It returns [ErrNoCheckpoint], and changes nothing, if the checkpoint is missing. After other errors, the store has stopped.
+// It returns [ErrNoCheckpoint], and changes nothing, if the store has never had the checkpoint. If the checkpoint is damaged
+// and the node has peers, the live database is lost. After other errors, the store has stopped.
 func (s *Store) Restore(view state.View) error {
 	var db *database
+	var damage error
 	if id := view.ValuesID(); !id.IsZero() {
 		var err error
-		if db, err = s.openCopy(id, asLive); err != nil {
-			if !errors.Is(err, ErrNoCheckpoint) {
-				s.fail(err)
-			}
+		switch db, err = s.openCopy(id, asLive); {
+		case err == nil:
+		case s.cfg.HasPeers && (isDamage(err) || errors.Is(err, ErrNoCheckpoint) && id == s.lostAtStart):
+			damage = err
+		case errors.Is(err, ErrNoCheckpoint):
 			return cmp.Or(s.stop.err(), err)
+		default:
+			s.fail(err)
+			return s.stop.err()
 		}
 	}
 	isRepair := s.files.takeVerified(view.ValuesID())
@@ -223,8 +239,13 @@ func (s *Store) Restore(view state.View) error {
 	s.view = func() state.View { return view }
 	wait := s.startTaskLocked(func(state.View) error {
 		handOver.Do(func() { s.replaceLive(db) })
-		if isRepair {
-			s.forgetDamage()
+		if p := s.spool.Load(); p != nil {
+			p.fail(errStateReplaced)
+		}
+		if damage != nil {
+			s.loseLive(damage)
+		} else if isRepair {
+			s.forgetDamage(BrokenFile)
 		}
 		return nil
 	})
@@ -262,13 +283,7 @@ func (s *Store) openWritable(dir string, id state.ValuesID, r role) (*database, 
 	}
 	if r == asLive {
 		serial := s.files.newSerial()
-		db.onClose = func() {
-			if s.fs.RemoveAll(dir) != nil {
-				s.files.retryDeletion(&checkpoint{serial: serial, dir: dir})
-				return
-			}
-			s.files.forgetSerial(serial)
-		}
+		db.onClose = func() { s.removeDraft(dir, serial) }
 	}
 	return db, nil
 }

@@ -1,6 +1,7 @@
 package valuestore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,17 +35,20 @@ const (
 	compactionCategory = "pebble-compaction"
 	// easyLayers is the number of overlapping layers of new files above which reads become slow.
 	easyLayers = 32
+	// damagePause slows pebble down when it repeats a compaction or a flush that has failed because of damage. pebble itself
+	// wouldn't pause, and would use a whole core until the repair.
+	damagePause = 200 * time.Millisecond
 )
 
 // role is the purpose of a database. It determines which errors stop the node.
 type role int
 
 const (
-	// asLive is for the live database, whose errors all stop the node.
+	// asLive is for the live database, whose errors stop the node, unless they come from damage.
 	asLive role = iota
 	// asDraft is for a future checkpoint. Its errors only end the work on it.
 	asDraft
-	// asSource is for reading a checkpoint. Damage stops the node, because the live database shares the files.
+	// asSource is for reading a checkpoint. Its damage is recorded, because the live database shares the files.
 	asSource
 	// asProbe is for checking that a checkpoint is complete.
 	asProbe
@@ -63,6 +67,8 @@ type database struct {
 
 	users      atomic.Int32
 	isClosing  atomic.Bool
+	isReplaced atomic.Bool // whether another database has become the live one
+	isDamaged  atomic.Bool
 	tableBytes atomic.Int64
 	layers     atomic.Int32 // number of overlapping layers of new files
 	// unpacedBytes counts the bytes that were written since the last call of pace. Only the writing goroutine uses it.
@@ -124,7 +130,7 @@ func (d *database) newOptions() *pebble.Options {
 		L0StopWritesThreshold: 1000,
 		EventListener: &pebble.EventListener{
 			BackgroundError: d.fail, // pebble would repeat a failed flush without end
-			DataCorruption:  func(info pebble.DataCorruptionInfo) { d.fail(info.Details) },
+			DataCorruption:  d.reportCorruption,
 		},
 	}
 	// With smaller files, a checkpoint needs more links, and reads need more descriptors. The sizes are for level 0,
@@ -142,10 +148,46 @@ func (d *database) fail(err error) {
 	if d.isClosing.Load() {
 		return
 	}
+	if isDamage(err) {
+		d.noteDamage(err)
+	}
+	if d.role == asLive && pebble.IsCorruptionError(err) {
+		return // the other tables are still usable
+	}
 	d.failure.set(err)
-	if isSharedDamage := d.role == asSource && isDamage(err); d.role == asLive || isSharedDamage {
+	if d.role == asLive && !isDamage(err) {
 		d.store.fail(err)
 	}
+}
+
+// reportCorruption is called by the goroutine that has read a damaged table, without pebble's locks.
+func (d *database) reportCorruption(info pebble.DataCorruptionInfo) {
+	isRepeated := d.isDamaged.Load()
+	d.noteDamage(fmt.Errorf("the file %q is damaged: %w", info.Path, info.Details))
+	if isRepeated && !d.isClosing.Load() {
+		time.Sleep(damagePause)
+	}
+}
+
+// noteDamage records that a file of the database is damaged or missing, if the node still depends on the database.
+func (d *database) noteDamage(err error) {
+	d.isDamaged.Store(true)
+	switch {
+	case d.role == asLive && !d.isReplaced.Load():
+		d.store.noteDamage(BrokenFile, err)
+	case d.role == asSource:
+		d.store.noteDamage(Suspected, err)
+	}
+}
+
+// failRead records the error of an iterator, and returns the error for the caller.
+func (d *database) failRead(err error) error {
+	if isUnreadable(err) {
+		d.noteDamage(err)
+		return d.store.damageError(err)
+	}
+	d.fail(err)
+	return cmp.Or(d.store.Err(), err)
 }
 
 // run calls work, and returns early if the database fails. After a failure, calls of pebble may never return.
@@ -224,7 +266,7 @@ func (d *database) pace() {
 	const pausePerLayer = 5 * time.Millisecond
 	d.unpacedBytes = 0
 	d.measure()
-	if excess := d.layers.Load() - easyLayers; excess > 0 {
+	if excess := d.layers.Load() - easyLayers; excess > 0 && !d.isDamaged.Load() { // after damage, compactions may never catch up
 		time.Sleep(min(time.Duration(excess)*pausePerLayer, d.store.cfg.Disk.WriteDeadline/4))
 	}
 }
@@ -295,7 +337,9 @@ func (l pebbleLogger) Errorf(format string, args ...any) {
 
 // Fatalf implements pebble.Logger. It never returns, because pebble would continue as if the failed write had succeeded.
 func (l pebbleLogger) Fatalf(format string, args ...any) {
-	l.db.fail(files.RestoreErrno(fmt.Errorf(format, args...)))
+	err := files.RestoreErrno(fmt.Errorf(format, args...))
+	l.db.fail(err)
+	l.db.failure.set(err)
 	select {}
 }
 
@@ -316,6 +360,9 @@ func (f watchedFS) Link(from, to string) error { return f.db.store.linkOrCopy(fr
 // Create implements vfs.FS.
 func (f watchedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	file, err := f.FS.Create(name, category)
+	if isRepeated := err != nil || category == compactionCategory; isRepeated && f.db.isDamaged.Load() && strings.HasSuffix(name, tableSuffix) {
+		time.Sleep(damagePause)
+	}
 	if err != nil || !strings.HasSuffix(name, tableSuffix) {
 		return file, err
 	}

@@ -78,6 +78,12 @@ type slice struct {
 
 // useLive calls work with the live database, after the earlier writes. Without a live database, it does nothing.
 func (s *Store) useLive(ctx context.Context, work func(*database) error) error {
+	if err := s.refuseIfBroken(); err != nil {
+		return err
+	}
+	if s.spool.Load() != nil { // the spool would bring deleted values back
+		return errRepairRuns
+	}
 	r, err := s.readLive(ctx)
 	if err != nil || r.db == nil {
 		return err
@@ -179,8 +185,8 @@ func (s *Store) reopenLive(id state.ValuesID) error {
 	return err
 }
 
-// Check reads the checkpoint of the newest snapshot at a limited rate. It returns [state.ErrWrongValues] if the rows differ
-// from the values that the snapshot expects. A damaged file stops the node.
+// Check reads the checkpoint of the newest snapshot at a limited rate. It records damage, and then returns
+// [state.ErrWrongValues] or the error of the damaged file.
 func (s *Store) Check(ctx context.Context) error {
 	kept, err := s.files.snapshots.List()
 	if err != nil || len(kept) == 0 {
@@ -189,11 +195,8 @@ func (s *Store) Check(ctx context.Context) error {
 	s.files.mu.Lock()
 	id := s.files.valuesOfSnapshot[kept[0].ID]
 	s.files.mu.Unlock()
-	if !id.IsZero() {
-		err = s.scanCheckpoint(ctx, id, func(_, _ []byte) error { return nil })
+	if id.IsZero() {
+		return nil
 	}
-	if hasOtherFilesThanLive := !id.IsZero() && s.files.isVerified(id); err == nil && !hasOtherFilesThanLive {
-		s.forgetDamage()
-	}
-	return err
+	return s.scanCheckpoint(ctx, id, func(_, _ []byte) error { return nil })
 }

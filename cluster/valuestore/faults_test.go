@@ -54,6 +54,10 @@ var operations = map[string]func(n, other *testNode) error{
 		_, err := n.Compact(n.t.Context(), func(int64) error { return n.trySnapshot() })
 		return errors.Join(err, n.trySnapshot())
 	},
+	"repair": func(n, _ *testNode) error { // the node is its own source, because no other one has the same values
+		err := n.fetchFrom(n, doNothing, func() { n.fill("during") })
+		return errors.Join(err, n.trySnapshot())
+	},
 	"start": func(n, _ *testNode) error {
 		n.Close()
 		_, err := tryOpen(n.t, n.fs, n.snapshots)
@@ -165,7 +169,9 @@ func TestFullDiskAtEachWriteLosesNothing(t *testing.T) {
 	}
 }
 
-func TestDamageIsNeverServed(t *testing.T) {
+func TestDamageIsNeverServed(t *testing.T) { synctest.Test(t, checkDamageIsNeverServed) }
+
+func checkDamageIsNeverServed(t *testing.T) { //nolint:thelper // the body of a test
 	source := newNode(t)
 	for _, version := range []string{"old", "new"} {
 		source.fill(version)
@@ -201,12 +207,11 @@ func TestDamageIsNeverServed(t *testing.T) {
 				if got, err = n.read(); err == nil && !maps.Equal(got, source.want) {
 					t.Errorf("%s, %s: got %v, want %v", path, how, got, source.want)
 				} else if err != nil {
-					err = n.Err()
-					if err == nil {
-						t.Errorf("%s, %s: a read has failed, and the node goes on", path, how)
+					if n.severity() != BrokenFile || n.Err() != nil {
+						t.Errorf("%s, %s: after a failed read, got the severity %d, and the store reports %v", path, how, n.severity(), n.Err())
 					}
 					n.Close()
-					if again, err := tryOpen(t, disk, source.snapshots); err == nil && !again.Stats().HasWrongValues {
+					if again, err := tryOpen(t, disk, source.snapshots); err == nil && again.severity() == Intact {
 						t.Errorf("%s, %s: after a restart, the node has forgotten the damage", path, how)
 					}
 				}
@@ -348,19 +353,19 @@ func TestStartWithReceivedValuesReportsNoOldDamage(t *testing.T) {
 		x.snapshot()
 	}
 	restart := func() { n.Close(); n = openNode(t, n.fs, n.snapshots) }
-	n.markDamaged()
+	n.createDamageFile()
 	restart()
 	must(t, healthy.CopyTo(t.Context(), n.Store, healthy.state.ValuesID(), func(int64) {})) // no restore follows
 	n.snapshot()
 	must(t, n.Check(t.Context()))
 	n.fill("b")
 	n.snapshot()
-	if restart(); !n.WasDamaged() {
+	if restart(); n.severity() == Intact {
 		t.Error("the node's own snapshots or its check have hidden the damage")
 	}
 	must(t, healthy.CopyTo(t.Context(), n.Store, healthy.state.ValuesID(), func(int64) {}))
 	must(t, n.storeSnapshot(healthy.state.View, healthy.want))
-	if restart(); n.WasDamaged() {
+	if restart(); n.severity() != Intact {
 		t.Error("the node reports damage of files that it no longer uses")
 	}
 	n.checkValues()

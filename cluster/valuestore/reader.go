@@ -2,9 +2,7 @@ package valuestore
 
 import (
 	"bytes"
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"sync"
@@ -60,6 +58,9 @@ func (s *Store) readLive(ctx context.Context) (*Reader, error) {
 
 // newReader returns a reader for the live database, which must have the values of view. Only the writer may call it.
 func (s *Store) newReader(view state.View) (r *Reader, err error) {
+	if s.isLiveLost {
+		return nil, s.damageError(errLiveLost)
+	}
 	r = &Reader{store: s, view: view, db: s.live.Load()}
 	if r.db != nil {
 		if r.rows, err = r.db.newValueIterator(); err != nil {
@@ -94,8 +95,7 @@ func (r *Reader) Load(k *state.StoredKey) (*state.StoredKey, error) {
 		return parts, r.rows.Error()
 	})
 	if r.rows != nil && r.rows.Error() != nil { // the next seek would forget the error
-		r.db.fail(r.rows.Error())
-		err = cmp.Or(r.store.Err(), err)
+		err = r.db.failRead(r.rows.Error())
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the stored key %q: %w", k.ID.Name(), r.store.noteWrongValues(err))
@@ -119,8 +119,7 @@ func (r *Reader) FirstRow(from, to string) (row string, value []byte, err error)
 		row, value = string(r.bounded.Key()), bytes.Clone(r.bounded.Value())
 	}
 	if err := r.bounded.Error(); err != nil {
-		r.db.fail(err)
-		return "", nil, fmt.Errorf("read a parked key or a list: %w", cmp.Or(r.store.Err(), err))
+		return "", nil, fmt.Errorf("read a parked key or a list: %w", r.db.failRead(err))
 	}
 	return row, value, nil
 }
@@ -133,16 +132,20 @@ func (r *Reader) ReadItems(id state.KeyID, l *state.StoredList, page state.ItemR
 
 // WriteValues writes all values of [Reader.View] as a stream for [Store.Receive]. Without values, it writes nothing.
 func (r *Reader) WriteValues(w io.Writer) error {
-	id := r.view.ValuesID()
-	switch {
-	case id.IsZero():
+	if r.view.ValuesID().IsZero() {
 		return nil
-	case r.rows == nil:
+	}
+	return writeStream(w, r.visitAll)
+}
+
+// visitAll passes all rows to visit, and verifies them. The state must have values.
+func (r *Reader) visitAll(visit rowVisitor) error {
+	if r.rows == nil {
 		return r.store.noteWrongValues(state.ErrWrongValues)
 	}
-	err := writeStream(w, func(visit rowVisitor) error { return visitRows(r.rows, id, visit) })
+	err := visitRows(r.rows, r.view.ValuesID(), visit)
 	if r.rows.Error() != nil {
-		return cmp.Or(r.store.Err(), err) // the error that stops the node has advice
+		return r.db.failRead(r.rows.Error())
 	}
 	return r.store.noteWrongValues(err)
 }
@@ -154,7 +157,7 @@ func (r *Reader) Close() {
 		return
 	}
 	if err := rows.Error(); err != nil {
-		db.fail(err)
+		_ = db.failRead(err)
 	}
 	db.cleanUp(func() {
 		if bounded != nil {
@@ -163,13 +166,4 @@ func (r *Reader) Close() {
 		_ = rows.Close() // returns the error above
 		db.release()
 	})
-}
-
-// noteWrongValues returns err, and records if it is about values that don't match their checksums. That doesn't stop the
-// node: pebble has verified its blocks, so the cause is probably a bug, which would stop all nodes.
-func (s *Store) noteWrongValues(err error) error {
-	if errors.Is(err, state.ErrWrongValues) && !s.hasWrongValues.Swap(true) {
-		s.cfg.Log.Error("the stored state of this node is wrong, and isn't served; keep a copy of the data directory for a bug report, and replace the node", "error", err)
-	}
-	return err
 }

@@ -60,9 +60,16 @@ func (s *Store) openFiles(snapshots raft.SnapshotStore) error {
 		x.valuesOfSnapshot[meta.ID] = id
 		if isNewest := i == 0; isNewest && !id.IsZero() {
 			// A newer build may have changed the format of the checkpoint. Then Raft reports that the node needs an upgrade.
-			if err := s.probeCheckpoint(id); err != nil && !isOfNewerBuild(snapshots, meta.ID) {
+			err := s.probeCheckpoint(id)
+			if err == nil || isOfNewerBuild(snapshots, meta.ID) {
+				continue
+			}
+			missing, isMissing := errors.AsType[journal.MissingFileError](err)
+			if !isMissing || !s.cfg.HasPeers {
 				return err
 			}
+			s.lostAtStart = id
+			s.noteDamage(BrokenFile, errors.New(missing.Finding))
 		}
 	}
 	return s.Prune()
@@ -189,7 +196,7 @@ func (s *snapshotSink) Close() error {
 	}
 	err = s.SnapshotSink.Close() // the snapshot can be on the disk even after an error
 	x := &s.values.files
-	if err == nil && s.values.WasDamaged() && x.isVerified(id) { // the next start uses intact files
+	if err == nil && s.values.needsRepair() && x.isVerified(id) { // the next start uses intact files
 		s.values.removeDamageFile()
 	}
 	x.mu.Lock()

@@ -39,6 +39,10 @@ type Config struct {
 	// Stalled is called when [Store.Write] blocks or calls wait for parked keys, and the disk has made no progress for
 	// Disk.WriteDeadline. It must not block, and may be nil.
 	Stalled func()
+	// Damaged is called when the store finds damage, or worse damage than before. It must not block, and may be nil.
+	Damaged func()
+	// HasPeers lets the store start without the checkpoint of its snapshot, because [Store.Fetch] can replace the values.
+	HasPeers bool
 	// Fatal is called with [logstore.ErrDisk] or [logstore.ErrDamaged] when the node must stop.
 	Fatal func(error)
 	Log   hclog.Logger
@@ -68,12 +72,16 @@ type Store struct {
 
 	progress       atomic.Uint64 // rises with each batch and each write to a file
 	compactionRate atomic.Int64  // see LimitCompactions
-	hasWrongValues atomic.Bool
-	wasDamaged     atomic.Bool // an earlier process has met a damaged file, and no check has passed since
 	copyWarning    sync.Once
 	receipt        atomic.Pointer[receipt]    // the latest running call of Receive, or nil
 	tooLarge       atomic.Pointer[lackOfRoom] // the latest one, or nil
 	live           atomic.Pointer[database]   // only the writer changes it; nil until the first write
+
+	findingMu   sync.Mutex              // held while finding and the damage file change
+	finding     atomic.Pointer[finding] // nil if the store is intact
+	lostAtStart state.ValuesID          // the values of the newest snapshot, if Open hasn't found their checkpoint
+	isLiveLost  bool                    // whether live is nil although there are values; only the writer uses it
+	spool       atomic.Pointer[spool]   // only the writer changes it; nil unless Fetch runs
 
 	mu          sync.Mutex
 	view        func() state.View // the state after the last write in the queue
@@ -93,8 +101,8 @@ type queueItem struct {
 }
 
 // Open opens the store in a data directory, and deletes the files that none of the snapshots needs. It returns a
-// [journal.MissingFileError] if the checkpoint of the newest snapshot is missing or incomplete. The store is empty until
-// [Store.Restore] or [Store.Write] is called.
+// [journal.MissingFileError] if the checkpoint of the newest snapshot is missing or incomplete, unless cfg.HasPeers is set. The
+// store is empty until [Store.Restore] or [Store.Write] is called.
 func Open(cfg Config, snapshots raft.SnapshotStore) (*Store, error) {
 	s := &Store{cfg: cfg, fs: cfg.FS, stop: newStopSignal(), view: func() state.View { return state.New().View }}
 	switch {
@@ -114,7 +122,7 @@ func Open(cfg Config, snapshots raft.SnapshotStore) (*Store, error) {
 }
 
 // Write queues the writes of applied entries. view returns the state after these entries. Write must be called for
-// entries without writes too. It blocks while the queue is full, and drops writes only after the store has stopped.
+// entries without writes too. It blocks while the queue is full, and drops writes only after the store has stopped, or while the live database is lost.
 func (s *Store) Write(view func() state.View, writes []state.ValueWrite) {
 	bytes := 0
 	for i := range writes {
@@ -185,7 +193,9 @@ func (s *Store) runWriter() {
 		if len(writes) == 0 && task == nil {
 			return
 		}
-		if err := s.writeLive(writes); err != nil {
+		if err := s.writeLive(writes); isDamage(err) {
+			s.loseLive(err)
+		} else if err != nil {
 			s.fail(err)
 		}
 		s.mu.Lock()
@@ -221,9 +231,15 @@ func (s *Store) takeWork() (writes [][]state.ValueWrite, bytes int, task func())
 	return writes, bytes, task
 }
 
-// writeLive writes to the live database, which the first write creates.
+// writeLive writes to the live database, which the first write creates, and to the spool of a repair.
 func (s *Store) writeLive(writes [][]state.ValueWrite) error {
-	if len(writes) == 0 {
+	if p := s.spool.Load(); p != nil && len(writes) > 0 {
+		p.add(writes)
+	}
+	if db := s.live.Load(); db != nil && db.failure.err() != nil {
+		return db.failure.err()
+	}
+	if len(writes) == 0 || s.isLiveLost {
 		return nil
 	}
 	if s.live.Load() == nil {
@@ -238,7 +254,9 @@ func (s *Store) writeLive(writes [][]state.ValueWrite) error {
 
 // replaceLive makes db the live database. db is nil for a state without values. Only the writer may call replaceLive.
 func (s *Store) replaceLive(db *database) {
+	s.isLiveLost = false
 	if old := s.live.Swap(db); old != nil {
+		old.isReplaced.Store(true)
 		old.release()
 	}
 }
@@ -280,7 +298,7 @@ func (s *Store) watchProgress() (end func()) {
 // fail stops the store and the node. Only the first call has an effect.
 func (s *Store) fail(err error) {
 	if isDamage(err) {
-		s.markDamaged()
+		s.createDamageFile()
 		err = logstore.MarkDamaged(fmt.Errorf("read the stored state in %q: %w", s.dir, explainDamage(err)))
 	} else {
 		err = clusterapi.Mark(fmt.Errorf("could not use the stored state in %q: %w; free space on the disk or repair it, then start this node again", s.dir, err), logstore.ErrDisk)
@@ -322,13 +340,11 @@ type Stats struct {
 	DiskBytes int64
 	// ReceivedBytes and ExpectedBytes are the progress of [Store.Receive]. Both are 0 if it isn't running.
 	ReceivedBytes, ExpectedBytes int64
-	// HasWrongValues is true if a read or a check has found values that don't match their checksums, or a damaged file before a restart.
-	HasWrongValues bool
 }
 
 // Stats returns the current figures. It doesn't wait for the disk.
 func (s *Store) Stats() Stats {
-	out := Stats{HasWrongValues: s.needsRepair()}
+	var out Stats
 	if db := s.live.Load(); db != nil {
 		out.DiskBytes = db.tableBytes.Load()
 	}

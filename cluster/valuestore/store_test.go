@@ -174,8 +174,8 @@ func TestWrongValuesAreReportedAndNotServed(t *testing.T) {
 				n.state.SetStoredKey(k)
 				n.Write(func() state.View { return n.state.View }, c.spoil(n.state.ValueWrites()))
 				n.snapshot()
-				if err := n.Check(t.Context()); !errors.Is(err, state.ErrWrongValues) || !n.Stats().HasWrongValues {
-					t.Errorf("check: got %v and %+v", err, n.Stats())
+				if err := n.Check(t.Context()); !errors.Is(err, state.ErrWrongValues) || n.severity() == Intact {
+					t.Errorf("check: got %v and the severity %d", err, n.severity())
 				}
 				r, err := n.Read(t.Context())
 				must(t, err)
@@ -197,7 +197,7 @@ func TestWrongValuesAreReportedAndNotServed(t *testing.T) {
 				must(t, healthy.sendTo(t.Context(), n, healthy.state.ValuesID()))
 				n.snapshot() // has the same ID as the received values
 				must(t, errors.Join(n.storeSnapshot(healthy.state.View, saved.want), n.restore(saved)))
-				if n.checkValues(); n.Stats().HasWrongValues {
+				if n.checkValues(); n.severity() != Intact {
 					t.Error("the node still reports wrong values after it has received the right ones")
 				}
 			})

@@ -41,6 +41,18 @@ type testNode struct {
 // tryOpen starts a node from the newest snapshot.
 func tryOpen(t *testing.T, fs vfs.FS, snapshots *memorySnapshots) (*testNode, error) {
 	t.Helper()
+	return tryOpenWith(t, fs, snapshots, false)
+}
+
+func openNodeWithPeers(t *testing.T, fs vfs.FS, snapshots *memorySnapshots) *testNode {
+	t.Helper()
+	n, err := tryOpenWith(t, fs, snapshots, true)
+	must(t, err)
+	return n
+}
+
+func tryOpenWith(t *testing.T, fs vfs.FS, snapshots *memorySnapshots, hasPeers bool) (*testNode, error) {
+	t.Helper()
 	n := &testNode{t: t, snapshots: snapshots, state: state.New(), want: contents{}, fatal: make(chan error, 1), stalls: make(chan struct{}, 10)}
 	n.state.SetLevel(state.NewestLevel)
 	disk := logstore.DefaultDisk()
@@ -49,7 +61,7 @@ func tryOpen(t *testing.T, fs vfs.FS, snapshots *memorySnapshots) (*testNode, er
 	}
 	var err error
 	if n.Store, err = Open(Config{
-		FS: fs, Disk: disk, Log: hclog.NewNullLogger(), Fatal: func(err error) { n.fatal <- err }, Stalled: func() { n.stalls <- struct{}{} },
+		FS: fs, HasPeers: hasPeers, Disk: disk, Log: hclog.NewNullLogger(), Fatal: func(err error) { n.fatal <- err }, Stalled: func() { n.stalls <- struct{}{} },
 	}, snapshots); err != nil {
 		return nil, err
 	}
@@ -247,6 +259,9 @@ func readFiles(t *testing.T, fs vfs.FS) map[string][]byte {
 	all := map[string][]byte{}
 	dirs, _ := fs.List(logstore.ValuesFolder)
 	for _, dir := range dirs {
+		if dir == damageFile {
+			continue
+		}
 		dir = fs.PathJoin(logstore.ValuesFolder, dir)
 		names, err := fs.List(dir)
 		must(t, err)

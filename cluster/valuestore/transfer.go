@@ -131,18 +131,40 @@ func readAnswer(answers *bufio.Reader) (isDone bool, err error) {
 
 // scanCheckpoint passes the rows of the checkpoint with the values id to visit, at a limited rate, and verifies them.
 func (s *Store) scanCheckpoint(ctx context.Context, id state.ValuesID, visit rowVisitor) error {
+	var visitErr error
 	db, err := s.openCheckpoint(id, asSource)
-	if err != nil {
-		return err
+	if err == nil {
+		defer db.release()
+		err = db.scan(id, limitRate(ctx, func(key, value []byte) error {
+			visitErr = visit(key, value)
+			return visitErr
+		}))
 	}
-	defer db.release()
-	rows, err := db.newValueIterator()
+	switch {
+	case visitErr != nil:
+	case errors.Is(err, state.ErrWrongValues):
+		s.noteDamage(Suspected, state.ErrWrongValues)
+	case isUnreadable(err):
+		s.noteDamage(Suspected, err)
+		return s.damageError(err)
+	}
+	return err
+}
+
+// scan passes all rows to visit. Then it returns an error unless they were the values id.
+func (d *database) scan(id state.ValuesID, visit rowVisitor) error {
+	rows, err := d.newValueIterator()
 	if err != nil {
 		return err
 	}
 	defer func() { _ = rows.Close() }() // visitRows returns the same error
+	return visitRows(rows, id, visit)
+}
+
+// limitRate returns a visitor that passes up to maxBytesPerSecond to visit, until ctx ends.
+func limitRate(ctx context.Context, visit rowVisitor) rowVisitor {
 	burstBegan, bytes := time.Now(), 0
-	return s.noteWrongValues(visitRows(rows, id, func(key, value []byte) error {
+	return func(key, value []byte) error {
 		const burstBytes = 1 << 20
 		if bytes += len(key) + len(value); bytes >= burstBytes {
 			if err := sleep(ctx, time.Duration(bytes)*time.Second/maxBytesPerSecond-time.Since(burstBegan)); err != nil {
@@ -151,7 +173,7 @@ func (s *Store) scanCheckpoint(ctx context.Context, id state.ValuesID, visit row
 			burstBegan, bytes = time.Now(), 0
 		}
 		return visit(key, value)
-	}))
+	}
 }
 
 // sleep waits for d, and returns an error if ctx has ended.
@@ -226,6 +248,11 @@ func (s *Store) Receive(id state.ValuesID, stream io.Reader) error {
 	if s.awaitSnapshot(id) {
 		return nil
 	}
+	return s.receiveRows(id, stream)
+}
+
+// receiveRows is like Receive, but always reads the stream.
+func (s *Store) receiveRows(id state.ValuesID, stream io.Reader) error {
 	s.files.releaseOlderSnapshots()
 	s.TryPrune()
 	// Only an attempt shows how well the values compress. But the next one shouldn't fill the disk again to no avail.

@@ -72,6 +72,8 @@ type Hub struct {
 	changedKeys  map[state.RunID]struct{}         // empty between two calls of Wake
 	endSignal    *EndSignal
 	stopped      bool
+	isIsolated   bool
+	isRepairing  bool
 
 	background sync.WaitGroup // open sessions, and reports that a session has ended; Close waits for both
 	stop       chan struct{}  // closed when Close stops waiting
@@ -196,10 +198,26 @@ func (h *Hub) Sessions() []state.WorkerID {
 func (h *Hub) SetIsolated(isolated bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	h.isIsolated = isolated
+	h.updateEndSignal()
+}
+
+// SetRepairing is like SetIsolated, for a node that leaves its callers to other nodes while it repairs its stored state.
+func (h *Hub) SetRepairing(isRepairing bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.isRepairing = isRepairing
+	h.updateEndSignal()
+}
+
+// updateEndSignal ends all streams, or accepts new ones again. The caller must hold mu.
+func (h *Hub) updateEndSignal() {
 	switch {
 	case h.stopped:
-	case isolated:
+	case h.isIsolated:
 		h.endSignal.close(ErrIsolated)
+	case h.isRepairing:
+		h.endSignal.close(ErrRepairing)
 	case h.endSignal.closed():
 		h.endSignal = newEndSignal()
 	}

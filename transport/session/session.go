@@ -40,6 +40,7 @@ const (
 
 // These are the reasons why a node ends a worker's stream with the code Unavailable. The worker can open a new stream.
 var (
+	ErrRepairing      = errors.New("this node is repairing its stored state; use another node")
 	ErrIsolated       = errors.New("this node cannot reach a majority of the cluster; use another node")
 	ErrNotConfirmed   = errors.New("the cluster did not confirm the connection in time")
 	ErrReplaced       = errors.New("a newer stream has replaced this stream")

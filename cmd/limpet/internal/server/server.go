@@ -198,6 +198,11 @@ func newProgram(s *Settings, options *Options, tail *logs.Tail, log hclog.Logger
 			h.SetIsolated(isolated)
 		}
 	}
+	cfg.OnRepairing = func(isRepairing bool) {
+		if h := p.effectSink.currentHub(); h != nil {
+			h.SetRepairing(isRepairing)
+		}
+	}
 	cfg.Fatal = func(err error) { p.fatal <- err }
 	cfg.Wall = time.Now
 	p.timeline = timeline.New(time.Now)
