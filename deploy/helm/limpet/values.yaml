@@ -32,7 +32,8 @@ broadcastAddress: ""
 settings: {}
 
 storage:
-  # Stored classes can use a third of this size.
+  # Stored classes can use a third of this size. Choose 50Gi or more for production, before you install: see "Size of the volumes"
+  # in docs/cluster/kubernetes.md. The default stays, because Kubernetes refuses an upgrade that changes the size.
   size: 10Gi
   # The default is the default storage class of the Kubernetes cluster. Use a fast disk, because each log entry is written to it.
   className: ""
