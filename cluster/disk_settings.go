@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"math"
 	"sync"
 	"time"
 
@@ -77,7 +78,7 @@ func chooseDiskSettings(have settings.Disk, reports []diskReport) settings.Disk 
 		}
 		reserve := logstore.Reserve(r.size)
 		if have.IsDiskNearlyFull {
-			reserve += reserve / 4
+			reserve = logstore.ReserveAfterRefusal(r.size)
 		}
 		if r.free < reserve && time.Since(r.at) <= maxDiskReportAge {
 			want.IsDiskNearlyFull = true
@@ -90,4 +91,14 @@ func chooseDiskSettings(have settings.Disk, reports []diskReport) settings.Disk 
 		want.SmallestDisk = smallest
 	}
 	return want
+}
+
+// historyLimit returns how many bytes of finished runs a disk can spare. A nearly full disk refuses no runs, so without this
+// limit, their history could fill it and stop the node. The history keeps a share, because other files may have filled the disk.
+func historyLimit(free, size uint64) int64 {
+	const keptShare = 10
+	if free >= logstore.ReserveAfterRefusal(size) {
+		return math.MaxInt64
+	}
+	return int64(size / keptShare)
 }

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"math"
 	"testing"
 	"time"
 
@@ -50,4 +51,16 @@ func TestLeaderLearnsTheSizeOfTheDisks(t *testing.T) {
 			t.Errorf("got the setting %d and a report of %d, want %d", got, other.size, size)
 		}
 	})
+}
+
+func TestHistoryYieldsOnlyOnANearlyFullDisk(t *testing.T) {
+	const mib = 1 << 20
+	for _, c := range []struct {
+		free, size uint64
+		want       int64
+	}{{0, 0, math.MaxInt64}, {125 * mib, 1000 * mib, math.MaxInt64}, {124 * mib, 1000 * mib, 100 * mib}} {
+		if got := historyLimit(c.free, c.size); got != c.want {
+			t.Errorf("%+v: got %d", c, got)
+		}
+	}
 }

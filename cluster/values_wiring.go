@@ -15,6 +15,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/awake"
 	"github.com/limpet-dev/limpet/cluster/erasure"
+	"github.com/limpet-dev/limpet/cluster/history"
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/cluster/peer"
@@ -144,8 +145,8 @@ func (n *Node) openEraser() (err error) {
 	n.eraser, err = erasure.Open(erasure.Config{
 		Stable: n.storage.Stable, Values: n.values, View: n.View, AddEntry: n.addEmptyEntry,
 		TakeSnapshot: n.group.TakeSnapshot, Snapshots: n.cfg.Raft.SnapshotRetain, EraseLog: n.storage.Erase, Log: n.log.Named("state"),
-		CheckRoom: func(more uint64) error { return logstore.CheckRoom(n.cfg.DataDir, more) },
-		Offset:    rand.Float64(), //nolint:gosec // the offset needs no secure source
+		DiskSpace: n.DiskSpace, DescribeDiskUse: func() string { return logstore.DescribeDiskUse(n.cfg.DataDir, history.Folder) },
+		Offset: rand.Float64(), //nolint:gosec // the offset needs no secure source
 	})
 	return err
 }
@@ -166,7 +167,7 @@ func (n *Node) Storage() *limpetv1.NodeStorage {
 	stats := n.values.Stats()
 	out := &limpetv1.NodeStorage{
 		DiskBytes: stats.DiskBytes, ReceivedBytes: stats.ReceivedBytes, ExpectedBytes: stats.ExpectedBytes,
-		SetAside: n.storage.SetAsideFolders(),
+		SetAside: n.storage.SetAsideFolders(), ErasureProblem: n.eraser.Problem(),
 	}
 	if severity, damage := n.values.Damage(); severity != valuestore.Intact {
 		out.HasWrongValues, out.Damage, out.RepairProblem = true, damage, n.repair.latestProblem()

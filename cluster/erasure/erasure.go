@@ -11,13 +11,17 @@
 //
 // A deletion is therefore gone at the end of the second round after it, which leaves a third of the deadline for delays. A
 // round that begins late erases the log up to its own index.
+//
+// A disk that runs low can't wait for the next round. free_space.go then compacts the values at once.
 package erasure
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -48,6 +52,7 @@ type Values interface {
 	LimitCompactions(bytesPerSecond int64)
 	Check(ctx context.Context) error
 	TryPrune()
+	PruneOlderSnapshots()
 }
 
 // Config connects an [Eraser] to its node.
@@ -63,8 +68,9 @@ type Config struct {
 	Snapshots    int
 	// EraseLog is [logstore.Store.Erase].
 	EraseLog func(ctx context.Context, snapshot, upTo uint64) error
-	// CheckRoom is [logstore.CheckRoom] for the data directory.
-	CheckRoom func(more uint64) error
+	// DiskSpace and DescribeDiskUse are the functions of [logstore] for the data directory.
+	DiskSpace       func() (free, size uint64)
+	DescribeDiskUse func() string
 	// Offset is between 0 and 1. The higher it is, the earlier the first round of a new node begins. Nodes with different offsets
 	// don't compact at the same time.
 	Offset float64
@@ -96,11 +102,15 @@ type Eraser struct {
 	cfg     Config
 	record  atomic.Pointer[record]
 	isSaved bool // whether the stable store has a record; only Run uses it
+	// compacting is full while the values are compacted, by a round or to free space.
+	compacting chan struct{}
+	// roundProblem and spaceProblem are the two parts of [Eraser.Problem]. Each is nil after a success.
+	roundProblem, spaceProblem atomic.Pointer[string]
 }
 
 // Open reads the progress of a node.
 func Open(cfg Config) (*Eraser, error) {
-	e, now := &Eraser{cfg: cfg}, time.Now()
+	e, now := &Eraser{cfg: cfg, compacting: make(chan struct{}, 1)}, time.Now()
 	r := record{FirstStart: now, Began: now.Add(-time.Duration(cfg.Offset * float64(maxOffset))), Checked: now}
 	raw, err := cfg.Stable.Get([]byte(recordKey))
 	switch {
@@ -124,13 +134,24 @@ func (e *Eraser) Status() (erasedUntil time.Time, isOverdue bool) {
 	return r.ErasedUntil, r.age() > e.deadline()
 }
 
+// Problem returns why the latest round has failed, or why the disk stays nearly full, with the next step. It is usually empty.
+func (e *Eraser) Problem() string {
+	if problem := cmp.Or(e.spaceProblem.Load(), e.roundProblem.Load()); problem != nil {
+		return *problem
+	}
+	return ""
+}
+
 func (e *Eraser) deadline() time.Duration {
 	s := e.cfg.View().Settings()
 	return s.ErasureDeadline()
 }
 
-// Run starts rounds and checks when they are due, until ctx ends.
+// Run starts rounds and checks when they are due, and frees space when the disk is low, until ctx ends.
 func (e *Eraser) Run(ctx context.Context) {
+	var freeing sync.WaitGroup // a round can wait for a backup, and a check can take hours
+	defer freeing.Wait()
+	freeing.Go(func() { e.freeSpaceWhenLow(ctx) })
 	var failedAt time.Time
 	var wantedPause time.Duration
 	pause := func() time.Duration { return min(wantedPause, e.deadline()/roundsPerDeadline/4).Round(time.Second) }
@@ -155,8 +176,10 @@ func (e *Eraser) eraseIfDue(ctx context.Context) error {
 	if isDue(r.Began, interval) {
 		isLate := r.age() > e.deadline()-interval/2
 		if err := e.runRound(ctx, &r, isLate); err != nil {
+			e.roundProblem.Store(new(e.explain(err)))
 			return fmt.Errorf("erase deleted state: %w", err)
 		}
+		e.roundProblem.Store(nil)
 	} else if e.isSaved {
 		return nil
 	}
@@ -238,19 +261,25 @@ func (e *Eraser) runRound(ctx context.Context, r *record, isLate bool) error {
 
 // compactValues takes snapshots on the way, because their checkpoints keep the old files beside the new ones.
 func (e *Eraser) compactValues(ctx context.Context) (isErased func() bool, err error) {
+	select {
+	case e.compacting <- struct{}{}:
+		defer func() { <-e.compacting }()
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+	if err := e.checkRoomForFlush(); err != nil {
+		return nil, err
+	}
 	var rewritten int64
 	defer e.cfg.Values.LimitCompactions(0)
 	return e.cfg.Values.Compact(ctx, func(bytes int64) (err error) {
 		e.cfg.Values.LimitCompactions(compactionRate(e.cfg.View().ValuesID().Bytes, e.deadline()))
-		// Rows can be rewritten at several levels, and one table of an upper level can reach far beyond the slice.
-		const maxReach = 768 << 20
-		needed := uint64(max(2*bytes, min(e.cfg.View().ValuesID().Bytes, maxReach)))
+		free, size := e.cfg.DiskSpace()
+		needed := uint64(2 * bytes) // rows can be rewritten at several levels
 		switch {
-		case e.cfg.CheckRoom(needed) != nil:
+		case bytes > 0 && logstore.IsLow(free-min(free, needed), size):
 			rewritten = 0
-			if _, err = e.replaceSnapshots(ctx); err == nil {
-				err = e.cfg.CheckRoom(needed)
-			}
+			_, err = e.replaceSnapshots(ctx)
 		case rewritten >= max(minBytesPerSnapshot, e.cfg.View().ValuesID().Bytes/snapshotsPerRound):
 			rewritten = 0
 			_, err = e.takeSnapshot(ctx)
@@ -280,6 +309,9 @@ func (e *Eraser) replaceSnapshots(ctx context.Context) (index uint64, err error)
 
 // takeSnapshot adds an entry first, because Raft takes no snapshot of a node that has applied nothing since its start.
 func (e *Eraser) takeSnapshot(ctx context.Context) (index uint64, err error) {
+	if err := e.checkRoomForFlush(); err != nil {
+		return 0, err
+	}
 	if _, err := e.cfg.AddEntry(ctx); err != nil {
 		return 0, err
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // fakeNode records when its log is erased and when its values are checked, in hours after its first start.
@@ -36,6 +37,9 @@ type fakeNode struct {
 	rate          int64 // only the eraser changes it
 	// A compaction has slices of 1 GB. The old files need room until two snapshots have followed, and Prune.
 	slices, free, oldFiles int64
+	neededBeyondSlice      int64 // room that a slice needs in addition to its own size
+	deleted                int64 // space that the next compaction frees
+	compactions            int
 	erased, checks         []string
 }
 
@@ -68,14 +72,11 @@ func (n *fakeNode) start() {
 	if n.eraser, err = Open(Config{
 		Stable: n.stable, Values: n, Snapshots: 2, AddEntry: n.addEntry, EraseLog: n.eraseLog, Log: hclog.NewNullLogger(),
 		View: func() (v state.View) { n.locked(func() { v = n.view }); return v },
-		CheckRoom: func(more uint64) (err error) {
-			n.locked(func() {
-				if int64(more) > (n.free-n.oldFiles)*1e9 {
-					err = errors.New("no room")
-				}
-			})
-			return err
+		DiskSpace: func() (free, size uint64) {
+			n.locked(func() { free = uint64(max(0, (n.free-n.oldFiles)*1e9+int64(logstore.LogReserve(1000e9)))) })
+			return free, 1000e9
 		},
+		DescribeDiskUse: func() string { return "USE" },
 		TakeSnapshot: func(context.Context) (index uint64, _ error) {
 			n.locked(func() { n.snapshots, index = n.snapshots+1, uint64(len(n.entries)) })
 			return index, nil
@@ -121,9 +122,11 @@ func (n *fakeNode) TryPrune() {
 	})
 }
 
+func (n *fakeNode) PruneOlderSnapshots() {}
+
 func (n *fakeNode) Compact(_ context.Context, beforeSlice func(int64) error) (func() bool, error) {
 	var count int64
-	n.locked(func() { n.snapshots, count = 0, n.slices })
+	n.locked(func() { n.snapshots, count, n.compactions = 0, n.slices, n.compactions+1 })
 	for range count {
 		if err := beforeSlice(1e9); err != nil {
 			return nil, err
@@ -131,12 +134,19 @@ func (n *fakeNode) Compact(_ context.Context, beforeSlice func(int64) error) (fu
 		if n.rate == 0 {
 			n.t.Error("the compaction has no limit")
 		}
+		var err error
 		n.locked(func() {
-			if n.snapshots, n.oldFiles = 0, n.oldFiles+1; n.oldFiles > n.free {
-				n.t.Error("the compaction has filled the disk")
+			if n.free-n.oldFiles < 1+n.neededBeyondSlice {
+				err = clusterapi.ErrNoRoom
+			} else {
+				n.snapshots, n.oldFiles = 0, n.oldFiles+1
 			}
 		})
+		if err != nil {
+			return nil, err
+		}
 	}
+	n.locked(func() { n.free, n.oldFiles, n.deleted = n.free+n.deleted, n.oldFiles+n.deleted, 0 })
 	return func() (isErased bool) {
 		n.locked(func() { isErased = time.Now().After(n.backupUntil) })
 		return isErased
@@ -191,13 +201,13 @@ func TestRoundsKeepTheDeadlineAndADayOfTheLog(t *testing.T) {
 			func(n *fakeNode) { n.locked(func() { n.backupUntil = at(n, 200) }) }, []string{"48 until 24", "72 until 48"}, []string{"24", "48", "96"}, 24, true,
 		},
 		"little room": {
-			func(n *fakeNode) { n.locked(func() { n.slices, n.free = 10, 3 }) },
+			func(n *fakeNode) { n.locked(func() { n.slices, n.free = 10, 4 }) },
 			[]string{"48 until 24", "72 until 48", "96 until 72"},
 			[]string{"24", "48", "72", "96"},
 			72, false,
 		},
 		"no room": {
-			func(n *fakeNode) { n.locked(func() { n.slices, n.free = 10, 1 }) }, []string{"48 until 24"}, []string{"24", "48", "72", "96"}, 24, true,
+			func(n *fakeNode) { n.locked(func() { n.slices, n.free, n.neededBeyondSlice = 10, 4, 4 }) }, []string{"48 until 24"}, []string{"24", "48", "72", "96"}, 24, true,
 		},
 		"wrong values": {
 			func(n *fakeNode) { n.locked(func() { n.checkErr = state.ErrWrongValues }) },
@@ -223,6 +233,9 @@ func TestRoundsKeepTheDeadlineAndADayOfTheLog(t *testing.T) {
 				}
 				if until, isOverdue := n.eraser.Status(); n.hours(until) != c.until || isOverdue != c.isOverdue {
 					t.Errorf("erased until %d, and overdue is %t; want %d and %t", n.hours(until), isOverdue, c.until, c.isOverdue)
+				}
+				if problem := n.eraser.Problem(); (problem != "") != c.isOverdue {
+					t.Errorf("the problem is %q", problem)
 				}
 			})
 		})

@@ -162,6 +162,9 @@ func (g *Group) retention() logstore.Retention {
 	r.Unneeded = r.Snapshot - min(r.Snapshot, c.TrailingLogs)
 	if c.KeepsLogForMembers && g.cfg.SlowestMember != nil {
 		slowest = g.cfg.SlowestMember()
+		if g.cfg.Store.IsDiskLow() { // entries that a member lacks still stay: its disk may have no room for a transfer either
+			r.Unneeded = r.Snapshot
+		}
 	}
 	var valueBytes int64
 	if !g.cfg.Store.IsDiskNearlyFull() { // other disks don't count: a transfer fills the disk of the node that needs this log

@@ -151,7 +151,7 @@ func (s *Store) stopCopyingIfFull(p state.RunEnd) {
 		s.mu.Unlock()
 	} else {
 		_, total := s.disk.size()
-		isFull = total > s.cfg.MaxBytes-max(s.disk.targetFileSize(), 2*pageBytes) &&
+		isFull = total > s.disk.maxBytes()-max(s.disk.targetFileSize(), 2*pageBytes) &&
 			!slices.ContainsFunc(s.disk.oldestFiles(), func(f *historyFile) bool { return f.content().last.Before(p) })
 	}
 	if isFull {

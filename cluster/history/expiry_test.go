@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -51,6 +52,26 @@ func TestFilesExpireWhenAllTheirRunsAreTooOld(t *testing.T) {
 		}
 		if files := s.Stats().Files; files < maxAge/ofFile || files > maxAge/ofFile+2 {
 			t.Errorf("got %d files, want about %d", files, maxAge/ofFile)
+		}
+	})
+}
+
+// No write follows the lower limit, because writes can fail on a full disk.
+func TestOldestFilesYieldToAFullDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var limit atomic.Int64
+		limit.Store(1 << 40)
+		s := open(t, history.Config{Dir: t.TempDir(), Bounds: history.Bounds{MaxAge: 160 * time.Second}, DiskLimit: limit.Load})
+		for n := 1; n <= 8; n++ { // one file for each run
+			s.Add([]*state.Archived{newRunEndingAt(n, time.Now())})
+			flush(t, s)
+			time.Sleep(11 * time.Second)
+		}
+		limit.Store(s.Stats().Bytes / 2)
+		time.Sleep(time.Second)
+		synctest.Wait()
+		if got := listRunNumbers(t, s); !slices.Equal(got, []int{8, 7, 6, 5}) {
+			t.Errorf("got the runs %v", got)
 		}
 	})
 }

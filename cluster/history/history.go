@@ -52,7 +52,9 @@ type Config struct {
 	// kept in memory.
 	Dir string
 	Bounds
-	Logger hclog.Logger
+	// DiskLimit returns how many bytes the disk can spare for the files now. If that is less than MaxBytes, it applies instead. It may be nil.
+	DiskLimit func() int64
+	Logger    hclog.Logger
 }
 
 // Store stores finished runs. Its methods may be called by any goroutine. flushMu is taken before mu.

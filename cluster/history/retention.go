@@ -44,13 +44,14 @@ func (s *Store) AddUnexpired(runs []*state.Archived) {
 	}))
 }
 
-// Expire deletes files whose runs are all too old, or such runs if the store has no directory. The store also does this
-// regularly.
+// Expire deletes files whose runs are all too old, or such runs if the store has no directory, and the files beyond the limit
+// on the size. The store also does this regularly.
 func (s *Store) Expire(now time.Time) {
 	s.flushMu.Lock()
 	defer s.flushMu.Unlock()
 	if s.disk != nil {
 		s.disk.deleteExpiredFiles(now)
+		s.disk.deleteExcessFiles() // a write does that too, but it may fail on a full disk
 		return
 	}
 	s.mu.Lock()
@@ -78,13 +79,24 @@ func (s *Store) removeFirstInMemory() {
 
 func (s *Store) maxBytesInMemory() int { return int(min(s.cfg.MaxBytes, maxWaitingBytes/2)) }
 
+// maxBytes returns the current limit on the total size of the files.
+func (d *databaseFiles) maxBytes() int64 {
+	if d.cfg.DiskLimit == nil {
+		return d.cfg.MaxBytes
+	}
+	return min(d.cfg.MaxBytes, d.cfg.DiskLimit())
+}
+
 // deleteExcessFiles deletes the oldest files until the total size is within the limit.
 func (d *databaseFiles) deleteExcessFiles() {
 	_, total := d.size()
-	for total > d.cfg.MaxBytes {
+	for total > d.maxBytes() {
 		oldest := d.oldestFiles()
 		if len(oldest) == 0 {
 			return
+		}
+		if total <= d.cfg.MaxBytes {
+			d.log.Warn("deleting the oldest finished runs early, because the disk is nearly full", "file", oldest[0].path, "history_bytes", total)
 		}
 		total -= oldest[0].content().bytes
 		d.deleteFile(oldest[0])

@@ -212,9 +212,6 @@ func (s *boltStore) replaceFile() error {
 	return err
 }
 
-// minFreeDiskBytes is the free disk space that a compaction leaves for others.
-const minFreeDiskBytes = 64 << 20
-
 // compact shrinks the file if more than half of it, and more than slack bytes, are unused. It returns the length of the
 // file before and after, in bytes. Both are 0 if the file was not compacted.
 func (s checkedStore) compact(ctx context.Context, slack int64) (before, after int64, err error) {
@@ -223,7 +220,7 @@ func (s checkedStore) compact(ctx context.Context, slack int64) (before, after i
 		if err != nil || unused <= max(slack, size/2) {
 			return err
 		}
-		if !s.hasRoomForCopy(size - unused) {
+		if !s.hasRoomForCopy(size, unused) {
 			return nil
 		}
 		if err := s.store.compact(ctx); err != nil {
@@ -236,11 +233,11 @@ func (s checkedStore) compact(ctx context.Context, slack int64) (before, after i
 	return before, after, err
 }
 
-// hasRoomForCopy reports whether a copy of the file leaves the disk space that the log needs to grow. used is the size of
-// the file without its free pages.
-func (s checkedStore) hasRoomForCopy(used int64) bool {
-	free, known := DiskSpace(filepath.Dir(s.store.path))
-	return known == 0 || int64(free) >= 2*used+minFreeDiskBytes
+// hasRoomForCopy reports whether a copy of the file leaves the disk space that the log needs to grow. The log first grows into
+// its unused bytes, so a mostly empty file can shrink even on a disk that has almost no space left.
+func (s checkedStore) hasRoomForCopy(size, unused int64) bool {
+	free, diskSize := DiskSpace(filepath.Dir(s.store.path))
+	return diskSize == 0 || int64(free) >= 2*(size-unused)+max(0, int64(LogReserve(diskSize))-unused)
 }
 
 // rewrite replaces the file with a copy, which has no free pages with deleted entries.
@@ -250,7 +247,7 @@ func (s checkedStore) rewrite(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if !s.hasRoomForCopy(size - unused) {
+		if !s.hasRoomForCopy(size, unused) {
 			return fmt.Errorf("%w for a copy of the log", clusterapi.ErrNoRoom)
 		}
 		return s.store.compact(ctx)
@@ -259,7 +256,7 @@ func (s checkedStore) rewrite(ctx context.Context) error {
 
 const (
 	// maxUnusedBytes is how many bytes of the log file may be unused before the file is compacted. The file of a busy
-	// node has many unused bytes, and reuses them.
+	// node has many unused bytes, and reuses them. On a disk that [IsLow], the limit is the [LogReserve].
 	maxUnusedBytes = 256 << 20
 	// compactRetryPause is the pause after a failed compaction.
 	compactRetryPause = time.Minute
@@ -283,7 +280,11 @@ func (s *Store) Trim(ctx context.Context, r Retention) error {
 	if s.disk.store == nil || time.Now().Before(s.nextCompaction) {
 		return nil
 	}
-	before, after, err := s.disk.compact(ctx, maxUnusedBytes)
+	slack := int64(maxUnusedBytes)
+	if free, size := DiskSpace(s.dir); IsLow(free, size) {
+		slack = int64(LogReserve(size))
+	}
+	before, after, err := s.disk.compact(ctx, slack)
 	switch {
 	case err != nil && ctx.Err() == nil:
 		s.nextCompaction = time.Now().Add(compactRetryPause)

@@ -7,9 +7,31 @@ import (
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
+// This file divides the last free space of a disk. As it shrinks, these things happen:
+//
+//	below 1.5 reserves   the disk is low: the node frees deleted state and its old log
+//	below 1.25 reserves  the node deletes old finished runs, and a refusal of calls goes on
+//	below 1 reserve      the disk is nearly full: the cluster refuses calls that store more
+//	below 1/2 reserve    transfers and restores to this node fail
+//	below 1/16 reserve   compactions fail, so that the log can still record deletions
+
 // Reserve returns the free space below which a disk of the given size counts as nearly full, in bytes. The log, snapshots
 // and compactions need the rest, also to delete data.
 func Reserve(size uint64) uint64 { return min(size/10, 2<<30) }
+
+// ReserveAfterRefusal returns the free space that a nearly full disk needs before calls may store more again, in bytes. Without the
+// distance to [Reserve], each call could switch the refusals on or off.
+func ReserveAfterRefusal(size uint64) uint64 { return Reserve(size) + Reserve(size)/4 }
+
+// LogReserve returns the free space that compactions leave to the log, to snapshots and to new values, in bytes.
+func LogReserve(size uint64) uint64 { return Reserve(size) / 16 }
+
+// IsLow reports whether a node should free space on a disk. That begins before calls are refused, and goes on until they are
+// accepted again. A disk of unknown size is never low.
+func IsLow(free, size uint64) bool { return free < Reserve(size)+Reserve(size)/2 }
+
+// IsDiskLow is [IsLow] for the disk of the log.
+func (s *Store) IsDiskLow() bool { return IsLow(DiskSpace(s.dir)) }
 
 // IsDiskNearlyFull reports whether the disk of the log has less free space than its [Reserve].
 func (s *Store) IsDiskNearlyFull() bool {

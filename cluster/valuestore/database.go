@@ -64,6 +64,8 @@ type database struct {
 	options *pebble.Options
 	failure *stopSignal
 	onClose func() // may be nil
+	// tableLimit is the size of the largest tables, in bytes. It follows the size of the disk.
+	tableLimit int64
 
 	users      atomic.Int32
 	isClosing  atomic.Bool
@@ -71,6 +73,9 @@ type database struct {
 	isDamaged  atomic.Bool
 	tableBytes atomic.Int64
 	layers     atomic.Int32 // number of overlapping layers of new files
+	// nextLack ends when a compaction next runs out of room, and lastLack is when that last happened, or nil.
+	nextLack atomic.Pointer[stopSignal]
+	lastLack atomic.Pointer[time.Time]
 	// unpacedBytes counts the bytes that were written since the last call of pace. Only the writing goroutine uses it.
 	unpacedBytes int
 }
@@ -95,8 +100,10 @@ func explainDamage(err error) error {
 // openDatabase opens the database in dir, which must contain the values id. If id is zero, it creates a database. The
 // caller must call release.
 func (s *Store) openDatabase(dir string, id state.ValuesID, r role) (*database, error) {
-	d := &database{store: s, dir: dir, role: r, failure: newStopSignal()}
+	_, diskSize := s.diskSpace()
+	d := &database{store: s, dir: dir, role: r, failure: newStopSignal(), tableLimit: tableLimit(diskSize)}
 	d.users.Store(1)
+	d.nextLack.Store(newStopSignal())
 	d.options = d.newOptions()
 	d.options.ErrorIfNotExists = !id.IsZero() // otherwise, pebble deletes all tables if one marker file is missing
 	err := d.run(func() (err error) {
@@ -118,24 +125,26 @@ func (s *Store) openDatabase(dir string, id state.ValuesID, r role) (*database, 
 }
 
 func (d *database) newOptions() *pebble.Options {
+	small, medium, large := min(16<<20, d.tableLimit), min(32<<20, d.tableLimit), d.tableLimit
 	o := &pebble.Options{
 		FS: watchedFS{d.store.fs, d}, Logger: pebbleLogger{d}, FormatMajorVersion: format, DisableWAL: true,
 		// Without cgo, the cache and the tables in memory are on Go's heap, so they count towards the node's memory limit.
 		// pebble subtracts these tables from CacheSize, usually two. The operating system caches the files too.
-		CacheSize: 64 << 20, MemTableSize: 16 << 20, MemTableStopWritesThreshold: 3,
+		CacheSize: 64 << 20, MemTableSize: uint64(small), MemTableStopWritesThreshold: 3,
 		MaxOpenFiles: netlimit.DivideDescriptors().Peers,
 		// With the defaults of these three values, small commits need five times as much processor time.
-		L0CompactionThreshold: 16, LBaseMaxBytes: 16 << 20, FlushSplitBytes: 1 << 30,
+		L0CompactionThreshold: 16, LBaseMaxBytes: small, FlushSplitBytes: 1 << 30,
+		// Keys that are written in order form few layers. One table with deletions would then join hundreds of tables in one compaction.
+		L0CompactionFileThreshold: 32,
 		// pace slows writes down instead. A stop would last until a large compaction has ended.
 		L0StopWritesThreshold: 1000,
 		EventListener: &pebble.EventListener{
-			BackgroundError: d.fail, // pebble would repeat a failed flush without end
+			BackgroundError: d.failUnlessOutOfRoom, // pebble would repeat a failed flush without end
 			DataCorruption:  d.reportCorruption,
 		},
 	}
-	// With smaller files, a checkpoint needs more links, and reads need more descriptors. The sizes are for level 0,
-	// the first other level in use, and the levels below that.
-	o.TargetFileSizes = [...]int64{16 << 20, 16 << 20, 32 << 20, 64 << 20, 64 << 20, 64 << 20, 64 << 20}
+	// The sizes are for level 0, the first other level in use, and the levels below that.
+	o.TargetFileSizes = [...]int64{small, small, medium, large, large, large, large}
 	if d.role == asSource || d.role == asProbe {
 		o.ReadOnly, o.DisableTableStats, o.CacheSize = true, true, 1<<20
 	}
@@ -344,7 +353,7 @@ func (l pebbleLogger) Fatalf(format string, args ...any) {
 }
 
 // watchedFS is the file system of one database. It records progress, limits the rate of compactions, and ends them when the
-// database closes.
+// database closes or the disk runs out of room.
 type watchedFS struct {
 	vfs.FS
 
@@ -359,6 +368,11 @@ func (f watchedFS) Link(from, to string) error { return f.db.store.linkOrCopy(fr
 
 // Create implements vfs.FS.
 func (f watchedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if category == compactionCategory {
+		if err := f.db.admitCompaction(); err != nil {
+			return nil, err
+		}
+	}
 	file, err := f.FS.Create(name, category)
 	if isRepeated := err != nil || category == compactionCategory; isRepeated && f.db.isDamaged.Load() && strings.HasSuffix(name, tableSuffix) {
 		time.Sleep(damagePause)
@@ -385,6 +399,9 @@ func (f *tableFile) Write(p []byte) (int, error) {
 	}
 	f.db.store.progress.Add(1)
 	if f.unpacedBytes += len(p); f.isOfCompaction && f.unpacedBytes >= bytesPerSync {
+		if err := f.db.checkRoomForCompaction(); err != nil {
+			return 0, err
+		}
 		isBehind := f.db.layers.Load() > easyLayers/2
 		if rate := f.db.store.compactionRate.Load(); rate > 0 && !isBehind {
 			time.Sleep(time.Duration(f.unpacedBytes) * time.Second / time.Duration(rate))

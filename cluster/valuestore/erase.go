@@ -17,32 +17,55 @@ import (
 const (
 	// bottomLevel is the level of pebble's tree that has the oldest rows.
 	bottomLevel = 6
-	// sliceBytes is how much of the database one step of Compact rewrites. Other compactions wait meanwhile.
-	sliceBytes = 128 << 20
+	// One step of Compact rewrites about sliceTables tables, but at most maxSliceBytes. Other compactions wait meanwhile.
+	sliceTables, maxSliceBytes = 8, 128 << 20
+	// maxSkippedSlices is the number of slices without room after which Compact gives up. Each has filled the disk for a moment.
+	maxSkippedSlices = 8
 )
 
 // Compact removes everything from the live database that was deleted or overwritten before the call, also the names of
 // keys and fields. It calls beforeSlice with the size of the files that the next step rewrites.
 //
+// It skips a step for which the disk has no room, because later steps may free some. It then returns [clusterapi.ErrNoRoom].
+//
 // Checkpoints and readers keep the old files. The returned function reports whether the last of them is gone.
 func (s *Store) Compact(ctx context.Context, beforeSlice func(bytes int64) error) (isErased func() bool, err error) {
-	for from := []byte(idRow); string(from) != afterValues; {
-		next := slice{end: []byte(afterValues)}
+	if err := s.useLive(ctx, func(db *database) error { return db.flush(ctx) }); err != nil { // chooseSlice sees only tables
+		return nil, err
+	}
+	skipped := 0
+	for from := []byte(idRow); string(from) != afterValues && skipped < maxSkippedSlices; {
+		next, sizeBefore := slice{end: []byte(afterValues)}, int64(0)
 		err := s.useLive(ctx, func(db *database) (err error) {
 			db.measure() // compactions may have caught up since the last write
+			sizeBefore = db.tableBytes.Load()
 			next, err = db.chooseSlice(from)
 			return err
 		})
 		if err == nil {
 			err = beforeSlice(next.bytes)
 		}
+		hasShrunk := false
 		if err == nil {
-			err = s.useLive(ctx, func(db *database) error { return db.compactRange(ctx, from, next.end) })
+			err = s.useLive(ctx, func(db *database) error {
+				err := db.compactRange(ctx, from, next.end)
+				db.measure()
+				hasShrunk = db.tableBytes.Load() < sizeBefore
+				return err
+			})
 		}
-		if err != nil {
+		switch lacksRoom := errors.Is(err, errCompactionLacksRoom); {
+		case lacksRoom && hasShrunk: // other compactions have taken the room, and beforeSlice can free their old tables
+			continue
+		case lacksRoom:
+			skipped++
+		case err != nil:
 			return nil, err
 		}
 		from = next.end
+	}
+	if skipped > 0 {
+		return nil, errCompactionLacksRoom
 	}
 	x := &s.files
 	var lastOld uint64
@@ -73,7 +96,7 @@ func (s *Store) LimitCompactions(bytesPerSecond int64) { s.compactionRate.Store(
 // slice is a range of rows for one step of Compact.
 type slice struct {
 	end   []byte // the first key after the range
-	bytes int64
+	bytes int64  // size of its tables; 0 if all are at the bottom, where they usually need no rewrite
 }
 
 // useLive calls work with the live database, after the earlier writes. Without a live database, it does nothing.
@@ -102,23 +125,27 @@ func (d *database) chooseSlice(from []byte) (slice, error) {
 		return next, err
 	}
 	for _, table := range levels[bottomLevel] {
-		if start := table.Smallest.UserKey; next.bytes >= sliceBytes && bytes.Compare(start, from) > 0 {
+		if start := table.Smallest.UserKey; next.bytes >= min(sliceTables*d.tableLimit, maxSliceBytes) && bytes.Compare(start, from) > 0 {
 			next.end = slices.Clone(start)
 			break
 		}
 		next.bytes += int64(table.Size)
 	}
+	var above int64
 	for _, table := range slices.Concat(levels[:bottomLevel]...) {
 		if bytes.Compare(table.Smallest.UserKey, next.end) < 0 {
-			next.bytes += int64(table.Size)
+			above += int64(table.Size)
 		}
+	}
+	if next.bytes += above; above == 0 {
+		next.bytes = 0
 	}
 	return next, nil
 }
 
 // compactRange removes all deleted rows in a range from the live database's tables, and the records of their deletion.
 func (d *database) compactRange(ctx context.Context, from, to []byte) error {
-	if err := d.Compact(ctx, from, to, false); err != nil {
+	if err := d.compactWhileRoom(ctx, from, to); err != nil {
 		return err
 	}
 	// A table that overlaps no other one is moved to the bottom as it is, with the names of the rows that it deletes. A new
@@ -136,7 +163,7 @@ func (d *database) compactRange(ctx context.Context, from, to []byte) error {
 			return err
 		}
 	}
-	return d.Compact(ctx, from, to, false)
+	return d.compactWhileRoom(ctx, from, to)
 }
 
 // rewriteRow writes the current value or the absence of a row again, if d is still the live database. Only the writer may

@@ -51,6 +51,15 @@ func (s *Store) TryPrune() {
 	}
 }
 
+// PruneOlderSnapshots deletes the checkpoints of all snapshots but the newest. It writes nothing, so it works on a full disk.
+func (s *Store) PruneOlderSnapshots() {
+	if severity, _ := s.Damage(); severity != Intact { // an older checkpoint may be the only intact copy
+		return
+	}
+	s.files.releaseOlderSnapshots()
+	s.TryPrune()
+}
+
 // releaseOlderSnapshots lets Prune delete the checkpoints of all snapshots but the newest. After a transfer, the older
 // snapshot shares no file with the newest, so a second transfer would need room for three copies of the values.
 func (x *fileIndex) releaseOlderSnapshots() {

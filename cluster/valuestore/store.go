@@ -69,6 +69,8 @@ type Store struct {
 	stop *stopSignal // set by the first failure, or by Close
 	// checkRoom is [logstore.CheckRoom] for the data directory.
 	checkRoom func(more uint64) error
+	// diskSpace is [logstore.DiskSpace] for the data directory.
+	diskSpace func() (free, size uint64)
 
 	progress       atomic.Uint64 // rises with each batch and each write to a file
 	compactionRate atomic.Int64  // see LimitCompactions
@@ -114,6 +116,7 @@ func Open(cfg Config, snapshots raft.SnapshotStore) (*Store, error) {
 	}
 	s.dir = s.fs.PathJoin(cfg.Dir, logstore.ValuesFolder)
 	s.checkRoom = func(more uint64) error { return logstore.CheckRoom(cfg.Dir, more) }
+	s.diskSpace = func() (free, size uint64) { return logstore.DiskSpace(cfg.Dir) }
 	if err := s.openFiles(snapshots); err != nil {
 		return nil, err
 	}
