@@ -48,6 +48,8 @@ type Config struct {
 	Ports func() clusterapi.Ports
 	// LatestBackup returns the Unix time in seconds of the latest automatic backup, or 0. It may be nil.
 	LatestBackup func() int64
+	// BackupProblem returns why the latest automatic backup has failed, or "". It may be nil.
+	BackupProblem func() string
 	// Watchers returns the number of a key's watchers at this node. It may be nil.
 	Watchers func(state.KeyID) int
 	// Connections returns the number of connections to those ports that have a valid token, and its limit. It may be nil.

@@ -172,6 +172,9 @@ func (n *Node) Storage() *limpetv1.NodeStorage {
 	if severity, damage := n.values.Damage(); severity != valuestore.Intact {
 		out.HasWrongValues, out.Damage, out.RepairProblem = true, damage, n.repair.latestProblem()
 	}
+	if n.cfg.BackupProblem != nil {
+		out.BackupProblem = n.cfg.BackupProblem()
+	}
 	var until time.Time
 	if until, out.IsErasureOverdue = n.eraser.Status(); !until.IsZero() {
 		out.ErasedUntilMs = until.UnixMilli()

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash"
 	"io"
 	"os"
 
@@ -64,7 +65,14 @@ func Receive(dir string, from io.Reader) (b *File, err error) {
 			_ = f.Close()
 		}
 	}()
-	if _, err = io.Copy(f, from); err != nil {
+	// The checksum is computed on the way. A second pass would take minutes, in which nothing notices that the sender is gone.
+	sum := sha256.New()
+	if _, err = io.CopyN(f, from, headerSize); err == nil {
+		_, err = io.Copy(io.MultiWriter(f, sum), from)
+	} else if err == io.EOF { //nolint:errorlint // an error that only wraps io.EOF is a failure of from
+		err = nil // readHeader reports the size
+	}
+	if err != nil {
 		return nil, fmt.Errorf("store the backup: %w", err)
 	}
 	if _, err = f.Seek(0, io.SeekStart); err != nil {
@@ -75,7 +83,7 @@ func Receive(dir string, from io.Reader) (b *File, err error) {
 		return nil, err
 	}
 	b = &File{Snapshot: info, file: f}
-	return b, b.Verify()
+	return b, b.compareChecksum(sum)
 }
 
 // Close closes the file.
@@ -119,6 +127,11 @@ func (b *File) Verify() error {
 	if _, err := io.Copy(sum, b.content()); err != nil {
 		return fmt.Errorf("read the backup: %w", err)
 	}
+	return b.compareChecksum(sum)
+}
+
+// compareChecksum marks the file as verified if sum, which has read the whole content, matches the header.
+func (b *File) compareChecksum(sum hash.Hash) error {
 	if string(sum.Sum(nil)) != string(b.Sum[:]) {
 		return clusterapi.Mark(fmt.Errorf("the content has the checksum %x, but the header has %x: the file is damaged", sum.Sum(nil), b.Sum), ErrDamaged)
 	}

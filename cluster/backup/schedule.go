@@ -15,7 +15,8 @@ import (
 )
 
 // Schedule writes a backup whenever the newest one in a store is too old and this node is the leader. It deletes old
-// backups.
+// backups. A node that loses the leadership finishes its backup, which is still consistent, so that frequent elections
+// can't prevent all backups.
 type Schedule struct {
 	// To is the store, Every the interval between backups, and Keep the number of backups to keep.
 	To    Store
@@ -28,11 +29,13 @@ type Schedule struct {
 	ClusterID func() string
 	// Save writes the content of a backup.
 	Save func(ctx context.Context, w io.Writer) (clusterapi.Snapshot, error)
-	// Saved receives the time of the newest backup, even if another node or an earlier process made it. Failed is
-	// called after each failed attempt.
-	Saved  func(at time.Time)
-	Failed func()
-	Log    hclog.Logger
+	// Saved receives the time of the newest backup, even if another node or an earlier process made it.
+	Saved func(at time.Time)
+	// Checked receives the result of each check for a due backup, including the backup itself.
+	Checked func(err error)
+	Log     hclog.Logger
+
+	cleanedAt time.Time // when removeIncomplete last ran
 }
 
 const (
@@ -49,10 +52,26 @@ const (
 // Run writes backups until ctx ends.
 func (s *Schedule) Run(ctx context.Context) {
 	for range awake.Ticks(ctx, min(s.Every, maxCheckInterval)) {
-		if err := s.backUpIfDue(ctx); err != nil && ctx.Err() == nil {
-			s.Failed()
-			s.Log.Error("backup failed, retrying", "error", err)
+		err := s.backUpIfDue(ctx)
+		if ctx.Err() != nil {
+			return
 		}
+		s.Checked(err)
+		switch id := s.ClusterID(); {
+		case err != nil:
+			s.Log.Error("backup failed, retrying", "error", err)
+		case id != "" && s.Leads() && time.Since(s.cleanedAt) >= maxBackupPause:
+			// The backup of a killed leader is still too new when the next leader begins its own.
+			s.removeIncomplete(ctx, clusterPrefix(id))
+		}
+	}
+}
+
+// removeIncomplete removes the incomplete backups that no node writes any more. A failure doesn't prevent backups.
+func (s *Schedule) removeIncomplete(ctx context.Context, prefix string) {
+	s.cleanedAt = time.Now()
+	if err := s.To.Clean(ctx, prefix, maxBackupPause); err != nil && ctx.Err() == nil {
+		s.Log.Warn("failed to remove incomplete backups", "error", err)
 	}
 }
 
@@ -77,9 +96,7 @@ func (s *Schedule) backUpIfDue(ctx context.Context) error {
 	if !s.Leads() {
 		return nil
 	}
-	if err := s.To.Clean(ctx, prefix, maxBackupPause); err != nil {
-		s.Log.Warn("failed to remove incomplete backups", "error", err)
-	}
+	s.removeIncomplete(ctx, prefix)
 	now := time.Now().UTC().Truncate(time.Second)
 	name := prefix + now.Format(timeLayout) + Suffix
 	info, err := s.To.Create(ctx, name, func(w io.Writer) (clusterapi.Snapshot, error) { return s.Save(ctx, w) })

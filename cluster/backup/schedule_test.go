@@ -34,7 +34,12 @@ func TestLeaderWritesBackupsAndKeepsTheNewest(t *testing.T) {
 				}
 				return backup.Write(w, view, nil, time.Now())
 			},
-			Saved: func(at time.Time) { last.Store(&at) }, Failed: func() { failed.Add(1) }, Log: hclog.NewNullLogger(),
+			Saved: func(at time.Time) { last.Store(&at) }, Log: hclog.NewNullLogger(),
+			Checked: func(err error) {
+				if err != nil {
+					failed.Add(1)
+				}
+			},
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		ended := make(chan struct{})
@@ -97,7 +102,8 @@ func TestScheduleIgnoresFutureAndIncompleteBackups(t *testing.T) {
 			Save: func(_ context.Context, w io.Writer) (clusterapi.Snapshot, error) {
 				return backup.Write(w, view, nil, time.Now())
 			},
-			Saved: func(time.Time) { stop() }, Failed: func() { t.Error("no backup was made") }, Log: hclog.NewNullLogger(),
+			Saved: func(time.Time) { stop() }, Log: hclog.NewNullLogger(),
+			Checked: func(err error) { t.Errorf("no backup was made: %v", err) },
 		}
 		s.Run(ctx)
 		made, _ := filepath.Glob(filepath.Join(dir, "limpet-c-1-2000*.backup"))

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/files"
 )
@@ -21,7 +22,7 @@ type Store interface {
 	Names(ctx context.Context, prefix string) ([]string, error)
 	// Create writes a backup like the function [Create]. The backup appears in the store only when it is complete.
 	Create(ctx context.Context, name string, fill func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error)
-	// Remove removes a backup.
+	// Remove removes a backup, unless another node has removed it already.
 	Remove(ctx context.Context, name string) error
 	// Clean removes incomplete backups whose names begin with prefix. It keeps a backup that has grown within the time
 	// idle, however old it is, because another node may still be writing it.
@@ -60,7 +61,10 @@ func (d Directory) Create(_ context.Context, name string, fill func(io.Writer) (
 
 // Remove implements [Store].
 func (d Directory) Remove(_ context.Context, name string) error {
-	return os.Remove(filepath.Join(string(d), name))
+	if err := os.Remove(filepath.Join(string(d), name)); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return nil
 }
 
 // Clean implements [Store].
@@ -72,6 +76,32 @@ func (d Directory) Clean(_ context.Context, prefix string, idle time.Duration) (
 		}
 	}
 	return err
+}
+
+// SharedDirectory is a [Directory] that may be on the disk of a node's data. A backup then fails before it takes the room
+// that the node needs to accept calls. On another disk, backups can use all the room.
+type SharedDirectory struct {
+	Directory
+
+	DataDir string
+}
+
+// Create implements [Store].
+func (d SharedDirectory) Create(ctx context.Context, name string, fill func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error) {
+	if !files.AreOnSameDisk(string(d.Directory), d.DataDir) {
+		return d.Directory.Create(ctx, name, fill)
+	}
+	return d.Directory.Create(ctx, name, func(file io.Writer) (clusterapi.Snapshot, error) {
+		return fill(writerFunc(func(p []byte) (int, error) {
+			// The margin keeps the growth of the log from causing a refusal while the backup is written.
+			free, size := logstore.DiskSpace(d.DataDir)
+			if needed := logstore.Reserve(size) + logstore.Reserve(size)/4; free < needed {
+				return 0, fmt.Errorf("%w: the backup would leave less than %s on the disk of the data directory, which the node needs to accept calls; delete old backups in %s, or set backup-dir to another disk",
+					clusterapi.ErrNoRoom, clusterapi.Size(needed), d)
+			}
+			return file.Write(p)
+		}))
+	})
 }
 
 const (

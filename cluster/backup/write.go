@@ -61,7 +61,7 @@ func Create(path string, fill func(io.Writer) (clusterapi.Snapshot, error)) (inf
 	var failed error // error of fill, to which Create adds no text
 	err = files.WriteAtomicallyFunc(path, func(f *os.File) error {
 		var head []byte
-		info, head, err = Stream(f, func(w io.Writer) (clusterapi.Snapshot, error) {
+		info, head, err = Stream(&syncingWriter{file: f}, func(w io.Writer) (clusterapi.Snapshot, error) {
 			info, failed = fill(w)
 			return info, failed
 		})
@@ -74,6 +74,24 @@ func Create(path string, fill func(io.Writer) (clusterapi.Snapshot, error)) (inf
 		err = fmt.Errorf("write the backup file: %w", err)
 	}
 	return info, err
+}
+
+// bytesPerSync limits the unsynced data of a backup. One sync of a whole backup could take minutes, and would look like a stall.
+const bytesPerSync = 32 << 20
+
+// syncingWriter syncs its file after each bytesPerSync.
+type syncingWriter struct {
+	file     *os.File
+	unsynced int
+}
+
+// Write implements io.Writer.
+func (s *syncingWriter) Write(p []byte) (int, error) {
+	n, err := s.file.Write(p)
+	if s.unsynced += n; err == nil && s.unsynced >= bytesPerSync {
+		s.unsynced, err = 0, s.file.Sync()
+	}
+	return n, err
 }
 
 const (

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
@@ -119,6 +120,9 @@ func dialWith(addrs []string, opts ...grpc.DialOption) (*grpc.ClientConn, error)
 	}
 	r.InitialState(resolver.State{Addresses: list})
 	const largest = 64 << 20
+	// Pings end a call without a time limit, such as a restore, if its only node freezes. A node that works sends its own
+	// pings more often, so it gets none.
+	opts = append(opts, grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: time.Minute, Timeout: time.Minute}))
 	conn, err := grpc.NewClient("limpet:///cluster", append(opts, grpc.WithResolvers(r), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(largest)))...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", strings.Join(addrs, ", "), err)

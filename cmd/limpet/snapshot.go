@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,6 +22,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/input"
 )
 
 const bucketHelp = `
@@ -58,12 +60,12 @@ func (c *client) saveSnapshot(ctx context.Context, path string, force bool) erro
 	if err := c.checkOutput(); err != nil {
 		return err
 	}
-	create, err := newBackupWriter(path)
+	create, err := c.newBackupWriter(path)
 	if err != nil {
 		return err
 	}
 	if !force {
-		if err := checkNewBackup(ctx, path); err != nil {
+		if err := c.checkNewBackup(ctx, path); err != nil {
 			return err
 		}
 	}
@@ -84,11 +86,11 @@ func (c *client) saveSnapshot(ctx context.Context, path string, force bool) erro
 }
 
 // checkNewBackup returns an error if the backup exists already, because it may be the only good one.
-func checkNewBackup(ctx context.Context, at string) error {
+func (c *client) checkNewBackup(ctx context.Context, at string) error {
 	_, err := os.Lstat(at)
 	exists := err == nil
 	if strings.HasPrefix(at, bucket.Scheme) {
-		b, name, err := openBucket(at)
+		b, name, err := c.openBucket(at)
 		if err != nil {
 			return err
 		}
@@ -105,12 +107,12 @@ func checkNewBackup(ctx context.Context, at string) error {
 }
 
 // newBackupWriter returns a function that writes a backup to a file or a bucket.
-func newBackupWriter(location string) (create func(context.Context, func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error), err error) {
+func (c *client) newBackupWriter(location string) (create func(context.Context, func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error), err error) {
 	bad := func(format string, args ...any) error {
 		return &exitError{code: exitUsage, err: fmt.Errorf("FILE is %q: "+format, append([]any{bucket.Redact(location)}, args...)...)}
 	}
 	if strings.HasPrefix(location, bucket.Scheme) {
-		b, name, err := openBucket(location)
+		b, name, err := c.openBucket(location)
 		if err == nil && name == "" {
 			err = bad("must be the name of a backup, without a / at the end")
 		}
@@ -124,8 +126,8 @@ func newBackupWriter(location string) (create func(context.Context, func(io.Writ
 	if f, err := os.Stat(location); err == nil && !f.Mode().IsRegular() {
 		return nil, bad("not a regular file")
 	}
-	return func(_ context.Context, fill func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error) {
-		return backup.Create(location, fill)
+	return func(ctx context.Context, fill func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error) {
+		return backup.LimitStalls(backup.Directory(filepath.Dir(location))).Create(ctx, filepath.Base(location), fill)
 	}, nil
 }
 
@@ -368,8 +370,25 @@ func (c *client) leaderClient(ctx context.Context) (*client, error) {
 	return &at, err
 }
 
-// uploadSnapshot sends a backup to a node, and returns the SHA-256 checksum that the node calculated.
+const (
+	// maxUploadPause is how long the leader may accept no data. Its disk can be busy for longer than the usual timeout.
+	maxUploadPause = 2 * time.Minute
+	// minCheckRate, in bytes per second, gives a leader of release 0.3.0 the time to read the whole upload again.
+	minCheckRate = 10 << 20
+)
+
+// uploadSnapshot sends a backup to a node, and returns the SHA-256 checksum that the node calculated. It returns an error
+// if the node stops accepting data, or doesn't answer.
 func (c *client) uploadSnapshot(ctx context.Context, a limpetv1.AdminClient, f *backup.File) ([]byte, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var hasStalled atomic.Bool
+	limit := max(c.timeout, maxUploadPause)
+	silence := time.AfterFunc(limit, func() {
+		hasStalled.Store(true)
+		cancel()
+	})
+	defer silence.Stop()
 	stream, err := a.UploadSnapshot(ctx)
 	if err != nil {
 		return nil, err
@@ -384,20 +403,27 @@ func (c *client) uploadSnapshot(ctx context.Context, a limpetv1.AdminClient, f *
 				break // CloseAndRecv returns the reason
 			}
 			done += int64(n)
+			silence.Reset(limit)
 		}
 	}
 	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
 		return nil, fmt.Errorf("read the backup: %w", err)
 	}
 	c.progress.Set("the leader is checking the backup", 0, 0)
+	silence.Reset(limit + time.Duration(f.Bytes/minCheckRate)*time.Second)
 	res, err := stream.CloseAndRecv()
+	if err != nil && hasStalled.Load() {
+		return nil, &exitError{code: exitUnavailable, err: fmt.Errorf("upload the backup: no progress for %s; the cluster is unchanged, so run the command again", limit)}
+	}
 	return res.GetInfo().GetSha256(), err
 }
 
 // openBucket opens the bucket at location, which is an argument of the command line. It also returns the name of the
 // backup in location, or "" for the newest backup.
-func openBucket(location string) (*bucket.Bucket, string, error) {
-	b, err := bucket.Open(bucket.Config{Location: location, Getenv: os.Getenv})
+func (c *client) openBucket(location string) (*bucket.Bucket, string, error) {
+	b, err := bucket.Open(bucket.Config{Location: location, Getenv: os.Getenv, OnRetry: func(err error) {
+		c.warn("a request to the bucket failed, retrying: " + input.Line(err.Error()))
+	}})
 	if err != nil {
 		return nil, "", &exitError{code: exitUsage, err: errors.New("FILE is \"" + bucket.Redact(location) + "\": " + err.Error())}
 	}
@@ -415,7 +441,7 @@ func (c *client) openBackup(ctx context.Context, at string) (*backup.File, error
 		}
 		return f, nil
 	}
-	b, name, err := openBucket(at)
+	b, name, err := c.openBucket(at)
 	if err != nil {
 		return nil, err
 	}

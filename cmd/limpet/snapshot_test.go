@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"io"
@@ -226,5 +227,57 @@ func TestRestoreNamesAdminTokenPath(t *testing.T) {
 	}
 	if got, want := (&client{}).adminTokenPath(), filepath.Join(".limpet-dev", "node-1", "admin.token"); got != want {
 		t.Errorf("with a development cluster, the path is %s, want %s", got, want)
+	}
+}
+
+// stalledLeader accepts some pieces of an upload, each after a minute, and then doesn't respond.
+type stalledLeader struct {
+	limpetv1.AdminClient
+	grpc.ClientStream
+
+	pieces int
+	ended  <-chan struct{}
+}
+
+func (l *stalledLeader) UploadSnapshot(ctx context.Context, _ ...grpc.CallOption) (grpc.ClientStreamingClient[limpetv1.UploadSnapshotRequest, limpetv1.UploadSnapshotResponse], error) {
+	l.ended = ctx.Done()
+	return l, nil
+}
+
+func (l *stalledLeader) Send(*limpetv1.UploadSnapshotRequest) error {
+	if l.pieces--; l.pieces < 0 {
+		<-l.ended
+		return io.EOF
+	}
+	time.Sleep(time.Minute)
+	return nil
+}
+
+func (l *stalledLeader) CloseAndRecv() (*limpetv1.UploadSnapshotResponse, error) {
+	<-l.ended
+	return nil, context.Canceled
+}
+
+func TestUploadEndsIfTheLeaderStalls(t *testing.T) {
+	file, content := filepath.Join(t.TempDir(), "backup"), make([]byte, 1<<20) // five pieces with the header
+	if _, err := backup.Create(file, func(w io.Writer) (clusterapi.Snapshot, error) {
+		_, err := w.Write(content)
+		return clusterapi.Snapshot{Bytes: int64(len(content)), Sum: sha256.Sum256(content)}, err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	f, err := backup.Open(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = f.Close() }()
+	for _, pieces := range []int{0, 3, 5} {
+		testkit.Within(t, time.Hour, func(t *testing.T) {
+			testkit.Takes(t, time.Duration(pieces)*time.Minute+maxUploadPause, func() {
+				if _, err := (&client{}).uploadSnapshot(t.Context(), &stalledLeader{pieces: pieces}, f); exitCodeOf(err) != exitUnavailable {
+					t.Errorf("after %d pieces: got %v", pieces, err)
+				}
+			})
+		})
 	}
 }

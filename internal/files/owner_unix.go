@@ -15,3 +15,9 @@ func ownerOf(info fs.FileInfo) int {
 	}
 	return os.Geteuid()
 }
+
+// AreOnSameDisk reports whether two paths are on the same file system. It is false if that is unknown.
+func AreOnSameDisk(a, b string) bool {
+	var statA, statB syscall.Stat_t
+	return syscall.Stat(a, &statA) == nil && syscall.Stat(b, &statB) == nil && statA.Dev == statB.Dev
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -32,6 +33,29 @@ type Snapshots interface {
 // maxSnapshotPieceSize is the maximum size of the backup data in one message, in bytes.
 const maxSnapshotPieceSize = 256 << 10
 
+// These limits end the stream of a client that still answers pings, but has stopped reading or sending. The stream keeps
+// deleted state on the disk.
+const (
+	// maxSavePause is long, because the client reads nothing while it uploads a part to S3, with minutes of retries.
+	maxSavePause = 10 * time.Minute
+	// maxUploadPause can be short, because the client reads from a local file.
+	maxUploadPause = 2 * time.Minute
+)
+
+// awaitClient calls transfer, which sends or receives one message, and stops waiting for it after limit. The handler must
+// then return without using the stream again. Only that ends transfer, because a handler can't cancel its stream.
+func awaitClient(limit time.Duration, transfer func() error) error {
+	done, timer := make(chan error, 1), time.NewTimer(limit)
+	defer timer.Stop()
+	go func() { done <- transfer() }()
+	select {
+	case err := <-done:
+		return err
+	case <-timer.C:
+		return apierror.Unavailable("the client has transferred nothing for %s; run the command again", limit)
+	}
+}
+
 // saveSnapshotAction names a manual backup in the audit log.
 const saveSnapshotAction = "snapshot save"
 
@@ -52,9 +76,12 @@ func (s *Service) SaveSnapshot(_ *limpetv1.SaveSnapshotRequest, stream grpc.Serv
 	if err := s.addToAudit(ctx, tenant, saveSnapshotAction, "", ""); err != nil { // record this before the backup is sent, because a client that aborts may already have most of it
 		return err
 	}
+	send := func(m *limpetv1.SaveSnapshotResponse) error {
+		return awaitClient(maxSavePause, func() error { return stream.Send(m) })
+	}
 	out := &messageWriter{
-		send: func(piece []byte) error { // the client reads nothing while it uploads a part to S3
-			return cpubudget.Wait(ctx, func() error { return stream.Send(&limpetv1.SaveSnapshotResponse{Piece: piece}) })
+		send: func(piece []byte) error {
+			return cpubudget.Wait(ctx, func() error { return send(&limpetv1.SaveSnapshotResponse{Piece: piece}) })
 		},
 		yield: func() error { return cpubudget.Yield(ctx) },
 	}
@@ -65,10 +92,12 @@ func (s *Service) SaveSnapshot(_ *limpetv1.SaveSnapshotRequest, stream grpc.Serv
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
+	case status.Code(out.err) == codes.Unavailable:
+		return out.err
 	case err != nil:
 		return apierror.Unavailable("save a backup: %v", err)
 	}
-	return stream.Send(&limpetv1.SaveSnapshotResponse{Info: snapshotInfo(info)})
+	return send(&limpetv1.SaveSnapshotResponse{Info: snapshotInfo(info)})
 }
 
 func snapshotInfo(s clusterapi.Snapshot) *limpetv1.SnapshotInfo {
@@ -111,7 +140,11 @@ type uploadReader struct {
 // Read implements io.Reader.
 func (u *uploadReader) Read(p []byte) (int, error) {
 	for len(u.unread) == 0 {
-		m, err := u.next()
+		var m *limpetv1.UploadSnapshotRequest
+		err := awaitClient(maxUploadPause, func() (err error) {
+			m, err = u.next()
+			return err
+		})
 		if errors.Is(err, io.EOF) {
 			return 0, io.EOF
 		}
@@ -158,6 +191,7 @@ type messageWriter struct {
 	send   func([]byte) error
 	yield  func() error // waits for the processor time with which the next data is made
 	buffer []byte
+	err    error // first error of send, after which the stream must not be used
 }
 
 // Write implements io.Writer.
@@ -177,10 +211,12 @@ func (p *messageWriter) Write(data []byte) (int, error) {
 // flush sends the remaining data. It allocates a new buffer, because gRPC may still use the old one after send has
 // returned.
 func (p *messageWriter) flush() error {
-	if len(p.buffer) == 0 {
-		return nil
+	if len(p.buffer) == 0 || p.err != nil {
+		p.buffer = nil
+		return p.err
 	}
 	piece := p.buffer
 	p.buffer = make([]byte, 0, maxSnapshotPieceSize)
-	return p.send(piece)
+	p.err = p.send(piece)
+	return p.err
 }

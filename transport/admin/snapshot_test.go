@@ -209,3 +209,55 @@ func TestSnapshotMessagesDontShareMemory(t *testing.T) {
 		}
 	})
 }
+
+// watchedSnapshots reports when a call returns, and so releases the files of the node.
+type watchedSnapshots struct {
+	fakeSnapshots
+
+	returned chan error
+}
+
+func (s *watchedSnapshots) SaveSnapshot(ctx context.Context, w io.Writer) (info clusterapi.Snapshot, err error) {
+	defer func() { s.returned <- err }()
+	return s.fakeSnapshots.SaveSnapshot(ctx, w)
+}
+
+func (s *watchedSnapshots) ReceiveSnapshot(from io.Reader) (info clusterapi.Snapshot, err error) {
+	defer func() { s.returned <- err }()
+	return s.fakeSnapshots.ReceiveSnapshot(from)
+}
+
+func TestClientThatStopsReadingOrSendingLosesItsStream(t *testing.T) {
+	testkit.Within(t, time.Hour, func(t *testing.T) {
+		s := &watchedSnapshots{fakeSnapshots{content: make([]byte, 64<<20)}, make(chan error, 1)}
+		c := transporttest.New(t, transporttest.Config{Nodes: 1, Services: func(n *transporttest.Node, to grpc.ServiceRegistrar) {
+			limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: time.Now, Snapshots: s}))
+		}})
+		a := limpetv1.NewAdminClient(c.Nodes[0].Dial(t, c.Nodes[0].Token(t, auth.RoleAdmin)))
+		awaitFailure := func() {
+			if err := <-s.returned; err == nil {
+				t.Error("the node's call has succeeded")
+			}
+		}
+		down, err := a.SaveSnapshot(t.Context(), &limpetv1.SaveSnapshotRequest{})
+		testkit.Takes(t, 10*time.Minute, awaitFailure)
+		for err == nil {
+			_, err = down.Recv()
+		}
+		if status.Code(err) != codes.Unavailable {
+			t.Errorf("save: got %v, want Unavailable", err)
+		}
+		up, err := a.UploadSnapshot(t.Context())
+		for i := 0; i < 5 && err == nil; i++ { // only the pauses have a limit
+			time.Sleep(time.Minute)
+			err = up.Send(&limpetv1.UploadSnapshotRequest{Piece: []byte("abcde")})
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		testkit.Takes(t, 2*time.Minute, awaitFailure)
+		if _, err := up.CloseAndRecv(); status.Code(err) != codes.Unavailable {
+			t.Errorf("upload: got %v, want Unavailable", err)
+		}
+	})
+}

@@ -1,21 +1,18 @@
 package bucket
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/minio/minio-go/v7"
-
-	"github.com/limpet-dev/limpet/cluster/backup"
-	"github.com/limpet-dev/limpet/cluster/logstore"
-	"github.com/limpet-dev/limpet/internal/files"
 )
 
 // Bucket is a [backup.Store] in a bucket of an object store. All its objects have a common prefix, the path.
@@ -23,6 +20,9 @@ type Bucket struct {
 	client     *minio.Client
 	name, path string
 	partSizes  partSizes
+	onRetry    func(error) // may be nil
+	// hasAnswered is true once the store has answered a request. Copies of the Bucket share it.
+	hasAnswered *atomic.Bool
 }
 
 // String implements [backup.Store].
@@ -49,30 +49,38 @@ func (b *Bucket) Split() (*Bucket, string) {
 
 // Names implements [backup.Store].
 func (b *Bucket) Names(ctx context.Context, prefix string) (names []string, err error) {
-	ctx, cancel := context.WithCancel(ctx) // cancel ends the listing after an error
-	defer cancel()
-	for o := range b.client.ListObjects(ctx, b.name, minio.ListObjectsOptions{Prefix: b.path + prefix}) {
-		if o.Err != nil {
-			return nil, b.explainError("list the backups", o.Err)
+	if err := b.retry(ctx, func() (err error) {
+		names = nil
+		for o := range b.client.ListObjects(ctx, b.name, minio.ListObjectsOptions{Prefix: b.path + prefix}) {
+			names, err = append(names, strings.TrimPrefix(o.Key, b.path)), cmp.Or(err, o.Err)
 		}
-		names = append(names, strings.TrimPrefix(o.Key, b.path))
+		return cmp.Or(err, ctx.Err()) // a cancelled listing can end without an error
+	}); err != nil {
+		return nil, b.explainError("list the backups", err)
 	}
 	return names, nil
 }
 
 // Remove implements [backup.Store].
 func (b *Bucket) Remove(ctx context.Context, name string) error {
-	return b.explainError("remove a backup", b.client.RemoveObject(ctx, b.name, b.path+name, minio.RemoveObjectOptions{}))
+	return b.explainError("remove a backup", b.retry(ctx, func() error {
+		return b.client.RemoveObject(ctx, b.name, b.path+name, minio.RemoveObjectOptions{})
+	}))
 }
 
 // Clean implements [backup.Store]. It removes incomplete multipart uploads, because large backups are sent in parts.
 func (b *Bucket) Clean(ctx context.Context, prefix string, idle time.Duration) (err error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	for u := range b.client.ListIncompleteUploads(ctx, b.name, b.path+prefix, true) {
-		if u.Err != nil {
-			return b.explainError("list incomplete uploads", u.Err)
+	var uploads []minio.ObjectMultipartInfo
+	if err := b.retry(ctx, func() (err error) {
+		uploads = nil
+		for u := range b.client.ListIncompleteUploads(ctx, b.name, b.path+prefix, true) {
+			uploads, err = append(uploads, u), cmp.Or(err, u.Err)
 		}
+		return err
+	}); err != nil {
+		return b.explainError("list incomplete uploads", err)
+	}
+	for _, u := range uploads {
 		isActive, failed := b.hasGrownSince(ctx, u, time.Now().Add(-idle))
 		if failed == nil && !isActive {
 			failed = b.abort(ctx, u.Key, u.UploadID)
@@ -88,8 +96,11 @@ func (b *Bucket) hasGrownSince(ctx context.Context, u minio.ObjectMultipartInfo,
 		return true, nil
 	}
 	for after := 0; ; {
-		page, err := b.core().ListObjectParts(ctx, b.name, u.Key, u.UploadID, after, 0)
-		if err != nil {
+		var page minio.ListObjectPartsResult
+		if err := b.retry(ctx, func() (err error) {
+			page, err = b.core().ListObjectParts(ctx, b.name, u.Key, u.UploadID, after, 0)
+			return err //nolint:wrapcheck // explainError follows
+		}); err != nil {
 			return false, b.explainError("list the parts of an incomplete upload", err)
 		}
 		if slices.ContainsFunc(page.ObjectParts, func(p minio.ObjectPart) bool { return p.LastModified.After(since) }) {
@@ -102,41 +113,6 @@ func (b *Bucket) hasGrownSince(ctx context.Context, u minio.ObjectMultipartInfo,
 	}
 }
 
-// Fetch downloads a backup to a temporary file and verifies it. If name is empty, it downloads the newest automatic
-// backup. The file is deleted when the caller closes it. progress is called with the downloaded and the total bytes.
-func (b *Bucket) Fetch(ctx context.Context, name string, progress func(done, total int64)) (f *backup.File, err error) {
-	if name == "" {
-		names, err := b.Names(ctx, "")
-		if err == nil {
-			name, err = backup.Newest(names)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", b, err)
-		}
-	}
-	o, object, _, err := b.core().GetObject(ctx, b.name, b.path+name, minio.GetObjectOptions{})
-	if err != nil {
-		return nil, fmt.Errorf("%s%s: %w", b, name, b.explainError("download the backup", err))
-	}
-	defer func() { _ = o.Close() }()
-	dir := files.TempDir()
-	if dir != os.TempDir() { // it may be the disk of a running node
-		if err := logstore.CheckRoom(dir, uint64(max(0, object.Size))); err != nil {
-			return nil, fmt.Errorf("download the backup %s%s: %w, or set TMPDIR", b, name, err)
-		}
-	}
-	var done int64
-	count := writerFunc(func(p []byte) (int, error) {
-		done += int64(len(p))
-		progress(done, object.Size)
-		return len(p), nil
-	})
-	if f, err = backup.Receive(dir, io.TeeReader(o, count)); err != nil {
-		return nil, fmt.Errorf("%s%s: %w", b, name, b.explainError("download the backup", err))
-	}
-	return f, nil
-}
-
 // explainError adds advice for the operator to an error of the object store. what describes the failed operation. The
 // errors contain no credentials.
 func (b *Bucket) explainError(what string, err error) error {
@@ -144,11 +120,14 @@ func (b *Bucket) explainError(what string, err error) error {
 		return nil
 	}
 	answer, ok := errors.AsType[minio.ErrorResponse](err)
-	if !ok {
+	isUnavailable := errors.Is(err, ErrUnavailable)
+	if !ok && !isUnavailable {
 		return err
 	}
 	var next string
 	switch answer.Code {
+	case minio.PreconditionFailed:
+		return fmt.Errorf("%s: the backup was replaced during the download; run the command again", what)
 	case minio.NoSuchBucket:
 		next = "create the bucket, or use another one"
 	case minio.NoSuchKey:
@@ -158,7 +137,10 @@ func (b *Bucket) explainError(what string, err error) error {
 	case "RequestTimeTooSkewed":
 		next = "correct the clock of this machine"
 	default:
-		return fmt.Errorf("%s in %s: %w", what, b, err)
+		if !isUnavailable {
+			return fmt.Errorf("%s in %s: %w", what, b, err)
+		}
+		next = "check the store and the network to " + b.client.EndpointURL().Host
 	}
 	return fmt.Errorf("%s in %s: %w; %s", what, b, err, next)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -35,8 +36,14 @@ type testBucket struct {
 
 func newTestBucket(t *testing.T) *testBucket {
 	t.Helper()
+	return newTestBucketAt(t, nil)
+}
+
+// newTestBucketAt is like newTestBucket, but the store accepts the connections of l unless it is nil.
+func newTestBucketAt(t *testing.T, l net.Listener) *testBucket {
+	t.Helper()
 	dir := t.TempDir()
-	b := &testBucket{Server: buckettest.Start("key", secret)}
+	b := &testBucket{Server: buckettest.StartAt(l, "key", secret)}
 	t.Cleanup(b.Close)
 	authority, credentials := filepath.Join(dir, "ca.crt"), filepath.Join(dir, "credentials")
 	if err := errors.Join(os.WriteFile(authority, b.Authority, 0o600),
@@ -124,7 +131,12 @@ func TestLeaderKeepsTheNewestBackupsInABucket(t *testing.T) {
 	var led atomic.Bool // whether Leads was called before; the node is the leader only at the first call, so it writes one backup
 	schedule := &backup.Schedule{
 		To: b.open(t), Every: time.Millisecond, Keep: 2, Leads: func() bool { return !led.Swap(true) }, ClusterID: func() string { return "c-1" },
-		Save: b.save, Saved: func(time.Time) {}, Failed: func() { t.Error("no backup was made") }, Log: hclog.NewNullLogger(),
+		Save: b.save, Saved: func(time.Time) {}, Log: hclog.NewNullLogger(),
+		Checked: func(err error) {
+			if err != nil {
+				t.Error(err)
+			}
+		},
 	}
 	ended := make(chan struct{})
 	go func() {

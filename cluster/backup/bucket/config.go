@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
@@ -35,6 +36,10 @@ type Config struct {
 	CredentialsFile string
 	// Getenv returns the value of an environment variable.
 	Getenv func(name string) string
+	// OnRetry receives the error of each request that will be repeated. It may be nil.
+	OnRetry func(error)
+
+	dial dialFunc // replaces the network in tests
 }
 
 // Redact returns a location without credentials, so that it can be logged.
@@ -119,14 +124,14 @@ func Open(c Config) (*Bucket, error) {
 		}
 		provider = credentials.New(file)
 	}
-	const maxTries = 3
 	client, err := minio.New(p.endpoint.Host, &minio.Options{
-		Creds: provider, Secure: p.endpoint.Scheme == "https", Region: p.region, Transport: regionlessTransport{transport}, MaxRetries: maxTries,
+		Creds: provider, Secure: p.endpoint.Scheme == "https", Region: p.region, Transport: regionlessTransport{transport},
+		MaxRetries: 1, // Bucket.retry repeats requests
 	})
 	if err != nil {
 		return nil, fmt.Errorf("connect to the bucket: %w", err)
 	}
-	return &Bucket{client: client, name: p.bucket, path: p.path, partSizes: defaultPartSizes()}, nil
+	return &Bucket{client: client, name: p.bucket, path: p.path, partSizes: defaultPartSizes(), onRetry: c.OnRetry, hasAnswered: new(atomic.Bool)}, nil
 }
 
 // transport returns an HTTP transport. It trusts the certificate authorities of the system, or those in the file that
@@ -136,6 +141,11 @@ func (c *Config) transport(secure bool) (http.RoundTripper, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connect to the bucket: %w", err)
 	}
+	if c.dial != nil {
+		t.DialContext = c.dial
+	}
+	// An idle connection must end before its deadline, which could otherwise hit the request that just takes it.
+	t.DialContext, t.IdleConnTimeout, t.ResponseHeaderTimeout = limitSilence(t.DialContext), maxSilence/2, 0
 	file := c.Getenv("AWS_CA_BUNDLE")
 	if file == "" || !secure {
 		return t, nil

@@ -12,3 +12,9 @@ func (b *Bucket) MaxBytes() (sum int64) {
 	}
 	return sum
 }
+
+// The limits of a request, for the times that tests expect.
+const MaxSilence, RetryFor = maxSilence, retryFor
+
+// SetDial replaces the network.
+func (c *Config) SetDial(dial dialFunc) { c.dial = dial }

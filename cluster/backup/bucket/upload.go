@@ -49,7 +49,7 @@ func (b *Bucket) Create(ctx context.Context, name string, fill func(io.Writer) (
 		err = b.explainError("upload the backup", u.finish(ctx, head))
 	}
 	if err != nil && u.id != "" {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
+		ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), abortTimeout, ErrUnavailable)
 		defer cancel()
 		err = errors.Join(err, b.abort(ctx, u.key, u.id))
 	}
@@ -107,25 +107,35 @@ func (u *upload) beginNextPart(ctx context.Context) error {
 }
 
 // send uploads a part. Its first call begins the multipart upload.
-func (u *upload) send(ctx context.Context, number int, data []byte) (err error) {
-	b := u.bucket
-	if u.id == "" {
-		if u.id, err = b.core().NewMultipartUpload(ctx, b.name, u.key, minio.PutObjectOptions{ContentType: contentType}); err != nil {
-			return err //nolint:wrapcheck // the callers use explainError
+//
+//nolint:wrapcheck // the callers use explainError
+func (u *upload) send(ctx context.Context, number int, data []byte) error {
+	b, options := u.bucket, minio.PutObjectPartOptions{Md5Base64: contentMD5(data)}
+	return b.retry(ctx, func() (err error) {
+		if u.id == "" { // a lost answer leaves an upload without parts, which Clean removes
+			if u.id, err = b.core().NewMultipartUpload(ctx, b.name, u.key, minio.PutObjectOptions{ContentType: contentType}); err != nil {
+				return err
+			}
 		}
-	}
-	part, err := b.core().PutObjectPart(ctx, b.name, u.key, u.id, number, bytes.NewReader(data), int64(len(data)), minio.PutObjectPartOptions{Md5Base64: contentMD5(data)})
-	u.sent = append(u.sent, minio.CompletePart{PartNumber: number, ETag: part.ETag})
-	return err //nolint:wrapcheck // the callers use explainError
+		part, err := b.core().PutObjectPart(ctx, b.name, u.key, u.id, number, bytes.NewReader(data), int64(len(data)), options)
+		if err == nil {
+			u.sent = append(u.sent, minio.CompletePart{PartNumber: number, ETag: part.ETag})
+		}
+		return err
+	})
 }
 
 // finish sends the remaining data with the header, and makes the object visible.
+//
+//nolint:wrapcheck // the caller uses explainError
 func (u *upload) finish(ctx context.Context, head []byte) error {
 	b := u.bucket
 	if u.number == 1 {
 		copy(u.part, head)
-		_, err := b.core().PutObject(ctx, b.name, u.key, bytes.NewReader(u.part), int64(len(u.part)), contentMD5(u.part), "", minio.PutObjectOptions{ContentType: contentType})
-		return err //nolint:wrapcheck // the caller uses explainError
+		return b.retry(ctx, func() error {
+			_, err := b.core().PutObject(ctx, b.name, u.key, bytes.NewReader(u.part), int64(len(u.part)), contentMD5(u.part), "", minio.PutObjectOptions{ContentType: contentType})
+			return err
+		})
 	}
 	copy(u.first, head)
 	if err := u.send(ctx, u.number, u.part); err != nil {
@@ -136,8 +146,25 @@ func (u *upload) finish(ctx context.Context, head []byte) error {
 	}
 	last := len(u.sent) - 1
 	inOrder := slices.Concat(u.sent[last:], u.sent[:last])
-	_, err := b.core().CompleteMultipartUpload(ctx, b.name, u.key, u.id, inOrder, minio.PutObjectOptions{})
-	return err //nolint:wrapcheck // the caller uses explainError
+	err := b.retry(ctx, func() error {
+		_, err := b.core().CompleteMultipartUpload(ctx, b.name, u.key, u.id, inOrder, minio.PutObjectOptions{})
+		return err
+	})
+	// After a completion whose answer was lost, the store no longer knows the upload. It answers the same if the upload
+	// was removed, and an older backup can have the name. Only the header, with its checksum, tells these cases apart.
+	if minio.ToErrorResponse(err).Code == minio.NoSuchUpload && u.isStored(ctx, head) {
+		return nil
+	}
+	return err
+}
+
+// isStored reports whether the object begins with head. It is false if the object can't be read.
+func (u *upload) isStored(ctx context.Context, head []byte) bool {
+	d := &download{ctx: ctx, bucket: u.bucket, key: u.key, progress: func(_, _ int64) {}}
+	defer d.closeBody()
+	stored := make([]byte, len(head))
+	_, err := io.ReadFull(d, stored)
+	return err == nil && bytes.Equal(stored, head)
 }
 
 func contentMD5(data []byte) string {
@@ -147,7 +174,7 @@ func contentMD5(data []byte) string {
 
 // abort removes an incomplete upload, unless it is gone already.
 func (b *Bucket) abort(ctx context.Context, key, id string) error {
-	err := b.core().AbortMultipartUpload(ctx, b.name, key, id)
+	err := b.retry(ctx, func() error { return b.core().AbortMultipartUpload(ctx, b.name, key, id) })
 	if minio.ToErrorResponse(err).Code == minio.NoSuchUpload {
 		return nil
 	}

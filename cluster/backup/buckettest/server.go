@@ -14,6 +14,7 @@ import (
 	"errors"
 	"io"
 	"maps"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -34,6 +35,8 @@ type Server struct {
 	Region string
 	// Refuses reports whether the store denies a request. It may be nil.
 	Refuses func(*http.Request) bool
+	// Proxy receives all requests first.
+	Proxy *Proxy
 
 	server  *httptest.Server
 	mu      sync.Mutex
@@ -45,17 +48,29 @@ type Server struct {
 	partSizes   []int
 }
 
-// Start starts a server. The caller must call Close.
-func Start(key, secret string) *Server {
+// Start starts a server on the loopback address. The caller must call Close.
+func Start(key, secret string) *Server { return StartAt(nil, key, secret) }
+
+// StartAt is like [Start], but accepts the connections of l unless it is nil.
+func StartAt(l net.Listener, key, secret string) *Server {
 	s := &Server{Key: key, Secret: secret, objects: map[string][]byte{}, uploads: map[string]*upload{}, changed: make(chan struct{}, 1)}
-	s.server = httptest.NewTLSServer(s)
+	s.Proxy = NewProxy(s)
+	if l == nil {
+		s.server = httptest.NewUnstartedServer(s.Proxy)
+	} else {
+		s.server = &httptest.Server{Listener: l, Config: &http.Server{Handler: s.Proxy}} //nolint:gosec // tests need no timeouts
+	}
+	s.server.StartTLS()
 	s.URL = s.server.URL
 	s.Authority = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.server.Certificate().Raw})
 	return s
 }
 
 // Close stops the server.
-func (s *Server) Close() { s.server.Close() }
+func (s *Server) Close() {
+	s.Proxy.Close()
+	s.server.Close()
+}
 
 // Put stores an object.
 func (s *Server) Put(name string, content []byte) {
@@ -149,7 +164,7 @@ func (s *Server) get(w http.ResponseWriter, r *http.Request, name string) {
 		writeError(w, http.StatusNotFound, "NoSuchKey", "there is no such object")
 		return
 	}
-	w.Header().Set("ETag", `"1"`)
+	w.Header().Set("ETag", `"`+etag(content)+`"`)
 	http.ServeContent(w, r, "", time.Unix(1, 0), bytes.NewReader(content))
 }
 

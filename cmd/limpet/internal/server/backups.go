@@ -11,12 +11,12 @@ import (
 	"github.com/limpet-dev/limpet/cluster/backup/bucket"
 )
 
-// backupStore returns the store for automatic backups: a directory or an S3 bucket.
-func (s *Settings) backupStore() (backup.Store, error) {
+// backupStore returns the store for automatic backups: a directory or an S3 bucket. onRetry is [bucket.Config.OnRetry].
+func (s *Settings) backupStore(onRetry func(error)) (backup.Store, error) {
 	if !strings.HasPrefix(s.BackupDir, bucket.Scheme) {
-		return backup.Directory(s.BackupDir), nil
+		return backup.LimitStalls(backup.SharedDirectory{Directory: backup.Directory(s.BackupDir), DataDir: s.DataDir}), nil
 	}
-	b, err := bucket.Open(bucket.Config{Location: s.BackupDir, CredentialsFile: s.BackupSecrets, Getenv: os.Getenv})
+	b, err := bucket.Open(bucket.Config{Location: s.BackupDir, CredentialsFile: s.BackupSecrets, Getenv: os.Getenv, OnRetry: onRetry})
 	if err != nil {
 		return nil, s.invalidSetting("backup-dir", bucket.Redact(s.BackupDir), err.Error())
 	}
@@ -27,7 +27,7 @@ func (s *Settings) checkBackups() error {
 	if s.BackupSecrets != "" && !strings.HasPrefix(s.BackupDir, bucket.Scheme) {
 		return s.invalidSetting("backup-credentials-file", s.BackupSecrets, "has no effect without a bucket; set backup-dir to s3://BUCKET/PREFIX, or remove this setting")
 	}
-	_, err := s.backupStore()
+	_, err := s.backupStore(nil)
 	return err
 }
 
@@ -39,7 +39,8 @@ func (p *program) runBackups(ctx context.Context) {
 	if p.settings.BackupDir == "" {
 		return
 	}
-	store, err := p.settings.backupStore()
+	log := p.log.Named("backup")
+	store, err := p.settings.backupStore(func(err error) { log.Warn("a request to the bucket failed, retrying", "error", err) })
 	if err != nil { // for example, if a credentials file was deleted after the settings were checked
 		p.reportFatal(err)
 		return
@@ -51,6 +52,24 @@ func (p *program) runBackups(ctx context.Context) {
 			p.latestBackup.Store(at.Unix())
 			p.metrics.LastBackupTime.Set(float64(at.Unix()))
 		},
-		Failed: p.metrics.BackupFailures.Inc, Log: p.log.Named("backup"),
+		Checked: p.recordBackupResult, Log: log,
 	}).Run(ctx)
+}
+
+// recordBackupResult reports a failed backup in the metric, and in the node's status until a check succeeds.
+func (p *program) recordBackupResult(err error) {
+	if err == nil {
+		p.backupError.Store(nil)
+		return
+	}
+	p.backupError.Store(&err)
+	p.metrics.BackupFailures.Inc()
+}
+
+// backupProblem returns why the latest automatic backup has failed, in one line, or "".
+func (p *program) backupProblem() string {
+	if err := p.backupError.Load(); err != nil {
+		return strings.ReplaceAll((*err).Error(), "\n", "; ")
+	}
+	return ""
 }

@@ -109,7 +109,8 @@ type program struct {
 	serviceManager *serviceManager
 	memory         memlimit.Limit
 	logTail        *logs.Tail
-	latestBackup   atomic.Int64 // Unix time in seconds; 0 if backup-dir has no backup
+	latestBackup   atomic.Int64          // Unix time in seconds; 0 if backup-dir has no backup
+	backupError    atomic.Pointer[error] // nil unless the latest automatic backup has failed
 	// keyRetryTime is the time for which a new node retries hosts that refuse its cluster key.
 	keyRetryTime time.Duration
 	traces       *tracing.Exporter // nil if no trace collector is configured
@@ -190,6 +191,7 @@ func newProgram(s *Settings, options *Options, tail *logs.Tail, log hclog.Logger
 	connections := max(1, netlimit.DivideDescriptors().Callers-s.browserConnections())
 	p.conns = netlimit.New(netlimit.Config{Connections: min(cmp.Or(s.MaxConnections, connections), connections), Unauthenticated: p.settings.MaxUnauthenticated, Logger: p.log})
 	cfg.Ports, cfg.Connections, cfg.LatestBackup = p.portSecurity, p.conns.AuthenticatedUse, p.latestBackup.Load
+	cfg.BackupProblem = p.backupProblem
 	cfg.Decide, cfg.Sink, cfg.Logger = scheduler.Decide, &p.effectSink, log
 	cfg.Watchers = p.effectSink.countWatchers
 	cfg.BootstrapCommand = p.bootstrapCommand
