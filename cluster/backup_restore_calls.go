@@ -1,14 +1,19 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
+	"sync"
 	"time"
+
+	"github.com/hashicorp/raft"
 
 	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/recovery"
+	"github.com/limpet-dev/limpet/cluster/valuestore"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
@@ -20,6 +25,13 @@ const saveTimeout = 15 * time.Second
 // restoreTimeout limits the pause in which the state of all nodes is replaced. The stored values travel before it, and only
 // their progress has a limit.
 const restoreTimeout = 10 * time.Minute
+
+// keepUploadFor is how long an uploaded backup waits for its restore. Clients start it at once, unless they were killed.
+const keepUploadFor = time.Minute
+
+// dropTimeout limits the wait for the other nodes after a failed restore. A node that misses the request deletes the
+// backup's values after an hour.
+const dropTimeout = 10 * time.Second
 
 // SaveSnapshot writes the whole state to w, including everything that was committed before the call. It works on every
 // node without a damaged file, and the node continues to apply entries meanwhile.
@@ -37,20 +49,41 @@ func (n *Node) SaveSnapshot(ctx context.Context, w io.Writer) (clusterapi.Snapsh
 	return backup.Write(w, r.View(), r.WriteValues, n.Wall())
 }
 
-// ReceiveSnapshot stores a backup for RestoreSnapshot. The node keeps only the latest backup.
+// receivedBackup is an upload that waits for its restore. Its file has no name, so only this node can free it.
+type receivedBackup struct {
+	*backup.File
+
+	allowErasure func()
+}
+
+func (b *receivedBackup) discard() {
+	_ = b.Close()
+	b.allowErasure()
+}
+
+// ReceiveSnapshot stores a backup for RestoreSnapshot. The node keeps only the latest backup, and for at most keepUploadFor.
 func (n *Node) ReceiveSnapshot(from io.Reader) (clusterapi.Snapshot, error) {
-	b, err := backup.Receive(n.cfg.DataDir, logstore.ReadWhileRoom(from, n.cfg.DataDir))
+	allowErasure := n.values.DelayErasure() // the backup can contain keys that are deleted from now on
+	file, err := backup.Receive(n.cfg.DataDir, logstore.ReadWhileRoom(from, n.cfg.DataDir))
 	if err != nil {
+		allowErasure()
 		return clusterapi.Snapshot{}, err
 	}
+	b := &receivedBackup{file, allowErasure}
 	n.setReceivedBackup(b)
+	time.AfterFunc(keepUploadFor, func() {
+		if n.receivedBackup.CompareAndSwap(b, nil) {
+			b.discard()
+			n.log.Warn("deleted an uploaded backup, because its restore was not started")
+		}
+	})
 	return b.Snapshot, nil
 }
 
-// setReceivedBackup stores a received backup for RestoreSnapshot, and closes the previous one. b may be nil.
-func (n *Node) setReceivedBackup(b *backup.File) {
+// setReceivedBackup stores a received backup for RestoreSnapshot, and deletes the previous one. b may be nil.
+func (n *Node) setReceivedBackup(b *receivedBackup) {
 	if before := n.receivedBackup.Swap(b); before != nil {
-		_ = before.Close()
+		before.discard()
 	}
 }
 
@@ -61,19 +94,33 @@ func (n *Node) setReceivedBackup(b *backup.File) {
 func (n *Node) RestoreSnapshot(ctx context.Context, r clusterapi.Restore) error {
 	b := n.receivedBackup.Swap(nil) // from now on, no other goroutine can use or close the backup
 	if b == nil {
-		return fmt.Errorf("%w: no backup was uploaded to this node", ErrRefused)
+		return fmt.Errorf("%w: no backup was uploaded to this node in the last %s; run the command again", ErrRefused, keepUploadFor)
 	}
-	defer func() { _ = b.Close() }()
+	defer b.discard()
 	if !n.Leading() {
 		return clusterapi.ErrNotLeader
 	}
-	if err := recovery.CheckRestore(b, n.View(), n.nodes.Levels(), r); err != nil {
+	if n.isRestoring.Swap(true) { // each restore deletes the checkpoints of the other
+		return fmt.Errorf("%w: another restore is running, or is deleting its files; run the command again when it has ended", ErrRefused)
+	}
+	defer n.isRestoring.Store(false)
+	if err := recovery.CheckRestore(b.File, n.View(), n.nodes.Levels(), r); err != nil {
 		return err
 	}
-	preview, err := recovery.NewRestoredState(b, n.View(), r)
+	preview, err := recovery.NewRestoredState(b.File, n.View(), r)
 	if err != nil {
 		return err
 	}
+	err = n.restore(ctx, b.File, preview, r)
+	n.values.DropReceived()
+	if err != nil && !preview.View.ValuesID().IsZero() {
+		n.dropValuesAtVoters(ctx)
+	}
+	return err
+}
+
+// restore spreads the values of preview, which is the state of b as it would be restored now, and then replaces the state.
+func (n *Node) restore(ctx context.Context, b *backup.File, preview recovery.RestoredState, r clusterapi.Restore) error {
 	release, _ := n.values.Hold(preview.View.ValuesID())
 	defer release()
 	if err := n.spreadValues(ctx, b, preview); err != nil {
@@ -99,7 +146,30 @@ func (n *Node) spreadValues(ctx context.Context, b *backup.File, restored recove
 	if err == nil {
 		err = n.sendValuesToVoters(ctx, id)
 	}
-	return err
+	// A cancellation must end the restore even if it has only stopped the transfer to a minority.
+	return cmp.Or(err, context.Cause(ctx))
+}
+
+// dropValuesAtVoters asks the other voters to delete the values that spreadValues has sent, even if ctx has ended.
+func (n *Node) dropValuesAtVoters(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), dropTimeout)
+	defer cancel()
+	var all sync.WaitGroup
+	for _, s := range n.nodes.Others() {
+		if s.Suffrage != raft.Voter { // it may be waiting for a snapshot with which it catches up
+			continue
+		}
+		all.Go(func() {
+			conn, err := n.peerPort.DialValues(ctx, n.raftTarget(s.ID, s.Address))
+			if err == nil {
+				err = valuestore.SendDrop(ctx, conn)
+			}
+			if err != nil {
+				n.log.Warn("a node may keep the stored state of the failed restore for an hour", "node", s.ID, "error", err)
+			}
+		})
+	}
+	all.Wait()
 }
 
 // contextReader is a reader that fails when its context ends.

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/hashicorp/raft"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -202,7 +203,7 @@ func TestRestoreRefusesToDeleteNewData(t *testing.T) {
 		if _, err := n.ReceiveSnapshot(bytes.NewReader(b.createBackup(n))); err != nil {
 			t.Fatal(err)
 		}
-		saved := n.receivedBackup.Load()
+		saved := n.receivedBackup.Load().File
 		if _, err := recovery.NewRestoredState(saved, n.View(), clusterapi.Restore{}); err != nil {
 			t.Fatalf("empty cluster: %v", err)
 		}
@@ -360,6 +361,116 @@ func TestBackupFromBeforeARecoveryCanBeRestored(t *testing.T) {
 		c.checkHealth()
 		if _, ok := c.follower().View().Key("key-2"); !ok {
 			t.Error("the restore has removed a newer signing key")
+		}
+	})
+}
+
+// erasedUntil returns the time before which a node reports all deleted state as erased.
+func erasedUntil(n *Node) time.Time { return time.UnixMilli(n.Storage().GetErasedUntilMs()) }
+
+// The client is killed after its upload, so the restore never begins.
+func TestAbandonedUploadIsDeletedBeforeErasureIsReported(t *testing.T) {
+	testkit.Within(t, 5*time.Minute, func(t *testing.T) {
+		b := startTestCluster(t, 1, nil)
+		n := b.leader()
+		mustApply(t, n, eraseWithin(time.Minute))
+		b.storeTexts(1, 3, 100)
+		info, err := n.ReceiveSnapshot(bytes.NewReader(b.createBackup(n)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		upload, deletedAt := n.receivedBackup.Load(), time.Now()
+		mustApply(t, n, clustertest.DeleteKey("0"))
+		time.Sleep(keepUploadFor - time.Second)
+		if until := erasedUntil(n); until.After(deletedAt) {
+			t.Errorf("the node has the upload, but reports an erasure until %v after the deletion", until.Sub(deletedAt))
+		}
+		time.Sleep(2 * time.Second)
+		if _, err := upload.Reader().Read(make([]byte, 1)); !errors.Is(err, os.ErrClosed) {
+			t.Errorf("reading the upload: got %v, want a closed file", err)
+		}
+		if err := n.RestoreSnapshot(t.Context(), clusterapi.Restore{Sum: info.Sum, Replace: true}); !errors.Is(err, ErrRefused) {
+			t.Errorf("late restore: got %v, want ErrRefused", err)
+		}
+		time.Sleep(time.Minute)
+		if !erasedUntil(n).After(deletedAt) {
+			t.Error("the erasure hasn't continued")
+		}
+	})
+}
+
+// startSlowRestore starts to restore a backup whose text no node has in its files. It returns the text, and a function that
+// cancels the restore and returns its error. slow needs the time delay to store the backup's values.
+func (b *testCluster) startSlowRestore(disks *faultyDisks, slow *Node, delay time.Duration) (text string, cancel func() error) {
+	b.t.Helper()
+	other := startTestCluster(b.t, 1, nil)
+	text = other.storeTexts(1, 3, 5000)["0"]
+	leader := b.leader()
+	info, err := leader.ReceiveSnapshot(bytes.NewReader(other.createBackup(other.leader())))
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	disks.set(slow.Name(), func(op errorfs.Op) error {
+		if isReceivedTable(op) {
+			time.Sleep(delay)
+		}
+		return nil
+	})
+	ctx, stop := context.WithCancel(b.t.Context())
+	restored := make(chan error, 1)
+	go func() { restored <- leader.RestoreSnapshot(ctx, clusterapi.Restore{Sum: info.Sum, Replace: true}) }()
+	return text, func() error {
+		stop()
+		return <-restored
+	}
+}
+
+func TestKilledRestoreLeavesNothing(t *testing.T) {
+	for name, slowNode := range map[string]func(*testCluster) *Node{"while the leader stores": (*testCluster).leader, "while a follower stores": (*testCluster).follower} {
+		t.Run(name, func(t *testing.T) {
+			testkit.Within(t, time.Minute, func(t *testing.T) {
+				disks := &faultyDisks{}
+				b := startTestCluster(t, 3, disks.configure)
+				texts := b.storeTexts(2, 3, 100)
+				text, kill := b.startSlowRestore(disks, slowNode(b), 5*time.Second)
+				time.Sleep(2 * time.Second)
+				if err := b.restore(b.createBackup(b.leader()), clusterapi.Restore{Replace: true}); !errors.Is(err, ErrRefused) {
+					t.Errorf("second restore at the same time: got %v, want ErrRefused", err)
+				}
+				if err := kill(); !errors.Is(err, ErrRefused) {
+					t.Errorf("got %v, want ErrRefused", err)
+				}
+				time.Sleep(5 * time.Second)
+				b.settle()
+				for _, dir := range b.dirs {
+					for path := range filesWithText(t, dir, text) {
+						t.Errorf("%s has values of the backup", path)
+					}
+				}
+				b.checkTextsOfAll(texts)
+			})
+		})
+	}
+}
+
+func TestErasureWaitsForTheValuesOfAnUnfinishedRestore(t *testing.T) {
+	testkit.Within(t, 5*time.Minute, func(t *testing.T) {
+		disks := &faultyDisks{}
+		b := startTestCluster(t, 3, disks.configure)
+		mustApply(t, b.leader(), eraseWithin(time.Minute))
+		slow := b.follower()
+		_, kill := b.startSlowRestore(disks, slow, 90*time.Second)
+		time.Sleep(time.Second)
+		began := time.Now()
+		time.Sleep(25 * time.Second) // less than the time after which the leader gives up on a silent node
+		_ = kill()
+		time.Sleep(time.Minute)
+		if until := erasedUntil(slow); until.After(began) {
+			t.Errorf("the node still stores the backup's values, but reports an erasure until %v after they began to arrive", until.Sub(began))
+		}
+		time.Sleep(90 * time.Second)
+		if !erasedUntil(slow).After(began) {
+			t.Error("the erasure hasn't continued")
 		}
 	})
 }

@@ -16,7 +16,6 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/awake"
-	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/cluster/circles"
 	"github.com/limpet-dev/limpet/cluster/erasure"
 	"github.com/limpet-dev/limpet/cluster/forward"
@@ -90,7 +89,8 @@ type Node struct {
 
 	leader         atomic.Pointer[leader] // set while this node runs the leader's duties
 	refusedRuns    atomic.Int64           // number of runs that this node has refused as the leader
-	receivedBackup atomic.Pointer[backup.File]
+	receivedBackup atomic.Pointer[receivedBackup]
+	isRestoring    atomic.Bool
 	lastTracedRun  atomic.Pointer[state.RunEnd]
 	levelRaise     levelRaise
 	valuesStalled  chan struct{} // capacity 1; signals that entries wait for the disk of the values

@@ -39,6 +39,8 @@ type checkpoint struct {
 	serial  uint64
 	dir     string
 	readers int
+	// draftSerial is from the time when the rows began to arrive, or 0. It makes the erasures since then wait for the checkpoint.
+	draftSerial uint64
 	// keepUntil protects a received checkpoint until its snapshot arrives.
 	keepUntil time.Time
 	// verifiedUntil is set if the checkpoint was built from verified rows, and no live database shares its files. It is a
@@ -53,6 +55,7 @@ type fileIndex struct {
 
 	mu               sync.Mutex
 	lastSerial       uint64
+	droppedSerial    uint64        // lastSerial at the latest call of DropReceived
 	checkpoints      []*checkpoint // the oldest first
 	holds            map[state.ValuesID]int
 	valuesOfSnapshot map[string]state.ValuesID // by the ID of Raft's snapshot

@@ -128,6 +128,7 @@ func (s *Store) discard(c *checkpoint) error {
 		return err
 	}
 	s.files.forgetSerial(c.serial)
+	s.files.forgetSerial(c.draftSerial)
 	return nil
 }
 

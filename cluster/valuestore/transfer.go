@@ -198,7 +198,9 @@ func (s *Store) Serve(conn net.Conn, from string) {
 		return
 	}
 	id, answer := parseID(raw), answerHave
-	if !s.awaitSnapshot(id) {
+	if id.IsZero() { // see SendDrop
+		s.DropReceived()
+	} else if !s.awaitSnapshot(id) {
 		s.cfg.Log.Info("receiving stored state", "from", from, "bytes", id.Bytes)
 		_, err := io.WriteString(conn, answerSend+"\n")
 		if err == nil {
@@ -302,6 +304,7 @@ func (s *Store) build(base, id state.ValuesID, fill func(*database) error) error
 	if err != nil {
 		return err
 	}
+	draftSerial := s.files.newSerial()
 	isVerified := s.files.isVerified(base)
 	err = db.run(func() error {
 		defer db.release()
@@ -311,12 +314,14 @@ func (s *Store) build(base, id state.ValuesID, fill func(*database) error) error
 		return db.seal(id)
 	})
 	if err != nil {
+		defer s.files.forgetSerial(draftSerial)
 		return errors.Join(err, s.fs.RemoveAll(db.dir))
 	}
-	c := &checkpoint{id: id, keepUntil: time.Now().Add(keepReceivedFor)}
+	c := &checkpoint{id: id, draftSerial: draftSerial, keepUntil: time.Now().Add(keepReceivedFor)}
 	if isVerified {
 		c.verifiedUntil = c.keepUntil
 	}
+	defer s.files.applyEarlierDrop(c)
 	return s.publish(db.dir, c)
 }
 
