@@ -66,6 +66,8 @@ install() {
 			install_debian lintian=lintian rpm=rpm unzip=unzip systemd-analyze=systemd ;;
 		kubernetes) # Kubernetes, Helm and etcd; needs micromamba
 			install_tool kubernetes 1.34.3-4.2.0-3.4.16 kubernetes_from_conda ;;
+		minio) # an S3 server, for the test of backups; needs micromamba
+			install_tool minio 2025.01.20.14.49.07 minio_from_conda ;;
 		peers) # the servers and SDKs of make peer-bench
 			install_tool restate-server 1.8.1 restate_from_npm
 			install_tool nats-server v2.15.3 from_go github.com/nats-io/nats-server/v2
@@ -168,9 +170,15 @@ restate_from_npm() {
 kubernetes_from_conda() {
 	local kubernetes helm etcd
 	IFS=- read -r kubernetes helm etcd <<<"$version"
-	command -v micromamba >/dev/null || { echo "micromamba is missing: it installs Kubernetes, Helm and etcd from conda-forge" >&2 && exit 1; }
-	micromamba create --quiet --yes --prefix "$tools/$tool" --override-channels --channel conda-forge \
-		kubernetes-server="$kubernetes" kubernetes-client="$kubernetes" kubernetes-helm="$helm" etcd="$etcd"
+	from_conda kubernetes-server="$kubernetes" kubernetes-client="$kubernetes" kubernetes-helm="$helm" etcd="$etcd"
+}
+
+minio_from_conda() { from_conda minio-server="$version"; }
+
+# from_conda PACKAGE=VERSION...
+from_conda() {
+	command -v micromamba >/dev/null || { echo "micromamba is missing: it installs $* from conda-forge" >&2 && exit 1; }
+	micromamba create --quiet --yes --prefix "$tools/$tool" --override-channels --channel conda-forge "$@"
 }
 
 install "${@:-debian}"
