@@ -95,7 +95,7 @@ func (d SharedDirectory) Create(ctx context.Context, name string, fill func(io.W
 		return fill(writerFunc(func(p []byte) (int, error) {
 			// The margin keeps the growth of the log from causing a refusal while the backup is written.
 			free, size := logstore.DiskSpace(d.DataDir)
-			if needed := logstore.Reserve(size) + logstore.Reserve(size)/4; free < needed {
+			if needed := logstore.ReserveAfterRefusal(size); free < needed {
 				return 0, fmt.Errorf("%w: the backup would leave less than %s on the disk of the data directory, which the node needs to accept calls; delete old backups in %s, or set backup-dir to another disk",
 					clusterapi.ErrNoRoom, clusterapi.Size(needed), d)
 			}

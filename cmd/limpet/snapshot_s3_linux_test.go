@@ -3,6 +3,7 @@ package main
 import (
 	"crypto/rand"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"io"
 	"log"
@@ -16,10 +17,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
+	"github.com/limpet-dev/limpet/cluster/backup/bucket"
 	"github.com/limpet-dev/limpet/cluster/backup/buckettest"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
@@ -152,5 +155,35 @@ func TestBackupAndRestoreWithRealS3AndBadNetwork_Release(t *testing.T) {
 	}
 	for upload := range store.ListIncompleteUploads(t.Context(), "manual", "mine", true) {
 		t.Errorf("got the incomplete upload %+v", upload)
+	}
+}
+
+func TestCleanRemovesIncompleteUploadsFromRealS3_Release(t *testing.T) {
+	t.Parallel()
+	store, secrets := startMinIO(t), filepath.Join(t.TempDir(), "credentials")
+	err := errors.Join(store.MakeBucket(t.Context(), "backups", minio.MakeBucketOptions{}),
+		os.WriteFile(secrets, []byte("[default]\naws_access_key_id = "+minioUser+"\naws_secret_access_key = "+minioPassword+"\n"), 0o600))
+	for _, key := range []string{"ours/a-1", "ours/b-1", "theirs/a-1"} {
+		_, failed := minio.Core{Client: store}.NewMultipartUpload(t.Context(), "backups", key, minio.PutObjectOptions{})
+		err = errors.Join(err, failed)
+	}
+	b, failed := bucket.Open(bucket.Config{
+		Location: "s3://backups/ours/?endpoint=" + store.EndpointURL().String(), CredentialsFile: secrets, Getenv: func(string) string { return "" },
+	})
+	if err = errors.Join(err, failed); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		idle time.Duration
+		want []string
+	}{{time.Hour, []string{"ours/a-1", "ours/b-1", "theirs/a-1"}}, {0, []string{"ours/b-1", "theirs/a-1"}}} {
+		err := b.Clean(t.Context(), "a-", c.idle)
+		var left []string
+		for upload := range store.ListIncompleteUploads(t.Context(), "backups", "", true) {
+			left = append(left, upload.Key)
+		}
+		if slices.Sort(left); err != nil || !slices.Equal(left, c.want) {
+			t.Errorf("idle for %v: got the uploads %q, %v; want %q", c.idle, left, err, c.want)
+		}
 	}
 }

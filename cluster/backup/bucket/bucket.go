@@ -70,15 +70,14 @@ func (b *Bucket) Remove(ctx context.Context, name string) error {
 
 // Clean implements [backup.Store]. It removes incomplete multipart uploads, because large backups are sent in parts.
 func (b *Bucket) Clean(ctx context.Context, prefix string, idle time.Duration) (err error) {
-	var uploads []minio.ObjectMultipartInfo
-	if err := b.retry(ctx, func() (err error) {
-		uploads = nil
-		for u := range b.client.ListIncompleteUploads(ctx, b.name, b.path+prefix, true) {
-			uploads, err = append(uploads, u), cmp.Or(err, u.Err)
-		}
-		return err
-	}); err != nil {
+	uploads, err := b.listUploads(ctx, b.path+prefix)
+	if err != nil {
 		return b.explainError("list incomplete uploads", err)
+	}
+	if len(uploads) == 0 {
+		// MinIO takes the prefix for a whole name, but lists all uploads without one. Other stores may refuse that request.
+		uploads, _ = b.listUploads(ctx, "")
+		uploads = slices.DeleteFunc(uploads, func(u minio.ObjectMultipartInfo) bool { return !strings.HasPrefix(u.Key, b.path+prefix) })
 	}
 	for _, u := range uploads {
 		isActive, failed := b.hasGrownSince(ctx, u, time.Now().Add(-idle))
@@ -88,6 +87,20 @@ func (b *Bucket) Clean(ctx context.Context, prefix string, idle time.Duration) (
 		err = errors.Join(err, failed)
 	}
 	return err
+}
+
+// listUploads returns the incomplete uploads whose keys begin with prefix.
+func (b *Bucket) listUploads(ctx context.Context, prefix string) (uploads []minio.ObjectMultipartInfo, _ error) {
+	if err := b.retry(ctx, func() (err error) {
+		uploads = nil
+		for u := range b.client.ListIncompleteUploads(ctx, b.name, prefix, true) {
+			uploads, err = append(uploads, u), cmp.Or(err, u.Err)
+		}
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	return uploads, nil
 }
 
 // hasGrownSince reports whether an upload has begun or has received a part after the given time.
