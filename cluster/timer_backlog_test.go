@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 	"sync/atomic"
@@ -73,13 +74,14 @@ func TestBacklogWaitsForARestartingWorker(t *testing.T) {
 	})
 }
 
-// assignPinnedFirst assigns one task run in the order of the scheduler, which this package may not import.
-func assignPinnedFirst(draft *fsm.Draft) bool {
+// assignOldest assigns one call in the order of the scheduler, which this package may not import.
+func assignOldest(draft *fsm.Draft) bool {
 	v := draft.View()
 	waiting := slices.Collect(v.Parked(clustertest.WorkerID(1), true))
 	if head, ok := v.NextServedCohort(state.QueueHead{}); ok {
 		waiting = append(waiting, v.MustTaskRun(head.Task))
 	}
+	slices.SortFunc(waiting, func(a, b *state.TaskRun) int { return cmp.Compare(a.QueueSeq, b.QueueSeq) })
 	return len(waiting) > 0 && draft.Try(fsm.NewAssign(waiting[0], v.MustWorker(clustertest.WorkerID(1)), "", false)) == nil
 }
 
@@ -89,7 +91,7 @@ func TestBacklogAndNewKeysShareAWorker(t *testing.T) {
 		b, _ := startWithBoundTimers(t, func(c *Config) {
 			c.Decide = func(draft *fsm.Draft, _ state.Cursor) state.Cursor {
 				for more := schedules.Load(); more; {
-					more = assignPinnedFirst(draft)
+					more = assignOldest(draft)
 				}
 				return state.Cursor{}
 			}
@@ -122,8 +124,8 @@ func TestBacklogAndNewKeysShareAWorker(t *testing.T) {
 		if work(50); calls != 500 || timers != 256+32 {
 			t.Errorf("after 50 rounds: %d of %d calls were timers, want the first 288 of 500", timers, calls)
 		}
-		if work(15); calls != 650 || timers < 256+2*32 {
-			t.Errorf("after 65 rounds: %d of %d calls were timers, want at least 320 of 650", timers, calls)
+		if work(30); calls != 800 || timers != 400 {
+			t.Errorf("after 80 rounds: %d of %d calls were timers, want all 400 of 800", timers, calls)
 		}
 	})
 }

@@ -15,8 +15,8 @@ import (
 // Limits and slot loans have rules of their own for keys: see findAncestorHolder in package limits, and task_assign.go.
 //
 // This file has the life of a binding. key_trigger.go gives new runs their key, key_defer.go defers and
-// admits runs, key_free.go frees keys, and key_loss.go handles lost workers. class_shared_call.go and
-// class_options.go add rules for classes.
+// admits runs, key_free.go frees keys, and key_loss.go handles lost workers. class_shared_call.go,
+// class_displace.go and class_options.go add rules for classes.
 //
 // # A binding
 //
@@ -374,6 +374,9 @@ func (m *Machine) leaveKey(r *state.Run) {
 func (m *Machine) deleteBinding(b *state.Binding, hasFreeFailed bool) {
 	m.st.DeleteBinding(b.ID)
 	m.moveToUnboundBacklog(b.ID)
+	if b.IsDisplaced {
+		m.sendCallsToBack(b.ID)
+	}
 	if w, ok := m.st.Worker(b.Worker); ok && hasFreeFailed && w.Mode == state.ModeDraining {
 		counted := *w
 		counted.UnsavedKeys++

@@ -42,8 +42,8 @@ func NewEviction(t *state.TaskRun, key state.KeyID) Command {
 	}}}
 }
 
-// evictStickyKey closes an idle key because the key of a queued task run needs its room. It closes the key of the task
-// run itself if [MustMoveKey] is true. The scheduler chooses the key.
+// evictStickyKey closes an idle key because the key of a queued task run needs its room, or a busy key if [MayDisplace] is true.
+// It closes the key of the task run itself if [MustMoveKey] is true. The scheduler chooses the key.
 func (m *Machine) evictStickyKey(c *limpetv1.EvictStickyKey) (Result, *Refusal) {
 	s := m.st
 	t, ok := s.TaskRun(state.TaskRunID(c.GetTaskRunId()))
@@ -60,6 +60,8 @@ func (m *Machine) evictStickyKey(c *limpetv1.EvictStickyKey) (Result, *Refusal) 
 		m.closeBinding(b, state.KeyMoved)
 	case !hasWorker && b.Phase == state.BindingIdle && !neverEvicts(s.View, b):
 		m.closeBinding(b, state.KeyEvicted)
+	case !hasWorker && MayDisplace(s.View, t, b):
+		m.displace(b)
 	default:
 		return Result{}, refuse(CodeStale, "key", c.GetKey(), cause.StickyKeyInUse)
 	}

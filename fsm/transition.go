@@ -200,7 +200,10 @@ func (m *Machine) deferRun(id state.RunID) {
 // admitRun ends the wait of a run for its sticky key. b is the binding of the key, or nil.
 func (m *Machine) admitRun(id state.RunID, b *state.Binding) {
 	s := m.st
-	r := m.setKeyStage(id, state.KeyReady)
+	r := new(*s.MustRun(id))
+	key := keyInStage(r, state.KeyReady)
+	key.Displaced, r.Sticky = inheritedDisplacement(s.View, s.MustRun(id)), key
+	s.SetRun(r)
 	if b != nil {
 		m.pinRun(newPin(s.View, r, b.Worker, state.PinKey))
 		m.noteKeyIfWorkerIsLost(r)

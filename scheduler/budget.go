@@ -5,10 +5,10 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// maxDecideSteps limits the steps of each of the four parts of a call of Decide: assigning task runs that wait for their
-// pinned worker, choosing which other task runs to examine, assigning those, and lending slots. Each part takes a few
-// milliseconds at most. Without the limit, clients could delay every log entry with many labels, because the next entry
-// has to wait for Decide.
+// maxDecideSteps limits the steps of each part of a call of Decide: assigning task runs that wait for their pinned
+// worker, choosing which other task runs to examine, displacing keys, assigning those task runs, assigning the remaining calls,
+// and lending slots. Each part takes a few milliseconds at most. Without the limit, clients could delay every log entry with
+// many labels, because the next entry has to wait for Decide.
 const maxDecideSteps = 100_000
 
 // taskRunCost is the number of steps that the scheduler counts for reading a task run and the labels that it asks for.

@@ -13,7 +13,7 @@ import (
 func (d *decider) assignUnpinned(t *state.TaskRun) bool {
 	w, reason := d.chooseWorker(t)
 	if w == nil && d.view.CountBindings() > 0 {
-		if run := d.view.MustRun(t.Run); run.UsesKey() && d.makeRoomForKey(run, t) {
+		if d.view.MustRun(t.Run).UsesKey() && d.makeRoomForKey(t) {
 			w, reason = d.chooseWorker(t)
 		}
 	}

@@ -76,10 +76,13 @@ func AssignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 //
 //  1. evaluateConditions evaluates cheap expressions, because their results can queue more task runs.
 //  2. assignPinned visits the workers that have parked task runs. These come first, so that new runs can't take the
-//     slots that started runs need. This phase also decides that a SOFT task overflows, or that its pin moves.
-//  3. selectCohorts reads the first task run of as many cohorts as the pass can afford.
-//  4. assignCohorts serves these cohorts in the order of the queue. chooseWorker picks the worker for each task run.
-//     If an assignment pins a run, the other queued task runs of the run are parked, and are tried at once.
+//     slots that started runs need. This phase also decides that a SOFT task overflows, or that its pin moves. It
+//     postpones the calls of classes (call_turns.go).
+//  3. selectCohorts reads the first task run of as many cohorts as the pass can afford. Calls that have waited long for
+//     room displace busy keys (make_room.go).
+//  4. assignCohorts serves these cohorts and the postponed calls in the order of the queue. chooseWorker picks the worker
+//     for each task run of a cohort. If an assignment pins a run, the other queued task runs of the run are parked, and are
+//     tried at once.
 //  5. lendSlotsOnUsedWorkers lets child runs use the slots of their waiting parents on the workers that phases 2 and 4
 //     have chosen. Draining workers also get the children of their tasks that found no other worker (drain.go).
 //
@@ -90,7 +93,7 @@ func AssignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 // # Limits, and the cursor
 //
 // The next log entry waits for the pass, so its work is limited, however many task runs wait. A pass adds up to
-// MaxAssignments commands, and each of the phases 2 to 5 has a budget of maxDecideSteps. The budget counts work and not
+// MaxAssignments commands, and each step of the phases 2 to 5 has a budget of maxDecideSteps. The budget counts work and not
 // time, because a pass must not read a clock.
 //
 // A pass that reaches a limit returns a [state.Cursor] with its positions in the list of workers and in the list of
@@ -114,6 +117,7 @@ type decider struct {
 	addedCommands int
 	budget
 	caches
+	turns callTurns
 	// abandonedRuns contains each run with a task run that found no worker in this call of Decide. The other task runs
 	// with the same requirements were skipped then; see abandonCohort.
 	abandonedRuns map[state.RunID]bool
@@ -153,7 +157,7 @@ type candidatesKey struct {
 
 // decide makes one pass that begins at the cursor from. steps is the budget for each part of the pass.
 func decide(draft *fsm.Draft, from state.Cursor, steps int, questions []state.Question) (next state.Cursor) {
-	d := &decider{draft: draft, view: draft.View()}
+	d := &decider{draft: draft, view: draft.View(), turns: callTurns{end: frontOfQueue()}}
 	d.evaluateConditions(questions)
 	if !d.view.HasWork() {
 		return state.Cursor{}
@@ -170,8 +174,12 @@ func decide(draft *fsm.Draft, from state.Cursor, steps int, questions []state.Qu
 		d.remainingSteps = steps
 		cohorts, next.Cohorts.Head, reachedLastCohort = d.selectCohorts(from.Cohorts.Head)
 		d.remainingSteps = steps
+		d.makeRoomForOverdueCalls(cohorts)
+		d.remainingSteps = steps
 		d.assignCohorts(cohorts)
 	}
+	d.remainingSteps = steps
+	d.assignCallsBefore(backOfQueue())
 	d.remainingSteps = steps
 	d.lendSlotsOnUsedWorkers()
 
@@ -258,16 +266,19 @@ func (d *decider) selectCohorts(from state.QueueHead) (cohorts cohortQueue, last
 func (d *decider) assignCohorts(cohorts cohortQueue) {
 	for cohorts.Len() > 0 && !d.reachedMaxAssignments() && !d.isExhausted() {
 		head := cohorts[0]
+		if d.assignCallsBefore(head); d.reachedMaxAssignments() || d.isExhausted() {
+			return
+		}
 		t, ok := d.view.TaskRun(head.Task)
 		if !ok {
-			heap.Pop(&cohorts)
+			cohorts.removeFirst()
 			continue
 		}
 		// An earlier assignment may have removed the task run from its cohort: by pinning its run, or by taking the last
 		// place at its limit. That says nothing about the rest of the cohort.
 		if _, isPinned := d.view.Pin(t.Run); !isPinned && t.IsAssignable() {
 			if !d.assignUnpinned(t) {
-				heap.Pop(&cohorts)
+				cohorts.removeFirst()
 				d.abandonCohort(t)
 				continue
 			}
@@ -284,7 +295,7 @@ func (d *decider) assignCohorts(cohorts cohortQueue) {
 			cohorts[0] = next
 			heap.Fix(&cohorts, 0)
 		} else {
-			heap.Pop(&cohorts)
+			cohorts.removeFirst()
 		}
 	}
 }
@@ -298,6 +309,16 @@ func (q *cohortQueue) Len() int { return len(*q) }
 func (q *cohortQueue) Less(i, j int) bool { return (*q)[i].Before((*q)[j]) }
 
 func (q *cohortQueue) Swap(i, j int) { (*q)[i], (*q)[j] = (*q)[j], (*q)[i] }
+
+// removeFirst is like heap.Pop, but allocates no memory.
+func (q *cohortQueue) removeFirst() state.QueueHead {
+	first, last := (*q)[0], len(*q)-1
+	q.Swap(0, last)
+	if *q = (*q)[:last]; last > 0 {
+		heap.Fix(q, 0)
+	}
+	return first
+}
 
 // Push is called by container/heap only.
 func (q *cohortQueue) Push(x any) {

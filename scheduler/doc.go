@@ -8,9 +8,11 @@
 //
 //	decide.go, budget.go       the steps of a pass, the order of the queue, and the limits on its work
 //	pinned.go                  task runs of pinned runs, and slots that parents lend to their children
+//	call_turns.go              calls of classes, which are pinned, but wait for their turn like task runs without a pin
 //	break_deadlock.go          slots for children whose sticky key is on a worker full of waiting parents
 //	choose_worker.go           the choice among free workers, for a task run or a whole run; ranking.go speeds it up
-//	choose_worker_for_key.go   the worker for a new sticky key, and the keys that make room for it
+//	choose_worker_for_key.go   the worker for a new sticky key
+//	make_room.go               the keys that leave a full worker, so that a new key gets room
 //	drain.go                   children that only the draining worker of their parent can run
 //	quick_expressions.go       expressions that are cheap to evaluate
 package scheduler

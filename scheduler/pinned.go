@@ -55,6 +55,9 @@ func (d *decider) visitWorker(id state.WorkerID, at state.VisitPosition) (next s
 		case stageSoftFront:
 			at.Skip, all = d.assignParked(id, false, at.Skip)
 		case stageLenders:
+			if _, isContinuedLater := d.turns.postponed[id]; isContinuedLater {
+				return state.VisitPosition{}, true
+			}
 			at, all = d.lendSlots(id, at)
 		}
 		if !all {
@@ -238,7 +241,7 @@ func (d *decider) assignParked(id state.WorkerID, hard bool, skip int) (failed i
 				}
 				break
 			}
-			if hard && failed == 0 && d.isFull(id) {
+			if hard && (d.isPostponed(t, id) || failed == 0 && d.isFull(id)) {
 				return 0, true
 			}
 			failed = looked
@@ -253,6 +256,9 @@ func (d *decider) assignParked(id state.WorkerID, hard bool, skip int) (failed i
 func (d *decider) assignParkedTask(t *state.TaskRun, id state.WorkerID, hard bool) bool {
 	d.spend(1)
 	w, reason := d.chooseWorkerForPinned(t, id, hard)
+	if reason == ReasonPinned && !d.hasTurn(t, id) {
+		return false
+	}
 	if w == nil || !d.assign(t, w, reason) {
 		return hard && d.moveKey(t)
 	}

@@ -297,6 +297,10 @@ var (
 	TimerOnlyMethods = Feature{10, "the method option timer_only"}
 	// CrashPauses delays the next attempt of a call that has lost several workers.
 	CrashPauses = Feature{10, "pauses of calls that have lost several workers"}
+	// DisplacedKeys makes a busy key of a class leave its worker if another key has waited long for room.
+	DisplacedKeys = Feature{10, "busy keys that make room"}
+	// AwaitedCalls names the unfinished call of a method that times out, and doesn't suspect an earlier method of blocking it.
+	AwaitedCalls = Feature{10, "timeouts of methods that wait for another call"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -112,6 +112,21 @@ type RunKey struct {
 	Timer string
 	// User is the user in the ticket that has started the run, or empty.
 	User string
+	// Displaced is nil unless the run was waiting when its key had to make room for another one.
+	Displaced *Displacement
+}
+
+// Displacement is the moment at which a busy key has left its worker to make room; see fsm/class_displace.go.
+type Displacement struct {
+	At Instant
+	// After is the position of the newest run at that time. Until the key has a worker again, its runs wait behind that run.
+	After Seq
+}
+
+// Fields implements codec.Object.
+func (d *Displacement) Fields(c *codec.Codec) {
+	codec.Num(c, 1, &d.At)
+	codec.Num(c, 2, &d.After)
 }
 
 // Fields implements codec.Object.
@@ -123,6 +138,7 @@ func (k *RunKey) Fields(c *codec.Codec) {
 	codec.Num(c, 5, &k.TTL)
 	codec.Str(c, 6, &k.Timer)
 	codec.Str(c, 7, &k.User)
+	codec.Opt(c, 8, &k.Displaced)
 }
 
 // UsesKey reports whether the run has a sticky key, and is not a free run.

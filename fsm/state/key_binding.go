@@ -23,6 +23,8 @@ type Binding struct {
 	Phase   BindingPhase
 	// End is the reason why the binding is closing, or 0 if it is open.
 	End KeyEnd
+	// IsDisplaced is true if the binding closes as aged, because another key has waited long for room.
+	IsDisplaced bool
 	// Warm is true if a task has completed under this binding; see [View.IsWarm].
 	Warm bool
 	// HasNewFence is true until a run has completed with the current fence. Shared calls don't count.
@@ -66,6 +68,7 @@ func (b *Binding) Fields(c *codec.Codec) {
 	codec.Num(c, 16, &b.SharedUntil)
 	codec.Str(c, 17, &b.Interrupted)
 	codec.Flag(c, 18, &b.SeemsBlocked)
+	codec.Flag(c, 19, &b.IsDisplaced)
 }
 
 // IdleTime returns how long the key stays without runs on a worker with the given options.
@@ -110,7 +113,7 @@ const (
 	KeyIdle KeyEnd = iota + 1
 	// KeyEvicted means that another key needs the room.
 	KeyEvicted
-	// KeyAged means that the key was on the worker for the longest time that the worker allows.
+	// KeyAged means that the key was on the worker for the longest time that the worker allows, or was displaced.
 	KeyAged
 	// KeyDrained means that the worker is draining.
 	KeyDrained

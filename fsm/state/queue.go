@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"iter"
+	"math"
 	"slices"
 
 	"github.com/limpet-dev/limpet/fsm/definition"
@@ -196,7 +197,22 @@ func (v View) isAffectedByWorkerLoss(k parkedTaskKey, t *TaskRun) bool {
 }
 
 func (v View) cohortQueueKeyOf(t *TaskRun) cohortQueueKey {
-	return cohortQueueKey{v.cohortOf(t), v.queuePositionOf(t)}
+	return cohortQueueKey{v.cohortOf(t), v.cohortPositionOf(t)}
+}
+
+// cohortPositionOf is like queuePositionOf, for the queue of a cohort. There, the runs of a displaced key wait further back.
+func (v View) cohortPositionOf(t *TaskRun) queuePosition {
+	k := queuePosition{seq: t.QueueSeq, task: t.ID}
+	r, ok := v.Run(t.Run)
+	if !ok {
+		return k
+	}
+	k.priority = -r.Priority
+	if r.Sticky != nil && r.Sticky.Displaced != nil {
+		after := r.Sticky.Displaced.After
+		k.seq, k.rank = after, math.MaxInt32-int32(min(after-t.QueueSeq, math.MaxInt32-1))
+	}
+	return k
 }
 
 func (v View) queuePositionOf(t *TaskRun) queuePosition {

@@ -115,13 +115,14 @@ func (v View) eachParked(w WorkerID, hard bool, yield func(*TaskRun) bool) {
 type QueueHead struct {
 	Cohort   string
 	Priority int32
+	Rank     int32 // orders the calls of a displaced key, which share their Seq; otherwise 0
 	Seq      Seq
 	Task     TaskRunID
 }
 
 // Before reports whether h comes before o. A higher priority comes first, then an older run.
 func (h QueueHead) Before(o QueueHead) bool {
-	return cmp.Or(cmp.Compare(o.Priority, h.Priority), cmp.Compare(h.Seq, o.Seq), strings.Compare(h.Cohort, o.Cohort)) < 0
+	return cmp.Or(cmp.Compare(o.Priority, h.Priority), cmp.Compare(h.Seq, o.Seq), cmp.Compare(h.Rank, o.Rank), strings.Compare(h.Cohort, o.Cohort)) < 0
 }
 
 // CohortHead returns the first queued task run of a cohort, which contains the task runs with the same requirements for a
@@ -148,7 +149,7 @@ func (v View) NextServedCohort(after QueueHead) (QueueHead, bool) {
 }
 
 func nextHead(heads *table.Index[cohortQueueKey], after QueueHead) (found QueueHead, ok bool) {
-	from := cohortQueueKey{cohort: after.Cohort, queuePosition: queuePosition{priority: -after.Priority, seq: after.Seq}}
+	from := cohortQueueKey{cohort: after.Cohort, queuePosition: queuePosition{priority: -after.Priority, rank: after.Rank, seq: after.Seq}}
 	if after == (QueueHead{}) {
 		from.priority = frontPriority
 	}
@@ -160,7 +161,9 @@ func nextHead(heads *table.Index[cohortQueueKey], after QueueHead) (found QueueH
 	return found, ok
 }
 
-func newQueueHead(k cohortQueueKey) QueueHead { return QueueHead{k.cohort, -k.priority, k.seq, k.task} }
+func newQueueHead(k cohortQueueKey) QueueHead {
+	return QueueHead{k.cohort, -k.priority, k.rank, k.seq, k.task}
+}
 
 // Profiles iterates over the groups of equal workers that support an action.
 func (v View) Profiles(t TenantID, action string) iter.Seq[*Profile] {

@@ -238,7 +238,7 @@ type QueueCounts struct {
 //go:noinline
 func (v View) CountCohortQueue(cohort string, t *TaskRun) QueueCounts {
 	at := func(k queuePosition) int { return tablesOf(v).waiting.Rank(cohortQueueKey{cohort, k}) }
-	return countInQueue(at, v.queuePositionOf(t))
+	return countInQueue(at, v.cohortPositionOf(t))
 }
 
 // CountParkedQueue returns the number of task runs that wait for a worker because their runs are pinned to it, and how

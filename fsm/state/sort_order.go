@@ -38,6 +38,7 @@ func lessPin(a, b pinKey) bool {
 // queuePosition is the position of a task run in a queue.
 type queuePosition struct {
 	priority int32 // negated, so that high priorities come first
+	rank     int32 // orders the calls of a displaced key, which share their seq; otherwise 0
 	seq      Seq
 	task     TaskRunID
 }
@@ -52,6 +53,9 @@ func (a queuePosition) before(b queuePosition) bool {
 	}
 	if a.seq != b.seq {
 		return a.seq < b.seq
+	}
+	if a.rank != b.rank {
+		return a.rank < b.rank
 	}
 	return a.task < b.task
 }
@@ -79,6 +83,9 @@ func lessCohortHead(a, b cohortQueueKey) bool {
 	}
 	if a.seq != b.seq {
 		return a.seq < b.seq
+	}
+	if a.rank != b.rank {
+		return a.rank < b.rank
 	}
 	return a.cohort < b.cohort
 }

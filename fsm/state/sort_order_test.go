@@ -48,7 +48,7 @@ func TestIndexOrders(t *testing.T) {
 // In a queue, task runs are served by priority, then by the age of their run. The first task runs of all queues are
 // served in the same order.
 func TestQueueOrder(t *testing.T) {
-	turns := []queuePosition{{-3, 9, "z"}, {-3, 10, "a"}, {-1, 1, "z"}, {-1, 2, "a"}, {-1, 2, "b"}, {0, 0, ""}}
+	turns := []queuePosition{{-3, 0, 9, "z"}, {-3, 0, 10, "a"}, {-1, 0, 1, "z"}, {-1, 1, 1, "a"}, {-1, 0, 2, "a"}, {-1, 0, 2, "b"}, {0, 0, 0, ""}}
 	expectOrder(t, "turns", queuePosition.before, turns...)
 	var waits []cohortQueueKey
 	var parks []parkedTaskKey
@@ -64,7 +64,8 @@ func TestQueueOrder(t *testing.T) {
 	}
 	expectOrder(t, "waiting", lessInCohort, waits...)
 	expectOrder(t, "parked", lessParkedTask, parks...)
-	expectOrder(t, "heads", lessCohortHead, cohortQueueKey{"z", queuePosition{-3, 9, "z"}}, cohortQueueKey{"z", queuePosition{-1, 1, "z"}}, cohortQueueKey{"a", queuePosition{-1, 2, "z"}}, cohortQueueKey{"b", queuePosition{-1, 2, "a"}})
+	expectOrder(t, "heads", lessCohortHead, cohortQueueKey{"z", queuePosition{-3, 0, 9, "z"}}, cohortQueueKey{"z", queuePosition{-1, 0, 1, "z"}}, cohortQueueKey{"a", queuePosition{-1, 1, 1, "a"}},
+		cohortQueueKey{"a", queuePosition{-1, 0, 2, "z"}}, cohortQueueKey{"b", queuePosition{-1, 0, 2, "a"}})
 	if a := (queuePosition{priority: frontPriority}); !a.before(queuePosition{priority: -1 << 20}) {
 		t.Error("foremost is not before the highest priority")
 	}

@@ -1,0 +1,78 @@
+package fsm
+
+import (
+	"time"
+
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// Only idle keys are evicted, so keys that always have calls could fill max_keys for ever. Therefore, a call that has waited long
+// for room displaces a busy key. That key leaves as at its age: its running call ends, and its other calls wait for room.
+// scheduler/make_room.go chooses the key.
+//
+// Three rules keep the keys from displacing each other after every call:
+//
+//   - A key stays for at least RoomPatience.
+//   - The calls of a displaced key begin a new wait for room, however old they are.
+//   - They go behind all calls that wait at that time. By their age, they would often take back the room that they have just left.
+
+// RoomPatience is how long a call waits for room before it displaces a busy key. It is part of the log's meaning.
+const RoomPatience = 10 * time.Second
+
+// WaitForRoom returns how long the queued task run t has waited for room. It returns 0 unless t is a call that can displace keys.
+func WaitForRoom(v state.View, t *state.TaskRun) time.Duration {
+	if !v.Has(feature.DisplacedKeys) || !v.IsCall(t) {
+		return 0
+	}
+	since := t.QueuedAt
+	if left := v.MustRun(t.Run).Sticky.Displaced; left != nil {
+		since = max(since, left.At)
+	}
+	return v.Now().Sub(since)
+}
+
+// MayDisplace reports whether the call t, whose key has no worker, may make the busy key with the binding b leave.
+func MayDisplace(v state.View, t *state.TaskRun, b *state.Binding) bool {
+	if b.Phase != state.BindingBusy || v.Now().Sub(b.Since) < RoomPatience || WaitForRoom(v, t) < RoomPatience || neverEvicts(v, b) {
+		return false
+	}
+	for _, above := range waitingAncestors(v, v.MustRun(t.Run)) {
+		if above.Sticky != nil && above.Sticky.ID == b.ID { // this key can't leave before t has ended
+			return false
+		}
+	}
+	return true
+}
+
+// displace starts to close a busy binding.
+func (m *Machine) displace(b *state.Binding) {
+	marked := *b
+	marked.IsDisplaced = true
+	m.closeBinding(&marked, state.KeyAged)
+}
+
+// sendCallsToBack is called when a displaced key has left its worker. It marks only the oldest run, because a key can have
+// many thousands. The others get the mark when they are admitted; see inheritedDisplacement.
+func (m *Machine) sendCallsToBack(id state.KeyID) {
+	s := m.st
+	if oldest := s.OldestKeyRun(id, state.KeyDeferred); oldest != nil {
+		r := *oldest
+		r.Sticky = new(*r.Sticky)
+		r.Sticky.Displaced = &state.Displacement{At: s.Now(), After: s.NextRunSeq() - 1}
+		s.SetRun(&r)
+	}
+}
+
+// inheritedDisplacement returns the mark for the deferred run r, which is about to become ready. A run without the mark of the
+// runs before it would overtake them.
+func inheritedDisplacement(s state.View, r *state.Run) *state.Displacement {
+	first := s.OldestKeyRun(r.Sticky.ID, state.KeyReady)
+	if first == nil {
+		return r.Sticky.Displaced
+	}
+	if left := first.Sticky.Displaced; left != nil && r.Seq <= left.After {
+		return left
+	}
+	return nil
+}

@@ -1,0 +1,217 @@
+package scheduler
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// This file chooses the keys that leave a worker at its max, so that a waiting key gets room. The longer a key has waited, the more
+// it may cause:
+//
+//	at once                   The key that has been idle longest is evicted, unless another worker has room.
+//	after fsm.RoomPatience    The busy key that its worker has held longest is displaced; see fsm/class_displace.go. Room on another
+//	                          worker no longer prevents either step on a worker with unused slots, because the slots of that other
+//	                          worker may be taken for hours.
+//	after twice that time     A displaced key can leave only when its running call has ended, which may take hours too. So the room
+//	                          of such keys no longer counts, and a key is displaced between two of its calls.
+//
+// Only calls take the later steps. Sticky workflows rely on keys with unfinished runs staying where they are.
+
+const (
+	// maxEvictionsAtOnce limits the keys that close at the same time for the task runs of one cohort.
+	maxEvictionsAtOnce = 256
+	// maxExaminedBusyKeys limits the search for keys to displace. The workers share it, but each gets minExaminedBusyKeys. The
+	// keys that were idle least recently come first.
+	maxExaminedBusyKeys = 4096
+	minExaminedBusyKeys = 16
+)
+
+// makeRoomForKey is called when the first task run of a cohort has found no worker for its key. If all suitable workers
+// are at their max, it evicts the keys that have been idle longest, but no more than keys wait in the cohort. It returns
+// true if a key is gone at once, because its worker has no free workflow.
+func (d *decider) makeRoomForKey(t *state.TaskRun) bool {
+	full := d.findFullWorkers(t)
+	return len(full.evicting) > 0 && d.evictForCohort(t, full.evicting, full.closing)
+}
+
+// fullWorkers describes the workers that could take a waiting key if they had room.
+type fullWorkers struct {
+	// evicting contains the workers on which keys should make room.
+	evicting []state.WorkerID
+	// closing is the room that closing keys will leave. finishing counts further closing keys, which still wait for a started run.
+	closing, finishing int
+}
+
+func (d *decider) findFullWorkers(t *state.TaskRun) (full fullWorkers) {
+	run := d.view.MustRun(t.Run)
+	space := run.Sticky.ID.Space()
+	if d.view.CountKeysOf(t.Tenant, space) == 0 {
+		return fullWorkers{}
+	}
+	isOverdue, hasRoomElsewhere := fsm.WaitForRoom(d.view, t) >= fsm.RoomPatience, false
+	for w := range d.view.ServingWorkers(t.Tenant) {
+		d.spend(1 + len(w.Labels))
+		if !d.suitsRun(w, run, t) {
+			continue
+		}
+		if d.view.HasRoomForKey(w, space) {
+			if !isOverdue || fsm.RejectReason(d.view, w, t) == "" {
+				return fullWorkers{} // the task run only waits for a slot, or for its turn
+			}
+			hasRoomElsewhere = true
+			continue
+		}
+		if !w.Class(space).NeverEvicts {
+			full.evicting = append(full.evicting, w.ID)
+		}
+		full.closing += d.roomAfterClosing(w, space)
+		full.finishing += d.view.CountInPhase(w.ID, state.BindingFinishing, space)
+	}
+	if hasRoomElsewhere {
+		full.evicting = slices.DeleteFunc(full.evicting, func(id state.WorkerID) bool {
+			return d.view.CountParked(id) > 0 || fsm.RejectReason(d.view, d.view.MustWorker(id), t) != ""
+		})
+	}
+	return full
+}
+
+// makeRoomForOverdueCalls makes room for the cohorts whose first call has waited for fsm.RoomPatience. It must run before the pass
+// assigns any call. Otherwise, a key with many older calls would always have a running one.
+func (d *decider) makeRoomForOverdueCalls(cohorts cohortQueue) {
+	if d.view.CountBindings() == 0 {
+		return
+	}
+	for _, head := range cohorts {
+		if d.remainingSteps <= 0 || d.reachedMaxAssignments() {
+			return
+		}
+		t, ok := d.view.TaskRun(head.Task)
+		if !ok || !t.IsAssignable() || fsm.WaitForRoom(d.view, t) < fsm.RoomPatience {
+			continue
+		}
+		full := d.findFullWorkers(t)
+		if d.longestIdleKey(full.evicting, d.view.MustRun(t.Run).Sticky.ID.Space()) != nil {
+			d.evictForCohort(t, full.evicting, full.closing)
+		} else if len(full.evicting) > 0 {
+			d.displaceForCohort(t, full)
+		}
+	}
+}
+
+// displaceForCohort displaces a busy key for each overdue key in the cohort of t, unless a closing key will leave room for it.
+func (d *decider) displaceForCohort(t *state.TaskRun, full fullWorkers) {
+	missing := d.countWaitingKeys(t, fsm.RoomPatience, maxEvictionsAtOnce) - full.closing - full.finishing
+	missingSoon := d.countWaitingKeys(t, 2*fsm.RoomPatience, maxEvictionsAtOnce) - full.closing
+	if missing <= 0 && missingSoon <= 0 {
+		return
+	}
+	for _, b := range d.displaceableKeys(t, full.evicting) {
+		leavesSoon := d.view.OldestKeyRun(b.ID, state.KeyStaying) == nil
+		if isNeeded := missing > 0 || (missingSoon > 0 && leavesSoon); !isNeeded {
+			continue
+		}
+		if d.reachedMaxAssignments() || !d.tryCommand(fsm.NewEviction(t, b.ID)) {
+			return
+		}
+		d.incomplete = true // the calls of a key that is gone at once have joined a cohort
+		if missing--; leavesSoon {
+			missingSoon--
+			d.assignParked(b.Worker, true, 0) // its free run
+		}
+	}
+}
+
+// displaceableKeys returns the keys on some workers that the call t may displace. The key that was held longest comes first.
+func (d *decider) displaceableKeys(t *state.TaskRun, workers []state.WorkerID) (keys []*state.Binding) {
+	space, limit := d.view.MustRun(t.Run).Sticky.ID.Space(), max(minExaminedBusyKeys, maxExaminedBusyKeys/len(workers))
+	for _, id := range workers {
+		examined := 0
+		for b := range d.view.BindingsInPhase(id, state.BindingBusy, space) {
+			if fsm.MayDisplace(d.view, t, b) {
+				keys = append(keys, b)
+			}
+			if examined++; examined == limit {
+				break
+			}
+		}
+		d.spend(examined)
+	}
+	slices.SortStableFunc(keys, func(a, b *state.Binding) int { return cmp.Compare(a.Since, b.Since) })
+	return keys
+}
+
+// evictForCohort makes the evictions of makeRoomForKey on the workers in full. closing is the room that closing keys will leave.
+func (d *decider) evictForCohort(t *state.TaskRun, full []state.WorkerID, closing int) (isKeyGone bool) {
+	space, waiting := d.view.MustRun(t.Run).Sticky.ID.Space(), 0
+	for evicted := 0; max(closing, evicted) < maxEvictionsAtOnce && !d.reachedMaxAssignments(); evicted++ {
+		victim := d.longestIdleKey(full, space)
+		if victim == nil {
+			break
+		}
+		if waiting <= closing { // a long queue is counted in growing steps, because the first eviction may be the only one
+			if waiting = d.countWaitingKeys(t, 0, 2*closing+1); waiting <= closing {
+				break
+			}
+		}
+		w, _ := d.view.Worker(victim.Worker)
+		closing -= d.roomAfterClosing(w, space)
+		if !d.tryCommand(fsm.NewEviction(t, victim.ID)) {
+			break
+		}
+		d.incomplete = true // the free run may need a visit to its worker
+		b, isStillBound := d.view.Binding(victim.ID)
+		if !isStillBound {
+			return true
+		}
+		closing += d.roomAfterClosing(w, space)
+		// Stop at the first free run that gets no slot: queued free runs get slots before new keys, which would wait for them all.
+		d.assignParked(w.ID, true, 0)
+		if free, ok := d.view.Run(b.FreeRun); !ok || !d.view.MustTaskRun(free.Tasks[0]).Status.Held() {
+			break
+		}
+		if d.spend(len(full)); d.isExhausted() {
+			break
+		}
+	}
+	return false
+}
+
+// roomAfterClosing returns how many keys of a space a worker can take when its closing keys are gone. If the max was lowered,
+// the first keys that close make no room.
+func (d *decider) roomAfterClosing(w *state.Worker, space string) int {
+	room := w.KeyOptions(space).Max - d.view.CountKeysOn(w.ID, space)
+	for phase := state.BindingDue; phase <= state.BindingFreeing; phase++ {
+		room += d.view.CountInPhase(w.ID, phase, space)
+	}
+	return max(0, room)
+}
+
+// countWaitingKeys counts the different keys of the task runs in the cohort of t, up to limit. It stops at the first task run that has
+// waited for room for less than minWait.
+func (d *decider) countWaitingKeys(t *state.TaskRun, minWait time.Duration, limit int) int {
+	keys, looked := map[state.KeyID]bool{}, 0
+	for waiter := range d.view.Waiters(d.view.CohortOf(t)) {
+		if d.spend(1); minWait > 0 && fsm.WaitForRoom(d.view, waiter) < minWait {
+			break
+		}
+		keys[d.view.MustRun(waiter.Run).Sticky.ID] = true
+		if looked++; len(keys) == limit || looked == 4*maxEvictionsAtOnce {
+			break
+		}
+	}
+	return len(keys)
+}
+
+// longestIdleKey returns the binding of a space that has been idle longest on one of the workers, or nil.
+func (d *decider) longestIdleKey(workers []state.WorkerID, space string) (oldest *state.Binding) {
+	for _, id := range workers {
+		if b := d.view.OldestBinding(id, state.BindingIdle, space); b != nil && (oldest == nil || b.LastUse < oldest.LastUse) {
+			oldest = b
+		}
+	}
+	return oldest
+}
