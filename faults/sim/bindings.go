@@ -140,8 +140,11 @@ func (d *entryDiff) recordKeyDeadline(old, b *state.Binding) {
 	if b.End == state.KeyIdle {
 		e.Cause, e.Limit, since = "the idle time of a sticky key", cmp.Or(o.idle, keyTTL), old.IdleSince
 	}
-	if idleTimeAfterReturn(d.before, old) != 0 {
-		e.Due = d.at // recordOverdue finds late ones
+	if b.IsDisplaced {
+		e.Cause, e.Limit = "the shortest stay of a busy key", roomPatience
+	}
+	if b.IsDisplaced || idleTimeAfterReturn(d.before, old) != 0 {
+		e.Due = d.at // recordOverdue and the probes of an overload find late ones
 	}
 	var isKnown bool
 	if e.Since, isKnown = d.observer.timesByInstant[since]; isKnown && old.End == 0 && (b.End == state.KeyIdle || b.End == state.KeyAged) {

@@ -243,7 +243,7 @@ func (b *execution) runClassCode(f workflow) {
 		key = own
 	case f.name == relayMethod, f.name == peekMethod && w.chance(0.2):
 		waits = waits && key != own
-	case f.name == classFreeFlow && w.chance(0.2):
+	case f.name == classFreeFlow && !w.plan.isOverloaded() && w.chance(0.2): // its wait for room would delay the probes
 		freed, _ := b.freedKey()
 		waits = waits && freed != keySpace+"/"+key
 	default:

@@ -103,6 +103,8 @@ func (b *execution) acknowledgeInterruption() {
 func (b *execution) drawDuration(s task) time.Duration {
 	w := b.world
 	switch {
+	case w.plan.isOverloaded():
+		return w.drawDurationBetween(maxOverloadTask/2, maxOverloadTask)
 	case s.timeout != 0:
 		return w.drawDurationBetween(s.timeout/4, 3*s.timeout)
 	case w.chance(0.06):

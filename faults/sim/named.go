@@ -27,7 +27,7 @@ func NamedPlans() []Named {
 	for i, worker := range slices.Repeat([]string{"w2", "w3", "w1"}, 3) {
 		deploys = append(deploys, Step{At: time.Duration(3+2*i) * s, For: 100 * time.Millisecond, Operation: WorkerCrash, Targets: []string{worker}})
 	}
-	return slices.Concat(diskPlans(), rareCasePlans(), []Named{
+	return slices.Concat(diskPlans(), rareCasePlans(), overloadPlans(), []Named{
 		{"leader-isolated-with-its-workers", []Step{
 			{At: 4 * s, For: 6 * s, Operation: IsolateLeader},
 			{At: 4 * s, For: 6 * s, Operation: WorkerCut, Targets: []string{"w1", "n2", "n3"}},
@@ -310,7 +310,7 @@ func diskPlans() []Named {
 // timings of Raft. The cluster has three nodes, or five if a step names n5. If a step is UseBranches, the first two
 // workers use SDKs. If a step uses a class, there are three workers, which serve the class. If a drain keeps keys,
 // there are three workers with identities and a free workflow. If methods take steps, there are no other calls.
-// The same applies if nodes are upgraded; they then begin at the last level with values in memory.
+// The same applies in an overload, and if nodes are upgraded; they then begin at the last level with values in memory.
 // If a step UseLiveClass has an Amount, it is the idle time of all keys, and the workers have no other limit for keys.
 func (n Named) Plan(seed uint64) *Plan {
 	p := newPlanWithoutClasses(seed)
@@ -333,6 +333,11 @@ func (n Named) Plan(seed uint64) *Plan {
 			for i := range p.Workers {
 				p.Workers[i].Keys, p.Workers[i].Slots = "", 8 // so that calls start at once, and many take steps
 			}
+		}
+		if s.Operation == Overload { // it comes first
+			p.Steps = slices.Clone(n.Steps)
+			p.Length = s.At + s.For + time.Second
+			p.limitWorkers(s.Targets[0])
 		}
 		if s.Operation == UseClasses {
 			p.useOnlyThreeWorkers()

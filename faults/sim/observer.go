@@ -204,6 +204,7 @@ func (t *observer) recordApplied(node string, index, term uint64, e *fsm.Entry, 
 		d.checkParkedKeys(t.newest.parked)
 		d.recordStoredKeys(before.view)
 		d.checkStoredLimit(before, t.newest)
+		d.checkTurns()
 	}
 	d.recordChanges()
 }

@@ -136,6 +136,7 @@ const (
 	UseLiveClass    Operation = "use-live-class"    // like UseStoredClass, with shared methods; the workers need a Class
 	TakeMethodSteps Operation = "take-method-steps" // from now on, methods take steps; for the time For, calls are cancelled and retried
 	UseStoredLists  Operation = "stored-lists"      // from now on, the stored class also has a stored list
+	Overload        Operation = "overload"          // busy keys use up the resource Targets[0] for the time For; the workers need limitWorkers
 	ParkOften       Operation = "park-often"        // use further stored keys now and then, and park and load keys, for the time For
 	EraseOften      Operation = "erase-often"       // the setting erase-within is short for the time For
 	Backup          Operation = "backup"            // create a backup and read it

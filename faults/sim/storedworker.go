@@ -212,7 +212,7 @@ func (b *execution) callStoredMethod(reported <-chan struct{}) (e history.Event)
 
 	e.Detail, e.Data = "", b.chooseChange(e)
 	w.replaceTimerWithSteps(key, e.Data)
-	took, isCalm := b.drawDuration(s), w.faultsEnded.Load()
+	took, isCalm := b.drawDuration(s), w.faultsEnded.Load() || w.plan.isOverloaded()
 	if took < 2*time.Second || isCalm { // the other calls may time out
 		took /= 4
 	}
@@ -266,6 +266,9 @@ func (w *world) chooseFateOfReport(isCalm bool) string {
 // call, and some only read. Two thirds publish events.
 func (b *execution) chooseChange(began history.Event) *history.KeyData {
 	w, isTimer := b.world, began.Mode == history.Timer
+	if w.plan.isOverloaded() && !isTimer { // the observer doesn't follow the data of its keys
+		return &history.KeyData{}
+	}
 	change := &history.KeyData{Destroys: w.chance(0.05), Keep: keepOf(strings.TrimPrefix(began.Key, keySpace+"/"))}
 	chanceToAppend := 0.92
 	if change.Destroys {
