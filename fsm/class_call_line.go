@@ -179,6 +179,8 @@ func (m *Machine) noteInterruption(ended, next *state.TaskRun) {
 	}
 	b := *old
 	switch {
+	case next.Cause == cause.ExecutionTimeout && unfinishedChild(m.st.View, ended) != nil:
+		b.Interrupted, b.SeemsBlocked = ended.Run, false
 	case next.Cause == cause.ExecutionTimeout:
 		b.Interrupted = cmp.Or(b.Interrupted, ended.Run)
 		b.SeemsBlocked = b.SeemsBlocked || b.Interrupted != ended.Run
@@ -192,9 +194,31 @@ func (m *Machine) noteInterruption(ended, next *state.TaskRun) {
 	}
 }
 
-// InterruptionBefore names the earlier call that may keep the running call t from beginning. It returns nil without such a call.
-func InterruptionBefore(v state.View, t *state.TaskRun) *cause.Reason {
-	if b := bindingForTurn(v, t); b != nil && b.Interrupted != "" && b.Interrupted != t.Run && t.Status == state.Running {
+// unfinishedChild returns a run that the call t has started, and may wait for. It returns nil if there is none among the first.
+func unfinishedChild(v state.View, t *state.TaskRun) *state.Run {
+	if !v.Has(feature.AwaitedCalls) || !v.IsCall(t) {
+		return nil
+	}
+	child := v.NextChildRun(t.ID, "")
+	for examined := 0; child != nil && examined < maxReadyRuns; examined++ {
+		if !child.Status.Final() && !v.CannotWaitFor(t, child) {
+			return child
+		}
+		child = v.NextChildRun(t.ID, child.ID)
+	}
+	return nil
+}
+
+// DelayOfRunningCall names what may keep the running call t from ending: a run that it has started, or else an earlier call that
+// still holds its key. It returns nil if there is neither.
+func DelayOfRunningCall(v state.View, t *state.TaskRun) *cause.Reason {
+	if t.Status != state.Running {
+		return nil
+	}
+	if child := unfinishedChild(v, t); child != nil {
+		return new(cause.Because(cause.OwnCallUnfinished, string(child.ID), v.MustVersion(child.Version).Name))
+	}
+	if b := bindingForTurn(v, t); b != nil && b.Interrupted != "" && b.Interrupted != t.Run {
 		return new(cause.Because(cause.KeyMayBeBlocked, string(b.Interrupted)))
 	}
 	return nil

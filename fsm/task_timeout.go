@@ -115,7 +115,7 @@ func (m *Machine) executionTimeoutReason(t *state.TaskRun) endReason {
 	if m.runsAtMostOnce(t) {
 		notes = append(notes, cause.Because(cause.EffectUnknown))
 	}
-	if why := InterruptionBefore(s.View, t); why != nil {
+	if why := DelayOfRunningCall(s.View, t); why != nil {
 		notes = append(notes, *why)
 	}
 	if len(notes) > 0 {

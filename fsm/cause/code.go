@@ -449,6 +449,7 @@ const (
 	TimeoutOfCall       Code = "EXECUTION_TIMEOUT/CALL"
 	EffectUnknown       Code = "EFFECT_UNKNOWN"
 	KeyMayBeBlocked     Code = "KEY_MAY_BE_BLOCKED"
+	OwnCallUnfinished   Code = "OWN_CALL_UNFINISHED"
 	TimerRemoved        Code = "TIMER_REMOVED"
 	CommitNotRepeated   Code = "CALL_NOT_REPEATED/COMMITTED"
 	TimerNotRepeated    Code = "CALL_NOT_REPEATED/TIMER"

@@ -34,7 +34,7 @@ var callGuides = map[cause.Code]callGuide{ //nolint:gochecknoglobals // a table 
 	cause.WorkerSuspect: {clears: "the worker reconnects, or counts as lost; then the call starts again, unless its method is at_most_once"},
 	cause.WorkersAtMax: {
 		summary: "there is no room for its key: {2 worker has|workers have} reached max_keys of the class {1q}",
-		clears:  roomClears + "has no more calls",
+		clears:  roomClears + "has no more calls. After 10 s, the busy key that was held longest leaves when its running call has ended",
 	},
 	cause.WorkersKeepKeys: {
 		summary: "there is no room for its key: {2 worker has|workers have} reached max_keys of the class {1q}, which evicts no keys",
@@ -44,11 +44,11 @@ var callGuides = map[cause.Code]callGuide{ //nolint:gochecknoglobals // a table 
 	cause.NoWorkerAlive:       {summary: "all workers with this method have stopped, or are lost, paused or draining", clears: noWorkerClears + ", reconnects or is resumed" + renameAdvice},
 	cause.NoWorkerFree:        {summary: "no worker accepted the call"},
 	cause.NoWorkerForAllTasks: {summary: "no live worker can run the call: {*; }", clears: noWorkerClears},
-	cause.SlotsFull:           {clears: "a call on one of them ends, or you add a worker"},
+	cause.SlotsFull:           {clears: "the earlier calls of all keys have started, and another call ends; or you add a worker"},
 
 	cause.SharedCallsFull:    {label: "Waiting for shared calls"},
 	cause.BehindInQueue:      {label: "Next on its worker", summary: keyOnWorkerText + ", and the call is among the next to start there"},
-	cause.PinWorkerFull:      {label: "Waiting for a slot", clears: "a call of any key ends on that worker; its option slots limits how many run at once"},
+	cause.PinWorkerFull:      {label: "Waiting for a slot", clears: "the earlier calls of all keys have started, and another call ends on that worker; its option slots limits how many run at once"},
 	cause.PinStreamDown:      {label: "Worker of key disconnected", clears: "the worker reconnects, or counts as lost"},
 	cause.PinWorkerPaused:    {label: "Worker of key paused"},
 	cause.PinWorkerDraining:  {label: "Worker of key draining", clears: "the key has moved to another worker, or somebody resumes this worker"},

@@ -117,6 +117,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.SharedCallsFull:       {text: "a shared method runs up to {1} calls of one key at once; the oldest of them is {2}"},
 	cause.TimeoutOfCall:         {text: "TIMED_OUT: Task exceeded timeout of {1}; {*; }"},
 	cause.EffectUnknown:         {text: "the method runs at most once, and may have had its effect, so check that before you call it again"},
+	cause.OwnCallUnfinished:     {text: "the method may be waiting for {2q}, which it has called; `limpet explain {1}` shows why that hasn't ended"},
 	cause.KeyMayBeBlocked:       {text: "no call of this key has returned since call {1} timed out or was cancelled. If that method ignores its cancellation, later calls can't begin; then `limpet key release CLASS/KEY` replaces the instance, which can lose state that is only in memory"},
 	cause.TimerHalted:           {text: "the method runs at most once, and may have begun already; cancel or replace the timer in a method, or import it without its call_id"},
 	cause.TimerRemoved:          {text: "the timer {1q} was cancelled or replaced"},

@@ -109,7 +109,7 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 	cause.KeyLineFull: {Wait, "{2} older runs of its key {1q} have not started", "one of them starts or ends", diagnosticCommand("limpet key get {1}"), ""},
 	cause.WorkersAtMax: {
 		Wait, "{2 suitable worker has|suitable workers have} no room for another key of the space {1q}", "one of their keys has been freed: a key that is closing, or else the next idle key", diagnosticCommand("limpet key list"),
-		"Each suitable worker has as many sticky keys as `max` in its label allows. The key that has been idle longest is freed, but never a key with unfinished runs, or of a class with `evict=False`. A closing key counts until it is saved, and then makes room. If no key is closing, add workers, raise `max` (`max_keys` in a class), or free a key with `limpet key release`.",
+		"Each suitable worker has as many sticky keys as `max` in its label allows. The key that has been idle longest is freed. A key with unfinished runs leaves only for the call of a class that has waited for 10 s, and a class with `evict=False` keeps all its keys. A closing key counts until it is saved, and then makes room. If no key is closing, add workers, raise `max` (`max_keys` in a class), or free a key with `limpet key release`.",
 	},
 	cause.WorkersKeepKeys: {
 		Wait, "{2 suitable worker has|suitable workers have} no room for another key of the class {1q}, which evicts no keys", "one of their keys has been freed: a key that is closing, or else the next one that reaches its idle time or is released", diagnosticCommand("limpet key list"),

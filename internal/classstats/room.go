@@ -143,7 +143,7 @@ type Advice struct{ Code, Text string }
 // Advise returns the advice for a class, based on its current room and its calls in the last minute.
 func Advise(v state.View, tenant state.TenantID, c state.Class, room Room, stats *Stats) Advice {
 	recent := stats.Total.LastMinute
-	switch full := countWorkersWithoutSlot(v, tenant, c); {
+	switch full, withQueue := countWorkersWithoutSlot(v, tenant, c); {
 	case room.Workers == 0 && room.Waiting == 0:
 		return Advice{"NO_WORKER", "No worker accepts new keys of this class. Start one."}
 	case room.Workers == 0:
@@ -153,11 +153,17 @@ func Advise(v state.View, tenant state.TenantID, c state.Class, room Room, stats
 		workers := (missing*room.Workers + room.Max - 1) / room.Max
 		return Advice{"NO_ROOM", fmt.Sprintf("Add %s, or raise max_keys. The workers have room for %s, and %s for room, because the keys in memory have calls, or are never evicted.",
 			count(workers, "worker", "workers"), count(room.Max, "key", "keys"), count(missing, "key waits", "keys wait"))}
-	case full > 0:
-		return Advice{"NO_SLOTS", fmt.Sprintf("Add a worker, or raise slots. All slots are in use on %d of %s, so further calls of their keys must wait.",
+	case full == room.Workers && withQueue+room.Waiting > 0:
+		return Advice{"NO_SLOTS", fmt.Sprintf("Add a worker, or raise slots. All slots are in use on %d of %s, and further calls wait. A new worker gets only new keys.",
 			full, count(room.Workers, "worker", "workers"))}
+	case withQueue > 0:
+		return Advice{"NO_SLOTS", fmt.Sprintf("Raise slots, or spread the keys with a lower max_keys. Calls wait for a slot on %d of %s. "+
+			"Another worker doesn't help, because their keys stay where they are.", withQueue, count(room.Workers, "worker", "workers"))}
 	case recent.Evictions > 0 && recent.Evictions*minEvictedShare >= recent.Calls && !hasFreeRoom(room):
 		return adviseOnEvictions(recent, stats.Total.Load.Percentile(50))
+	case full > 0:
+		return Advice{"ENOUGH", fmt.Sprintf("No key waits for a slot, although all slots are in use on %d of %s. "+
+			"More workers don't speed up a single key, whose calls run one at a time.", full, count(room.Workers, "worker", "workers"))}
 	case room.IsUnlimited:
 		return Advice{"ENOUGH", "No key waits for room or for a slot. The class has no max_keys, so watch the memory and the processor of its workers."}
 	case room.Needed >= room.Max:
@@ -183,8 +189,9 @@ func hasFreeRoom(room Room) bool {
 	return room.IsUnlimited || 10*(room.Max-room.Keys-room.Waiting) >= room.Max && room.Max-room.Keys > room.Waiting
 }
 
-// countWorkersWithoutSlot counts the workers that accept keys, but have no slot for an ordinary method.
-func countWorkersWithoutSlot(v state.View, tenant state.TenantID, c state.Class) (full int) {
+// countWorkersWithoutSlot counts the workers that accept keys, but have no slot for an ordinary method. withQueue counts those
+// among them for whose slots something waits. A call that waits for the running call of its own key doesn't count.
+func countWorkersWithoutSlot(v state.View, tenant state.TenantID, c state.Class) (full, withQueue int) {
 	for _, m := range c.Methods {
 		if m.Version.SharedMethod {
 			continue
@@ -192,11 +199,12 @@ func countWorkersWithoutSlot(v state.View, tenant state.TenantID, c state.Class)
 		for w := range v.WorkersOfClass(tenant, c.Name) {
 			if AcceptsKeys(v, w, c.Name) && !w.Fits(m.Version.Tasks[0].Slots) {
 				full++
+				withQueue += min(1, v.CountParked(w.ID))
 			}
 		}
 		break // all ordinary methods need the same slot
 	}
-	return full
+	return full, withQueue
 }
 
 func count(n int, singular, plural string) string {

@@ -121,6 +121,27 @@ func callsFact(v state.View, id state.KeyID) string {
 	return text
 }
 
+// delayOfKey is like [fsm.DelayOfRunningCall], for the next call of a key. It also names a suspect while no call runs.
+func delayOfKey(v state.View, b *state.Binding) *cause.Reason {
+	front := fsm.FrontCall(v, b.ID)
+	if front != nil {
+		if why := fsm.DelayOfRunningCall(v, front); why != nil {
+			return why
+		}
+	}
+	if b.SeemsBlocked {
+		return new(cause.Because(cause.KeyMayBeBlocked, string(b.Interrupted)))
+	}
+	return nil
+}
+
+func delayFacts(why cause.Reason) []*limpetv1.ExplainedFact {
+	if why.Code == cause.OwnCallUnfinished {
+		return facts("waits", say.Reason(why))
+	}
+	return facts("warning", say.Reason(why))
+}
+
 // removeRepeatedFacts removes the facts of a key's explanation that a reason contains too.
 func removeRepeatedFacts(e *limpetv1.Explanation) {
 	e.Facts = slices.DeleteFunc(e.GetFacts(), func(f *limpetv1.ExplainedFact) bool {

@@ -54,8 +54,8 @@ func explainTaskRun(v *tenantWorkers, t *state.TaskRun) *limpetv1.Explanation {
 		e.Workers, e.MoreWorkers = relevantVerdicts(v, t)
 		e.Queue = queuePosition(v, t)
 	}
-	if why := fsm.InterruptionBefore(v.View, t); why != nil {
-		e.Facts = facts("warning", say.Reason(*why))
+	if why := fsm.DelayOfRunningCall(v.View, t); why != nil {
+		e.Facts = delayFacts(*why)
 	}
 	e.History = waitHistory(v, t, e.GetPrimary())
 	return e

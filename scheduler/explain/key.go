@@ -7,7 +7,6 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -29,8 +28,8 @@ func (x Explainer) Key(v state.View, id state.KeyID) *limpetv1.Explanation {
 		if e.Facts = x.bindingFacts(v, b, kind); b.Phase == state.BindingIdle {
 			setStateAge(e, v.Now().Sub(b.IdleSince))
 		}
-		if waitsAfterInterruption := b.Interrupted != "" && v.KeyHasRuns(id); b.SeemsBlocked || waitsAfterInterruption {
-			e.Facts = append(e.Facts, facts("warning", say.Reason(cause.Because(cause.KeyMayBeBlocked, string(b.Interrupted))))...)
+		if why := delayOfKey(v, b); why != nil {
+			e.Facts = append(e.Facts, delayFacts(*why)...)
 		}
 		if free, ok := v.Run(b.FreeRun); ok {
 			runs[0] = free // a key with a free run has no started runs
@@ -82,6 +81,8 @@ func (x Explainer) bindingFacts(v state.View, b *state.Binding, kind classKind) 
 	idle := say.Duration(b.IdleTime(options))
 	var leaves []string
 	switch {
+	case b.IsDisplaced:
+		leaves = append([]string{"now, because another key has waited for room for " + say.Duration(fsm.RoomPatience)}, deferralFacts(v, b.ID, true)...)
 	case b.End != 0:
 		leaves = append([]string{fmt.Sprintf("now, for the reason %q", b.End)}, deferralFacts(v, b.ID, kind != noClass)...)
 	case w.Lease.State == state.LeaseLost || w.Drained:

@@ -249,6 +249,18 @@ func TestAdviceOnWorkers(t *testing.T) {
 			c.addWorker("a", 0, 1, ordinary())
 			c.say("1", "2")
 		}, "NO_SLOTS", "1 of 1 worker", &limpetv1.KeyRoom{Keys: 1, IsUnlimited: true, Waiting: 1, Needed: 2}},
+		"no slot on one of two workers": {func(c *servedClass) {
+			w := c.addWorker("a", 0, 1, ordinary())
+			c.say("1")
+			c.end(w, "1,1,0", "")
+			c.say("2", "1")
+			c.addWorker("b", 0, 1, ordinary())
+		}, "NO_SLOTS", "Another worker doesn't help", &limpetv1.KeyRoom{Keys: 2, IsUnlimited: true, Needed: 2}},
+		"one hot key beside an empty worker": {func(c *servedClass) {
+			c.addWorker("a", 0, 1, ordinary())
+			c.addWorker("b", 0, 1, ordinary())
+			c.say("1", "1", "1")
+		}, "ENOUGH", "don't speed up a single key", &limpetv1.KeyRoom{Keys: 1, IsUnlimited: true, Needed: 1}},
 		"evictions":                   {evictOnce, "EVICTING", "median 100ms", &limpetv1.KeyRoom{Keys: 1, Idle: 1, Max: 1}},
 		"evictions with a quick load": {func(c *servedClass) { evictWith(c, "99000,1,0") }, "ENOUGH", "median 99ms", &limpetv1.KeyRoom{Keys: 1, Idle: 1, Max: 1}},
 		"evictions a while ago":       {func(c *servedClass) { evictOnce(c); c.get(); c.cluster.Advance(time.Minute) }, "ENOUGH", "", &limpetv1.KeyRoom{Keys: 1, Idle: 1, Max: 1}},

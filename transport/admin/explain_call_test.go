@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/api/compat"
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
@@ -62,6 +63,47 @@ func TestExplainHidesTheConcurrencyLimitOfASharedMethod(t *testing.T) {
 		why := c.explain(list.GetTasks()[0].GetRunId()).GetReasons()[0]
 		if why.GetCode() != cause.LimitFull.Name() || list.GetGroups()[0].GetLabel() == "" || strings.Contains(why.String(), "input.key") {
 			t.Errorf("got %v and %v, want a label, and no expression", why, list)
+		}
+	})
+}
+
+func TestExplainCountsWarmAndNewKeysInOneQueue(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := newServedClass(t)
+		w := c.addWorker("a", 0, 1, &limpetv1.WorkerClass{})
+		for _, key := range []string{"warm1", "warm2"} {
+			c.say(key)
+			c.end(w, "1,1,0", "")
+		}
+		inOrder := []string{"warm1", "new1", "warm2", "new2"}
+		c.say(append([]string{"running"}, inOrder...)...)
+		for i, key := range inOrder {
+			if got := c.explain("chat/" + key).GetQueue(); got.GetPosition() != int64(i+1) || got.GetAheadByPins() != 0 {
+				t.Errorf("the call of %s has the place %v, want position %d", key, got, i+1)
+			}
+		}
+	})
+}
+
+func TestKeyWhoseCallsWaitForAnotherKeyIsNotBlamed(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := newServedClass(t)
+		w := c.addWorker("a", 1, 10, &limpetv1.WorkerClass{NeverEvicts: true})
+		for range 2 {
+			c.say("k")
+			a := w.Next(t)
+			w.Started(t, a)
+			c.client.Trigger(t, &compatv1.TriggerWorkflowRequest{
+				Name: "chat.say", Input: `{"key":"without room"}`, ParentId: new(a.GetWorkflowRunId()), ParentTaskRunExternalId: new(a.GetTaskRunExternalId()), ChildIndex: new(int32(0)),
+			})
+			if e := c.explain("chat/k"); len(factsAbout(e, "warning")) > 0 || len(factsAbout(e, "waits")) != 1 {
+				t.Errorf("got the facts %v, want the unfinished call, and no warning", e.GetFacts())
+			}
+			c.cluster.Advance(c.cluster.View().Settings().ExecutionTimeout)
+			w.Next(t) // the cancellation
+		}
+		if got := factsAbout(c.explain("chat/k"), "warning"); len(got) > 0 {
+			t.Errorf("after two timeouts, got the warnings %q", got)
 		}
 	})
 }
