@@ -44,6 +44,9 @@ func (n *Node) suspectOldSessions(ctx context.Context) {
 // WorkerGossip returns counts of the worker processes in this node's gossip.
 func (n *Node) WorkerGossip() clusterapi.WorkerGossip { return n.nodeRequests.WorkerGossip() }
 
+// IsInWorkerGossip reports whether this node's gossip has had a worker's process of this name.
+func (n *Node) IsInWorkerGossip(process string) bool { return n.nodes.Workers().HasSeen(process) }
+
 // Settles returns how long silent workers will still keep their leases because this leader is new. It returns 0 if this
 // node isn't the leader.
 func (n *Node) Settles() time.Duration {

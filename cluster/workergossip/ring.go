@@ -154,6 +154,13 @@ func (r *Ring) GoneFor(name string) (d time.Duration, isGone bool) {
 	return 0, false
 }
 
+// HasSeen reports whether gossip has named a worker's process, alive or not. A process behind a firewall can join, but then
+// seems dead.
+func (r *Ring) HasSeen(name string) bool {
+	_, ok := r.table.get(name)
+	return ok
+}
+
 // Reached reports whether a worker's process has ever answered this node.
 func (r *Ring) Reached(name string) bool {
 	m, _ := r.table.get(name)

@@ -27,7 +27,7 @@ func newCheck(c *client) *cobra.Command {
 	var node, healthcheck bool
 	cmd := &cobra.Command{
 		Use: "check", Short: "Check the health of the cluster, for Nagios and other monitoring", Args: cobra.NoArgs,
-		Long: "Check the health of the cluster, and print the result in one line. The command checks the leader, the number of nodes that\nanswer, disks, certificates, load, versions, and the limits at which the cluster refuses work. It also warns about\nschedules that can't start runs, timers that keep failing or have no worker, stored keys that are nearly full or whose class\nhas no worker, stored state without a recent backup, and sticky keys that a node of an older release has ignored.\n\n" +
+		Long: "Check the health of the cluster, and print the result in one line. The command checks the leader, the number of nodes that\nanswer, disks, certificates, load, versions, and the limits at which the cluster refuses work. It also warns about\ncalls and tasks that wait long, schedules that can't start runs, timers that are late, keep failing or have no worker,\nstored keys that are nearly full or whose class has no worker, damaged files, failing erasures and backups, stored state\nwithout a recent backup, and sticky keys that a node of an older release has ignored.\n\nA disk that makes calls fail is critical, whatever --disk-critical is.\n\n" +
 			"On a terminal, each problem has its own line.\n\n" +
 			"If you set only one of --limit-warning and --limit-critical, the default of the other follows it where necessary.\n\n" +
 			"The exit codes are those of Nagios plugins: 0 OK, 1 warning, 2 critical, 3 unknown.",
@@ -182,17 +182,10 @@ type finding struct {
 func findClusterProblems(st *limpetv1.GetClusterStatusResponse, limits thresholds) (out []finding, summary string) {
 	var silent, answering []string
 	free, abstaining := 100, 0
-	// Findings about disks with the names of their nodes. The nodes of a development cluster share a disk, and its
-	// findings must be reported only once.
-	disks := map[finding][]string{}
 	for _, n := range st.GetNodes() {
 		switch {
 		case n.GetError() == "":
-			found, percent := checkDisk(n, limits)
-			for _, f := range found {
-				disks[f] = append(disks[f], n.GetName())
-			}
-			out, free = slices.Concat(out, checkCertificate(n, time.Now()), checkStorage(n)), min(free, percent)
+			out, free = append(out, checkCertificate(n, time.Now())...), min(free, percentFree(n))
 			if n.GetVoter() {
 				answering = append(answering, n.GetName())
 			}
@@ -206,9 +199,7 @@ func findClusterProblems(st *limpetv1.GetClusterStatusResponse, limits threshold
 			silent = append(silent, n.GetName())
 		}
 	}
-	for _, f := range slices.SortedFunc(maps.Keys(disks), func(a, b finding) int { return strings.Compare(a.Text, b.Text) }) {
-		out = append(out, finding{f.Grade, fmt.Sprintf(f.Text, strings.Join(disks[f], " and "))})
-	}
+	out = slices.Concat(out, checkStorage(st), checkDisks(st, limits))
 	voters := len(silent) + len(answering)
 	switch quorum := voters/2 + 1; {
 	case abstaining > 0 && voters-abstaining < quorum:
@@ -271,47 +262,6 @@ func checkCertificate(n *limpetv1.NodeInfo, now time.Time) []finding {
 	return nil
 }
 
-// checkStorage returns findings about the files in which a node keeps stored state.
-func checkStorage(n *limpetv1.NodeInfo) (out []finding) {
-	s := n.GetStorage()
-	if s.GetHasWrongValues() {
-		out = append(out, finding{gradeCritical, n.GetName() + " has stored values that don't match their checksums, and doesn't serve them; " +
-			"keep a copy of its data directory for a bug report, and start the node with an empty one if other nodes are healthy, or else restore a backup"})
-	}
-	if s.GetIsErasureOverdue() {
-		out = append(out, finding{gradeWarning, n.GetName() + " may have kept deleted state for longer than erase-within; " +
-			"this ends soon after a start or a change of the setting, and otherwise the node's log has the reason"})
-	}
-	for _, dir := range s.GetSetAside() {
-		out = append(out, finding{gradeWarning, fmt.Sprintf("%s has set files aside in %s, from which deleted state is never erased; "+
-			"delete the directory when you have checked the cluster's data", n.GetName(), input.Line(dir))})
-	}
-	return out
-}
-
-// checkDisk checks the disk of a node, and returns how much of it is free, in percent. The result is 100 if the size is
-// unknown. The texts of the findings contain %s in place of the node's name.
-func checkDisk(n *limpetv1.NodeInfo, limits thresholds) (out []finding, percent int) {
-	if n.GetDiskFails() {
-		out = append(out, finding{gradeCritical, "%s cannot write its log; free space on its disk, or repair the disk"})
-	}
-	if n.GetDiskSize() == 0 {
-		return out, 100
-	}
-	percent = int(100 * float64(n.GetDiskFree()) / float64(n.GetDiskSize()))
-	severity := gradeOK
-	if percent < limits.DiskWarning {
-		severity = gradeWarning
-	}
-	if percent < limits.DiskCritical {
-		severity = gradeCritical
-	}
-	if severity != gradeOK {
-		out = append(out, finding{severity, fmt.Sprintf("the disk of %%s has only %d%%%% free space; free some, because a node stops when its disk is full", percent)})
-	}
-	return out, percent
-}
-
 // checkVersions compares the voting nodes that answer. It returns findings if they have different versions, or if two
 // of them have a different state at the same position in the log.
 func checkVersions(st *limpetv1.GetClusterStatusResponse) (out []finding) {
@@ -330,13 +280,27 @@ func checkVersions(st *limpetv1.GetClusterStatusResponse) (out []finding) {
 		hashes[n.GetSeq()] = n.GetStateHash()
 	}
 	if len(versions) < 2 {
-		return out
+		return append(out, checkLevel(st)...)
 	}
 	var texts []string
 	for _, version := range slices.Sorted(maps.Keys(versions)) {
 		texts = append(texts, strings.Join(versions[version], " and ")+" "+version)
 	}
 	return append(out, finding{gradeWarning, "the nodes have different versions (" + strings.Join(texts, ", ") + "); for the next step, see `limpet cluster upgrade-status`"})
+}
+
+// checkLevel returns a finding if the nodes that answer have one version, but the cluster can't use its features. A dead node of
+// an older release or a full disk can hold the level for ever.
+func checkLevel(st *limpetv1.GetClusterStatusResponse) []finding {
+	u := newUpgradeStatus(int(st.GetLevel()), upgradeServers(st))
+	if len(u.Behind) == 0 {
+		u.checkRoom(st)
+	}
+	if u.Level == 0 || u.Level >= u.Newest || len(u.Behind) == 0 {
+		return nil
+	}
+	return []finding{{gradeWarning, fmt.Sprintf("the cluster refuses the features of its release, because %s %s the upgrade; %s",
+		strings.Join(u.Behind, " and "), plural(len(u.Behind), "delays", "delay"), u.Next)}}
 }
 
 // checkWorkflows returns a finding for each problem of a workflow. These findings are never critical, because the cluster
@@ -351,7 +315,7 @@ func checkWorkflows(st *limpetv1.GetClusterStatusResponse) (out []finding) {
 		switch p.GetCode() {
 		case limpetv1.ProblemTimerFails, limpetv1.ProblemTimerWaits:
 			noun = "method"
-		case limpetv1.ProblemCallsTimeOut, limpetv1.ProblemTimersLate:
+		case limpetv1.ProblemCallsTimeOut, limpetv1.ProblemTimersLate, limpetv1.ProblemCallsWait:
 			noun = "class"
 		}
 		out = append(out, finding{gradeWarning, fmt.Sprintf("%s %q of tenant %s %s", noun, p.GetWorkflow(), p.GetTenant(), describeWorkflowProblem(p))})
@@ -382,9 +346,8 @@ func describeWorkflowProblem(p *limpetv1.WorkflowProblem) string {
 	case limpetv1.ProblemTimerFails:
 		class := p.GetWorkflow()[:max(0, strings.LastIndexByte(p.GetWorkflow(), '.'))]
 		return "has timers that keep failing; see `" + commandWithValue("limpet key list --stored {} --failing", class) + "`"
-	case limpetv1.ProblemTimersLate:
-		return "has timers that are over a minute late, because they wait behind others or for stored-memory-bytes; `" +
-			commandWithValue("limpet class get {}", p.GetWorkflow()) + "` shows whether a method is paused, or workers are lacking"
+	case limpetv1.ProblemTimersLate, limpetv1.ProblemCallsWait, limpetv1.ProblemTasksWait:
+		return describeLongWait(p)
 	case limpetv1.ProblemTimerWaits:
 		return "has timers that are due, but no connected worker has this method; start one, or delete their keys if the class is gone"
 	case limpetv1.ProblemCallsTimeOut:

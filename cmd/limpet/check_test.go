@@ -51,6 +51,10 @@ func TestClusterGrades(t *testing.T) {
 		return n
 	}
 	abstains := func(n *limpetv1.NodeInfo) { n.State = "abstaining" }
+	stores := func(s *limpetv1.NodeStorage) func(*limpetv1.NodeInfo) {
+		return func(n *limpetv1.NodeInfo) { n.Storage = s }
+	}
+	knowsLevel10 := func(n *limpetv1.NodeInfo) { n.Level = 10 }
 	silent := func(n *limpetv1.NodeInfo) { n.Error, n.Seq, n.StateHash = "refused", 0, "" }
 	for _, c := range []struct {
 		name   string
@@ -76,6 +80,23 @@ func TestClusterGrades(t *testing.T) {
 		{"a disk that is not known", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree, n.DiskSize = 0, 0 }}, nil, gradeOK},
 		{"a disk fails", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFails = true }}, nil, gradeCritical},
 		{"stored values are wrong", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Storage = &limpetv1.NodeStorage{HasWrongValues: true} }}, nil, gradeCritical},
+		{"wrong values, and a node is down", [3]func(*limpetv1.NodeInfo){stores(&limpetv1.NodeStorage{HasWrongValues: true}), silent}, nil, gradeCritical},
+		{"a node repairs itself", [3]func(*limpetv1.NodeInfo){1: stores(&limpetv1.NodeStorage{HasWrongValues: true, Damage: "DAMAGE"})}, nil, gradeWarning},
+		{"a repair fails", [3]func(*limpetv1.NodeInfo){1: stores(&limpetv1.NodeStorage{Damage: "DAMAGE", RepairProblem: "REASON"})}, nil, gradeCritical},
+		{"erasure fails", [3]func(*limpetv1.NodeInfo){stores(&limpetv1.NodeStorage{IsErasureOverdue: true, ErasureProblem: "REASON"})}, nil, gradeWarning},
+		{"a backup fails", [3]func(*limpetv1.NodeInfo){stores(&limpetv1.NodeStorage{BackupProblem: "REASON"})}, nil, gradeWarning},
+		{"a former leader's backup has failed", [3]func(*limpetv1.NodeInfo){1: stores(&limpetv1.NodeStorage{BackupProblem: "REASON"})}, nil, gradeOK},
+		{"a disk refuses calls", [3]func(*limpetv1.NodeInfo){1: func(n *limpetv1.NodeInfo) { n.DiskFree, n.DiskSize = 80<<20, 1000<<20 }},
+			&limpetv1.GetClusterStatusResponse{Leader: "a", IsDiskNearlyFull: true}, gradeCritical},
+		{"an unknown disk refuses calls", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{Leader: "a", IsDiskNearlyFull: true}, gradeCritical},
+		{"a dead node holds the level", [3]func(*limpetv1.NodeInfo){knowsLevel10, knowsLevel10, silent}, &limpetv1.GetClusterStatusResponse{Leader: "a", Level: 9}, gradeWarning},
+		{"the level is about to rise", [3]func(*limpetv1.NodeInfo){knowsLevel10, knowsLevel10, knowsLevel10}, &limpetv1.GetClusterStatusResponse{Leader: "a", Level: 9}, gradeOK},
+		{"work waits long", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{Leader: "a", Problems: []*limpetv1.WorkflowProblem{
+			{Tenant: "shop", Workflow: "chat", Code: limpetv1.ProblemCallsWait, Run: "r1", Reason: "NO_ROOM_FOR_KEY", WaitMs: 61_000},
+			{Tenant: "shop", Workflow: "pay", Code: limpetv1.ProblemTasksWait, Run: "r2", Reason: "AFFINITY_UNMET", WaitMs: 130_000},
+			{Tenant: "shop", Workflow: "bell", Code: limpetv1.ProblemTimersLate, Run: "r3", Reason: "SLOTS_FULL", WaitMs: 40_000},
+			{Tenant: "shop", Workflow: "old", Code: limpetv1.ProblemTimersLate},
+		}}, gradeWarning},
 		{"erasure is overdue", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Storage = &limpetv1.NodeStorage{IsErasureOverdue: true} }}, nil, gradeWarning},
 		{"files were set aside", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) {
 			n.Storage = &limpetv1.NodeStorage{SetAside: []string{"/data/incomplete-1"}}

@@ -81,6 +81,9 @@ func (c *client) printClusterStatus(ctx context.Context) error {
 				c.printLine("upgrade in progress: node %s has version %s; new features start when all nodes are upgraded", n.GetName(), orDash(n.GetVersion()))
 			}
 		}
+		for _, f := range slices.Concat(checkRefusingDisks(st), checkStorage(st)) {
+			c.printLine("%s", f.Text)
+		}
 		c.warnAboutTLS(st.GetNodes())
 		rows := make([][]string, 0, len(st.GetNodes()))
 		for _, n := range st.GetNodes() {

@@ -136,6 +136,9 @@ func (c *client) showWorker(res *limpetv1.GetWorkerResponse) error {
 }
 
 func formatCompanion(w *limpetv1.WorkerInfo) string {
+	if w.GetIsCompanionUnseen() {
+		return "not seen"
+	}
 	if w.GetCompanion() {
 		return "yes"
 	}
@@ -178,7 +181,8 @@ func newListWorkers(c *client) *cobra.Command {
 The status of a worker with a lost lease is "stopped" if its program shut down, "drained" if an operator drained it, and
 otherwise "lost". The column LEASE shows the status. --lease lost selects all three, and --status selects one.
 The column VERSION appears if a worker has a class with the option version. The column COMPANION appears if a Python or
-TypeScript worker has a companion: a small process that lets the cluster notice the worker's death at once.
+TypeScript worker has a companion: a small process that lets the cluster notice the worker's death at once. It shows
+"not seen" if the companion isn't in the nodes' gossip: it can't connect, and the worker's log says why, or a firewall blocks gossip.
 
 A worker gets a new ID whenever it starts, and its earlier IDs stay in the list for an hour. Tables omit such a worker if it holds
 no runs or keys and a newer worker has its name, unless you set --all, --lease or --status. Output for programs contains all workers.`,

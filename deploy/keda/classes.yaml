@@ -27,8 +27,9 @@ spec:
     - type: prometheus
       metadata:
         serverAddress: http://prometheus.monitoring.svc:9090
-        # The keys in memory and the waiting keys. Full workers are a quarter above the threshold, so KEDA adds workers until no key is
-        # evicted. To add workers only for keys that would otherwise wait, replace the sum by max(limpet_class_keys_needed{class="chat"}).
+        # The keys in memory, and the keys whose calls or due timers wait. Full workers are a quarter above the threshold, so KEDA adds
+        # workers until no key is evicted.
+        # To add workers only for keys that would otherwise wait, replace the sum by max(limpet_class_keys_needed{class="chat"}).
         query: >-
           sum(max by (state) (limpet_class_keys{class="chat"}))
           and on () (max(limpet_ready) == 1)

@@ -62,12 +62,40 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free space, and the node stops when it is full"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetdisknearlyfull
+      - alert: LimpetDiskRefusesCalls
+        expr: max by (job) (limpet_disk_refuses_calls) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Calls that add stored state fail, because the disk of a node is nearly full"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetdiskrefusescalls
       - alert: LimpetStoredStateWrong
-        expr: limpet_stored_values_wrong == 1
+        # A node that repairs its values has the next two alerts instead. Nodes of release 0.3.0 can't do that.
+        expr: limpet_stored_values_wrong == 1 unless limpet_stored_values_damaged == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has stored values that don't match their checksums"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetstoredstatewrong
+      - alert: LimpetStoredStateDamaged
+        # A repair can take seconds, but the disk still needs a look.
+        expr: max_over_time(limpet_stored_values_damaged[15m]) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged or missing files with stored values"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetstoredstatedamaged
+      - alert: LimpetRepairFails
+        expr: limpet_repair_failing == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} fails to repair its stored values"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetrepairfails
+      - alert: LimpetErasureFails
+        expr: limpet_erasure_failing == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} fails to erase deleted state and to free its space"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpeterasurefails
       - alert: LimpetErasureOverdue
         expr: limpet_erasure_overdue == 1
         for: 15m
@@ -92,6 +120,13 @@ groups:
         annotations:
           summary: "The leader lets new runs in only as others end"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetsaturated
+      - alert: LimpetUpgradeUnfinished
+        expr: max by (job) (limpet_upgrade_unfinished) == 1
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: "The cluster refuses the features of the new release, because the upgrade is unfinished"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetupgradeunfinished
       - alert: LimpetInvariantBroken
         expr: increase(limpet_invariant_breaches_total[1h]) > 0
         labels: {severity: critical}
@@ -111,7 +146,8 @@ groups:
           summary: "The newest backup is {{ $value | humanizeDuration }} old"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetbackupold
       - alert: LimpetBackupFails
-        expr: increase(limpet_backup_failures_total[1h]) > 0
+        # The second part lasts until a backup succeeds. Only the leader makes backups.
+        expr: increase(limpet_backup_failures_total[1h]) > 0 or (limpet_backup_failing == 1 and limpet_leader == 1)
         labels: {severity: warning}
         annotations:
           summary: "Backups by {{ $labels.instance }} come to nothing"
@@ -161,18 +197,28 @@ groups:
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetpinnedworkerlost
       - alert: LimpetNobodyCanTakeIt
         expr: max by (job, workflow, reason) (limpet_queue_depth{reason=~"NO_WORKER_.*|AFFINITY_UNMET|SLOT_COST_TOO_BIG|PIN_AFFINITY_CONFLICT"}) > 0
-        for: 5m
+        for: 3m
         labels: {severity: critical}
         annotations:
           summary: "No worker can take {{ $value }} task runs of {{ $labels.workflow }}: {{ $labels.reason }}"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetnobodycantakeit
       - alert: LimpetLongWait
-        expr: max by (job, workflow) (limpet_queue_oldest_wait_seconds) > 600
+        # By default, queued work fails after 5 minutes, so the alert must come earlier. An operator has ordered a pause.
+        expr: >-
+          max by (job, workflow) (limpet_queue_oldest_wait_seconds{reason!="WORKFLOW_PAUSED"}) > 120
+          or max by (job, workflow) (limpet_queue_oldest_wait_seconds) > 600
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "A task run of {{ $labels.workflow }} has waited for {{ $value | humanizeDuration }}"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetlongwait
+      - alert: LimpetTimersLate
+        expr: max by (job, class) (limpet_timer_lateness_seconds) > 30
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Timers of {{ $labels.class }} are {{ $value | humanizeDuration }} late"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpettimerslate
       - alert: LimpetStrandedSlots
         expr: max by (job) (limpet_stranded_slots) > 0
         for: 10m

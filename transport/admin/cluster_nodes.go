@@ -33,7 +33,7 @@ func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterSt
 		Workers: int64(n.Workers), Pins: int64(n.Pins),
 	}
 	v := s.view()
-	out.StoredKeys = int64(v.StoredTotal().Keys)
+	out.StoredKeys, out.IsDiskNearlyFull = int64(v.StoredTotal().Keys), v.Settings().IsDiskNearlyFull
 	limits := append(fsm.ClusterLimits(v), fsm.TenantLimits(v, s.cfg.Now().UnixNano(), v.Tenants()...)...)
 	for _, x := range st.Nodes {
 		limits = append(limits, x.Limits...)

@@ -97,7 +97,7 @@ func (s *Service) tenantCounts(t state.TenantID) *limpetv1.GetOverviewResponse {
 
 // countTenant counts the runs, pins and workers of a tenant.
 func countTenant(v state.View, t state.TenantID) *limpetv1.GetOverviewResponse {
-	out := &limpetv1.GetOverviewResponse{}
+	out := &limpetv1.GetOverviewResponse{IsDiskNearlyFull: v.Settings().IsDiskNearlyFull}
 	for status, n := range v.CountRuns(t) {
 		st := state.Status(status)
 		if isEndOfRun := st.Final() && st != state.Skipped; st == state.Queued || st == state.Running || isEndOfRun {
@@ -169,6 +169,8 @@ func (s *Service) addNodes(ctx context.Context, out *limpetv1.GetOverviewRespons
 		o := out.GetNodes()[at]
 		o.State, o.Voter, o.Term, o.Seq, o.Http, o.Version = n.State, n.Voter, n.Term, uint64(n.Seq), n.HTTPAddr, n.Version
 		o.UptimeSeconds, o.Error = int64(n.Since/time.Second), n.Error
+		o.Damage, o.RepairProblem = n.Storage.GetDamage(), n.Storage.GetRepairProblem()
+		o.ErasureProblem, o.BackupProblem = n.Storage.GetErasureProblem(), n.Storage.GetBackupProblem()
 	}
 	slices.SortFunc(out.GetNodes(), compareNodeNames)
 }

@@ -67,10 +67,11 @@ func TestBacklogOfParkedTimersIsAProblem(t *testing.T) {
 		c.client.Listen(t, c.registerStoringWorker())
 		c.store(c.ctx, "chat/ann", 1)
 		c.cluster.Park(t)
-		c.cluster.Advance(time.Hour + 59*time.Second)
-		wantMessages(t, "after 59 s", c.check().GetProblems())
+		c.cluster.Advance(time.Hour + 29*time.Second)
+		wantMessages(t, "after 29 s", c.check().GetProblems())
 		c.cluster.Advance(2 * time.Second)
-		wantMessages(t, "after 61 s", c.check().GetProblems(), &limpetv1.WorkflowProblem{Tenant: "default", Workflow: "chat", Code: limpetv1.ProblemTimersLate})
+		wantMessages(t, "after 31 s", c.check().GetProblems(), &limpetv1.WorkflowProblem{Tenant: "default", Workflow: "chat", Code: limpetv1.ProblemTimersLate, WaitMs: 31_000})
+		c.cluster.Advance(30 * time.Second)
 		if got, err := c.admin.Explain(c.ctx, &limpetv1.ExplainRequest{Id: "chat/ann"}); !strings.Contains(fmt.Sprint(got.GetFacts()), "it is late") {
 			t.Errorf("got %v, %v; want a late timer", got, err)
 		}
@@ -86,7 +87,7 @@ func TestBacklogOfResidentTimersIsAProblem(t *testing.T) {
 		}
 		c.cluster.Advance(time.Hour)
 		for _, want := range []bool{false, true} {
-			c.cluster.Advance(31 * time.Second)
+			c.cluster.Advance(16 * time.Second)
 			if got := c.check().GetProblems(); strings.Contains(fmt.Sprint(got), limpetv1.ProblemTimersLate) != want {
 				t.Errorf("got %v; want late timers: %t", got, want)
 			}

@@ -71,7 +71,7 @@ func (s *Service) ListWorkers(ctx context.Context, r *limpetv1.ListWorkersReques
 				out.More, out.Next = true, out.GetWorkers()[limit-1].GetId()
 				return out, nil
 			default:
-				out.Workers = append(out.Workers, workerInfo(v, w, labels))
+				out.Workers = append(out.Workers, s.workerInfo(v, w, labels))
 			}
 		}
 		if len(list) < batch {
@@ -92,7 +92,7 @@ func (s *Service) GetWorker(ctx context.Context, r *limpetv1.GetWorkerRequest) (
 	}
 	v := s.view()
 	pins := listPins(v, pinFilter{tenant: tenant, worker: w.ID}, pinPosition{}, maxListedDrainBlockers)
-	return &limpetv1.GetWorkerResponse{Worker: workerInfo(v, w, &labelChecker{}), Drain: drainInfo(v, w), Pins: pins.GetPins(), MorePins: pins.GetMore()}, nil
+	return &limpetv1.GetWorkerResponse{Worker: s.workerInfo(v, w, &labelChecker{}), Drain: drainInfo(v, w), Pins: pins.GetPins(), MorePins: pins.GetMore()}, nil
 }
 
 // SetMode pauses, drains or resumes a worker. Draining a worker that is already draining can only set an earlier

@@ -23,8 +23,8 @@ const (
 	maxScheduleCheckTime = time.Second
 )
 
-// findWorkflowProblems returns up to maxProblems problems of all tenants, one for each workflow, and whether there are
-// more. The problems contain no texts of errors, because these can quote the inputs of other tenants.
+// findWorkflowProblems returns up to maxProblems problems of all tenants, and whether there are more.
+// The problems contain no texts of errors, because these can quote the inputs of other tenants.
 func (s *Service) findWorkflowProblems(ctx context.Context, keys state.KeyReader) (out []*limpetv1.WorkflowProblem, more bool, _ error) {
 	v, isReported := keys.View, map[state.WorkflowID]bool{}
 	add := func(w *state.Workflow, code string, schedule state.ScheduleID) {
@@ -45,11 +45,11 @@ func (s *Service) findWorkflowProblems(ctx context.Context, keys state.KeyReader
 		}
 	}
 	ofTimers, err := findTimerProblems(keys, unserved)
-	backlogs, backlogErr := findTimerBacklogs(keys)
-	if err := cmp.Or(err, backlogErr); err != nil {
+	waits, waitErr := findLongWaits(keys)
+	if err := cmp.Or(err, waitErr); err != nil {
 		return nil, false, err
 	}
-	out = slices.Concat(out, ofTimers, backlogs)
+	out = slices.Concat(out, ofTimers, waits)
 	ctx, cancel := context.WithTimeout(ctx, maxScheduleCheckTime)
 	defer cancel()
 	checked := 0
@@ -99,39 +99,6 @@ func findTimerProblems(keys state.KeyReader, unserved map[state.KeyID]bool) (out
 				isReported[method] = true
 				out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: k.ID.Space() + "." + timer.Method, Code: code})
 			}
-		}
-	}
-	return out, nil
-}
-
-// findTimerBacklogs returns a problem for each class with a timer that has waited minTimerWait for its turn. A class without a
-// worker has a problem of its own.
-func findTimerBacklogs(keys state.KeyReader) (out []*limpetv1.WorkflowProblem, _ error) {
-	v := keys.View
-	var late []state.KeyID
-	for _, oldest := range v.Backlogs() {
-		if v.Wall()-oldest.SinceWall > int64(minTimerWait) {
-			late = append(late, oldest.Backlog.Class)
-		}
-	}
-	for _, class := range v.ParkedClasses() {
-		if class.Timers == 0 {
-			continue
-		}
-		for _, index := range []state.KeyIndex{state.ByDate, state.ByDelay} {
-			first, exists, err := keys.FirstInIndex(index, class.ID, state.IndexEntry{})
-			if err != nil {
-				return nil, err
-			}
-			if exists && v.DueTimeOfRank(index, first.Rank) < v.Now().Add(-minTimerWait) {
-				late = append(late, class.ID)
-			}
-		}
-	}
-	slices.Sort(late)
-	for _, class := range slices.Compact(late) {
-		if t, isLive := v.LiveTenant(class.Tenant()); isLive && hasStoringWorker(v, t.ID, class.Space()) {
-			out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: class.Space(), Code: limpetv1.ProblemTimersLate})
 		}
 	}
 	return out, nil

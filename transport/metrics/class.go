@@ -154,9 +154,15 @@ func (m *Metrics) CountCall(r *state.Run, call classstats.Call) {
 	}
 }
 
-// countRooms adds up the room for keys by class. The classes with the most keys have labels of their own.
-func (c *workloadStats) countRooms(v state.View) {
+// countRooms adds up the room for keys by class. The classes with the most keys have labels of their own. A key with due timers
+// and without a worker counts as waiting.
+func (c *workloadStats) countRooms(v state.View, due []*classstats.DueTimers) {
 	rooms, sizes := map[string]classstats.Room{}, map[string]int{}
+	for _, d := range due {
+		sum := rooms[d.Class.Space()]
+		sum.Add(classstats.Room{Waiting: d.UnboundKeys, Needed: d.UnboundKeys})
+		rooms[d.Class.Space()], sizes[d.Class.Space()] = sum, sum.Waiting
+	}
 	for _, t := range v.Tenants() {
 		if !c.includesTenant(t.ID) {
 			continue

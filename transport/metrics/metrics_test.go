@@ -1,6 +1,8 @@
 package metrics
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"net/http"
@@ -37,6 +39,10 @@ func (idleNode) DiskSpace() (free, size uint64)        { return 0, 0 }
 func (idleNode) Storage() *limpetv1.NodeStorage        { return nil }
 func (idleNode) Limits() []fsm.LimitUse                { return nil }
 func (idleNode) Ports() clusterapi.Ports               { return clusterapi.Ports{} }
+
+func (idleNode) ReadValues(context.Context) (clusterapi.ValueReader, error) {
+	return nil, errors.ErrUnsupported
+}
 
 const (
 	testMethod = "/Dispatcher/Register"
@@ -134,6 +140,7 @@ func TestSeriesStartAtZero(t *testing.T) {
 		"limpet_refusals_total":            {[]string{"BUSY", "CONFLICT", "DENIED", "EXHAUSTED", "EXPIRED", "FENCED", "INVALID", "NOT_FOUND", "STALE", "UNSUPPORTED"}, false},
 		"limpet_queue_depth":               {[]string{"SLOTS_FULL other"}, false},
 		"limpet_queue_oldest_wait_seconds": {[]string{"SLOTS_FULL other"}, false},
+		"limpet_timer_lateness_seconds":    {[]string{"other"}, false},
 		"limpet_slots":                     {[]string{"default"}, false},
 		"limpet_slots_used":                {[]string{"default"}, false},
 		"limpet_limit_used":                {nil, false},

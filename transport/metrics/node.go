@@ -1,6 +1,7 @@
 package metrics
 
 import (
+	"context"
 	"slices"
 	"time"
 
@@ -16,6 +17,8 @@ import (
 
 // Node contains the methods of a node that are called for each collection of the metrics.
 type Node interface {
+	ValueSource
+
 	View() state.View
 	Ready() (ok bool, reason string)
 	Load() clusterapi.Load
@@ -34,7 +37,7 @@ type Node interface {
 // AddNodeMetrics adds the metrics of the node, of the connections to its ports, and of its process. It must be called only once.
 func (m *Metrics) AddNodeMetrics(node Node, conns *netlimit.Pool) {
 	m.node = node
-	m.registry.MustRegister(&nodeCollector{node: node, conns: conns}, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	m.registry.MustRegister(&nodeCollector{node: node, conns: conns, dueTimers: DueTimerReader{Source: node}}, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 }
 
 // nodeCollector implements [prometheus.Collector]. It reads each source only once for a collection, so that figures
@@ -43,6 +46,7 @@ type nodeCollector struct {
 	node          Node
 	conns         *netlimit.Pool
 	workloadStats workloadStatsCache
+	dueTimers     DueTimerReader
 }
 
 // Describe implements [prometheus.Collector].
@@ -53,13 +57,20 @@ func (w *nodeCollector) Collect(to chan<- prometheus.Metric) {
 	p := metricSink(to)
 	view := w.node.View()
 	p.addState(view)
-	census := w.workloadStats.get(view)
+	ready, _ := w.node.Ready()
+	census := w.workloadStats.get(func() *workloadStats {
+		current := view
+		if ready { // the old state of a node without a leader has timers that have fired long ago
+			current = view.AtWall(w.node.Wall())
+		}
+		return collectWorkloadStats(current, "", w.dueTimers.Find(context.Background(), current, ""))
+	})
 	p.addQueue(census, view.WorkflowNames(maxNames), w.node.Wall())
 	p.addSlotsAndPins(census)
 	p.addKeys(census)
 	p.addRooms(census)
+	p.addLateness(census)
 	p.addLeader(w.node.Load().Leads, w.node.Standing().Term)
-	ready, _ := w.node.Ready()
 	p.addGauge("limpet_ready", "1 if this node can serve, otherwise 0.", boolValue(ready))
 	p.addLoad(w.node.Load())
 	p.addGossip(w.node.WorkerGossip())
@@ -154,6 +165,8 @@ func (p metricSink) addState(view state.View) {
 	p.addGauge("limpet_stored_bytes", "Size of the stored keys, on disk and in memory.", float64(stored.Bytes))
 	p.addGauge("limpet_stored_timers", "Timers of stored keys whose call has not committed.", float64(stored.Timers))
 	p.addGauge("limpet_stored_timers_failing", "Timers of stored keys whose call has failed or could not start.", float64(stored.FailingTimers))
+	p.addGauge("limpet_disk_refuses_calls", "1 while calls that add stored state fail because the disk of any node is nearly full, otherwise 0.", boolValue(view.Settings().IsDiskNearlyFull))
+	p.addGauge("limpet_upgrade_unfinished", "1 while the cluster refuses features of this node's release, otherwise 0.", boolValue(view.ClusterID() != "" && view.Level() < state.NewestLevel))
 	p.addGauge("limpet_deadlines", "Timeouts and other timers that are set.", float64(counts.Timers))
 	p.addGauge("limpet_open_conditions", "Task conditions that the leader has not evaluated yet.", float64(counts.Cases))
 	p.addLabeledValues(prometheus.GaugeValue, "limpet_registered_bytes",
@@ -207,6 +220,10 @@ func (p metricSink) addStorage(s *limpetv1.NodeStorage) {
 	p.addGauge("limpet_stored_disk_bytes", "Size of the files with the current values of stored keys.", float64(s.GetDiskBytes()))
 	p.addGauge("limpet_stored_transfer_remaining_bytes", "Stored state that this node has yet to receive in a running transfer or restore.", float64(s.GetExpectedBytes()-s.GetReceivedBytes()))
 	p.addGauge("limpet_stored_values_wrong", "1 if this node has found stored values that don't match their checksums, otherwise 0.", boolValue(s.GetHasWrongValues()))
+	p.addGauge("limpet_stored_values_damaged", "1 until this node has repaired damaged or missing files with stored values, otherwise 0.", boolValue(s.GetDamage() != ""))
+	p.addGauge("limpet_repair_failing", "1 if this node's latest try to repair its stored values has failed, otherwise 0.", boolValue(s.GetRepairProblem() != ""))
+	p.addGauge("limpet_erasure_failing", "1 if this node's latest erasure has failed or can't begin, otherwise 0.", boolValue(s.GetErasureProblem() != ""))
+	p.addGauge("limpet_backup_failing", "1 if this node's latest automatic backup has failed, otherwise 0.", boolValue(s.GetBackupProblem() != ""))
 	p.addGauge("limpet_erased_until_seconds", "Unix time before which all deleted state has left the files of this node; 0 if unknown.", float64(s.GetErasedUntilMs()/1000))
 	p.addGauge("limpet_erasure_overdue", "1 if the files of this node may contain state that was deleted more than erase-within ago, otherwise 0.", boolValue(s.GetIsErasureOverdue()))
 }

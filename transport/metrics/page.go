@@ -3,6 +3,7 @@ package metrics
 import (
 	"bytes"
 	"compress/gzip"
+	"math"
 	"net/http"
 	"slices"
 	"strconv"
@@ -223,7 +224,7 @@ var labelsChosenByUsers = map[string]struct { //nolint:gochecknoglobals // a tab
 	merge func(a, b float64) float64
 }{
 	"limpet_queue_depth":               {"workflow", addValues},
-	"limpet_queue_oldest_wait_seconds": {"workflow", func(a, b float64) float64 { return max(a, b) }},
+	"limpet_queue_oldest_wait_seconds": {"workflow", math.Max},
 	"limpet_slots":                     {"type", addValues},
 	"limpet_slots_used":                {"type", addValues},
 
@@ -237,6 +238,7 @@ var labelsChosenByUsers = map[string]struct { //nolint:gochecknoglobals // a tab
 	"limpet_class_key_room":              {"class", addValues},
 	"limpet_class_workers":               {"class", addValues},
 	"limpet_class_step_duration_seconds": {"class", addValues},
+	"limpet_timer_lateness_seconds":      {"class", math.Max},
 	"limpet_unused_steps_total":          {"method", addValues},
 	"limpet_method_calls_total":          {"method", addValues},
 	"limpet_method_duration_seconds":     {"method", addValues},

@@ -76,6 +76,7 @@ type workloadStats struct {
 	pins       map[pinKey]int
 	keys       map[string]int             // bound sticky keys by the label of their space
 	rooms      map[string]classstats.Room // by the label of their class
+	lateness   map[string]time.Duration   // of timers, by the label of their class
 	// idleSlots is the number of free slots on active workers. waitingForPin is the number of task runs that wait for a slot
 	// on the worker to which their run is pinned HARD.
 	idleSlots, waitingForPin map[slotKey]int
@@ -87,24 +88,27 @@ type workloadStatsCache struct {
 	latest *workloadStats
 }
 
-func (c *workloadStatsCache) get(v state.View) *workloadStats {
+func (c *workloadStatsCache) get(collect func() *workloadStats) *workloadStats {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.latest == nil || time.Since(c.latest.countedAt) > workloadStatsAge {
-		c.latest = collectWorkloadStats(v, "")
+		c.latest = collect()
 	}
 	return c.latest
 }
 
-// collectWorkloadStats computes the figures of one tenant, or of all tenants if tenant is empty.
-func collectWorkloadStats(v state.View, tenant state.TenantID) *workloadStats {
+// collectWorkloadStats computes the figures of one tenant, or of all tenants if tenant is empty. due contains their due
+// timers at the time of v.
+func collectWorkloadStats(v state.View, tenant state.TenantID, due []*classstats.DueTimers) *workloadStats {
 	c := &workloadStats{onlyTenant: tenant, countedAt: time.Now(), queued: map[queueKey]*queuedTasks{}, slots: map[string]*slotCounts{defaultSlotType: {}}, pins: map[pinKey]int{}}
 	c.idleSlots, c.waitingForPin = map[slotKey]int{}, map[slotKey]int{}
 	c.countQueue(v)
 	c.countDeferred(v)
+	c.queueDueTimers(due, v.Wall())
 	c.countSlots(v)
 	c.countKeys(v)
-	c.countRooms(v)
+	c.countRooms(v, due)
+	c.countLateness(due)
 	few := max(minReadsPerLine, maxObjectReads/max(1, v.Counts().Workers))
 	for p := range v.PinsByWorker(few) {
 		at := "unknown"

@@ -76,7 +76,7 @@ func TestWorkloadStatsMatchState(t *testing.T) {
 			pins[pinKey{strategy, at}]++
 			pinned++
 		}
-		c := collectWorkloadStats(v, "")
+		c := collectWorkloadStats(v, "", nil)
 		got := map[string]queuedTasks{}
 		for k, w := range c.queued {
 			sum := got[k.workflow]
@@ -187,13 +187,13 @@ func TestWorkloadStatsAreCached(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, v := &workloadStatsCache{}, fsm.NewMachine().View()
 		for round := range 3 {
-			first := c.get(v)
+			first := c.get(func() *workloadStats { return collectWorkloadStats(v, "", nil) })
 			time.Sleep(workloadStatsAge)
-			if c.get(v) != first {
+			if c.get(func() *workloadStats { return collectWorkloadStats(v, "", nil) }) != first {
 				t.Errorf("round %d: the figures were counted again too early", round)
 			}
 			time.Sleep(time.Nanosecond)
-			if c.get(v) == first {
+			if c.get(func() *workloadStats { return collectWorkloadStats(v, "", nil) }) == first {
 				t.Errorf("round %d: old figures were reused", round)
 			}
 		}

@@ -10,13 +10,15 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/classstats"
 )
 
 // Tenant returns the metrics of a tenant in the text format of Prometheus: its runs, workers, slots, pins, keys, queue and limits.
 // They have the same names as in /metrics. now is the time from which the age of queued task runs is computed.
-func Tenant(v state.View, t state.TenantID, now time.Time) (string, error) {
+// due comes from [DueTimerReader.Find], for the same tenant and time.
+func Tenant(v state.View, t state.TenantID, now time.Time, due ...*classstats.DueTimers) (string, error) {
 	r := prometheus.NewRegistry()
-	if err := r.Register(&tenantCollector{v, t, now}); err != nil {
+	if err := r.Register(&tenantCollector{v.AtWall(now), t, now, due}); err != nil {
 		return "", fmt.Errorf("register the metrics of the tenant: %w", err)
 	}
 	families, err := r.Gather()
@@ -37,6 +39,7 @@ type tenantCollector struct {
 	view state.View
 	id   state.TenantID
 	now  time.Time
+	due  []*classstats.DueTimers
 }
 
 // Describe implements [prometheus.Collector].
@@ -61,9 +64,10 @@ func (t *tenantCollector) Collect(to chan<- prometheus.Metric) {
 			break
 		}
 	}
-	c := collectWorkloadStats(t.view, t.id)
+	c := collectWorkloadStats(t.view, t.id, t.due)
 	p.addQueue(c, names, t.now)
 	p.addSlotsAndPins(c)
 	p.addKeys(c)
 	p.addRooms(c)
+	p.addLateness(c)
 }

@@ -104,6 +104,7 @@ type server struct {
 	unverifiedBodies *semaphore.Weighted
 	waitingCalls     *fairshare.Pool
 	watchers         *class.Watchers
+	dueTimers        metrics.DueTimerReader
 	isForBrowsers    bool
 }
 
@@ -141,6 +142,7 @@ func newServer(cfg Config) *server {
 		cfg.Logger = hclog.NewNullLogger()
 	}
 	s := &server{Config: cfg, calls: &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger}, clusterStatus: newStatusCache(cfg.Backend), webhookLimits: webhooks.NewRateLimiter(), webhookLookups: rate.NewLimiter(maxWebhookLookups, maxWebhookLookups)}
+	s.dueTimers.Source = cfg.Backend
 	s.MaxMessage = cmp.Or(s.MaxMessage, grpcserver.DefaultMaxMessage)
 	s.unverifiedBodies = semaphore.NewWeighted(max(maxUnverifiedBytes, 2*s.maxWebhookBodySize()))
 	s.MaxWaitingCalls = cmp.Or(s.MaxWaitingCalls, DefaultMaxWaitingCalls)

@@ -295,7 +295,9 @@ func (s *server) getWorkflowMetrics(r *http.Request, tenant state.TenantID) (any
 }
 
 // getTenantMetrics returns the metrics of the tenant in the Prometheus text format.
-func (s *server) getTenantMetrics(_ *http.Request, tenant state.TenantID) (any, error) {
-	text, err := metrics.Tenant(s.Backend.View(), tenant, time.Now())
+func (s *server) getTenantMetrics(r *http.Request, tenant state.TenantID) (any, error) {
+	now := time.Now()
+	v := s.Backend.View().AtWall(now)
+	text, err := metrics.Tenant(v, tenant, now, s.dueTimers.Find(r.Context(), v, tenant)...)
 	return textAnswer(text), err
 }

@@ -114,9 +114,11 @@ type GetClusterStatusResponse struct {
 	// Time of the latest backup in a node's backup-dir or in the audit log; 0 if there is none. Only with with_problems.
 	BackupMs int64 `protobuf:"varint,18,opt,name=backup_ms,json=backupMs,proto3" json:"backup_ms,omitempty"`
 	// Up to 10 stored keys that are closest to a limit for one key, the fullest first. Only with with_problems.
-	FullestKeys   []*KeyLimitUse `protobuf:"bytes,19,rep,name=fullest_keys,json=fullestKeys,proto3" json:"fullest_keys,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	FullestKeys []*KeyLimitUse `protobuf:"bytes,19,rep,name=fullest_keys,json=fullestKeys,proto3" json:"fullest_keys,omitempty"`
+	// True while calls that add stored state fail, because the disk of a node is nearly full.
+	IsDiskNearlyFull bool `protobuf:"varint,20,opt,name=is_disk_nearly_full,json=isDiskNearlyFull,proto3" json:"is_disk_nearly_full,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *GetClusterStatusResponse) Reset() {
@@ -275,6 +277,13 @@ func (x *GetClusterStatusResponse) GetFullestKeys() []*KeyLimitUse {
 	return nil
 }
 
+func (x *GetClusterStatusResponse) GetIsDiskNearlyFull() bool {
+	if x != nil {
+		return x.IsDiskNearlyFull
+	}
+	return false
+}
+
 // WorkflowProblem is a fault of a workflow that no caller notices.
 type WorkflowProblem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -285,7 +294,9 @@ type WorkflowProblem struct {
 	// PLAIN_KEY_LIMIT if a node of an older release has stored the workflow's sticky key as a plain concurrency limit.
 	// TIMER_FAILS if a timer that calls this method has failed three times or more.
 	// TIMER_WAITS if such a timer has been due for a minute, and no connected worker has the method.
-	// TIMERS_LATE if a timer of this class has been due for a minute, and waits behind others.
+	// TIMERS_LATE if a timer of this class has been due for 30 seconds, and no worker has got its call.
+	// CALLS_WAIT if a call of this class has been queued for a minute.
+	// TASKS_WAIT if a task run of this workflow has been queued for two minutes.
 	// CLASS_WITHOUT_WORKER if a class has stored keys, but no worker has it as a stored class. workflow is then the class.
 	// CALLS_TIME_OUT if a call has timed out after an interrupted call of its key, and none has returned since.
 	// It ends when the key has had no call for a minute. workflow is the class.
@@ -295,8 +306,14 @@ type WorkflowProblem struct {
 	// For CLASS_WITHOUT_WORKER: the numbers of the class's stored keys, and of their timers.
 	StoredKeys int64 `protobuf:"varint,5,opt,name=stored_keys,json=storedKeys,proto3" json:"stored_keys,omitempty"`
 	Timers     int64 `protobuf:"varint,6,opt,name=timers,proto3" json:"timers,omitempty"`
-	// For CALLS_TIME_OUT: ID of the interrupted call.
-	Run           string `protobuf:"bytes,7,opt,name=run,proto3" json:"run,omitempty"`
+	// For CALLS_TIME_OUT: ID of the interrupted call. For TIMERS_LATE, CALLS_WAIT and TASKS_WAIT: ID of the run that has
+	// been queued longest; empty if no late timer has started its call.
+	Run string `protobuf:"bytes,7,opt,name=run,proto3" json:"run,omitempty"`
+	// Code of the reason why that run waits. It can also be CALLS_IN_LINE for a call that waits for its turn, and
+	// KEY_ON_DISK for a call whose key the leader has not loaded.
+	Reason string `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
+	// For TIMERS_LATE, CALLS_WAIT and TASKS_WAIT: the longest wait, rounded down to seconds.
+	WaitMs        int64 `protobuf:"varint,9,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -378,6 +395,20 @@ func (x *WorkflowProblem) GetRun() string {
 		return x.Run
 	}
 	return ""
+}
+
+func (x *WorkflowProblem) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *WorkflowProblem) GetWaitMs() int64 {
+	if x != nil {
+		return x.WaitMs
+	}
+	return 0
 }
 
 // LimitUse says how much of a limit is in use.
@@ -1265,9 +1296,11 @@ type WorkerInfo struct {
 	// Warnings about labels that are meant for the cluster, but probably have no effect.
 	Warnings []string `protobuf:"bytes,24,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// True if the worker has registered with a companion: a process that reports its end, and takes part in gossip for it.
-	Companion     bool `protobuf:"varint,25,opt,name=companion,proto3" json:"companion,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Companion bool `protobuf:"varint,25,opt,name=companion,proto3" json:"companion,omitempty"`
+	// True if the node that answers doesn't have this companion in its gossip. The companion may be unable to connect.
+	IsCompanionUnseen bool `protobuf:"varint,26,opt,name=is_companion_unseen,json=isCompanionUnseen,proto3" json:"is_companion_unseen,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *WorkerInfo) Reset() {
@@ -1471,6 +1504,13 @@ func (x *WorkerInfo) GetWarnings() []string {
 func (x *WorkerInfo) GetCompanion() bool {
 	if x != nil {
 		return x.Companion
+	}
+	return false
+}
+
+func (x *WorkerInfo) GetIsCompanionUnseen() bool {
+	if x != nil {
+		return x.IsCompanionUnseen
 	}
 	return false
 }
@@ -11822,7 +11862,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x15limpet/v1/admin.proto\x12\tlimpet.v1\x1a\x15limpet/v1/class.proto\x1a\x17limpet/v1/command.proto\x1a\x17limpet/v1/explain.proto\x1a\x16limpet/v1/member.proto\x1a\x18limpet/v1/overview.proto\x1a\x18limpet/v1/settings.proto\x1a\x16limpet/v1/stored.proto\"e\n" +
 	"\x17GetClusterStatusRequest\x12%\n" +
 	"\x0ewithout_hashes\x18\x01 \x01(\bR\rwithoutHashes\x12#\n" +
-	"\rwith_problems\x18\x02 \x01(\bR\fwithProblems\"\xe3\x04\n" +
+	"\rwith_problems\x18\x02 \x01(\bR\fwithProblems\"\x92\x05\n" +
 	"\x18GetClusterStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
@@ -11845,7 +11885,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\vstored_keys\x18\x11 \x01(\x03R\n" +
 	"storedKeys\x12\x1b\n" +
 	"\tbackup_ms\x18\x12 \x01(\x03R\bbackupMs\x129\n" +
-	"\ffullest_keys\x18\x13 \x03(\v2\x16.limpet.v1.KeyLimitUseR\vfullestKeys\"\xc0\x01\n" +
+	"\ffullest_keys\x18\x13 \x03(\v2\x16.limpet.v1.KeyLimitUseR\vfullestKeys\x12-\n" +
+	"\x13is_disk_nearly_full\x18\x14 \x01(\bR\x10isDiskNearlyFull\"\xf1\x01\n" +
 	"\x0fWorkflowProblem\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x12\n" +
@@ -11854,7 +11895,9 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\vstored_keys\x18\x05 \x01(\x03R\n" +
 	"storedKeys\x12\x16\n" +
 	"\x06timers\x18\x06 \x01(\x03R\x06timers\x12\x10\n" +
-	"\x03run\x18\a \x01(\tR\x03run\"p\n" +
+	"\x03run\x18\a \x01(\tR\x03run\x12\x16\n" +
+	"\x06reason\x18\b \x01(\tR\x06reason\x12\x17\n" +
+	"\await_ms\x18\t \x01(\x03R\x06waitMs\"p\n" +
 	"\bLimitUse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06tenant\x18\x02 \x01(\tR\x06tenant\x12\x12\n" +
@@ -11920,7 +11963,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x13ListWorkersResponse\x12/\n" +
 	"\aworkers\x18\x01 \x03(\v2\x15.limpet.v1.WorkerInfoR\aworkers\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\xab\x05\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\xdb\x05\n" +
 	"\n" +
 	"WorkerInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -11951,7 +11994,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"key_spaces\x18\x17 \x03(\v2\x19.limpet.v1.WorkerKeySpaceR\tkeySpaces\x12\x1a\n" +
 	"\bwarnings\x18\x18 \x03(\tR\bwarnings\x12\x1c\n" +
-	"\tcompanion\x18\x19 \x01(\bR\tcompanion\"*\n" +
+	"\tcompanion\x18\x19 \x01(\bR\tcompanion\x12.\n" +
+	"\x13is_companion_unseen\x18\x1a \x01(\bR\x11isCompanionUnseen\"*\n" +
 	"\x10GetWorkerRequest\x12\x16\n" +
 	"\x06worker\x18\x01 \x01(\tR\x06worker\"\xb3\x01\n" +
 	"\x11GetWorkerResponse\x12-\n" +

@@ -91,6 +91,15 @@ const StickyKeyPrefix = "limpet.key."
 // ProblemPlainKeyLimit is a code of [WorkflowProblem].
 const ProblemPlainKeyLimit = "PLAIN_KEY_LIMIT"
 
+// The codes of [WorkflowProblem] for work that has been queued for long.
+const (
+	ProblemCallsWait = "CALLS_WAIT"
+	ProblemTasksWait = "TASKS_WAIT"
+)
+
+// ReasonKeyOnDisk is the reason in a [WorkflowProblem] for a call whose key the leader has not loaded yet.
+const ReasonKeyOnDisk = "KEY_ON_DISK"
+
 // The codes of [WorkflowProblem] for stored classes.
 const (
 	ProblemTimerFails         = "TIMER_FAILS"

@@ -80,9 +80,11 @@ type GetOverviewResponse struct {
 	// Latest failed runs of the same time, newest first (up to 6), without refused calls.
 	Failures []*FailedRun `protobuf:"bytes,9,rep,name=failures,proto3" json:"failures,omitempty"`
 	// The room for the keys of up to 20 classes that have a worker or a waiting key, the fullest first.
-	KeyRoom       []*KeyRoom `protobuf:"bytes,10,rep,name=key_room,json=keyRoom,proto3" json:"key_room,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	KeyRoom []*KeyRoom `protobuf:"bytes,10,rep,name=key_room,json=keyRoom,proto3" json:"key_room,omitempty"`
+	// True while calls that add stored state fail, because the disk of a node is nearly full.
+	IsDiskNearlyFull bool `protobuf:"varint,11,opt,name=is_disk_nearly_full,json=isDiskNearlyFull,proto3" json:"is_disk_nearly_full,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *GetOverviewResponse) Reset() {
@@ -183,6 +185,13 @@ func (x *GetOverviewResponse) GetKeyRoom() []*KeyRoom {
 		return x.KeyRoom
 	}
 	return nil
+}
+
+func (x *GetOverviewResponse) GetIsDiskNearlyFull() bool {
+	if x != nil {
+		return x.IsDiskNearlyFull
+	}
+	return false
 }
 
 type FailedRun struct {
@@ -400,10 +409,15 @@ type NodeOverview struct {
 	// Reason why the node did not answer.
 	Error string `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
 	// Workers that are connected to the node, beginning with those that have the most used slots.
-	Workers       []*DockedWorker `protobuf:"bytes,10,rep,name=workers,proto3" json:"workers,omitempty"`
-	MoreWorkers   int64           `protobuf:"varint,11,opt,name=more_workers,json=moreWorkers,proto3" json:"more_workers,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Workers     []*DockedWorker `protobuf:"bytes,10,rep,name=workers,proto3" json:"workers,omitempty"`
+	MoreWorkers int64           `protobuf:"varint,11,opt,name=more_workers,json=moreWorkers,proto3" json:"more_workers,omitempty"`
+	// The texts of the same names in the node's NodeStorage; usually empty.
+	Damage         string `protobuf:"bytes,12,opt,name=damage,proto3" json:"damage,omitempty"`
+	RepairProblem  string `protobuf:"bytes,13,opt,name=repair_problem,json=repairProblem,proto3" json:"repair_problem,omitempty"`
+	ErasureProblem string `protobuf:"bytes,14,opt,name=erasure_problem,json=erasureProblem,proto3" json:"erasure_problem,omitempty"`
+	BackupProblem  string `protobuf:"bytes,15,opt,name=backup_problem,json=backupProblem,proto3" json:"backup_problem,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *NodeOverview) Reset() {
@@ -511,6 +525,34 @@ func (x *NodeOverview) GetMoreWorkers() int64 {
 		return x.MoreWorkers
 	}
 	return 0
+}
+
+func (x *NodeOverview) GetDamage() string {
+	if x != nil {
+		return x.Damage
+	}
+	return ""
+}
+
+func (x *NodeOverview) GetRepairProblem() string {
+	if x != nil {
+		return x.RepairProblem
+	}
+	return ""
+}
+
+func (x *NodeOverview) GetErasureProblem() string {
+	if x != nil {
+		return x.ErasureProblem
+	}
+	return ""
+}
+
+func (x *NodeOverview) GetBackupProblem() string {
+	if x != nil {
+		return x.BackupProblem
+	}
+	return ""
 }
 
 type DockedWorker struct {
@@ -1365,7 +1407,7 @@ var File_limpet_v1_overview_proto protoreflect.FileDescriptor
 const file_limpet_v1_overview_proto_rawDesc = "" +
 	"\n" +
 	"\x18limpet/v1/overview.proto\x12\tlimpet.v1\x1a\x15limpet/v1/class.proto\x1a\x17limpet/v1/explain.proto\"\x14\n" +
-	"\x12GetOverviewRequest\"\xce\x03\n" +
+	"\x12GetOverviewRequest\"\xfd\x03\n" +
 	"\x13GetOverviewResponse\x12-\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x17.limpet.v1.NodeOverviewR\x05nodes\x12'\n" +
 	"\x04runs\x18\x02 \x03(\v2\x13.limpet.v1.RunCountR\x04runs\x12'\n" +
@@ -1380,7 +1422,8 @@ const file_limpet_v1_overview_proto_rawDesc = "" +
 	"run_series\x18\b \x03(\v2\x13.limpet.v1.RunPointR\trunSeries\x120\n" +
 	"\bfailures\x18\t \x03(\v2\x14.limpet.v1.FailedRunR\bfailures\x12-\n" +
 	"\bkey_room\x18\n" +
-	" \x03(\v2\x12.limpet.v1.KeyRoomR\akeyRoom\"\xa1\x01\n" +
+	" \x03(\v2\x12.limpet.v1.KeyRoomR\akeyRoom\x12-\n" +
+	"\x13is_disk_nearly_full\x18\v \x01(\bR\x10isDiskNearlyFull\"\xa1\x01\n" +
 	"\tFailedRun\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x1f\n" +
@@ -1399,7 +1442,7 @@ const file_limpet_v1_overview_proto_rawDesc = "" +
 	"\tcancelled\x18\x06 \x01(\x05R\tcancelled\x12\x1b\n" +
 	"\tmedian_ms\x18\a \x01(\x01R\bmedianMs\x12\x15\n" +
 	"\x06p95_ms\x18\b \x01(\x01R\x05p95Ms\x12\x18\n" +
-	"\arefused\x18\t \x01(\x05R\arefused\"\xb5\x02\n" +
+	"\arefused\x18\t \x01(\x05R\arefused\"\xc4\x03\n" +
 	"\fNodeOverview\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x14\n" +
@@ -1412,7 +1455,11 @@ const file_limpet_v1_overview_proto_rawDesc = "" +
 	"\x05error\x18\t \x01(\tR\x05error\x121\n" +
 	"\aworkers\x18\n" +
 	" \x03(\v2\x17.limpet.v1.DockedWorkerR\aworkers\x12!\n" +
-	"\fmore_workers\x18\v \x01(\x03R\vmoreWorkers\"\xb4\x01\n" +
+	"\fmore_workers\x18\v \x01(\x03R\vmoreWorkers\x12\x16\n" +
+	"\x06damage\x18\f \x01(\tR\x06damage\x12%\n" +
+	"\x0erepair_problem\x18\r \x01(\tR\rrepairProblem\x12'\n" +
+	"\x0ferasure_problem\x18\x0e \x01(\tR\x0eerasureProblem\x12%\n" +
+	"\x0ebackup_problem\x18\x0f \x01(\tR\rbackupProblem\"\xb4\x01\n" +
 	"\fDockedWorker\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +

@@ -122,6 +122,15 @@ func keyTraffic(warm, evicted string) (series string) {
 	return series
 }
 
+// ofNode returns a series of the node a. labels is empty, or begins with a comma.
+func ofNode(metric, labels, values string) string {
+	return metric + `{job="l",instance="a"` + labels + "} " + values + "\n"
+}
+
+func longestWait(reason, values string) string {
+	return ofNode("limpet_queue_oldest_wait_seconds", `,workflow="chat.say",reason="`+reason+`"`, values)
+}
+
 func TestAlertsFireWhenTheyShould(t *testing.T) {
 	const (
 		elections = `limpet_elections_total{job="l",instance="a"} `
@@ -170,6 +179,29 @@ func TestAlertsFireWhenTheyShould(t *testing.T) {
 		"a burst of keys is evicted":    {keyTraffic("0+70x20", "0x17 900x2"), nil},
 		"a free run fails":              {freeFails + "0x15 1x4", []string{"LimpetFreeRunsFail"}},
 		"a free run failed long ago":    {freeFails + "0 1x19", nil},
+
+		"a disk has just refused calls": {disk("8", "100") + "\n" + ofNode("limpet_disk_refuses_calls", "", "0x19 1"), []string{"LimpetDiskLow", "LimpetDiskRefusesCalls"}},
+		"a disk accepts calls again":    {ofNode("limpet_disk_refuses_calls", "", "1x19 0"), nil},
+		"damage was repaired quickly":   {ofNode("limpet_stored_values_damaged", "", "0x15 1 0x3"), []string{"LimpetStoredStateDamaged"}},
+		"a node repairs wrong values":   {ofNode("limpet_stored_values_wrong", "", "0x19 1") + ofNode("limpet_stored_values_damaged", "", "0x19 1"), []string{"LimpetStoredStateDamaged"}},
+		"damage was repaired long ago":  {ofNode("limpet_stored_values_damaged", "", "1 0x19"), nil},
+		"a repair fails once":           {ofNode("limpet_repair_failing", "", "0x19 1"), nil},
+		"a repair keeps failing":        {ofNode("limpet_repair_failing", "", "0x17 1x2"), []string{"LimpetRepairFails"}},
+		"an erasure fails once":         {ofNode("limpet_erasure_failing", "", "0x18 1 1"), nil},
+		"erasures keep failing":         {ofNode("limpet_erasure_failing", "", "0x14 1x5"), []string{"LimpetErasureFails"}},
+		"a backup has failed":           {ofNode("limpet_backup_failures_total", "", "0x19 1"), []string{"LimpetBackupFails"}},
+		"no backup after a failure":     {ofNode("limpet_backup_failures_total", "", "1x20") + ofNode("limpet_backup_failing", "", "1x20") + ofNode("limpet_leader", "", "1x20"), []string{"LimpetBackupFails"}},
+		"a former leader's backup":      {ofNode("limpet_backup_failing", "", "1x20") + ofNode("limpet_leader", "", "0x20") + `limpet_leader{job="l",instance="b"} 1x20`, nil},
+		"an upgrade is under way":       {ofNode("limpet_upgrade_unfinished", "", "0x10 1x9"), nil},
+		"an upgrade is stuck":           {ofNode("limpet_upgrade_unfinished", "", "1x20"), []string{"LimpetUpgradeUnfinished"}},
+		"timers are 40 s late":          {ofNode("limpet_timer_lateness_seconds", `,class="chat"`, "0x18 40 40"), []string{"LimpetTimersLate"}},
+		"timers are late for a moment":  {ofNode("limpet_timer_lateness_seconds", `,class="chat"`, "0x19 40"), nil},
+		"timers are a little late":      {ofNode("limpet_timer_lateness_seconds", `,class="chat"`, "20x20"), nil},
+		"a call waits for 2 minutes":    {longestWait("SLOTS_FULL", "0x18 60 120"), nil},
+		"a call will soon time out":     {longestWait("SLOTS_FULL", "0x16 60+60x3"), []string{"LimpetLongWait"}},
+		"a short pause":                 {longestWait("WORKFLOW_PAUSED", "0x10 60+60x9"), nil},
+		"a long pause":                  {longestWait("WORKFLOW_PAUSED", "0+60x20"), []string{"LimpetLongWait"}},
+		"no worker before the timeout":  {ofNode("limpet_queue_depth", `,workflow="w",reason="NO_WORKER_ALIVE"`, "0x16 1x3"), []string{"LimpetNobodyCanTakeIt"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := firingAlerts(t, c.series); !slices.Equal(got, c.want) {

@@ -139,7 +139,7 @@ func TestAlertsUseExportedMetricsAndHaveRunbooks(t *testing.T) {
 func TestDashboardsUseExportedMetrics(t *testing.T) {
 	known := exported(t)
 	files, err := fs.Glob(os.DirFS("../../grafana"), "*.json")
-	if err != nil || len(files) != 4 {
+	if err != nil || len(files) != 5 {
 		t.Fatalf("dashboards: %v, %v", files, err)
 	}
 	ids := map[string]bool{}

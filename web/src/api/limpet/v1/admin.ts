@@ -90,6 +90,8 @@ export interface GetClusterStatusResponse {
   backupMs: string;
   /** Up to 10 stored keys that are closest to a limit for one key, the fullest first. Only with with_problems. */
   fullestKeys: KeyLimitUse[];
+  /** True while calls that add stored state fail, because the disk of a node is nearly full. */
+  isDiskNearlyFull: boolean;
 }
 
 /** WorkflowProblem is a fault of a workflow that no caller notices. */
@@ -102,7 +104,9 @@ export interface WorkflowProblem {
    * PLAIN_KEY_LIMIT if a node of an older release has stored the workflow's sticky key as a plain concurrency limit.
    * TIMER_FAILS if a timer that calls this method has failed three times or more.
    * TIMER_WAITS if such a timer has been due for a minute, and no connected worker has the method.
-   * TIMERS_LATE if a timer of this class has been due for a minute, and waits behind others.
+   * TIMERS_LATE if a timer of this class has been due for 30 seconds, and no worker has got its call.
+   * CALLS_WAIT if a call of this class has been queued for a minute.
+   * TASKS_WAIT if a task run of this workflow has been queued for two minutes.
    * CLASS_WITHOUT_WORKER if a class has stored keys, but no worker has it as a stored class. workflow is then the class.
    * CALLS_TIME_OUT if a call has timed out after an interrupted call of its key, and none has returned since.
    * It ends when the key has had no call for a minute. workflow is the class.
@@ -113,8 +117,18 @@ export interface WorkflowProblem {
   /** For CLASS_WITHOUT_WORKER: the numbers of the class's stored keys, and of their timers. */
   storedKeys: string;
   timers: string;
-  /** For CALLS_TIME_OUT: ID of the interrupted call. */
+  /**
+   * For CALLS_TIME_OUT: ID of the interrupted call. For TIMERS_LATE, CALLS_WAIT and TASKS_WAIT: ID of the run that has
+   * been queued longest; empty if no late timer has started its call.
+   */
   run: string;
+  /**
+   * Code of the reason why that run waits. It can also be CALLS_IN_LINE for a call that waits for its turn, and
+   * KEY_ON_DISK for a call whose key the leader has not loaded.
+   */
+  reason: string;
+  /** For TIMERS_LATE, CALLS_WAIT and TASKS_WAIT: the longest wait, rounded down to seconds. */
+  waitMs: string;
 }
 
 /** LimitUse says how much of a limit is in use. */
@@ -293,6 +307,8 @@ export interface WorkerInfo {
   warnings: string[];
   /** True if the worker has registered with a companion: a process that reports its end, and takes part in gossip for it. */
   companion: boolean;
+  /** True if the node that answers doesn't have this companion in its gossip. The companion may be unable to connect. */
+  isCompanionUnseen: boolean;
 }
 
 export interface GetWorkerRequest {

@@ -33,6 +33,8 @@ export interface GetOverviewResponse {
   failures: FailedRun[];
   /** The room for the keys of up to 20 classes that have a worker or a waiting key, the fullest first. */
   keyRoom: KeyRoom[];
+  /** True while calls that add stored state fail, because the disk of a node is nearly full. */
+  isDiskNearlyFull: boolean;
 }
 
 export interface FailedRun {
@@ -80,6 +82,11 @@ export interface NodeOverview {
   /** Workers that are connected to the node, beginning with those that have the most used slots. */
   workers: DockedWorker[];
   moreWorkers: string;
+  /** The texts of the same names in the node's NodeStorage; usually empty. */
+  damage: string;
+  repairProblem: string;
+  erasureProblem: string;
+  backupProblem: string;
 }
 
 export interface DockedWorker {
