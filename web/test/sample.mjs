@@ -274,11 +274,11 @@ function overview() {
   return {
     nodes: ['node-1', 'node-2', 'node-3'].map((name, n) => ({
       name, state: n ? 'follower' : 'leader', voter: true, term: '7', seq: String(48211 - n), http: `127.0.0.1:${8888 + n * 10}`, version: 'v0.2.0', uptimeSeconds: '8100', error: '',
-      workers: workers.filter((w) => w.node === name).map(dock), moreWorkers: '0',
+      workers: workers.filter((w) => w.node === name).map(dock), moreWorkers: '0', damage: '', repairProblem: '', erasureProblem: '', backupProblem: '',
     })),
     runs: [{ status: 'RUNNING', count: '61' }, { status: 'QUEUED', count: '18' }, { status: 'COMPLETED', count: '4210' }, { status: 'FAILED', count: '12' }],
     failures: [1, 2, 3].map((n) => ({ id: id(n * 10 - 4), workflow: n === 2 ? 'assistant.ask' : flows[n][0], stickyKey: n === 2 ? busyKey : '', finishedMs: String(now() - n * 200_000), task: 'train', error: n % 2 ? 'CUDA out of memory: tried to allocate 2.20 GiB' : 'the shop does not answer' })),
-    runSeries: runStats().points, keyRoom,
+    runSeries: runStats().points, keyRoom, isDiskNearlyFull: false,
     pins: [{ strategy: 'HARD', state: 'live', count: '47' }, { strategy: 'SOFT', state: 'live', count: '31' }], slotsUsed: '29', slotsTotal: '74', series, waiting: groups,
   };
 }

@@ -30,6 +30,7 @@ export function Overview() {
       <Head title="Overview" cli={cli('cluster status')} json={o}><SpanTabs /></Head>
       {(error || stats.error) && <Pending error={error || stats.error} />}
       <Figures o={o} stats={stats} />
+      <StorageProblems o={o} />
       {o.keyRoom.filter((room) => num(room.waiting) > 0 && !room.isUnlimited && num(room.needed) > num(room.max)).slice(0, 3).map((room) => <NoRoom key={room.space} room={room} />)}
       {num(o.slotsTotal) === 0 && <Card><NoWorkers /></Card>}
       {stats.total ? <RunCharts stats={stats} /> : !stats.error && <Pending />}
@@ -64,6 +65,17 @@ function Figures({ o, stats: { span, points, total, failures } }: { o: GetOvervi
       <Figure label={`Failed in the last ${span}`} value={total ? <a href={failures}>{brief(countFailures(total))}</a> : '–'} note={total && `of ${plural(total.failed + total.completed, `finished ${run}`)}${refusedNote(total)}`}><Spark values={points.map(countFailures)} tone="bad" /></Figure>
     </div>
   );
+}
+
+/** The problems of the nodes' disks. Only the leader makes backups, so an earlier failure of another node doesn't count. */
+function StorageProblems({ o }: { o: GetOverviewResponse }) {
+  const problems = o.nodes.flatMap((n) => [
+    n.damage && [`${n.name} has damaged stored values, and ${n.repairProblem ? 'fails to repair' : 'is repairing'} them.`, [n.damage, n.repairProblem].filter(Boolean).join('; ')],
+    n.erasureProblem && [`${n.name} fails to erase deleted state.`, n.erasureProblem],
+    n.backupProblem && n.state.toLowerCase() === 'leader' && ['The latest automatic backup has failed.', n.backupProblem],
+  ]).filter((problem) => Array.isArray(problem));
+  if (o.isDiskNearlyFull) problems.unshift(['Calls that add stored state fail, because a disk is nearly full.', 'Delete keys, or free space on the disk that "limpet check" names.']);
+  return <>{problems.map(([title, details]) => <p key={title} class="notice"><Icon name="alert" /><span><b>{title}</b> {details.charAt(0).toUpperCase() + details.slice(1)}</span></p>)}</>;
 }
 
 function NoRoom({ room }: { room: KeyRoom }) {
