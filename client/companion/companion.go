@@ -27,6 +27,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -42,6 +43,8 @@ const (
 	abandonedAfter = 2 * time.Second
 	// lastLinesTimeout limits the wait for lines that the parent has written just before its end.
 	lastLinesTimeout = 10 * time.Millisecond
+	// connectPatience is how much later than its worker the companion may connect. It tries one address each second.
+	connectPatience = 5 * time.Second
 	// goodbyeTimeout limits how long a frozen node can delay the stop of a worker.
 	goodbyeTimeout = 200 * time.Millisecond
 )
@@ -84,8 +87,11 @@ func run(ctx context.Context, in *json.Decoder, library *output, version string,
 	defer set.Close()
 	latest := state.text()
 	library.send(message{Name: state.identity.Name(), Resume: latest})
+	w := &worker{nodes: set}
+	w.apply(cfg.update)
 	gossip := member.Resume(ctx, member.Config{
 		Nodes: set, Token: cfg.Token, Version: version, Logger: log, Identity: &state.identity, Bind: state.addr,
+		OnContact: w.warnIfOnlyWorkerConnects(log),
 		OnUpdate: func(addr string, cluster *limpetv1.GetNodesResponse) {
 			if text := (resumeState{state.identity, addr, cluster}).text(); text != latest {
 				latest = text
@@ -94,8 +100,6 @@ func run(ctx context.Context, in *json.Decoder, library *output, version string,
 		},
 	}, state.cluster)
 
-	w := &worker{nodes: set}
-	w.apply(cfg.update)
 	switch w.waitForEnd(readUpdates(in), hasEnded) {
 	case workerStopped:
 		goodbye, done := context.WithTimeout(ctx, goodbyeTimeout)
@@ -126,14 +130,34 @@ const (
 type worker struct {
 	id    string // empty until the first registration
 	nodes *nodes.Set
+	// registeredAt is the time of the first registration, or nil. The goroutine of gossip reads it.
+	registeredAt atomic.Pointer[time.Time]
 }
 
 func (w *worker) apply(u update) {
 	if u.Worker != "" {
 		w.id = u.Worker
+		w.registeredAt.CompareAndSwap(nil, new(time.Now()))
 	}
 	if u.Node != "" {
 		w.nodes.SetAddrs(append(w.nodes.Addrs(), withPort(u.Node)))
+	}
+}
+
+// warnIfOnlyWorkerConnects returns a function for [member.Config.OnContact]. It logs one warning if the worker has registered,
+// but the companion has never reached a node. Other outages hit the worker too, which logs them itself.
+func (w *worker) warnIfOnlyWorkerConnects(log *slog.Logger) func(error) {
+	isDecided := false
+	return func(err error) {
+		since := w.registeredAt.Load()
+		switch {
+		case err == nil:
+			isDecided = true
+		case !isDecided && since != nil && time.Since(*since) >= connectPatience:
+			isDecided = true
+			log.Warn("can't connect to the cluster, which therefore needs some seconds to notice a crash of this worker; "+
+				"if the certificate is not trusted, set LIMPET_TLS_CA to the file of its authority", "error", err)
+		}
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -84,6 +85,37 @@ func TestOnlyTheProcessProvesTheEndOfTheParent(t *testing.T) {
 			got := w.waitForEnd(updates, func() bool { return time.Since(began) >= c.parentLife })
 			if got != c.want || time.Since(began) != c.takes || w.id != "second" {
 				t.Errorf("%s: got ending %d of %q after %v, want %d after %v", c.name, got, w.id, time.Since(began), c.want, c.takes)
+			}
+		})
+	}
+}
+
+func TestWarnsOnceIfOnlyTheWorkerConnects(t *testing.T) {
+	for name, c := range map[string]struct {
+		worker string
+		first  error
+		want   []time.Duration
+	}{
+		"only the worker connects": {"w", io.EOF, []time.Duration{connectPatience}},
+		"the cluster is down":      {"", io.EOF, nil},
+		"a later outage":           {"w", nil, nil},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var out bytes.Buffer
+			var got []time.Duration
+			w, began := &worker{}, time.Now()
+			w.apply(update{Worker: c.worker})
+			onContact := w.warnIfOnlyWorkerConnects(slog.New(&output{lines: json.NewEncoder(&out)}))
+			onContact(c.first)
+			for range 60 {
+				time.Sleep(time.Second)
+				if onContact(io.EOF); out.Len() > 0 {
+					got = append(got, time.Since(began))
+					out.Reset()
+				}
+			}
+			if !slices.Equal(got, c.want) {
+				t.Errorf("%s: got warnings after %v, want %v", name, got, c.want)
 			}
 		})
 	}

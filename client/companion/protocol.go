@@ -25,12 +25,15 @@ type config struct {
 	Resume      string       `json:"resume"`
 }
 
-// tlsSettings contains absolute paths, and the name in the certificates of the nodes. All fields are optional.
+// tlsSettings describes the worker's connections. CA, Cert and Key are absolute paths. All fields are optional.
 type tlsSettings struct {
 	CA         string `json:"ca"`
 	Cert       string `json:"cert"`
 	Key        string `json:"key"`
 	ServerName string `json:"server_name"`
+	// Authorities contains certificates in PEM format, which are trusted in addition to the system's if CA is empty. Node.js has
+	// its own list, so an image for it may have no system's list at all.
+	Authorities string `json:"authorities"`
 }
 
 // update is a later line from the library.

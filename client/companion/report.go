@@ -87,6 +87,14 @@ func (s *tlsSettings) loader(log *slog.Logger) func() *tls.Config {
 	if s.Cert != "" {
 		files.Cert, files.Key = s.Cert, cmp.Or(s.Key, s.Cert) // Python accepts one file with both
 	}
+	defaultRoots := sync.OnceValue(func() *x509.CertPool {
+		pool, err := x509.SystemCertPool()
+		if err != nil {
+			pool = x509.NewCertPool()
+		}
+		pool.AppendCertsFromPEM([]byte(s.Authorities))
+		return pool
+	})
 	var mu sync.Mutex
 	var load func() *tls.Config
 	return func() *tls.Config {
@@ -100,6 +108,9 @@ func (s *tlsSettings) loader(log *slog.Logger) func() *tls.Config {
 			}
 		}
 		cfg := load().Clone()
+		if s.CA == "" && s.Authorities != "" {
+			cfg.RootCAs = defaultRoots()
+		}
 		cfg.MinVersion = tls.VersionTLS12 // the libraries accept a proxy with this version
 		return cfg
 	}

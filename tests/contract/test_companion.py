@@ -340,6 +340,35 @@ def test_tls_files_are_found_after_the_working_directory_is_gone(new_bed, langua
             assert_kill_is_reported(bed, worker)
 
 
+def without_ca_file(bed):
+    """Returns the file of the cluster's authority, and the variables for a worker that isn't told about it."""
+    return bed.cluster.env["HATCHET_CLIENT_TLS_ROOT_CA_FILE"], {"HATCHET_CLIENT_TLS_ROOT_CA_FILE": "", "LIMPET_TLS_CA": ""}
+
+
+@pytest.mark.slow
+@pytest.mark.languages("typescript")
+def test_companion_trusts_the_authorities_that_only_node_has(new_bed, language):
+    with new_bed(tls="tls") as bed:
+        authority, env = without_ca_file(bed)
+        env |= {"NODE_EXTRA_CA_CERTS": authority, "SSL_CERT_FILE": os.devnull}
+        with bed.worker(language, unique_class(), env=env) as worker:
+            wait_until(lambda: not info(bed, worker).get("is_companion_unseen"), "the companion joined")
+            assert_kill_is_reported(bed, worker)
+
+
+@pytest.mark.slow
+@pytest.mark.languages("python")
+def test_companion_that_cannot_connect_is_logged_and_listed(new_bed, language, tmp_path):
+    with new_bed(tls="tls") as bed:
+        (program := tmp_path / "limpet").write_text(f'#!/bin/sh\nunset SSL_CERT_FILE\nexec {bed.cluster.program} "$@"\n')
+        program.chmod(0o700)
+        authority, env = without_ca_file(bed)
+        env |= {"SSL_CERT_FILE": authority, "LIMPET_BIN": str(program)}
+        with bed.worker(language, unique_class(), env=env) as worker:
+            wait_until(lambda: "companion: can't connect" in worker.output(), "the companion warned")
+            assert "unknown authority" in worker.output() and info(bed, worker)["is_companion_unseen"]
+
+
 @pytest.mark.languages("typescript")
 def test_bundled_worker_has_a_companion(bed, language, key, tmp_path):
     library, bundle = ROOT / "sdk/typescript", str(tmp_path / "worker.mjs")

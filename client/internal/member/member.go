@@ -54,6 +54,9 @@ type Config struct {
 	// OnUpdate, if set, gets the gossip address and each answer of a node, for a later [Resume]. The first call comes
 	// before any node learns the address.
 	OnUpdate func(addr string, res *limpetv1.GetNodesResponse)
+	// OnContact, if set, is called after each request for the list of nodes: with the reason if the node was
+	// unreachable, and otherwise with nil.
+	OnContact func(err error)
 }
 
 // Member keeps the list of nodes up to date and takes part in gossip. Call Leave or Close to stop
@@ -181,7 +184,16 @@ func (m *Member) refresh(ctx context.Context) bool {
 	call, cancel := context.WithTimeout(metadata.AppendToOutgoingContext(ctx, "authorization", "bearer "+m.cfg.Token), callTimeout)
 	defer cancel()
 	res, err := limpetv1.NewMemberClient(conn).GetNodes(call, &limpetv1.GetNodesRequest{})
-	switch code := status.Code(err); {
+	code := status.Code(err)
+	isUnreachable := code == codes.Unavailable || code == codes.DeadlineExceeded
+	if m.cfg.OnContact != nil && ctx.Err() == nil {
+		var reason error
+		if isUnreachable {
+			reason = fmt.Errorf("%s: %s", conn.Addr, status.Convert(err).Message())
+		}
+		m.cfg.OnContact(reason)
+	}
+	switch {
 	case err == nil:
 		m.tokenRejected = false
 	case code == codes.Unimplemented:
@@ -195,7 +207,7 @@ func (m *Member) refresh(ctx context.Context) bool {
 			m.cfg.Logger.Warn("the cluster rejected the token; restart with a valid token of this cluster", "node", conn.Addr, "error", err)
 		}
 		m.cfg.Logger.Debug("failed to get the list of nodes", "node", conn.Addr, "error", err)
-		if code == codes.Unavailable || code == codes.DeadlineExceeded {
+		if isUnreachable {
 			m.cfg.Nodes.MarkFailed(conn)
 		}
 		return false

@@ -11,6 +11,7 @@ import contextvars
 import json
 import os
 import signal
+import ssl
 import subprocess
 import sys
 import threading
@@ -57,11 +58,15 @@ class Companion:
 
     def start(self) -> None:
         try:
+            env = {**os.environ, "GOMAXPROCS": "1"}
             if tls := self._settings.tls:
                 files = {"ca": tls.ca_file, "cert": tls.cert_file, "key": tls.key_file}
                 paths = {name: os.path.abspath(file) for name, file in files.items() if file}
                 self._first_line["tls"] = {**paths, "server_name": tls.server_name}
-            env = {**os.environ, "GOMAXPROCS": "1"}
+                # A Python with its own OpenSSL, such as conda's, has its authorities where Go doesn't look.
+                trusted = ssl.get_default_verify_paths()
+                defaults = {"SSL_CERT_FILE": trusted.cafile, "SSL_CERT_DIR": trusted.capath}
+                env |= {name: os.path.abspath(path) for name, path in defaults.items() if path}
             # The first process of a container inherits all orphans, and Windows has no wait for any child.
             if os.getpid() != 1 and sys.platform != "win32":
                 env["LIMPET_COMPANION_DETACH_FROM"] = str(os.getpid())

@@ -39,6 +39,8 @@ function fromDer(data: Buffer): string {
   return `-----BEGIN ${label}-----\n${lines}-----END ${label}-----\n${fromDer(data.subarray(end))}`;
 }
 
+const { getCACertificates } = tls as { getCACertificates?: (store: string) => string[] }; // since Node.js 22.15
+
 /** Reading the authorities blocks the thread for tens of milliseconds, so it happens once, as in Go and in Node.js itself. */
 let systemAuthorities: string[] | undefined;
 
@@ -49,9 +51,13 @@ export function defaultAuthorities(): string[] | undefined {
   return systemAuthorities;
 }
 
+/** authoritiesInUse is like defaultAuthorities, but also returns the choice of a flag if Node.js reveals it. */
+export function authoritiesInUse(): string[] {
+  return defaultAuthorities() ?? getCACertificates?.('default') ?? [];
+}
+
 function readAuthorities(): string[] {
   const { NODE_EXTRA_CA_CERTS = '', SSL_CERT_FILE, SSL_CERT_DIR = '' } = process.env;
-  const { getCACertificates } = tls as { getCACertificates?: (store: string) => string[] }; // since Node.js 22.15
   const files = [
     NODE_EXTRA_CA_CERTS,
     ...(SSL_CERT_FILE ? [SSL_CERT_FILE] : systemFiles),

@@ -1,6 +1,7 @@
 import { dirname, resolve } from 'node:path';
 import { MessageChannel, type MessagePort } from 'node:worker_threads';
 import { type Log, warnOnce } from '../base/log.js';
+import { authoritiesInUse } from '../base/pem.js';
 import { searchProgram } from '../base/program.js';
 import type { Settings } from '../base/settings.js';
 import { pause, within } from '../base/waiting.js';
@@ -76,17 +77,18 @@ function launchOf({ addresses, token, tls }: Settings, incarnation: string): Lau
   const program = searchProgram();
   const path = (file: string | undefined) => file && resolve(file);
   const files = tls && { ca: path(tls.caFile), cert: path(tls.certFile), key: path(tls.keyFile) };
+  const authorities = tls && !tls.caFile ? authoritiesInUse().join('\n') : undefined;
   return {
     program,
     cwd: dirname(program),
-    // On Linux, Go trusts SSL_CERT_FILE in addition to the system's folder of authorities.
+    // The program of release 0.3.0 ignores `authorities`, but on Linux it trusts SSL_CERT_FILE.
     env: { SSL_CERT_FILE: path(process.env.NODE_EXTRA_CA_CERTS), ...process.env, GOMAXPROCS: '1' },
     firstLine: {
       parent: process.pid,
       addresses,
       token,
       incarnation,
-      tls: tls && { ...files, server_name: tls.serverName },
+      tls: tls && { ...files, authorities, server_name: tls.serverName },
     },
   };
 }
