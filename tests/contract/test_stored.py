@@ -321,6 +321,13 @@ def test_limits_fail_only_the_call(bed, language, one_caller, key):
         assert is_logged != bed.differs(FAKE_LOGS_NO_FAILED_CALLS)
 
 
+def test_full_key_names_a_field_that_the_code_has_removed(bed, language, one_caller, key):
+    bed.set_state(key, {"lines": ["x" * 1000], "removed": "x" * (2**20 - 2000)})
+    reason = one_caller.failure("call", key.request("run", add("y" * 1500))).reason
+    assert f"largest fields: state.removed ({2**20 - 1991} bytes), state.lines (2512 bytes)" in reason
+    assert "the code doesn't declare state.removed, but" in reason
+
+
 def test_full_key_accepts_calls_that_make_room(bed, language, one_caller, key):
     def refuse(*steps):
         assert one_caller.failure("call", key.request("run", *steps)).code == "limpet.state_limit"

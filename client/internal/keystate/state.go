@@ -13,6 +13,7 @@
 package keystate
 
 import (
+	"cmp"
 	"crypto/rand"
 	"fmt"
 	"maps"
@@ -27,12 +28,29 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
-// TooLargeError is the size of a state that exceeds the limit of a key.
-type TooLargeError int
+// TooLargeError describes a state that exceeds the limit of a key.
+type TooLargeError string
 
-// Error names the size and the limit.
-func (e TooLargeError) Error() string {
-	return fmt.Sprintf("it would have %d bytes, but the limit is %d; move a growing list into a StoredList, or keep larger data in a store of your own", int(e), limpetv1.MaxStoredKeyBytes)
+// Error names the size, the limit and the largest fields.
+func (e TooLargeError) Error() string { return string(e) }
+
+// newTooLargeError also names the largest fields that the state's type lacks. They stay stored, but no method can see them.
+func newTooLargeError(stored statejson.Fields, state reflect.Value) TooLargeError {
+	const maxNamedFields = 3
+	size := func(name string) int { return len(name) + len(stored[name]) }
+	names := slices.SortedFunc(maps.Keys(stored), func(a, b string) int { return cmp.Or(cmp.Compare(size(b), size(a)), cmp.Compare(a, b)) })
+	var largest, removed []string
+	for _, name := range names[:min(len(names), maxNamedFields)] {
+		largest = append(largest, fmt.Sprintf("state.%s (%d bytes)", name, size(name)))
+		if !slices.Contains(statejson.MemberNames(state), name) {
+			removed = append(removed, "state."+name)
+		}
+	}
+	text := fmt.Sprintf("it would have %d bytes, but the limit is %d; largest fields: %s", stored.Size(), limpetv1.MaxStoredKeyBytes, strings.Join(largest, ", "))
+	if len(removed) > 0 {
+		text += "; the code doesn't declare " + strings.Join(removed, " and ") + ", but a removed field stays stored: to free its room, declare it again, and empty it in a method"
+	}
+	return TooLargeError(text + "; move a growing list into a StoredList, or keep larger data in a store of your own")
 }
 
 // State is the state of one instance. Only Copy and ContentOf can be called while another method is running.
@@ -269,8 +287,8 @@ func (s *State) nextSnapshot(base *snapshot, outdated statejson.Fields) (*snapsh
 	for _, change := range changes {
 		next.stored.Apply(change)
 	}
-	if size := next.stored.Size(); size > limpetv1.MaxStoredKeyBytes {
-		return nil, nil, TooLargeError(size)
+	if next.stored.Size() > limpetv1.MaxStoredKeyBytes {
+		return nil, nil, newTooLargeError(next.stored, s.value)
 	}
 	return next, changes, nil
 }

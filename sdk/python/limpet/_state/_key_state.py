@@ -48,6 +48,7 @@ from limpet._state._state_type import Fields, StateType
 MAX_FIELDS = 1000
 MAX_KEY_BYTES = 1 << 20
 _NEARLY_FULL = 0.8
+_NAMED_FIELDS = 3  # in the error of a state that is too large
 # Each read of a thread or listener encodes the state. After this many bytes, its copy stays the same until the
 # method uses `self.state` again.
 _FOLLOWED_BYTES = 10 << 20
@@ -374,7 +375,7 @@ class KeyState:
             changes, stored, seen, links = self._find_changes(base, bool(list_changes))
         except StateError as error:
             raise StateError(f"the state of {self._title} can't be stored exactly: {error}") from error.__cause__
-        self._check_size(stored)
+        self._check_size(stored, seen)
         version = f"{self._version_prefix}{next(self._version_numbers)}" if changes or list_changes else ""
         if version or self._cleared:
             lists = apply_list_changes(base.lists, list_changes, version) if list_changes else base.lists
@@ -427,11 +428,11 @@ class KeyState:
             return []  # options from `load` must not turn a read into a write
         return [Change(OPTIONS_FIELD, SET if field else REMOVE, field)]
 
-    def _check_size(self, stored: Fields) -> None:
+    def _check_size(self, stored: Fields, seen: Fields) -> None:
         advice = "keep a growing list in a limpet.StoredList, and other large data in a store of your own"
         if (size := _size_of(stored)) > MAX_KEY_BYTES:
             message = f"the state of {self._title} would have {size} bytes, but the limit is {MAX_KEY_BYTES}"
-            raise StateError(f"{message}; {advice}", STATE_LIMIT)
+            raise StateError(f"{message}; {_describe_largest(stored, seen)}; {advice}", STATE_LIMIT)
         for count, limit, unit in (size, MAX_KEY_BYTES, "bytes"), (len(stored), MAX_FIELDS, "top-level fields"):
             if _NEARLY_FULL * limit <= count <= limit:
                 largest = max(stored, key=lambda name: len(stored[name]))
@@ -495,6 +496,19 @@ def _decode_again(
 
 def _with_options(fields: Fields, stored: Fields) -> Fields:
     return fields | {OPTIONS_FIELD: stored[OPTIONS_FIELD]} if OPTIONS_FIELD in stored else fields
+
+
+def _describe_largest(stored: Fields, seen: Fields) -> str:
+    """Names the largest fields. A field that was removed from the code stays stored, but no method can see it."""
+    sizes = {name: _size_of({name: value}) for name, value in sorted(stored.items()) if name != OPTIONS_FIELD}
+    largest = sorted(sizes, key=lambda name: -sizes[name])[:_NAMED_FIELDS]
+    text = "largest fields: " + ", ".join(f"state.{name} ({sizes[name]} bytes)" for name in largest)
+    if removed := " and ".join(f"state.{name}" for name in largest if name not in seen):
+        text += (
+            f"; the code doesn't declare {removed}, but a removed field stays stored: "
+            "to free its room, declare it again, and empty it in a method"
+        )
+    return text
 
 
 def _size_of(fields: Fields) -> int:

@@ -7,7 +7,7 @@ import { type Base, ChangePlanner, diffFields } from './changes.js';
 import { StateCopy } from './copy.js';
 import { StateOwner } from './guesses/owner.js';
 import { type Fields, findChangedFields } from './json.js';
-import { describeNearlyFull, maxKeyBytes, sizeOf } from './limits.js';
+import { describeLargest, describeNearlyFull, maxKeyBytes, sizeOf } from './limits.js';
 import { ListChanges, type ListView, viewOf } from './list-changes.js';
 import { createLists, type ListHead, type Lists } from './list-version.js';
 import { createVersion, readDeleted, recordsDeletions } from './nested-defaults.js';
@@ -358,7 +358,7 @@ export class KeyState {
     // Items keep a destroyed key alive, so defaults such as a random ID must be stored too.
     const base = this.#cleared ? { ...this.#cleared, isExact: !listChanges?.length } : this.#committed;
     const { stored, seen, objects } = this.#prepareToStore(base);
-    this.#checkSize(stored);
+    this.#checkSize(stored, seen);
     const changes = diffFields(base.stored, stored);
     const isMigrated = base.isMigrated || changes.length > 0;
     if (listChanges) changes.push(...listChanges);
@@ -419,11 +419,13 @@ export class KeyState {
     }
   }
 
-  #checkSize(stored: Fields): void {
+  #checkSize(stored: Fields, seen: Fields): void {
     const size = sizeOf(stored);
     if (size > maxKeyBytes) {
       const message = `the state of ${this.title} would have ${size} bytes, but the limit is ${maxKeyBytes}`;
-      throw new StateError(`${message}; keep larger data in a StoredList, or in a store of your own`, codes.stateLimit);
+      const largest = describeLargest(stored, (name) => this.type.declares(name, seen));
+      const advice = 'keep larger data in a StoredList, or in a store of your own';
+      throw new StateError(`${message}; ${largest}; ${advice}`, codes.stateLimit);
     }
     const warning = !this.#hasWarnedOfSize && describeNearlyFull(this.title, stored, size);
     if (!warning) return;

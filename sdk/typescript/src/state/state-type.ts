@@ -120,6 +120,11 @@ export class StateType {
     }
   }
 
+  /** declares reports whether the option `state` has a stored field. An object without defaults is a dictionary. */
+  declares(name: string, seen: Fields): boolean {
+    return this.#schema ? seen.has(name) : this.#defaults.size === 0 || this.#defaults.has(name);
+  }
+
   /** findConsumed returns the stored members that the schema has renamed or converted; see guesses/old-fields.ts. */
   findConsumed(stored: Fields, seen: Fields): ReadonlySet<string> {
     const hasOldFields = [...stored].some(([name, json]) => json !== seen.get(name));
