@@ -48,6 +48,7 @@ type repairStatus struct {
 	damaged           chan struct{} // capacity 1; signals that the store has found damage
 	problem           atomic.Pointer[string]
 	isServedElsewhere atomic.Bool
+	finished          atomic.Int64 // a repair can be too quick for monitoring to see the damage
 }
 
 // latestProblem returns why the latest step of the running repair has failed, with advice, or "".
@@ -74,6 +75,7 @@ func (n *Node) watchValues(ctx context.Context) {
 			var helper sync.WaitGroup
 			helper.Go(func() { n.leaveWorkToIntactNodes(whileDamaged) })
 			n.repairValues(ctx)
+			n.repair.finished.Add(1)
 			end()
 			helper.Wait()
 		}

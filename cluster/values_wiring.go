@@ -167,7 +167,7 @@ func (n *Node) Storage() *limpetv1.NodeStorage {
 	stats := n.values.Stats()
 	out := &limpetv1.NodeStorage{
 		DiskBytes: stats.DiskBytes, ReceivedBytes: stats.ReceivedBytes, ExpectedBytes: stats.ExpectedBytes,
-		SetAside: n.storage.SetAsideFolders(), ErasureProblem: n.eraser.Problem(),
+		SetAside: n.storage.SetAsideFolders(), ErasureProblem: n.eraser.Problem(), Repairs: n.repair.finished.Load(),
 	}
 	if severity, damage := n.values.Damage(); severity != valuestore.Intact {
 		out.HasWrongValues, out.Damage, out.RepairProblem = true, damage, n.repair.latestProblem()

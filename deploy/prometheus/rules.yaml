@@ -76,8 +76,8 @@ groups:
           summary: "{{ $labels.instance }} has stored values that don't match their checksums"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetstoredstatewrong
       - alert: LimpetStoredStateDamaged
-        # A repair can take seconds, but the disk still needs a look.
-        expr: max_over_time(limpet_stored_values_damaged[15m]) == 1
+        # A repair can begin and end between two scrapes, but the disk still needs a look.
+        expr: limpet_stored_values_damaged == 1 or increase(limpet_repairs_total[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has found damaged or missing files with stored values"

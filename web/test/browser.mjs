@@ -704,6 +704,26 @@ test('a paused screen requests no data', async (t) => {
   assert.deepEqual(asked, ['[]']);
 });
 
+test('the overview names the problems of disks', async (t) => {
+  const own = await serve();
+  t.after(() => own.close());
+  const healthy = own.now.answers.GetOverview();
+  const problems = [
+    { backupProblem: 'the bucket has accepted no data for 1m' },
+    { damage: 'the file 000012.sst is missing', repairProblem: 'no other node can send intact stored state', backupProblem: 'from its time as the leader' },
+    { erasureProblem: 'the disk has 12.0 MiB of free space, and needs 50.0 MiB' },
+  ];
+  own.now.answers.GetOverview = () => ({ ...healthy, keyRoom: [], isDiskNearlyFull: true, nodes: healthy.nodes.map((n, i) => ({ ...n, ...problems[i] })) });
+  const { page, faults } = await open(t, { url: own.url });
+  await shown(page);
+  assert.deepEqual(await page.locator('main .notice b').allTextContents(), [
+    'Calls that add stored state fail, because a disk is nearly full.', 'The latest automatic backup has failed.',
+    'node-2 has damaged stored values, and fails to repair them.', 'node-3 fails to erase deleted state.',
+  ]);
+  await page.screenshot({ path: `${out}/overview-disks-1440-light.png` });
+  assert.deepEqual(faults, []);
+});
+
 test('all screens of an empty cluster show a hint', async (t) => {
   const own = await serve();
   t.after(() => own.close());

@@ -762,6 +762,8 @@ type NodeStorage struct {
 	ErasureProblem string `protobuf:"bytes,10,opt,name=erasure_problem,json=erasureProblem,proto3" json:"erasure_problem,omitempty"`
 	// Why the latest automatic backup of this node has failed; empty after a successful one.
 	BackupProblem string `protobuf:"bytes,11,opt,name=backup_problem,json=backupProblem,proto3" json:"backup_problem,omitempty"`
+	// Repairs that the node has finished since its start.
+	Repairs       int64 `protobuf:"varint,12,opt,name=repairs,proto3" json:"repairs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -871,6 +873,13 @@ func (x *NodeStorage) GetBackupProblem() string {
 		return x.BackupProblem
 	}
 	return ""
+}
+
+func (x *NodeStorage) GetRepairs() int64 {
+	if x != nil {
+		return x.Repairs
+	}
+	return 0
 }
 
 type RemoveNodeRequest struct {
@@ -11931,7 +11940,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"disk_fails\x18\x15 \x01(\bR\tdiskFails\x12\x18\n" +
 	"\ahealthy\x18\x16 \x01(\bR\ahealthy\x12\x16\n" +
 	"\x06health\x18\x17 \x01(\tR\x06health\x120\n" +
-	"\astorage\x18\x18 \x01(\v2\x16.limpet.v1.NodeStorageR\astorage\"\xa6\x03\n" +
+	"\astorage\x18\x18 \x01(\v2\x16.limpet.v1.NodeStorageR\astorage\"\xc0\x03\n" +
 	"\vNodeStorage\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x01 \x01(\x03R\tdiskBytes\x12%\n" +
@@ -11945,7 +11954,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x0erepair_problem\x18\t \x01(\tR\rrepairProblem\x12'\n" +
 	"\x0ferasure_problem\x18\n" +
 	" \x01(\tR\x0eerasureProblem\x12%\n" +
-	"\x0ebackup_problem\x18\v \x01(\tR\rbackupProblem\"=\n" +
+	"\x0ebackup_problem\x18\v \x01(\tR\rbackupProblem\x12\x18\n" +
+	"\arepairs\x18\f \x01(\x03R\arepairs\"=\n" +
 	"\x11RemoveNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x14\n" +

@@ -182,9 +182,9 @@ func TestAlertsFireWhenTheyShould(t *testing.T) {
 
 		"a disk has just refused calls": {disk("8", "100") + "\n" + ofNode("limpet_disk_refuses_calls", "", "0x19 1"), []string{"LimpetDiskLow", "LimpetDiskRefusesCalls"}},
 		"a disk accepts calls again":    {ofNode("limpet_disk_refuses_calls", "", "1x19 0"), nil},
-		"damage was repaired quickly":   {ofNode("limpet_stored_values_damaged", "", "0x15 1 0x3"), []string{"LimpetStoredStateDamaged"}},
+		"damage was repaired quickly":   {ofNode("limpet_repairs_total", "", "0x15 1x4"), []string{"LimpetStoredStateDamaged"}},
 		"a node repairs wrong values":   {ofNode("limpet_stored_values_wrong", "", "0x19 1") + ofNode("limpet_stored_values_damaged", "", "0x19 1"), []string{"LimpetStoredStateDamaged"}},
-		"damage was repaired long ago":  {ofNode("limpet_stored_values_damaged", "", "1 0x19"), nil},
+		"damage was repaired long ago":  {ofNode("limpet_repairs_total", "", "0 1x19"), nil},
 		"a repair fails once":           {ofNode("limpet_repair_failing", "", "0x19 1"), nil},
 		"a repair keeps failing":        {ofNode("limpet_repair_failing", "", "0x17 1x2"), []string{"LimpetRepairFails"}},
 		"an erasure fails once":         {ofNode("limpet_erasure_failing", "", "0x18 1 1"), nil},

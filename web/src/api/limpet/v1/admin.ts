@@ -214,6 +214,8 @@ export interface NodeStorage {
   erasureProblem: string;
   /** Why the latest automatic backup of this node has failed; empty after a successful one. */
   backupProblem: string;
+  /** Repairs that the node has finished since its start. */
+  repairs: string;
 }
 
 export interface RemoveNodeRequest {
