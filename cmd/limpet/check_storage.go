@@ -22,14 +22,8 @@ func percentFree(n *limpetv1.NodeInfo) int {
 	return int(100 * float64(n.GetDiskFree()) / float64(n.GetDiskSize()))
 }
 
-// freeSpaceToAcceptCalls returns the free bytes from which the cluster accepts stored state again, after a disk was nearly full.
-func freeSpaceToAcceptCalls(n *limpetv1.NodeInfo) uint64 {
-	reserve := logstore.Reserve(n.GetDiskSize())
-	return reserve + reserve/4
-}
-
 func causesRefusals(st *limpetv1.GetClusterStatusResponse, n *limpetv1.NodeInfo) bool {
-	return st.GetIsDiskNearlyFull() && n.GetError() == "" && n.GetDiskFree() < freeSpaceToAcceptCalls(n)
+	return st.GetIsDiskNearlyFull() && n.GetError() == "" && n.GetDiskFree() < logstore.ReserveAfterRefusal(n.GetDiskSize())
 }
 
 // checkRefusingDisks returns a finding while calls fail because a disk is nearly full. That begins above the default of
@@ -41,7 +35,7 @@ func checkRefusingDisks(st *limpetv1.GetClusterStatusResponse) []finding {
 	var disks []string
 	for _, n := range st.GetNodes() {
 		if causesRefusals(st, n) {
-			disks = append(disks, fmt.Sprintf("%s has %s free and needs %s", n.GetName(), clusterapi.Size(n.GetDiskFree()), clusterapi.Size(freeSpaceToAcceptCalls(n))))
+			disks = append(disks, fmt.Sprintf("%s has %s free and needs %s", n.GetName(), clusterapi.Size(n.GetDiskFree()), clusterapi.Size(logstore.ReserveAfterRefusal(n.GetDiskSize()))))
 		}
 	}
 	which := "" // the node has stopped answering, or the leader hasn't noticed its free space yet
