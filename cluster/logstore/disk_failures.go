@@ -82,6 +82,7 @@ type writeGuard struct {
 	successiveFailures int          // number of successive failures
 	firstFailure       time.Time    // time of the first of these failures
 	staleEntries       []indexRange // entries that were reported as not written, but may exist
+	entriesFail        bool         // whether the latest write of entries has failed
 	stopped            bool         // whether fatal was called
 }
 
@@ -106,6 +107,16 @@ func (g *writeGuard) StoreLog(l *raft.Log) error { return g.StoreLogs([]*raft.Lo
 
 // StoreLogs implements raft.LogStore.
 func (g *writeGuard) StoreLogs(logs []*raft.Log) error {
+	err := g.storeEntries(logs)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.entriesFail = err != nil; err == nil {
+		g.successiveFailures = 0
+	}
+	return err
+}
+
+func (g *writeGuard) storeEntries(logs []*raft.Log) error {
 	w := &writeOperation{run: func() error { return g.LogStore.StoreLogs(logs) }}
 	if g.truncated.Load() || slices.ContainsFunc(logs, func(l *raft.Log) bool { return l.Type == raft.LogConfiguration }) {
 		defer g.truncated.Store(false)
@@ -324,7 +335,11 @@ func (g *writeGuard) recordResult(err error) error {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.successiveFailures = 0
+	// On a full disk, small records still fit into the free pages of the log's file. If their writes ended a series of failures,
+	// a node that can store no entry would keep running.
+	if !g.entriesFail {
+		g.successiveFailures = 0
+	}
 	return nil
 }
 

@@ -106,6 +106,25 @@ func TestNodeStopsAfterSuccessiveFailures(t *testing.T) {
 	}
 }
 
+// On a full disk, terms and other records still fit into the free pages of the log's file. A node writes them at each election,
+// and regularly in between.
+func TestOtherWritesDoNotHideFailingEntries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, _, disk, fatalError := newTestGuard(t)
+		disk.Fail(syscall.ENOSPC)
+		for range g.cfg.Failures {
+			time.Sleep(time.Second)
+			disk.AllowNext(1)
+			if err := g.SetUint64([]byte("term"), 7); err != nil || g.StoreLogs(entries(1, 1)) == nil {
+				t.Fatalf("got %v for the term, or no error for the entry", err)
+			}
+		}
+		if !errors.Is(fatalError(), ErrDisk) {
+			t.Errorf("got the fatal error %v, want ErrDisk", fatalError())
+		}
+	})
+}
+
 // The number of failed writes doesn't matter if they all happen within a short time.
 func TestNodeSurvivesShortDiskFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -166,8 +166,9 @@ const (
 	// ErrNewer means that a newer version of Limpet wrote the journal, in an unknown format.
 	ErrNewer = clusterapi.SentinelError("another version of Limpet wrote the log")
 	// ReplaceNode tells the operator what to do after ErrDamaged.
-	ReplaceNode = "move the data directory away, and start this node with an empty one: it copies the data from the other nodes; " +
-		"if it is the only node of its cluster, then load a backup with `limpet snapshot restore`"
+	ReplaceNode = "if the other nodes have a leader, move the data directory away, and start this node with an empty one: it copies " +
+		"the data from them; if they have none, keep the directory, and start the missing nodes or see `limpet recover --help`; " +
+		"if this is the only node of its cluster, start it with an empty directory, and load a backup with `limpet snapshot restore`"
 )
 
 // MissingFileError means that a file of the data directory is missing. It wraps [ErrDamaged].
