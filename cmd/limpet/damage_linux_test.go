@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -16,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/cluster/recovery"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
@@ -187,5 +189,105 @@ func (b *testNode) startAs(user uint32) (code string, seq int, last string) {
 			<-ended
 			b.Fatalf("the node has neither become leader nor exited:\n%s", log.all())
 		}
+	}
+}
+
+// One bit of the leader's largest table flips, and a follower is replaced. The transfer to that follower reads the bit.
+func TestDamagedLeaderWithAReplacedFollower_Release(t *testing.T) {
+	t.Parallel()
+	d := startTestCluster(t, 3)
+	token := filepath.Join(t.TempDir(), "token")
+	mustSucceed(t, os.WriteFile(token, []byte(readLine(d.Path("node-1", "admin.token"))), 0o600))
+	at := func(node int, args ...string) []string {
+		return append(args, "--addr", d.GRPC(node), "--token-file", token)
+	}
+	var lines strings.Builder
+	for i := range 200 {
+		fmt.Fprintf(&lines, `{"class":"notes","key":"%03d","state":{"text":"%s"}}`+"\n", i, clustertest.RandomText(uint64(i), 50_000))
+	}
+	file := filepath.Join(t.TempDir(), "keys.jsonl")
+	mustSucceed(t, os.WriteFile(file, []byte(lines.String()), 0o600))
+	runSuccessfully(t, at(0, "key", "import", file)...)
+	// A restore leaves each node with a snapshot, and without the log before it.
+	backup := filepath.Join(t.TempDir(), "backup")
+	runSuccessfully(t, at(0, "snapshot", "save", backup)...)
+	runSuccessfully(t, at(0, "snapshot", "restore", backup, "--yes")...)
+	awaitHealthy := func() {
+		testkit.WaitFor(t, "three healthy voters", func() bool {
+			_, out, _ := runCLI(t, at(0, "cluster", "status", "-o", "json")...)
+			var status struct {
+				Nodes []struct{ Healthy, Voter bool }
+			}
+			return json.Unmarshal([]byte(out), &status) == nil && len(status.Nodes) == 3 &&
+				!slices.ContainsFunc(status.Nodes, func(n struct{ Healthy, Voter bool }) bool { return !n.Healthy || !n.Voter })
+		})
+	}
+	awaitHealthy()
+	name, err := d.Leader(t.Context())
+	mustSucceed(t, err)
+	leader := slices.Index([]string{d.Name(0), d.Name(1), d.Name(2)}, name)
+	pid, replaced := d.PID(leader), d.Name((leader+1)%3)
+	flipBitOfLargestTable(t, d.Path(name, "state"))
+	_, err = d.Kill(t.Context(), replaced)
+	mustSucceed(t, errors.Join(err, os.RemoveAll(d.Path(replaced))))
+	began := time.Now()
+	restartNode(t, d, replaced)
+	awaitHealthy()
+	t.Logf("all nodes are healthy after %v", time.Since(began))
+	for node := range 3 {
+		if got := runSuccessfully(t, at(node, "key", "export", "notes")...); got != lines.String() {
+			t.Errorf("%s exports %d bytes that differ from the %d imported ones", d.Name(node), len(got), lines.Len())
+		}
+	}
+	log, err := os.ReadFile(d.Path(name, "log"))
+	if mustSucceed(t, err); d.PID(leader) != pid || !bytes.Contains(log, []byte("copying the stored state from another node")) {
+		t.Errorf("the former leader has ended, or has copied nothing:\n%s", log)
+	}
+}
+
+func mustSucceed(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// flipBitOfLargestTable changes a table of the live database in place, and so all its links.
+func flipBitOfLargestTable(t *testing.T, dir string) {
+	t.Helper()
+	paths, _ := filepath.Glob(filepath.Join(dir, "live-*", "*.sst"))
+	var largest string
+	var content []byte
+	for _, path := range paths {
+		if b, _ := os.ReadFile(path); len(b) > len(content) {
+			largest, content = path, b
+		}
+	}
+	f, err := os.OpenFile(largest, os.O_WRONLY, 0)
+	mustSucceed(t, err)
+	_, err = f.WriteAt([]byte{content[len(content)/2] ^ 1}, int64(len(content)/2))
+	mustSucceed(t, errors.Join(err, f.Close()))
+}
+
+// The node's output blocks, as a file on the failed disk would.
+func TestNodeWithAFailedDiskExitsAlthoughItsOutputHangs_Release(t *testing.T) {
+	t.Parallel()
+	b := &testNode{T: t, dir: filepath.Join(t.TempDir(), "data"), name: "node-1"}
+	unread, output, err := os.Pipe()
+	mustSucceed(t, err)
+	defer func() { _, _ = unread.Close(), output.Close() }()
+	faults, grpc := b.dir+".faults", testkit.FreeAddr(t)
+	cmd := b.serverCommand("--lab-disk-faults", faults, "--grpc", grpc)
+	cmd.Stderr = output
+	mustSucceed(t, cmd.Start())
+	ended := make(chan error, 1)
+	go func() { ended <- cmd.Wait() }()
+	b.awaitToken(ended, new(bytes.Buffer))
+	go func() { _, _ = output.Write(make([]byte, 1<<20)) }() // fills the pipe
+	mustSucceed(t, os.WriteFile(faults, []byte("stall"), 0o600))
+	runCLI(t, "settings", "set", "erase-within=1h", "--addr", grpc, "--token-file", filepath.Join(b.dir, "admin.token"))
+	testkit.WaitFor(t, "the end of the node", func() bool { return len(ended) > 0 })
+	if code := cmd.ProcessState.ExitCode(); code != exitDisk {
+		t.Errorf("got the exit code %d, want %d", code, exitDisk)
 	}
 }

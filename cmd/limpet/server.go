@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"os"
 
 	"github.com/spf13/cobra"
 
@@ -13,6 +14,7 @@ func newServer(io stdio) *cobra.Command {
 	s := server.DefaultSettings()
 	var file string
 	options := &server.Options{Version: version(), Log: io.err, SignalCopyTime: signalCopyTime}
+	options.Abort = func(err error) { os.Exit(exitCodeOf(addFaultExitCode(err))) }
 	cmd := &cobra.Command{
 		Use: "server", Short: "Run one node of a cluster",
 		Long: "Run one node of a cluster.\n\nEach setting is read from its flag, an environment variable, the YAML file given with --config, or its default, in this order.\nFor example, the setting data-dir is --data-dir, LIMPET_DATA_DIR, or the line `data-dir: VALUE`.\n\n" + server.SettingNotes,

@@ -71,6 +71,9 @@ type Options struct {
 	Lab     LabFlags
 	// SignalCopyTime is how long a stopping node ignores further signals, because they may be copies of the first one.
 	SignalCopyTime time.Duration
+	// Abort must end the process at once, without any output. It is called with a fatal error if Run hasn't returned
+	// maxStopTime after it. It may be nil.
+	Abort func(error)
 }
 
 // Run checks the settings, and runs a node until ctx is done or a fatal error occurs. Call [Settings.Read] first.
@@ -78,15 +81,40 @@ func Run(ctx context.Context, s *Settings, options *Options) error {
 	if err := s.check(); err != nil {
 		return s.withWarnings(err)
 	}
+	abort := &abortTimer{abort: options.Abort}
+	defer abort.cancel()
 	tail := logs.NewTail(options.Log)
 	defer tail.Detach() // the last line must be the error, because it says what to do
-	p, err := newProgram(s, options, tail, logs.NewLimited(&hclog.LoggerOptions{
+	p, err := newProgram(s, options, abort, tail, logs.NewLimited(&hclog.LoggerOptions{
 		Name: s.Name, Level: s.hclogLevel(), Output: tail, JSONFormat: s.LogFormat == "json",
 	}))
 	if err != nil {
 		return err
 	}
 	return p.run(ctx)
+}
+
+// maxStopTime limits the time from a fatal error to the end of the process. An orderly stop takes up to 10 s.
+const maxStopTime = 15 * time.Second
+
+// abortTimer is the last resort of a node that must stop. Each step of an orderly stop writes to the log's output, which can be a
+// file on the disk that hangs, or a pipe that nobody reads. A supervisor restarts only a process that has ended.
+type abortTimer struct {
+	abort func(error)
+	timer atomic.Pointer[time.Timer]
+}
+
+// start may be called only once.
+func (a *abortTimer) start(err error) {
+	if a.abort != nil {
+		a.timer.Store(time.AfterFunc(maxStopTime, func() { a.abort(err) }))
+	}
+}
+
+func (a *abortTimer) cancel() {
+	if t := a.timer.Load(); t != nil {
+		t.Stop()
+	}
 }
 
 // program is one node with its servers.
@@ -165,7 +193,7 @@ func (l *hubSink) Reset() {
 	}
 }
 
-func newProgram(s *Settings, options *Options, tail *logs.Tail, log hclog.Logger) (*program, error) {
+func newProgram(s *Settings, options *Options, abort *abortTimer, tail *logs.Tail, log hclog.Logger) (*program, error) {
 	cfg, err := s.clusterConfig()
 	if err != nil {
 		return nil, s.withWarnings(err)
@@ -205,7 +233,10 @@ func newProgram(s *Settings, options *Options, tail *logs.Tail, log hclog.Logger
 			h.SetRepairing(isRepairing)
 		}
 	}
-	cfg.Fatal = func(err error) { p.fatal <- err }
+	cfg.Fatal = func(err error) {
+		abort.start(err)
+		p.fatal <- err
+	}
 	cfg.Wall = time.Now
 	p.timeline = timeline.New(time.Now)
 	p.timeline.SetLogger(log)
