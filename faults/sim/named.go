@@ -138,6 +138,17 @@ func NamedPlans() []Named {
 			{At: 8 * s, For: 4 * s, Operation: Split, Targets: []string{"n3"}},
 			{At: 14 * s, For: 500 * time.Millisecond, Operation: CrashAll},
 		}},
+		{"damaged-values", []Step{
+			{Operation: UseStoredLists},
+			{At: s, For: 24 * s, Operation: UseStoredClass},
+			{At: s, For: 20 * s, Operation: ParkOften},
+			{At: s, For: 8 * s, Operation: EraseOften}, // the rounds write tables, and erase the log that an empty node needs
+			{At: 9 * s, For: 100 * time.Millisecond, Operation: FlipBit, Targets: []string{"n1"}},
+			{At: 9 * s, For: 8 * s, Operation: SlowDisk, Targets: []string{"n1"}, Amount: 100 * time.Millisecond}, // entries arrive during the repair
+			{At: 10 * s, For: 100 * time.Millisecond, Operation: ForgetDisk, Targets: []string{"n3"}},
+			{At: 18 * s, Operation: RemoveTable, Targets: []string{"n1"}},
+			{At: 21 * s, For: 100 * time.Millisecond, Operation: Crash, Targets: []string{"n1"}, Keep: true},
+		}},
 		{"values-move-to-the-disks", []Step{
 			{At: 8 * s, For: 12 * s, Operation: UseStoredClass},
 			{For: 100 * time.Millisecond, Operation: Upgrade, Targets: []string{"n1"}},

@@ -156,6 +156,8 @@ const (
 	NewAddresses   Operation = "new-addresses"   // crash the nodes in Targets and start them at new addresses
 	SwapAddresses  Operation = "swap-addresses"  // crash the nodes in Targets and start each one at the address of the next one
 	ForgetDisk     Operation = "forget-disk"     // crash Targets[0] and start it again with an empty disk
+	FlipBit        Operation = "flip-bit"        // change a bit in a table of the values of Targets[0], and crash the node to empty its cache
+	RemoveTable    Operation = "remove-table"    // delete a table of the values of Targets[0], which keeps running
 	Freeze         Operation = "freeze"          // freeze the network and the disk of Targets[0]
 	SlowDisk       Operation = "slow-disk"       // delay the writes of Targets[0]
 	FullDisk       Operation = "full-disk"       // fail the writes of Targets[0]
@@ -234,6 +236,7 @@ func NewPlan(seed uint64) *Plan {
 	randomizer{rand.New(rand.NewPCG(seed, 12))}.addParking(p)     //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 13))}.addStoredLists(p) //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 14))}.addSlowDisks(p)   //nolint:gosec // repeatable on purpose
+	randomizer{rand.New(rand.NewPCG(seed, 30))}.addDamage(p)      //nolint:gosec // repeatable on purpose
 	p.Sort()
 	return p
 }

@@ -207,6 +207,10 @@ func (w *world) fault(s Step) (begin, end func()) {
 		return withLeader(func(l string) (func(), func()) { return w.interruptWrite(l, s.Targets[0]) })
 	case ForgetDisk:
 		return func() { w.forgetDisk(s.Targets[0]) }, func() { w.startNode(s.Targets[0]) }
+	case FlipBit:
+		return func() { w.damageTable(s); w.crashNode(s.Targets[0], false) }, func() { w.startNode(s.Targets[0]) }
+	case RemoveTable:
+		return func() { w.damageTable(s) }, nil
 	case Restart:
 		return func() { w.stopNode(s.Targets[0]) }, func() { w.startNode(s.Targets[0]) }
 	case Upgrade:
@@ -344,6 +348,9 @@ func (w *world) unfinishedWork() string {
 			return name + " is down"
 		}
 		if ok, why := p.node.Ready(); !ok {
+			return name + ": " + why
+		}
+		if why := w.unrepairedDamage(p); why != "" {
 			return name + ": " + why
 		}
 		v := p.node.View()

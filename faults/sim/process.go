@@ -139,6 +139,12 @@ func (w *world) startNodeProcess(name string) error {
 		sink.hub.SetIsolated(isolated)
 		w.setIsolated(p, isolated)
 	}
+	cfg.OnRepairing = func(isRepairing bool) {
+		<-sink.ready
+		if sink.hub.SetRepairing(isRepairing); isRepairing {
+			w.recordValues(name, history.ValuesDamaged)
+		}
+	}
 	var n *cluster.Node
 	logs, err := p.disk.openLog()
 	if err == nil {

@@ -32,6 +32,11 @@ func TestValuesOnDiskReachAllCases_Long(t *testing.T) {
 	})
 }
 
+func TestDamagedValuesAreRepaired_Long(t *testing.T) {
+	testkit.SkipSlow(t)
+	playUntilReached(t, plansOf(t, "damaged-values"), storedCases, []string{"values " + history.ValuesDamaged})
+}
+
 func TestParkedKeysReachAllCases_Long(t *testing.T) {
 	testkit.SkipSlow(t)
 	playUntilReached(t, plansOf(t, "parked-keys-during-faults"), storedCases, parkingCases())

@@ -66,12 +66,12 @@ func (w *world) recordValues(node, what string) {
 	w.recorder.Add(history.Event{Kind: history.ValuesHandled, Node: node, Cause: what})
 }
 
-// checkStorage fails the scenario if a process has noticed wrong values. The node itself only refuses to read or send them,
-// and clients then ask another node.
+// checkStorage fails the scenario if a process has noticed wrong values, or damage without a fault. The node itself would
+// only repair them.
 func (w *world) checkStorage(p *nodeProcess) {
 	storage := p.node.Storage()
-	if storage.GetHasWrongValues() {
-		w.fail("node %s has found values that don't match their checksums", p.name)
+	if damage := storage.GetDamage(); damage == state.ErrWrongValues.Error() || damage != "" && !w.plan.damages(p.name) {
+		w.fail("node %s has found damage that no fault explains: %s", p.name, damage)
 	}
 	if storage.GetErasedUntilMs() != 0 {
 		w.recordValues(p.name, history.ValuesErased)
