@@ -53,7 +53,7 @@ const (
 	ValuesMoved    = "moved to the disk" // by the raise of the level
 	ValuesReceived = "received"          // before a snapshot
 	ValuesReopened = "reopened"          // a start has used a checkpoint
-	ValuesDamaged  = "damaged"           // the node has found damage, and leaves its callers to other nodes
+	ValuesDamaged  = "damaged"           // the node has found damage
 	ValuesErased   = "erased"            // the node has completed a round of erasure
 
 	ItemsReadBy   = "of a list read by " // followed by the reader

@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/limpet-dev/limpet/cluster/logstore"
+	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -84,6 +85,16 @@ func (f *valueFiles) read(path string) []byte {
 	defer func() { _ = file.Close() }()
 	content, _ := io.ReadAll(file)
 	return content
+}
+
+// checkDamage judges damage as soon as a process has found it and has started, because the repair would hide a bug.
+func (w *world) checkDamage(p *nodeProcess, started <-chan struct{}) {
+	select {
+	case <-started:
+		w.recordValues(p.name, history.ValuesDamaged)
+		w.checkStorage(p)
+	case <-p.ctx.Done():
+	}
 }
 
 // unrepairedDamage returns the damage that a node still has, or "". It reads all values, because the node would find a flipped

@@ -133,7 +133,10 @@ func (w *world) startNodeProcess(name string) error {
 	sink := &hubSink{ready: make(chan struct{}), restored: func() { w.observer.recordRestore(name) }}
 	cfg := w.nodeConfig(p)
 	cfg.Sink = sink
-	cfg.ValuesFS = &faultyFiles{p.disk.values, p.disk, func() { w.recordValues(name, history.ValuesReceived) }}
+	cfg.ValuesFS = &faultyFiles{
+		FS: p.disk.values, disk: p.disk, onReceive: func() { w.recordValues(name, history.ValuesReceived) },
+		onDamage: func() { w.background.Go(func() { w.checkDamage(p, sink.ready) }) },
+	}
 	cfg.OnIsolated = func(isolated bool) {
 		<-sink.ready
 		sink.hub.SetIsolated(isolated)
@@ -141,9 +144,7 @@ func (w *world) startNodeProcess(name string) error {
 	}
 	cfg.OnRepairing = func(isRepairing bool) {
 		<-sink.ready
-		if sink.hub.SetRepairing(isRepairing); isRepairing {
-			w.recordValues(name, history.ValuesDamaged)
-		}
+		sink.hub.SetRepairing(isRepairing)
 	}
 	var n *cluster.Node
 	logs, err := p.disk.openLog()

@@ -42,11 +42,15 @@ type faultyFiles struct {
 
 	disk      *openDisk
 	onReceive func() // called when the node begins a table with values from another node
+	onDamage  func() // called when the node records damage
 }
 
 // Create implements vfs.FS.
 func (f *faultyFiles) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	file, err := f.FS.Create(name, category)
+	if f.PathBase(name) == "damaged" {
+		f.onDamage()
+	}
 	if err != nil || !strings.HasSuffix(name, ".sst") {
 		return file, err
 	}
