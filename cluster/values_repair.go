@@ -82,7 +82,7 @@ func (n *Node) watchValues(ctx context.Context) {
 	}
 }
 
-// replaceMissingSnapshot takes a snapshot if the latest one has disappeared. The next start or transfer would fail without it.
+// replaceMissingSnapshot takes a snapshot if the latest one has disappeared or is damaged. Starts and transfers need it.
 func (n *Node) replaceMissingSnapshot(ctx context.Context) {
 	if !n.group.LacksLatestSnapshot() {
 		return

@@ -238,6 +238,25 @@ func TestFileThatDisappearsIsReplaced(t *testing.T) {
 	}
 }
 
+func TestLeaderReplacesADamagedSnapshotForANewNode(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		b := startTestCluster(t, 3, withFrequentSnapshots)
+		texts := b.storeTexts(1, 3*minTrailingLogs, 100)
+		time.Sleep(3 * time.Second)
+		replaced := b.follower().cfg.Name
+		paths, _ := filepath.Glob(filepath.Join(b.dirs[b.leader().cfg.Name], logstore.SnapshotFolder, "*", "state.bin"))
+		for _, path := range paths {
+			if err := os.WriteFile(path, []byte("damaged"), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		b.kill(replaced)
+		b.deleteData(replaced)
+		b.start(replaced)
+		b.checkTextsOfAll(texts)
+	})
+}
+
 func TestRepairProblemAdvisesAnEmptyDirectoryOnlyWithAnIntactMajority(t *testing.T) {
 	testkit.Within(t, 2*time.Minute, func(t *testing.T) {
 		disks := &faultyDisks{}

@@ -132,11 +132,12 @@ func (g *Group) TakeSnapshot(ctx context.Context) (index uint64, err error) {
 	return g.latestSnapshot().Index, err
 }
 
-// LacksLatestSnapshot reports whether Raft's latest snapshot has disappeared from the disk. After an error, the result is false.
+// LacksLatestSnapshot reports whether Raft's latest snapshot has disappeared from the disk, or has turned out to be
+// unreadable. If the snapshots can't be listed, the result is false.
 func (g *Group) LacksLatestSnapshot() bool {
 	latest := g.latestSnapshot().Index // before the list, because Raft registers a snapshot after it has stored it
 	kept, err := g.cfg.Store.Snapshots.List()
-	return err == nil && latest > 0 && (len(kept) == 0 || kept[0].Index < latest)
+	return err == nil && latest > 0 && (len(kept) == 0 || kept[0].Index < latest || g.cfg.Values.FailedToOpen(kept[0].ID))
 }
 
 // removeGap removes the entries that don't lead to a snapshot, whose last entry is end. Then the log can continue after end.

@@ -154,6 +154,21 @@ type snapshotStore struct {
 	values *Store
 }
 
+// Open implements raft.SnapshotStore.
+func (s snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	meta, content, err := s.SnapshotStore.Open(id)
+	if err != nil {
+		s.values.unopenedSnapshot.Store(&id)
+	}
+	return meta, content, err
+}
+
+// FailedToOpen reports whether the given snapshot is the latest one that Raft has failed to open, for example to send it.
+func (s *Store) FailedToOpen(snapshot string) bool {
+	id := s.unopenedSnapshot.Load()
+	return id != nil && *id == snapshot
+}
+
 // Create implements raft.SnapshotStore.
 func (s snapshotStore) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration,
 	configurationIndex uint64, trans raft.Transport,

@@ -72,12 +72,13 @@ type Store struct {
 	// diskSpace is [logstore.DiskSpace] for the data directory.
 	diskSpace func() (free, size uint64)
 
-	progress       atomic.Uint64 // rises with each batch and each write to a file
-	compactionRate atomic.Int64  // see LimitCompactions
-	copyWarning    sync.Once
-	receipt        atomic.Pointer[receipt]    // the latest running call of Receive, or nil
-	tooLarge       atomic.Pointer[lackOfRoom] // the latest one, or nil
-	live           atomic.Pointer[database]   // only the writer changes it; nil until the first write
+	progress         atomic.Uint64 // rises with each batch and each write to a file
+	compactionRate   atomic.Int64  // see LimitCompactions
+	copyWarning      sync.Once
+	receipt          atomic.Pointer[receipt]    // the latest running call of Receive, or nil
+	tooLarge         atomic.Pointer[lackOfRoom] // the latest one, or nil
+	live             atomic.Pointer[database]   // only the writer changes it; nil until the first write
+	unopenedSnapshot atomic.Pointer[string]     // see FailedToOpen
 
 	findingMu   sync.Mutex              // held while finding and the damage file change
 	finding     atomic.Pointer[finding] // nil if the store is intact
