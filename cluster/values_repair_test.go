@@ -21,11 +21,11 @@ import (
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
-// startDamagedCluster returns a cluster in which the given nodes have a flipped bit in the text "1", and don't know that yet.
+// startDamagedCluster returns three nodes, of which the given ones have a flipped bit in the text "1", and don't know that yet.
 // The first of them leads.
-func startDamagedCluster(t *testing.T, size int, tweak func(*Config), damaged ...string) (b *testCluster, texts map[string]string) {
+func startDamagedCluster(t *testing.T, tweak func(*Config), damaged ...string) (b *testCluster, texts map[string]string) {
 	t.Helper()
-	b = startTestCluster(t, size, tweak)
+	b = startTestCluster(t, 3, tweak)
 	texts = b.storeTexts(1, 3, 10_000)
 	b.takeSnapshots()
 	for _, name := range damaged {
@@ -34,7 +34,7 @@ func startDamagedCluster(t *testing.T, size int, tweak func(*Config), damaged ..
 		b.start(name)
 	}
 	b.awaitReady()
-	b.awaitEqualStates(size)
+	b.awaitEqualStates(3)
 	for b.leader().cfg.Name != damaged[0] {
 		_ = b.leader().group.HandOverTo(t.Context(), func(id raft.ServerID) bool { return string(id) == damaged[0] })
 		time.Sleep(100 * time.Millisecond)
@@ -95,7 +95,7 @@ func (b *testCluster) removeFiles(node string, pattern ...string) {
 
 func TestDamagedLeaderWithAReplacedFollowerNeedsNoOperator(t *testing.T) {
 	testkit.Within(t, time.Minute, func(t *testing.T) {
-		b, texts := startDamagedCluster(t, 3, withFrequentSnapshots, "node-1")
+		b, texts := startDamagedCluster(t, withFrequentSnapshots, "node-1")
 		for i := range 3 * minTrailingLogs {
 			mustApply(t, b.leader(), clustertest.RegisterWorker(i))
 		}
@@ -111,7 +111,7 @@ func TestDamagedLeaderWithAReplacedFollowerNeedsNoOperator(t *testing.T) {
 	})
 }
 
-func TestDamagedNodesRepairThemselves(t *testing.T) {
+func TestDamagedNodesRepairThemselves_Long(t *testing.T) {
 	for name, find := range map[string]func(b *testCluster){
 		"read":  func(b *testCluster) { b.findDamage("node-1", "node-2") },
 		"check": func(b *testCluster) { _ = b.nodes["node-1"].values.Check(b.t.Context()); b.findDamage("node-2") },
@@ -129,7 +129,7 @@ func TestDamagedNodesRepairThemselves(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			testkit.Within(t, time.Minute, func(t *testing.T) {
-				b, texts := startDamagedCluster(t, 3, nil, "node-1", "node-2")
+				b, texts := startDamagedCluster(t, nil, "node-1", "node-2")
 				texts["0"] = "new"
 				mustApply(t, b.leader(), clustertest.ImportKey("0", "new"))
 				find(b)
@@ -145,7 +145,7 @@ func (b *testCluster) eraseNow(name string) {
 	}
 }
 
-func TestClusterWorksDuringASlowRepair(t *testing.T) {
+func TestClusterWorksDuringASlowRepair_Long(t *testing.T) {
 	for name, disturb := range map[string]func(b *testCluster, texts map[string]string, backup []byte){
 		"none":                      func(*testCluster, map[string]string, []byte) {},
 		"crash of the damaged node": func(b *testCluster, _ map[string]string, _ []byte) { b.kill("node-1"); b.start("node-1") },
@@ -160,7 +160,7 @@ func TestClusterWorksDuringASlowRepair(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			testkit.Within(t, 2*time.Minute, func(t *testing.T) {
 				disks, transfers, isRepairing := &faultyDisks{}, atomic.Int32{}, atomic.Bool{}
-				b, texts := startDamagedCluster(t, 3, func(c *Config) {
+				b, texts := startDamagedCluster(t, func(c *Config) {
 					if disks.configure(c); c.Name == "node-1" {
 						c.OnRepairing = isRepairing.Store
 					}
@@ -199,7 +199,7 @@ func TestClusterWorksDuringASlowRepair(t *testing.T) {
 // The intact node lacks an entry, so only the damaged node can win the election.
 func TestDamagedNodeWithTheLongestLogWinsAndHandsOver(t *testing.T) {
 	testkit.Within(t, time.Minute, func(t *testing.T) {
-		b, texts := startDamagedCluster(t, 3, nil, "node-1")
+		b, texts := startDamagedCluster(t, nil, "node-1")
 		b.kill("node-2")
 		texts["late"] = "entry"
 		mustApply(t, b.leader(), clustertest.ImportKey("late", "entry"))
@@ -260,7 +260,7 @@ func TestLeaderReplacesADamagedSnapshotForANewNode(t *testing.T) {
 func TestRepairProblemAdvisesAnEmptyDirectoryOnlyWithAnIntactMajority(t *testing.T) {
 	testkit.Within(t, 2*time.Minute, func(t *testing.T) {
 		disks := &faultyDisks{}
-		b, texts := startDamagedCluster(t, 3, disks.configure, "node-1")
+		b, texts := startDamagedCluster(t, disks.configure, "node-1")
 		disks.set("node-1", func(op errorfs.Op) error {
 			if isReceivedTable(op) {
 				return syscall.ENOSPC
@@ -284,7 +284,7 @@ func TestRepairProblemAdvisesAnEmptyDirectoryOnlyWithAnIntactMajority(t *testing
 func TestRepairWaitsForTheUpgradeOfAnIntactNode(t *testing.T) {
 	testkit.Within(t, time.Minute, func(t *testing.T) {
 		isOld := map[string]bool{"node-2": true, "node-3": true}
-		b, texts := startDamagedCluster(t, 3, func(c *Config) {
+		b, texts := startDamagedCluster(t, func(c *Config) {
 			if isOld[c.Name] {
 				c.Level = firstLevelWithRepair - 1
 			}

@@ -171,7 +171,7 @@ func TestFullDiskAtEachWriteLosesNothing(t *testing.T) {
 
 func TestDamageIsNeverServed(t *testing.T) { synctest.Test(t, checkDamageIsNeverServed) }
 
-func checkDamageIsNeverServed(t *testing.T) { //nolint:thelper // the body of a test
+func checkDamageIsNeverServed(t *testing.T) {
 	source := newNode(t)
 	for _, version := range []string{"old", "new"} {
 		source.fill(version)

@@ -80,14 +80,15 @@ func (s *Store) Fetch(ctx context.Context, conn net.Conn, await AwaitFunc) (err 
 		return err
 	}
 	defer writes.discard()
-	copied, id, rows, err := requestRows(conn, start)
+	in := bufio.NewReader(conn)
+	copied, id, err := requestRows(conn, in, start)
 	if err != nil {
 		return err
 	}
 	release, _ := s.Hold(id)
 	defer release()
 	if !id.IsZero() {
-		if err := s.receiveRows(id, rows); err != nil {
+		if err := s.receiveRows(id, compress.ReadSnapshot(in)); err != nil {
 			return err
 		}
 		s.files.expectNoSnapshot(id)
@@ -100,12 +101,12 @@ func (s *Store) Fetch(ctx context.Context, conn net.Conn, await AwaitFunc) (err 
 	return s.swapIn(id, writes)
 }
 
-// requestRows asks for values that are at least as new as start. It returns their instant, their ID and their stream.
-func requestRows(conn net.Conn, start state.Instant) (at state.Instant, id state.ValuesID, rows io.Reader, err error) {
+// requestRows asks for values that are at least as new as start. It returns their instant and their ID. Their stream follows in in,
+// which must read from conn.
+func requestRows(conn net.Conn, in *bufio.Reader, start state.Instant) (at state.Instant, id state.ValuesID, err error) {
 	if err = conn.SetDeadline(time.Now().Add(maxSilence)); err == nil {
 		_, err = conn.Write(binary.BigEndian.AppendUint64(nil, uint64(start)))
 	}
-	in := bufio.NewReader(conn)
 	if err == nil {
 		_, err = readAnswer(in)
 	}
@@ -116,10 +117,7 @@ func requestRows(conn net.Conn, start state.Instant) (at state.Instant, id state
 	if at = state.Instant(binary.BigEndian.Uint64(head[:])); err == nil && at < start {
 		err = errors.New("the other node has offered outdated values")
 	}
-	if err != nil {
-		return 0, id, nil, err
-	}
-	return at, parseID([idBytes]byte(head[instantBytes:])), compress.ReadSnapshot(in), nil
+	return at, parseID([idBytes]byte(head[instantBytes:])), err
 }
 
 // ServeFetch answers [Store.Fetch] of the node from, and closes conn.
