@@ -54,6 +54,7 @@ func TestClusterGrades(t *testing.T) {
 	stores := func(s *limpetv1.NodeStorage) func(*limpetv1.NodeInfo) {
 		return func(n *limpetv1.NodeInfo) { n.Storage = s }
 	}
+	fillsDisk := func(n *limpetv1.NodeInfo) { n.DiskFree, n.DiskSize = 80<<20, 1000<<20 }
 	knowsLevel10 := func(n *limpetv1.NodeInfo) { n.Level = 10 }
 	silent := func(n *limpetv1.NodeInfo) { n.Error, n.Seq, n.StateHash = "refused", 0, "" }
 	for _, c := range []struct {
@@ -86,8 +87,7 @@ func TestClusterGrades(t *testing.T) {
 		{"erasure fails", [3]func(*limpetv1.NodeInfo){stores(&limpetv1.NodeStorage{IsErasureOverdue: true, ErasureProblem: "REASON"})}, nil, gradeWarning},
 		{"a backup fails", [3]func(*limpetv1.NodeInfo){stores(&limpetv1.NodeStorage{BackupProblem: "REASON"})}, nil, gradeWarning},
 		{"a former leader's backup has failed", [3]func(*limpetv1.NodeInfo){1: stores(&limpetv1.NodeStorage{BackupProblem: "REASON"})}, nil, gradeOK},
-		{"a disk refuses calls", [3]func(*limpetv1.NodeInfo){1: func(n *limpetv1.NodeInfo) { n.DiskFree, n.DiskSize = 80<<20, 1000<<20 }},
-			&limpetv1.GetClusterStatusResponse{Leader: "a", IsDiskNearlyFull: true}, gradeCritical},
+		{"a disk refuses calls", [3]func(*limpetv1.NodeInfo){1: fillsDisk}, &limpetv1.GetClusterStatusResponse{Leader: "a", IsDiskNearlyFull: true}, gradeCritical},
 		{"an unknown disk refuses calls", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{Leader: "a", IsDiskNearlyFull: true}, gradeCritical},
 		{"a dead node holds the level", [3]func(*limpetv1.NodeInfo){knowsLevel10, knowsLevel10, silent}, &limpetv1.GetClusterStatusResponse{Leader: "a", Level: 9}, gradeWarning},
 		{"the level is about to rise", [3]func(*limpetv1.NodeInfo){knowsLevel10, knowsLevel10, knowsLevel10}, &limpetv1.GetClusterStatusResponse{Leader: "a", Level: 9}, gradeOK},

@@ -82,7 +82,7 @@ func (c *client) printClusterStatus(ctx context.Context) error {
 			}
 		}
 		for _, f := range slices.Concat(checkRefusingDisks(st), checkStorage(st)) {
-			c.printLine("%s", f.Text)
+			c.printLine("%s: %s", strings.ToLower(f.Grade.String()), f.Text)
 		}
 		c.warnAboutTLS(st.GetNodes())
 		rows := make([][]string, 0, len(st.GetNodes()))

@@ -342,7 +342,8 @@ def test_tls_files_are_found_after_the_working_directory_is_gone(new_bed, langua
 
 def without_ca_file(bed):
     """Returns the file of the cluster's authority, and the variables for a worker that isn't told about it."""
-    return bed.cluster.env["HATCHET_CLIENT_TLS_ROOT_CA_FILE"], {"HATCHET_CLIENT_TLS_ROOT_CA_FILE": "", "LIMPET_TLS_CA": ""}
+    variable = "HATCHET_CLIENT_TLS_ROOT_CA_FILE"
+    return bed.cluster.env[variable], {variable: "", "LIMPET_TLS_CA": ""}
 
 
 @pytest.mark.slow
@@ -360,7 +361,8 @@ def test_companion_trusts_the_authorities_that_only_node_has(new_bed, language):
 @pytest.mark.languages("python")
 def test_companion_that_cannot_connect_is_logged_and_listed(new_bed, language, tmp_path):
     with new_bed(tls="tls") as bed:
-        (program := tmp_path / "limpet").write_text(f'#!/bin/sh\nunset SSL_CERT_FILE\nexec {bed.cluster.program} "$@"\n')
+        program = tmp_path / "limpet"
+        program.write_text(f'#!/bin/sh\nunset SSL_CERT_FILE\nexec {bed.cluster.program} "$@"\n')
         program.chmod(0o700)
         authority, env = without_ca_file(bed)
         env |= {"SSL_CERT_FILE": authority, "LIMPET_BIN": str(program)}

@@ -64,7 +64,10 @@ func (r *DueTimerReader) findOnDisk(parent context.Context, now time.Time, tenan
 		return due, err
 	case <-ctx.Done():
 		r.stalledReads.Add(1)
-		go func() { <-result; r.stalledReads.Add(-1) }()
+		go func() {
+			defer r.stalledReads.Add(-1)
+			<-result //nolint:errcheck // nobody waits for this read any more
+		}()
 		return nil, ctx.Err()
 	}
 }
