@@ -73,9 +73,9 @@ type database struct {
 	isDamaged  atomic.Bool
 	tableBytes atomic.Int64
 	layers     atomic.Int32 // number of overlapping layers of new files
-	// nextLack ends when a compaction next runs out of room, and lastLack is when that last happened, or nil.
+	// nextLack ends when a compaction next runs out of room, and compactions then wait until pauseEnd, which may be nil.
 	nextLack atomic.Pointer[stopSignal]
-	lastLack atomic.Pointer[time.Time]
+	pauseEnd atomic.Pointer[time.Time]
 	// unpacedBytes counts the bytes that were written since the last call of pace. Only the writing goroutine uses it.
 	unpacedBytes int
 }

@@ -13,7 +13,7 @@ import (
 // This file keeps compactions within the free space of the disk.
 //
 // A compaction frees its old tables only after it has written all new ones, so deleting data first needs room. pebble can't split
-// a compaction that is too large. So the tables are small enough for the usual compaction to fit into half of the disk's reserve.
+// a compaction that is too large. So the tables are small enough for the usual compaction to fit into the disk's reserve.
 //
 // Only an attempt shows how much room a compaction needs, because deleted rows need none. So each compaction may start, and fails
 // before it fills the disk. That loses nothing: pebble deletes the new tables, and keeps the old ones.
@@ -24,8 +24,9 @@ const (
 	tablesPerDisk = 1024
 	// With smaller tables, a checkpoint needs more links, and reads need more descriptors.
 	minTableBytes, maxTableBytes = 1 << 20, 64 << 20
-	// pauseAfterLack is the time between a compaction that ran out of room and the next one. pebble would repeat it at once.
-	pauseAfterLack = 2 * time.Second
+	// pauseAfterLack is the time between a compaction that ran out of room and the next one. pebble would repeat it at once, and
+	// keep the disk full. A call of Compact shortens the pause to cleanupTime, in which pebble deletes the unfinished tables.
+	pauseAfterLack, cleanupTime = 30 * time.Second, time.Second
 )
 
 // errCompactionLacksRoom ends a compaction that would take the space that the log needs.
@@ -42,7 +43,7 @@ func tableLimit(diskSize uint64) int64 {
 // admitCompaction is called before a compaction creates a table. It waits for the end of pauseAfterLack, and checks the free space.
 func (d *database) admitCompaction() error {
 	const step = 50 * time.Millisecond // Close waits for the compaction
-	for last := d.lastLack.Load(); last != nil && time.Since(*last) < pauseAfterLack; time.Sleep(step) {
+	for ; d.remainingPause() > 0; time.Sleep(step) {
 		if d.isClosing.Load() {
 			return clusterapi.ErrClosed
 		}
@@ -50,12 +51,19 @@ func (d *database) admitCompaction() error {
 	return d.checkRoomForCompaction()
 }
 
+func (d *database) remainingPause() time.Duration {
+	if end := d.pauseEnd.Load(); end != nil {
+		return time.Until(*end)
+	}
+	return 0
+}
+
 // checkRoomForCompaction returns errCompactionLacksRoom if only the [logstore.LogReserve] is left.
 func (d *database) checkRoomForCompaction() error {
 	if free, size := d.store.diskSpace(); free >= logstore.LogReserve(size) {
 		return nil
 	}
-	d.lastLack.Store(new(time.Now()))
+	d.pauseEnd.Store(new(time.Now().Add(pauseAfterLack)))
 	d.nextLack.Swap(newStopSignal()).set(errCompactionLacksRoom)
 	return errCompactionLacksRoom
 }
@@ -73,6 +81,9 @@ func (d *database) compactWhileRoom(ctx context.Context, from, to []byte) error 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	lack := d.nextLack.Load()
+	if d.remainingPause() > cleanupTime {
+		d.pauseEnd.Store(new(time.Now().Add(cleanupTime)))
+	}
 	go func() {
 		select {
 		case <-lack.done:
