@@ -18,51 +18,66 @@ import (
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
-// The error of a nearly full disk advises to delete keys. Each case fills a disk of 1 GiB until the node can't free anything,
-// and then only follows this advice. With three nodes, the full disk belongs to a follower.
-func TestDeletingKeysFreesAFullDisk_Release(t *testing.T) {
-	everySecond := func(i, _ int) bool { return i%2 == 0 }
-	secondHalf := func(i, keys int) bool { return i >= keys/2 }
-	for _, c := range []struct {
-		name      string
-		nodes     int
-		valuesMiB int
-		freeMiB   uint64 // another file takes the rest
-		isDeleted func(i, keys int) bool
-	}{
-		{"every second key", 1, 600, 80, everySecond},
-		{"a contiguous half", 1, 300, 80, secondHalf},
-		{"every second key with three nodes", 3, 300, 80, everySecond},
-		{"a contiguous half with three nodes", 3, 300, 80, secondHalf},
-		{"almost no free space", 1, 300, 20, everySecond},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			d := startOnSmallDisks(t, c.nodes)
-			keys, full := d.importKeys(c.valuesMiB), d.followerOrOnlyNode()
-			d.awaitFullDisk(full)
-			d.fillDisk(full, c.freeMiB<<20)
-			probe := keys
-			testkit.WaitFor(t, "a refusal", func() bool { probe++; return !d.tryImport([]int{probe}, 10) })
+// These are separate tests, so that they can run in different slices of the release tests.
 
-			deletion := []string{"key", "delete", "--yes"}
-			for i := range keys {
-				if c.isDeleted(i, keys) {
-					deletion = append(deletion, fmt.Sprintf("doc/%05d", i))
-				}
-			}
-			before, began := d.freeBytes(full), time.Now()
-			d.run(deletion...)
-			for !d.tryImport([]int{probe}, 10) {
-				if time.Sleep(100 * time.Millisecond); time.Since(began) > 2*time.Minute {
-					t.Fatalf("calls are still refused: %s", d.run("cluster", "status", "-o", "json"))
-				}
-			}
-			t.Logf("accepted after %s; %d MiB were free, and now %d MiB", time.Since(began).Round(time.Second), before>>20, d.freeBytes(full)>>20)
-			testkit.WaitFor(t, "the space of all deleted keys", func() bool { return d.freeBytes(full) > before+uint64(c.valuesMiB)<<20*4/10 })
-			if got := strings.Count(d.run("key", "export", "doc/000"), "\n"); got < 50 {
-				t.Errorf("only %d of the first 100 keys are left", got)
-			}
-		})
+func TestDeletingKeysFreesAFullDisk_Release(t *testing.T) {
+	fullDiskCase{nodes: 1, valuesMiB: 600, freeMiB: 80, isDeleted: everySecondKey}.check(t)
+}
+
+func TestDeletingKeysFreesAFullDiskInOnePiece_Release(t *testing.T) {
+	fullDiskCase{nodes: 1, valuesMiB: 300, freeMiB: 80, isDeleted: secondHalfOfKeys}.check(t)
+}
+
+func TestDeletingKeysFreesAFollower_Release(t *testing.T) {
+	fullDiskCase{nodes: 3, valuesMiB: 300, freeMiB: 80, isDeleted: everySecondKey}.check(t)
+}
+
+func TestDeletingKeysFreesAFollowerInOnePiece_Release(t *testing.T) {
+	fullDiskCase{nodes: 3, valuesMiB: 300, freeMiB: 80, isDeleted: secondHalfOfKeys}.check(t)
+}
+
+func TestDeletingKeysFreesADiskWithLittleRoom_Release(t *testing.T) {
+	fullDiskCase{nodes: 1, valuesMiB: 300, freeMiB: 20, isDeleted: everySecondKey}.check(t)
+}
+
+func everySecondKey(i, _ int) bool      { return i%2 == 0 }
+func secondHalfOfKeys(i, keys int) bool { return i >= keys/2 }
+
+// fullDiskCase describes a disk of 1 GiB that refuses calls. With three nodes, it belongs to a follower.
+type fullDiskCase struct {
+	nodes     int
+	valuesMiB int
+	freeMiB   uint64 // another file takes the rest
+	isDeleted func(i, keys int) bool
+}
+
+// check fills the disk until the node can't free anything. Then it only follows the error's advice to delete keys.
+func (c fullDiskCase) check(t *testing.T) {
+	t.Helper()
+	d := startOnSmallDisks(t, c.nodes)
+	keys, full := d.importKeys(c.valuesMiB), d.followerOrOnlyNode()
+	d.awaitFullDisk(full)
+	d.fillDisk(full, c.freeMiB<<20)
+	probe := keys
+	testkit.WaitFor(t, "a refusal", func() bool { probe++; return !d.tryImport([]int{probe}, 10) })
+
+	deletion := []string{"key", "delete", "--yes"}
+	for i := range keys {
+		if c.isDeleted(i, keys) {
+			deletion = append(deletion, fmt.Sprintf("doc/%05d", i))
+		}
+	}
+	before, began := d.freeBytes(full), time.Now()
+	d.run(deletion...)
+	for !d.tryImport([]int{probe}, 10) {
+		if time.Sleep(100 * time.Millisecond); time.Since(began) > 2*time.Minute {
+			t.Fatalf("calls are still refused: %s", d.run("cluster", "status", "-o", "json"))
+		}
+	}
+	t.Logf("accepted after %s; %d MiB were free, and now %d MiB", time.Since(began).Round(time.Second), before>>20, d.freeBytes(full)>>20)
+	testkit.WaitFor(t, "the space of all deleted keys", func() bool { return d.freeBytes(full) > before+uint64(c.valuesMiB)<<20*4/10 })
+	if got := strings.Count(d.run("key", "export", "doc/000"), "\n"); got < 50 {
+		t.Errorf("only %d of the first 100 keys are left", got)
 	}
 }
 
