@@ -96,6 +96,10 @@ func (n *Node) replaceMissingSnapshot(ctx context.Context) {
 // saveSnapshotNow takes a snapshot, even if the node has applied nothing since its start. Raft needs a new entry then.
 func (n *Node) saveSnapshotNow(ctx context.Context) error {
 	_, err := n.group.TakeSnapshot(ctx)
+	for errors.Is(err, raft.ErrLeadershipTransferInProgress) && ctx.Err() == nil { // a short repair ends during its own handover
+		sleep(ctx, leadingCheckInterval)
+		_, err = n.group.TakeSnapshot(ctx)
+	}
 	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
 		if _, err = n.addEmptyEntry(ctx); err == nil {
 			_, err = n.group.TakeSnapshot(ctx)
@@ -130,6 +134,7 @@ func (n *Node) repairValues(ctx context.Context) {
 		}
 		if now, _ := n.values.Damage(); err == nil || now == valuestore.Intact || ctx.Err() != nil { // a snapshot of the leader repairs too
 			n.repair.problem.Store(nil)
+			pause = peerCheckInterval
 			continue
 		}
 		if problem := strings.ReplaceAll(err.Error(), "\n", "; "); problem != n.repair.latestProblem() {

@@ -128,6 +128,7 @@ func TestFailedRepairKeepsTheOldValues(t *testing.T) {
 					t.Errorf("got %v and the severity %d, want %v", err, n.severity(), c.want)
 				}
 				n.checkValues()
+				must(t, n.Prune()) // the rows can have arrived before the repair noticed its end
 				if want := []string{"checkpoint", damageFile, "live"}; !slices.Equal(n.directories(), want) {
 					t.Errorf("got the files %q, want %q", n.directories(), want)
 				}
