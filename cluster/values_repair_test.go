@@ -181,12 +181,10 @@ func TestClusterWorksDuringASlowRepair_Long(t *testing.T) {
 				texts["during"] = "the repair"
 				mustApply(t, b.leader(), clustertest.ImportKey("during", texts["during"]))
 				b.start("node-3")
-				b.await(maxWait, func() error {
-					if b.leader() == damaged {
-						return errors.New("the damaged node leads")
-					}
-					return nil
-				})
+				b.awaitEqualStates(3) // a restore takes the damaged node's vote away, so the leader needs node-3
+				if b.leader() == damaged || damaged.Storage().GetDamage() == "" {
+					t.Fatal("the damaged node leads, or the repair has ended too early")
+				}
 				disturb(b, texts, backup)
 				if b.awaitRepair(10*time.Second, texts); isRepairing.Load() {
 					t.Error("the node still turns its callers away")
