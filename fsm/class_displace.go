@@ -13,12 +13,18 @@ import (
 //
 // Three rules keep the keys from displacing each other after every call:
 //
-//   - A key stays for at least RoomPatience.
+//   - After its first call, which includes the load, a key stays for as long as that call has taken, within limits. If the stay began
+//     with the assignment, a slow load would use it up.
 //   - The calls of a displaced key begin a new wait for room, however old they are.
 //   - They go behind all calls that wait at that time. By their age, they would often take back the room that they have just left.
 
-// RoomPatience is how long a call waits for room before it displaces a busy key. It is part of the log's meaning.
-const RoomPatience = 10 * time.Second
+// These constants are part of the log's meaning.
+const (
+	// RoomPatience is how long a call waits for room before it displaces a busy key. It is also the shortest stay of a key.
+	RoomPatience = 10 * time.Second
+	// maxStay is far below the default of start_timeout, so that several keys can take turns before their calls time out.
+	maxStay = time.Minute
+)
 
 // WaitForRoom returns how long the queued task run t has waited for room. It returns 0 unless t is a call that can displace keys.
 func WaitForRoom(v state.View, t *state.TaskRun) time.Duration {
@@ -32,9 +38,37 @@ func WaitForRoom(v state.View, t *state.TaskRun) time.Duration {
 	return v.Now().Sub(since)
 }
 
+// nextRoomCheck returns the earlier of deadline and the time at which the queued call t may take its next step to get room. The
+// scheduler runs only for a log entry, and a cluster whose calls all wait writes none.
+func nextRoomCheck(v state.View, t *state.TaskRun, deadline state.Instant) state.Instant {
+	waited := WaitForRoom(v, t)
+	if waited >= 2*RoomPatience || !v.Has(feature.DisplacedKeys) {
+		return deadline
+	}
+	return min(deadline, v.Now().Add(RoomPatience-waited%RoomPatience))
+}
+
+// beginStay is called when the run r has ended, and its key has the binding b. It returns the binding that is stored afterwards.
+func (m *Machine) beginStay(b *state.Binding, r *state.Run) *state.Binding {
+	s := m.st
+	if b.StaysUntil != 0 || !s.Has(feature.DisplacedKeys) || !s.MustVersion(r.Version).IsMethod() || s.MustTaskRun(r.Tasks[0]).Fence != b.Fence {
+		return b
+	}
+	next := *b
+	next.StaysUntil = s.Now().Add(min(max(s.Now().Sub(b.Since), RoomPatience), maxStay))
+	s.SetBinding(&next)
+	return &next
+}
+
+// IsBetweenCalls reports whether a key could leave its worker without waiting for a call. Shared calls get only a short grace.
+func IsBetweenCalls(v state.View, id state.KeyID) bool {
+	return oldestOrdinaryRun(v, id, state.KeyStaying) == nil
+}
+
 // MayDisplace reports whether the call t, whose key has no worker, may make the busy key with the binding b leave.
 func MayDisplace(v state.View, t *state.TaskRun, b *state.Binding) bool {
-	if b.Phase != state.BindingBusy || v.Now().Sub(b.Since) < RoomPatience || WaitForRoom(v, t) < RoomPatience || neverEvicts(v, b) {
+	hasStayed := b.StaysUntil != 0 && v.Now() >= b.StaysUntil
+	if b.Phase != state.BindingBusy || !hasStayed || WaitForRoom(v, t) < RoomPatience || neverEvicts(v, b) {
 		return false
 	}
 	for _, above := range waitingAncestors(v, v.MustRun(t.Run)) {

@@ -4,15 +4,21 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/limpet-dev/limpet/fsm/feature"
 )
 
 // busyKeys fills a worker with the keys c/1 and c/2, which it has got in this order. Each has a running call and a waiting one.
-const busyKeys = classWorkflows + "worker one 5" + classWorker + `,max=2
+const busyKeys = classWorkflows + `workflow c.read NONE read:key=input.key;shared;timeout=1h
+	worker one 5 shared-slots=5 c.read` + classWorker + `,max=2
+	trigger a0 c.a sticky=c/1
+	complete a0.a
 	trigger a1 c.a sticky=c/1
 	trigger a2 c.a sticky=c/1
 	sleep 1s
+	trigger b0 c.a sticky=c/2
+	complete b0.a
 	trigger b1 c.a sticky=c/2
 	trigger b2 c.a sticky=c/2
 	start a1.a
@@ -20,7 +26,7 @@ const busyKeys = classWorkflows + "worker one 5" + classWorker + `,max=2
 	sleep 10s
 `
 
-// tick adds two log entries after a pause. The second one shows whether the scheduler does more than it should.
+// tick adds a second log entry after a pause, which shows whether the scheduler does more than it should.
 func tick(pause string) string { return "\nsleep " + pause + "\nlabel one tick=" + pause + "\n" }
 
 func TestCallDisplacesTheKeyThatWasHeldLongest(t *testing.T) {
@@ -47,13 +53,6 @@ func TestCallDisplacesTheKeyThatWasHeldLongest(t *testing.T) {
 		{"two keys for two keys", waiter + "\ntrigger other c.a sticky=c/4" + tick("10s") + "? key c/2 => one finishing aged"},
 		{"none for a key that has come later", waiter + "\nsleep 1s\ntrigger other c.a sticky=c/4" + tick("9s") + "? key c/2 => one busy"},
 		{"an idle key goes first", waiter + "\nsleep 9s\ncomplete b1.a\ncomplete b2.a" + tick("2s") + "? key c/1 => one busy\n? key c/2 => one freeing evicted"},
-		{"a new key stays for ten seconds", waiter + "\ntrigger other c.a sticky=c/4\ntrigger third c.a sticky=c/5" + tick("10s") + `
-			complete a1.a
-			free c/1
-			start new.a
-			complete b1.a
-			free c/2
-			start other.a` + tick("9999ms") + "? key c/3 => one busy" + tick("1ms") + "? key c/3 => one finishing aged"},
 		{"not the key that waits for the call", "trigger new c.a sticky=c/3 parent=a1.a" + tick("10s") + "? key c/1 => one busy\n? key c/2 => one finishing aged"},
 		{"not for a sticky workflow", "trigger new plain sticky=c/3" + tick("1m") + bothStay},
 		{"not for a paused method", waiter + "\nhold c.a" + tick("1m") + bothStay},
@@ -62,11 +61,61 @@ func TestCallDisplacesTheKeyThatWasHeldLongest(t *testing.T) {
 	})
 }
 
+func TestKeyStaysAsLongAsItsFirstCallHasTaken(t *testing.T) {
+	const given = classWorkflows + "worker one 5" + classWorker + `,max=1
+		trigger first c.a sticky=c/1
+		trigger second c.a sticky=c/1
+		trigger new c.a sticky=c/2
+		start first.a`
+	stays := func(load, almost string) string {
+		return tick(load) + "? key c/1 => one busy\ncomplete first.a\nstart second.a" + tick(almost) + "? key c/1 => one busy" + tick("1ms") + "? key c/1 => one finishing aged"
+	}
+	playWithRestores(t, given, []scenario{
+		{"at least ten seconds", stays("1s", "9999ms")},
+		{"after a slow load", stays("30s", "29999ms")},
+		{"at most a minute", stays("2m", "59999ms")},
+		{"after a failed call", strings.Replace(stays("1s", "9999ms"), "complete", "fail", 1)},
+		{"a cancelled call that never ran doesn't count", "cancel second" + tick("1m") + "? key c/1 => one busy"},
+	})
+}
+
+func TestKeyOfAWorkflowIsNotDisplaced(t *testing.T) {
+	playWithRestores(t, classWorkflows+"worker one 5"+classWorker+",max=1", []scenario{{"by a call", `
+		trigger first task sticky=c/1
+		trigger second task sticky=c/1
+		complete first.a
+		start second.a
+		trigger new c.a sticky=c/2` + tick("1m") + "? key c/1 => one busy"}})
+}
+
+func TestWaitForRoomHasATimer(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(busyKeys + "trigger new c.a sticky=c/3")
+	queuedAt := p.m.Peek().Now()
+	for _, step := range []struct {
+		pause string
+		want  time.Duration
+	}{{"9s", 10 * time.Second}, {"8s", 20 * time.Second}} {
+		if p.playText("sleep " + step.pause); p.task("new.a").Deadline.Sub(queuedAt).Round(time.Millisecond) != step.want {
+			t.Errorf("got the next timer %s after the call, want %s", p.task("new.a").Deadline.Sub(queuedAt), step.want)
+		}
+	}
+}
+
 func TestSecondKeyLeavesIfTheFirstIsInALongCall(t *testing.T) {
 	const given = busyKeys + "trigger b3 c.a sticky=c/2\ntrigger new c.a sticky=c/3\nsleep 10s\nlabel one x=y\n"
 	playWithRestores(t, given, []scenario{
 		{"not before twenty seconds", "sleep 9999ms\ncomplete b1.a\n? b2.a => ASSIGNED...\n? key c/2 => one busy"},
 		{"not during its own call", tick("1m") + "? key c/2 => one busy"},
+		{"although it has shared calls", `
+			trigger s c.read sticky=c/2
+			start s.read
+			sleep 10s
+			complete b1.a
+			? key c/2 => one finishing aged
+			sleep 5s
+			free c/2
+			? gets new.a => one cold...`},
 		{"between two calls", `
 			sleep 10s
 			complete b1.a
@@ -87,17 +136,29 @@ func TestNoKeyIsDisplacedBelowItsLevel(t *testing.T) {
 	p.playText(busyKeys + "trigger new c.a sticky=c/3" + tick("1m") + "? key c/1 => one busy")
 }
 
-func TestRoomOnAWorkerWithoutSlotsCountsForTenSeconds(t *testing.T) {
-	const given = classWorkflows + "worker one 5" + classWorker + `,max=1
-		trigger old c.a sticky=c/1
-		complete old.a
-		worker two 1` + classWorker + `
-		trigger long c.a sticky=c/2
-		start long.a
-		trigger new c.a sticky=c/3`
-	playWithRestores(t, given, []scenario{
-		{"before", tick("9999ms") + "? key c/1 => one idle"},
-		{"afterwards", tick("10s") + "free c/1\n? gets new.a => one cold..."},
+func TestRoomBehindALongCallCountsForTenSeconds(t *testing.T) {
+	// Worker one has no room, and the only slot of worker two is taken.
+	given := func(slots, keysOfTwo, between string) string {
+		return classWorkflows + "worker two 1" + classWorker + ",max=" + keysOfTwo + `
+			trigger oldest c.a sticky=c/9
+			complete oldest.a
+			trigger long plain
+			start long.a
+			worker one ` + slots + classWorker + `,max=1
+			pause two
+			trigger first c.a sticky=c/1
+			complete first.a
+			resume two
+			sleep 10s
+			` + between + "\ntrigger new c.a sticky=c/3"
+	}
+	const starts = "free c/1\n? gets new.a => one cold..."
+	const busy = "trigger a1 c.a sticky=c/1\nstart a1.a"
+	playWithRestores(t, "", []scenario{
+		{"room without a slot", given("5", "2", "") + tick("9999ms") + "? key c/1 => one idle" + tick("1ms") + starts},
+		{"a free run without a slot", given("5", "1", "") + tick("9999ms") + "? key c/9 => two freeing evicted\n? key c/1 => one idle" + tick("1ms") + starts},
+		{"a busy key whose next call is much later", given("1", "2", busy) + tick("10s") + "trigger a2 c.a sticky=c/1\ncomplete a1.a\n" + starts},
+		{"not a busy key whose next call waits as long", given("1", "2", busy) + tick("1ms") + "trigger a2 c.a sticky=c/1" + tick("1m") + "complete a1.a\n? a2.a => ASSIGNED..."},
 	})
 }
 
@@ -116,7 +177,7 @@ func TestDisplacedKeyKeepsTheOrderOfALongLine_Long(t *testing.T) {
 func checkOrderAfterDisplacement(t *testing.T, cancelled int) {
 	t.Helper()
 	p := &scenarioPlayer{testCluster: newTestCluster(t)}
-	p.playText(classWorkflows + "worker one 5" + classWorker + ",max=1\ntrigger first c.a sticky=c/1\nstart first.a")
+	p.playText(classWorkflows + "worker one 5" + classWorker + ",max=1\ntrigger load c.a sticky=c/1\ncomplete load.a\ntrigger first c.a sticky=c/1\nstart first.a")
 	method := func(i int) string { return []string{"c.b", "c.a"}[i%2] }
 	for i := range cancelled + 3 {
 		p.playText(fmt.Sprintf("trigger r%d %s sticky=c/1", i, method(i)))

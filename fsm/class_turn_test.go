@@ -26,6 +26,9 @@ func TestCallWaitsForASlotInTheOrderOfTheQueue(t *testing.T) {
 		{"a later HARD task waits", warm + "trigger h hard desired=one\n" + ends + "? w.a => ASSIGNED..."},
 		{"a HARD task still goes before an earlier new key", cold + "trigger h hard desired=one\n" + warm + ends + "? h.a => ASSIGNED..."},
 		{"a SOFT task still goes before an earlier new key", cold + "trigger s soft desired=one\n" + warm + ends + "? s.a => ASSIGNED..."},
+		{"a HARD task behind a call keeps its precedence", task + warm + "trigger h hard desired=one\n" + ends + "complete w.a\n? h.a => ASSIGNED..."},
+		{"a SOFT task behind a call keeps its precedence", task + warm + "trigger s soft desired=one\n" + ends + "complete w.a\n? s.a => ASSIGNED..."},
+		{"a SOFT task before a call goes first, although another follows", task + "trigger s soft desired=one\n" + warm + "trigger t soft desired=one\n" + ends + "? s.a => ASSIGNED..."},
 		{"a key without room holds back no call", "label one limpet.key.c=max=2\ntrigger first c.a sticky=c/2\n" + cold +
 			"trigger next c.a sticky=c/1\n" + warm + ends + "complete first.a\n? next.a => ASSIGNED..."},
 		{"a task for another worker holds back no call", "worker two 1 plain zone=b\ntrigger x plain label=zone:b\ntrigger y plain label=zone:b\n" + warm + ends + "? w.a => ASSIGNED..."},

@@ -363,8 +363,10 @@ func (m *Machine) markKeyWarm(t *state.TaskRun) {
 
 // leaveKey is called when a run that uses or frees a key has ended.
 func (m *Machine) leaveKey(r *state.Run) {
-	if b, isBound := m.st.Binding(r.Sticky.ID); isBound && r.Sticky.Release {
-		m.closeBinding(b, state.KeyReleased)
+	if b, isBound := m.st.Binding(r.Sticky.ID); isBound {
+		if b = m.beginStay(b, r); r.Sticky.Release {
+			m.closeBinding(b, state.KeyReleased)
+		}
 	}
 	m.leaveStoredKey(r)
 	m.noteKey(r.Sticky.ID)
@@ -374,15 +376,19 @@ func (m *Machine) leaveKey(r *state.Run) {
 func (m *Machine) deleteBinding(b *state.Binding, hasFreeFailed bool) {
 	m.st.DeleteBinding(b.ID)
 	m.moveToUnboundBacklog(b.ID)
+	end := b.End
 	if b.IsDisplaced {
 		m.sendCallsToBack(b.ID)
+	}
+	if b.IsDisplaced && end == state.KeyAged { // for metrics and advice, it matters that room is lacking
+		end = state.KeyEvicted
 	}
 	if w, ok := m.st.Worker(b.Worker); ok && hasFreeFailed && w.Mode == state.ModeDraining {
 		counted := *w
 		counted.UnsavedKeys++
 		m.st.SetWorker(&counted)
 	}
-	m.addKeyNews(News{Kind: KeyFreed, Key: b.ID, Worker: b.Worker, KeyEnd: b.End, FreeFailed: hasFreeFailed})
+	m.addKeyNews(News{Kind: KeyFreed, Key: b.ID, Worker: b.Worker, KeyEnd: end, FreeFailed: hasFreeFailed})
 	m.addEffect(WorkerChanged, string(b.Worker))
 	m.noteKey(b.ID)
 }

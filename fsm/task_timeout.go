@@ -87,7 +87,7 @@ func (m *Machine) nextDeadline(t *state.TaskRun) state.Instant {
 		deadline = min(deadline, t.DelayedUntil)
 	}
 	if needsMethodCheck(s.View, t) {
-		deadline = min(deadline, nextMethodCheck(t, s.Now()))
+		deadline = nextRoomCheck(s.View, t, min(deadline, nextMethodCheck(t, s.Now())))
 	}
 	if t.WaitsForLimit || t.WaitsForKey {
 		return deadline

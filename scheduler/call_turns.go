@@ -2,7 +2,9 @@ package scheduler
 
 import (
 	"container/heap"
+	"iter"
 
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -11,7 +13,8 @@ import (
 // the queue, among the task runs without a pin.
 //
 // The visit of a worker therefore postpones the first call that could start, and all task runs behind it that wait for this worker.
-// assignCohorts continues the visit when it has tried all cohorts that come before the call.
+// assignCohorts continues the visit when it has tried all cohorts that come before the call. But a pinned task of a workflow keeps
+// its precedence, so the calls in front of it have their turn at once.
 //
 // The calls can't simply stay in the queues of their cohorts. A cohort is skipped if its first task run finds no worker, and the
 // calls of a method need different workers.
@@ -50,7 +53,7 @@ func (d *decider) hasTurn(t *state.TaskRun, id state.WorkerID) bool {
 		return false
 	}
 	position := d.positionAt(id, t)
-	if position.Before(d.turns.end) || !d.view.IsCall(t) {
+	if position.Before(d.turns.end) || !d.view.IsCall(t) || d.holdsBackPinnedTask(position) {
 		return true
 	}
 	if d.turns.postponed == nil {
@@ -61,6 +64,42 @@ func (d *decider) hasTurn(t *state.TaskRun, id state.WorkerID) bool {
 	heap.Fix(&d.turns.inOrder, len(d.turns.inOrder)-1)
 	d.spend(taskRunCost)
 	return false
+}
+
+// holdsBackPinnedTask reports whether the call at a position comes before the first task of a workflow that could start on its worker.
+func (d *decider) holdsBackPinnedTask(call state.QueueHead) bool {
+	if d.view.Counts().Queued == 0 { // then the call gets its turn before any task run without a pin
+		return false
+	}
+	w, isBeforeTask := d.view.MustWorker(state.WorkerID(call.Cohort)), false
+	for _, hard := range [...]bool{true, false} {
+		for t := range d.firstOfEachKind(w.ID, hard) {
+			if d.spend(1); d.view.IsCall(t) || fsm.RejectReason(d.view, w, t) != "" {
+				continue
+			}
+			if d.positionAt(w.ID, t).Before(call) {
+				return false
+			}
+			isBeforeTask = true
+		}
+	}
+	return isBeforeTask
+}
+
+// firstOfEachKind iterates over the task runs of a short queue of a worker. In a long queue, it visits only the first task run of up to
+// [state.LongQueue] groups with the same requirements.
+func (d *decider) firstOfEachKind(id state.WorkerID, hard bool) iter.Seq[*state.TaskRun] {
+	if d.view.CountParked(id) <= state.LongQueue {
+		return d.view.Parked(id, hard)
+	}
+	return func(yield func(*state.TaskRun) bool) {
+		groups := 0
+		for h := range d.view.ParkedHeads(id, hard, state.Requirements{}) {
+			if groups++; groups > state.LongQueue || !yield(d.view.MustTaskRun(h.Task())) {
+				return
+			}
+		}
+	}
 }
 
 // assignCallsBefore continues the visits of the workers whose postponed call comes before the position end.

@@ -13,13 +13,14 @@ import (
 // it may cause:
 //
 //	at once                   The key that has been idle longest is evicted, unless another worker has room.
-//	after fsm.RoomPatience    The busy key that its worker has held longest is displaced; see fsm/class_displace.go. Room on another
-//	                          worker no longer prevents either step on a worker with unused slots, because the slots of that other
-//	                          worker may be taken for hours.
-//	after twice that time     A displaced key can leave only when its running call has ended, which may take hours too. So the room
-//	                          of such keys no longer counts, and a key is displaced between two of its calls.
+//	after fsm.RoomPatience    Without an idle key, the busy key that was held longest is displaced; see fsm/class_displace.go.
+//	after twice that time     A key is displaced between two of its calls, even if another key is closing.
 //
-// Only calls take the later steps. Sticky workflows rely on keys with unfinished runs staying where they are.
+// Room can exist or be on its way, and still not come for hours: a long call can hold the slots of a worker with room, the slot that a
+// free run needs, or a displaced key itself. So an overdue call also makes room on the workers that have a free slot now, and counts
+// only the room that will come soon.
+//
+// Only calls become overdue, so keys that only workflows use never leave with unfinished runs.
 
 const (
 	// maxEvictionsAtOnce limits the keys that close at the same time for the task runs of one cohort.
@@ -40,10 +41,11 @@ func (d *decider) makeRoomForKey(t *state.TaskRun) bool {
 
 // fullWorkers describes the workers that could take a waiting key if they had room.
 type fullWorkers struct {
-	// evicting contains the workers on which keys should make room.
-	evicting []state.WorkerID
-	// closing is the room that closing keys will leave. finishing counts further closing keys, which still wait for a started run.
-	closing, finishing int
+	// evicting contains the workers on which keys should make room. withSlot contains those among them that have a free slot.
+	evicting, withSlot []state.WorkerID
+	// closing is the room that closing keys will leave, and finishing counts further ones, which still wait for a started run.
+	// closingSoon is the part of both that waits for neither a call nor a slot. Only overdue calls get the last two, and withSlot.
+	closing, finishing, closingSoon int
 }
 
 func (d *decider) findFullWorkers(t *state.TaskRun) (full fullWorkers) {
@@ -58,25 +60,57 @@ func (d *decider) findFullWorkers(t *state.TaskRun) (full fullWorkers) {
 		if !d.suitsRun(w, run, t) {
 			continue
 		}
+		hasSlot := isOverdue && fsm.RejectReason(d.view, w, t) == ""
 		if d.view.HasRoomForKey(w, space) {
-			if !isOverdue || fsm.RejectReason(d.view, w, t) == "" {
+			if !isOverdue || hasSlot {
 				return fullWorkers{} // the task run only waits for a slot, or for its turn
 			}
 			hasRoomElsewhere = true
 			continue
 		}
 		if !w.Class(space).NeverEvicts {
-			full.evicting = append(full.evicting, w.ID)
+			if full.evicting = append(full.evicting, w.ID); hasSlot {
+				full.withSlot = append(full.withSlot, w.ID)
+			}
 		}
-		full.closing += d.roomAfterClosing(w, space)
-		full.finishing += d.view.CountInPhase(w.ID, state.BindingFinishing, space)
+		if full.closing += d.roomAfterClosing(w, space); isOverdue {
+			full.finishing += d.view.CountInPhase(w.ID, state.BindingFinishing, space)
+			full.closingSoon += d.roomSoon(w, space, hasSlot)
+		}
 	}
 	if hasRoomElsewhere {
-		full.evicting = slices.DeleteFunc(full.evicting, func(id state.WorkerID) bool {
-			return d.view.CountParked(id) > 0 || fsm.RejectReason(d.view, d.view.MustWorker(id), t) != ""
-		})
+		full.withSlot = slices.DeleteFunc(full.withSlot, func(id state.WorkerID) bool { return !d.servesMuchLaterCalls(id, t) })
+		full.evicting = full.withSlot
 	}
 	return full
+}
+
+// roomSoon is like roomAfterClosing, but returns 0 if the free runs wait for a slot. It adds the keys that wait only for shared calls.
+func (d *decider) roomSoon(w *state.Worker, space string, hasSlot bool) int {
+	isFreeing := false
+	for b := range d.view.BindingsOn(w.ID, state.BindingFreeing) {
+		d.spend(1)
+		if isFreeing = d.view.MustTaskRun(d.view.MustRun(b.FreeRun).Tasks[0]).Status.Held(); isFreeing {
+			break
+		}
+	}
+	room := 0
+	if hasSlot || isFreeing {
+		room = d.roomAfterClosing(w, space)
+	}
+	for b := range d.view.BindingsInPhase(w.ID, state.BindingFinishing, space) {
+		if d.spend(1); b.SharedUntil != 0 {
+			room++
+		}
+	}
+	return room
+}
+
+// servesMuchLaterCalls reports whether a worker's free slots would stay unused, or go to calls that came fsm.RoomPatience after t.
+// Otherwise, all calls wait long, and t should wait for its turn at a worker that has room.
+func (d *decider) servesMuchLaterCalls(id state.WorkerID, t *state.TaskRun) bool {
+	next, ok := d.view.TaskRun(d.turns.postponed[id].Task)
+	return !ok || fsm.WaitForRoom(d.view, t)-d.view.Now().Sub(next.QueuedAt) >= fsm.RoomPatience
 }
 
 // makeRoomForOverdueCalls makes room for the cohorts whose first call has waited for fsm.RoomPatience. It must run before the pass
@@ -94,8 +128,8 @@ func (d *decider) makeRoomForOverdueCalls(cohorts cohortQueue) {
 			continue
 		}
 		full := d.findFullWorkers(t)
-		if d.longestIdleKey(full.evicting, d.view.MustRun(t.Run).Sticky.ID.Space()) != nil {
-			d.evictForCohort(t, full.evicting, full.closing)
+		if d.longestIdleKey(full.withSlot, d.view.MustRun(t.Run).Sticky.ID.Space()) != nil {
+			d.evictForCohort(t, full.withSlot, full.closingSoon)
 		} else if len(full.evicting) > 0 {
 			d.displaceForCohort(t, full)
 		}
@@ -104,13 +138,16 @@ func (d *decider) makeRoomForOverdueCalls(cohorts cohortQueue) {
 
 // displaceForCohort displaces a busy key for each overdue key in the cohort of t, unless a closing key will leave room for it.
 func (d *decider) displaceForCohort(t *state.TaskRun, full fullWorkers) {
-	missing := d.countWaitingKeys(t, fsm.RoomPatience, maxEvictionsAtOnce) - full.closing - full.finishing
-	missingSoon := d.countWaitingKeys(t, 2*fsm.RoomPatience, maxEvictionsAtOnce) - full.closing
+	missing := 0
+	if d.longestIdleKey(full.evicting, d.view.MustRun(t.Run).Sticky.ID.Space()) == nil {
+		missing = d.countWaitingKeys(t, fsm.RoomPatience, maxEvictionsAtOnce) - full.closing - full.finishing
+	}
+	missingSoon := d.countWaitingKeys(t, 2*fsm.RoomPatience, maxEvictionsAtOnce) - full.closingSoon
 	if missing <= 0 && missingSoon <= 0 {
 		return
 	}
 	for _, b := range d.displaceableKeys(t, full.evicting) {
-		leavesSoon := d.view.OldestKeyRun(b.ID, state.KeyStaying) == nil
+		leavesSoon := fsm.IsBetweenCalls(d.view, b.ID) && fsm.RejectReason(d.view, d.view.MustWorker(b.Worker), t) == ""
 		if isNeeded := missing > 0 || (missingSoon > 0 && leavesSoon); !isNeeded {
 			continue
 		}

@@ -35,7 +35,8 @@ func TestRecordLogs(t *testing.T) {
 		t.Fatalf("a release has level %d, so its logs must not change: raise state.NewestLevel first", state.NewestLevel)
 	}
 	const liveClass = "RegisterWorker with classes" // the rules for shared calls and versions have no command of their own
-	missing := map[string]bool{liveClass: true}
+	const displacement = "a displaced key"          // it uses the command for evictions
+	missing := map[string]bool{liveClass: true, displacement: true}
 	for _, kind := range slices.Concat(sim.CommandKinds(), parkingCases(), listCases()) {
 		missing[kind] = true
 	}
@@ -47,6 +48,11 @@ func TestRecordLogs(t *testing.T) {
 			if missing[liveClass] && slices.ContainsFunc(e.Commands, func(c fsm.Command) bool { return len(c.GetRegisterWorker().GetClasses()) > 0 }) {
 				found++
 				delete(missing, liveClass)
+			}
+			isDisplaced := func(r *state.Run) bool { return r.Sticky != nil && r.Sticky.Displaced != nil }
+			if missing[displacement] && slices.ContainsFunc(slices.Collect(v.Runs(false)), isDisplaced) {
+				found++
+				delete(missing, displacement)
 			}
 			b, err := e.Encode()
 			if err != nil {

@@ -140,7 +140,7 @@ func (w *world) probe(host, workflow, key string, limit time.Duration) {
 func (d *entryDiff) checkTurns() {
 	for _, cmd := range d.entry.Commands {
 		call, ok := d.view.TaskRun(state.TaskRunID(cmd.GetAssign().GetTaskRunId()))
-		if !ok || !call.Status.Held() || call.Lender != "" || !d.view.IsCall(call) || call.Reason != scheduler.ReasonPinned {
+		if !ok || !call.Status.Held() || call.Lender != "" || !d.view.IsCall(call) || call.Reason != scheduler.ReasonPinned || d.hasPinnedTask(call.Worker) {
 			continue
 		}
 		for head, ok := d.view.NextCohort(state.QueueHead{}); ok; head, ok = d.view.NextCohort(head) {
@@ -149,6 +149,21 @@ func (d *entryDiff) checkTurns() {
 			}
 		}
 	}
+}
+
+// hasPinnedTask reports whether a pinned task of a workflow has waited for a worker during the entry. The calls in front of it share
+// its precedence.
+func (d *entryDiff) hasPinnedTask(id state.WorkerID) bool {
+	for _, v := range []state.View{d.before, d.view} {
+		for p := range v.PinsOf(id) {
+			for _, t := range v.TasksOf(v.MustRun(p.Run)) {
+				if isNew := t.Status.Held() && t.AssignedWall == d.view.Wall(); !v.IsCall(t) && (t.Status == state.Queued || isNew) {
+					return true
+				}
+			}
+		}
+	}
+	return false
 }
 
 // wasPassed reports whether t comes before an assigned call, and could have run in its place during the whole entry.

@@ -37,6 +37,8 @@ type Binding struct {
 	// LastUse is the number of the command that ended this run.
 	Since, IdleSince Instant
 	LastUse          Seq
+	// StaysUntil is the time from which another key can displace this one. It is 0 until a call has ended on the worker.
+	StaysUntil Instant
 	// WakeAt is the time of the only timer that the binding has, or 0. It can be earlier than the next step is due.
 	WakeAt Instant
 	TTL    time.Duration // from the latest run that was assigned; see [KeyRule]
@@ -69,6 +71,7 @@ func (b *Binding) Fields(c *codec.Codec) {
 	codec.Str(c, 17, &b.Interrupted)
 	codec.Flag(c, 18, &b.SeemsBlocked)
 	codec.Flag(c, 19, &b.IsDisplaced)
+	codec.Num(c, 20, &b.StaysUntil)
 }
 
 // IdleTime returns how long the key stays without runs on a worker with the given options.

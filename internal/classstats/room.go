@@ -153,7 +153,7 @@ func Advise(v state.View, tenant state.TenantID, c state.Class, room Room, stats
 		workers := (missing*room.Workers + room.Max - 1) / room.Max
 		return Advice{"NO_ROOM", fmt.Sprintf("Add %s, or raise max_keys. The workers have room for %s, and %s for room, because the keys in memory have calls, or are never evicted.",
 			count(workers, "worker", "workers"), count(room.Max, "key", "keys"), count(missing, "key waits", "keys wait"))}
-	case full == room.Workers && withQueue+room.Waiting > 0:
+	case full > 0 && room.Waiting > 0, full == room.Workers && withQueue > 0:
 		return Advice{"NO_SLOTS", fmt.Sprintf("Add a worker, or raise slots. All slots are in use on %d of %s, and further calls wait. A new worker gets only new keys.",
 			full, count(room.Workers, "worker", "workers"))}
 	case withQueue > 0:

@@ -256,6 +256,12 @@ func TestAdviceOnWorkers(t *testing.T) {
 			c.say("2", "1")
 			c.addWorker("b", 0, 1, ordinary())
 		}, "NO_SLOTS", "Another worker doesn't help", &limpetv1.KeyRoom{Keys: 2, IsUnlimited: true, Needed: 2}},
+		"room on one worker, and slots on the other": {func(c *servedClass) {
+			c.addWorker("a", 2, 1, ordinary())
+			c.say("1")
+			c.addWorker("b", 1, 10, ordinary())
+			c.say("2", "3")
+		}, "NO_SLOTS", "1 of 2 workers", &limpetv1.KeyRoom{Keys: 2, Max: 3, Waiting: 1, Needed: 3}},
 		"one hot key beside an empty worker": {func(c *servedClass) {
 			c.addWorker("a", 0, 1, ordinary())
 			c.addWorker("b", 0, 1, ordinary())
