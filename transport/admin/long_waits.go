@@ -9,6 +9,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/classstats"
 )
@@ -17,7 +18,7 @@ import (
 // the reason, because its arguments can name the keys and workers of other tenants.
 
 // The waits from which work is a problem. They are well below the default schedule timeout of five minutes, at which queued work
-// fails, and no longer than the waits of the alerts, which send operators to `limpet check`.
+// fails, and no longer than the waits of the alerts, which send operators to `limpet check`. See also isExpectedWait.
 const (
 	minTimerLateness = 30 * time.Second
 	minCallWait      = time.Minute
@@ -41,7 +42,7 @@ func findLongWaits(keys state.KeyReader) (out []*limpetv1.WorkflowProblem, _ err
 	oldest, waits := map[waitingWork]*state.TaskRun{}, map[waitingWork]time.Duration{}
 	for _, t := range firstQueuedTasks(v) {
 		work := workOf(v, t)
-		if other := oldest[work]; other == nil || t.QueuedWall < other.QueuedWall {
+		if other := oldest[work]; (other == nil || t.QueuedWall < other.QueuedWall) && !isExpectedWait(v, t) {
 			oldest[work] = t
 		}
 	}
@@ -72,6 +73,13 @@ func findLongWaits(keys state.KeyReader) (out []*limpetv1.WorkflowProblem, _ err
 		out = append(out, p)
 	}
 	return out, err
+}
+
+// isExpectedWait reports whether a task run has a long schedule timeout, and has used less than 80% of it. The manual advises
+// such a timeout for work that is meant to queue, for example behind a limit. Timers have a date to keep, whatever their timeout.
+func isExpectedWait(v state.View, t *state.TaskRun) bool {
+	timeout := cmp.Or(v.Task(t).ScheduleTimeout, v.Settings().ScheduleTimeout)
+	return timeout > settings.Default().ScheduleTimeout && time.Duration(v.Wall()-t.QueuedWall) < timeout/5*4 && !v.MustRun(t.Run).IsTimerCall()
 }
 
 func workOf(v state.View, t *state.TaskRun) waitingWork {

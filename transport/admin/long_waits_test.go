@@ -47,6 +47,24 @@ func TestCallsThatWaitForAMinuteAreAProblem(t *testing.T) {
 	}
 }
 
+func TestATaskWithALongScheduleTimeoutMayWaitLonger(t *testing.T) {
+	for timeout, limit := range map[time.Duration]time.Duration{0: 2 * time.Minute, 5 * time.Minute: 2 * time.Minute, 10 * time.Hour: 8 * time.Hour} {
+		t.Run(timeout.String(), func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				b := newTestCluster(t)
+				b.putDefinition(t, b.cluster.Tenant, "batch", func(d *limpetv1.WorkflowDefinition) { d.Tasks[0].ScheduleTimeout = int64(timeout) })
+				run := b.startRuns(t, "batch", 1, "{}")[0]
+				b.cluster.Advance(limit - time.Second)
+				wantMessages(t, "before the limit", b.problems(t).GetProblems())
+				b.cluster.Advance(time.Second)
+				wantMessages(t, "at the limit", b.problems(t).GetProblems(), &limpetv1.WorkflowProblem{
+					Tenant: "default", Workflow: "batch", Code: limpetv1.ProblemTasksWait, Run: run, Reason: "NO_WORKER_REGISTERED", WaitMs: limit.Milliseconds(),
+				})
+			})
+		})
+	}
+}
+
 // The worker has one slot, and never ends a call. The timers that find no room have no run.
 func TestTimersWithoutARunCountAsQueuedCalls(t *testing.T) {
 	for _, isParked := range []bool{false, true} {
