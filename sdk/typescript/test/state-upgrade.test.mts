@@ -114,6 +114,26 @@ test('errors name the old field, and show where long values differ', async () =>
   await assert.rejects(changing, { reason: /state\.text .*end!".*end".*state\.old$/ });
 });
 
+test('the error of a full key names a removed field, and its advice frees the room', async () => {
+  const full = { text: '', old: { notes: ['x'.repeat(2 ** 20 - 100)] } };
+  const write: Action = ({ state }) => (state.text = 'y'.repeat(200));
+  const text = z.string().default('');
+  const old = z.object({ notes: z.array(z.string()) }).default({ notes: [] });
+  for (const [without, declared] of [
+    [{ text: '' }, { text: '', old: { notes: [] } }],
+    [z.object({ text }), z.object({ text, old })],
+  ]) {
+    await assert.rejects(upgrade(without, full, write), { reason: /doesn't declare state\.old,/ });
+    const emptied = await upgrade(declared, full, ({ state }) => (state.old = { notes: [] }));
+    assert.equal((await upgrade(without, emptied, write)).text.length, 200);
+  }
+});
+
+test("the error of a full key doesn't call an optional field without a default removed", async () => {
+  const writing = upgrade({ text: '' }, { text: '' }, ({ state }) => (state.draft = 'x'.repeat(2 ** 20)));
+  await assert.rejects(writing, { reason: /largest fields: state\.draft [^;]*; keep larger data/ });
+});
+
 test("deleteKey deletes a key that can't be read, but not the caller's own key", async () => {
   const { run, carts, cluster } = scripted({ count: 0 });
   await cluster.setState(carts, 'k', { count: 'many' });

@@ -358,7 +358,7 @@ export class KeyState {
     // Items keep a destroyed key alive, so defaults such as a random ID must be stored too.
     const base = this.#cleared ? { ...this.#cleared, isExact: !listChanges?.length } : this.#committed;
     const { stored, seen, objects } = this.#prepareToStore(base);
-    this.#checkSize(stored, seen);
+    this.#checkSize(stored, seen, base.stored);
     const changes = diffFields(base.stored, stored);
     const isMigrated = base.isMigrated || changes.length > 0;
     if (listChanges) changes.push(...listChanges);
@@ -419,11 +419,13 @@ export class KeyState {
     }
   }
 
-  #checkSize(stored: Fields, seen: Fields): void {
+  #checkSize(stored: Fields, seen: Fields, before: Fields): void {
     const size = sizeOf(stored);
     if (size > maxKeyBytes) {
       const message = `the state of ${this.title} would have ${size} bytes, but the limit is ${maxKeyBytes}`;
-      const largest = describeLargest(stored, (name) => this.type.declares(name, seen));
+      // An optional field needs no default, so a field that the method has changed isn't a removed one.
+      const isInUse = (name: string) => this.type.declares(name, seen) || stored.get(name) !== before.get(name);
+      const largest = describeLargest(stored, isInUse);
       const advice = 'keep larger data in a StoredList, or in a store of your own';
       throw new StateError(`${message}; ${largest}; ${advice}`, codes.stateLimit);
     }
