@@ -32,6 +32,18 @@ func TestUnreadableKeyIsDeleted(t *testing.T) {
 	})
 }
 
+func TestEmptyingAFieldThatIsDeclaredAgainFreesItsRoom(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
+		large, text := []string{strings.Repeat("x", 1<<20-100)}, strings.Repeat("y", 200)
+		s.cluster.SetState("chat", "k", map[string]any{"old": large})
+		wantCode(t, s.run(text), limpet.CodeStateLimit, "doesn't declare state.old,")
+		s.cluster.SetState("chat", "k", map[string]any{"lines": large}) // like "old" in code that declares it
+		wantNoError(t, s.run("", func(limpet.Context) error { s.instance.State.Lines = nil; return nil }))
+		wantNoError(t, s.run(text))
+	})
+}
+
 func TestAlmostFullKeyIsLoggedOnceForEachInstance(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		s := &chatService{counterService: newCounterService(t)}

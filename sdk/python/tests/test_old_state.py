@@ -194,3 +194,15 @@ async def test_many_unreadable_items_are_refused(item: Any) -> None:
         assert "state.parts.0" in await keys.refusal("pass")
     async with keys_of(dict[str, dict[int, Text]], {"parts": dict.fromkeys(map(str, range(3000)), item)}) as keys:
         assert "state.parts.0" in await keys.refusal("pass")
+
+
+async def test_error_of_a_full_key_names_a_removed_field_and_its_advice_frees_the_room() -> None:
+    full = {"text": "", "old": {"notes": ["x" * (2**20 - 100)]}}
+    without = create_model("Without", text=(str, ""))
+    declared = create_model("Declared", __base__=without, old=(dict[str, list[str]], {}))
+    async with keys_of(without, full) as keys:
+        with pytest.raises(limpet.CallError, match=r"doesn't declare state\.old,"):
+            await keys.do("self.state.text = 'y' * 200")
+    async with keys_of(declared, full) as keys:
+        await keys.do("self.state.old = {}")
+        assert keys.stored() == {"text": "", "old": {}}
