@@ -219,7 +219,7 @@ func (p metricSink) addDisk(d clusterapi.DiskHealth) {
 func (p metricSink) addStorage(s *limpetv1.NodeStorage) {
 	p.addGauge("limpet_stored_disk_bytes", "Size of the files with the current values of stored keys.", float64(s.GetDiskBytes()))
 	p.addGauge("limpet_stored_transfer_remaining_bytes", "Stored state that this node has yet to receive in a running transfer or restore.", float64(s.GetExpectedBytes()-s.GetReceivedBytes()))
-	p.addGauge("limpet_stored_values_wrong", "1 if this node has found stored values that don't match their checksums, otherwise 0.", boolValue(s.GetHasWrongValues()))
+	p.addGauge("limpet_stored_values_wrong", "1 while this node has damaged or missing stored values, otherwise 0.", boolValue(s.GetHasWrongValues()))
 	p.addGauge("limpet_stored_values_damaged", "1 until this node has repaired damaged or missing files with stored values, otherwise 0.", boolValue(s.GetDamage() != ""))
 	p.addCounter("limpet_repairs_total", "Repairs of damaged or missing files with stored values that this node has finished.", float64(s.GetRepairs()))
 	p.addGauge("limpet_repair_failing", "1 if this node's latest try to repair its stored values has failed, otherwise 0.", boolValue(s.GetRepairProblem() != ""))
