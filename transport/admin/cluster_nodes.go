@@ -64,16 +64,23 @@ func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterSt
 
 // addProblems adds the problems of workflows, and the keys that are closest to a limit.
 func (s *Service) addProblems(ctx context.Context, own state.TenantID, out *limpetv1.GetClusterStatusResponse) error {
+	search := func(keys state.KeyReader) (err error) {
+		if out.Problems, out.MoreProblems, err = s.findWorkflowProblems(ctx, keys); err == nil {
+			out.FullestKeys, err = findFullestKeys(ctx, keys, own)
+		}
+		return err
+	}
 	keys, done, err := s.readKeys(ctx)
-	if err != nil { // operators need the health of the nodes most when a disk stalls
-		s.calls.Warn(ctx, "the keys on the disk were not checked: "+err.Error())
-		keys, done = state.KeyReader{View: s.view(), Rows: noRows{}}, func() {}
+	if err == nil {
+		defer done()
+		err = search(keys)
 	}
-	defer done()
-	if out.Problems, out.MoreProblems, err = s.findWorkflowProblems(ctx, keys); err == nil {
-		out.FullestKeys, err = findFullestKeys(ctx, keys, own)
+	if err == nil || ctx.Err() != nil {
+		return err
 	}
-	return err
+	// Operators need the health of the nodes most when a disk stalls or is damaged.
+	s.calls.Warn(ctx, "the keys on the disk were not checked: "+err.Error())
+	return search(state.KeyReader{View: s.view(), Rows: noRows{}})
 }
 
 // noRows hides all parked keys from a search for problems.

@@ -1,7 +1,9 @@
 package admin_test
 
 import (
+	"context"
 	"fmt"
+	"io"
 	"strings"
 	"testing"
 	"time"
@@ -9,7 +11,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/transport/admin"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestParkingChangesNoAnswer(t *testing.T) {
@@ -91,6 +96,31 @@ func TestBacklogOfResidentTimersIsAProblem(t *testing.T) {
 			if got := c.check().GetProblems(); strings.Contains(fmt.Sprint(got), limpetv1.ProblemTimersLate) != want {
 				t.Errorf("got %v; want late timers: %t", got, want)
 			}
+		}
+	})
+}
+
+// damagedDisk is a node whose rows can't be read.
+type damagedDisk struct{ *transporttest.Node }
+
+type damagedRows struct{ clusterapi.ValueReader }
+
+func (d damagedDisk) ReadValues(ctx context.Context) (clusterapi.ValueReader, error) {
+	r, err := d.Node.ReadValues(ctx)
+	return damagedRows{r}, err
+}
+
+func (damagedRows) FirstRow(_, _ string) (string, []byte, error) { return "", nil, io.ErrUnexpectedEOF }
+
+func TestCheckAnswersAlthoughParkedKeysAreDamaged(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := newServedClass(t)
+		c.store(c.ctx, "chat/parked", 1, 10)
+		c.cluster.Park(t)
+		n := c.cluster.Nodes[0]
+		c.admin = admin.New(admin.Config{Backend: damagedDisk{n}, Hub: n.Hub, Now: c.cluster.Wall})
+		if got := c.check().GetProblems(); len(got) != 1 || got[0].GetCode() != "CLASS_WITHOUT_WORKER" {
+			t.Errorf("got the problems %v, want the class without a worker", got)
 		}
 	})
 }
