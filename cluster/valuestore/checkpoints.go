@@ -245,7 +245,7 @@ func (s *Store) Restore(view state.View) error {
 		if p := s.spool.Load(); p != nil {
 			p.fail(errStateReplaced)
 		}
-		if damage != nil {
+		if s.isLiveLost = false; damage != nil {
 			s.loseLive(damage)
 		} else if isRepair {
 			s.forgetDamage(BrokenFile)

@@ -350,6 +350,7 @@ func (s *Store) Verify(ctx context.Context) error {
 		switch db := s.live.Load(); {
 		case id.IsZero():
 			s.replaceLive(nil)
+			s.isLiveLost = false
 		case db == nil:
 			err = s.damageError(errLiveLost)
 		default:

@@ -241,3 +241,41 @@ func TestCompactionThatMeetsDamageStopsNoWrites(t *testing.T) {
 		}
 	})
 }
+
+// The database can be lost between the last slice of Compact and its final step.
+func TestLostDatabaseStaysLostAfterAnErasure(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		n, _ := newTwins(t, vfs.NewMem())
+		must(t, n.startTask(func(view state.View) error {
+			n.loseLive(errIncomplete)
+			return n.reopenLive(view.ValuesID())
+		})(t.Context()))
+		n.set("new", "f", "1")
+		r, err := n.Read(t.Context())
+		if err == nil {
+			r.Close()
+		}
+		if !errors.Is(err, errLiveLost) {
+			t.Errorf("got %v, want no reader for a database that has only the latest write", err)
+		}
+	})
+}
+
+func TestLostDatabaseIsNotNeededWithoutValues(t *testing.T) {
+	for name, mend := range map[string]func(n *testNode, empty *memorySnapshot){
+		"restore": func(n *testNode, empty *memorySnapshot) { must(n.t, n.restore(empty)) },
+		"verify":  func(n *testNode, _ *memorySnapshot) { n.deleteKey("k"); must(n.t, n.Verify(n.t.Context())) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.Within(t, time.Second, func(t *testing.T) {
+				n := newNode(t)
+				empty := n.snapshot()
+				n.set("k", "f", "1")
+				must(t, n.startTask(func(state.View) error { n.loseLive(errIncomplete); return nil })(t.Context()))
+				mend(n, empty)
+				n.fill("new")
+				n.checkValues()
+			})
+		})
+	}
+}

@@ -256,9 +256,10 @@ func (s *Store) writeLive(writes [][]state.ValueWrite) error {
 	return s.live.Load().write(writes...)
 }
 
-// replaceLive makes db the live database. db is nil for a state without values. Only the writer may call replaceLive.
+// replaceLive makes db the live database. db is nil for a state without values. A lost database stays lost then, because an
+// empty one would make parked keys look absent. Only the writer may call replaceLive.
 func (s *Store) replaceLive(db *database) {
-	s.isLiveLost = false
+	s.isLiveLost = s.isLiveLost && db == nil
 	if old := s.live.Swap(db); old != nil {
 		old.isReplaced.Store(true)
 		old.release()
