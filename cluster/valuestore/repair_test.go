@@ -279,3 +279,30 @@ func TestLostDatabaseIsNotNeededWithoutValues(t *testing.T) {
 		})
 	}
 }
+
+func TestFailedRepairKeepsTheOlderCheckpointIfThereIsRoom(t *testing.T) {
+	for hasRoom, want := range map[bool]int{true: 2, false: 1} {
+		t.Run(fmt.Sprint(hasRoom), func(t *testing.T) {
+			testkit.Within(t, time.Second, func(t *testing.T) {
+				n, twin := newTwins(t, vfs.NewMem())
+				n.fill("new")
+				twin.fill("new")
+				n.snapshot()
+				n.checkRoom = func(more uint64) error {
+					if more > 0 && !hasRoom {
+						return clusterapi.ErrNoRoom
+					}
+					return nil
+				}
+				n.noteDamage(BrokenFile, errIncomplete)
+				twin.Write(func() state.View { return twin.state.View }, []state.ValueWrite{{Key: keyID("gone"), Field: "f", Part: "1"}})
+				if err := n.fetchFrom(twin, doNothing, doNothing); err == nil {
+					t.Fatal("the node has accepted wrong values")
+				}
+				if got := strings.Count(fmt.Sprint(n.directories()), "checkpoint"); got != want {
+					t.Errorf("got %d checkpoints, want %d", got, want)
+				}
+			})
+		})
+	}
+}

@@ -255,7 +255,10 @@ func (s *Store) Receive(id state.ValuesID, stream io.Reader) error {
 
 // receiveRows is like Receive, but always reads the stream.
 func (s *Store) receiveRows(id state.ValuesID, stream io.Reader) error {
-	s.files.releaseOlderSnapshots()
+	// After damage, an older checkpoint may be the only intact copy, and the stream may still fail.
+	if !s.needsRepair() || s.checkRoom(uint64(id.Bytes)+receivedTableBytes) != nil {
+		s.files.releaseOlderSnapshots()
+	}
 	s.TryPrune()
 	// Only an attempt shows how well the values compress. But the next one shouldn't fill the disk again to no avail.
 	if last := s.tooLarge.Load(); last != nil && time.Since(last.at) < rememberTooLargeFor {
