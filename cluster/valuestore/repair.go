@@ -98,7 +98,7 @@ func (s *Store) Fetch(ctx context.Context, conn net.Conn, await AwaitFunc) (err 
 	if err := await(limited, copied); err != nil {
 		return fmt.Errorf("apply the entries that the other node has: %w", err)
 	}
-	return s.swapIn(id, writes)
+	return s.swapIn(ctx, id, writes)
 }
 
 // requestRows asks for values that are at least as new as start. It returns their instant and their ID. Their stream follows in in,
@@ -165,14 +165,14 @@ func (x *fileIndex) expectNoSnapshot(id state.ValuesID) {
 }
 
 // swapIn replays the spool over a copy of the checkpoint with the values id, and makes the result the live database.
-func (s *Store) swapIn(id state.ValuesID, writes *spool) error {
+func (s *Store) swapIn(ctx context.Context, id state.ValuesID, writes *spool) error {
 	db, err := s.openCopy(id, asLive)
 	if err != nil {
 		return err
 	}
 	// The writer keeps appending. If it is as fast as this loop, the rest stops shrinking, and entries have to wait for it.
 	for rest, before := writes.unreplayedBytes(), int64(0); err == nil && rest > maxSwapBytes && (before == 0 || rest < before); {
-		err = writes.replay(db)
+		err = writes.replay(ctx, db)
 		rest, before = writes.unreplayedBytes(), rest
 	}
 	if err != nil {
@@ -184,7 +184,7 @@ func (s *Store) swapIn(id state.ValuesID, writes *spool) error {
 		if isTaken.Swap(true) {
 			return nil
 		}
-		if err := cmp.Or(writes.failure.err(), writes.replay(db)); err != nil {
+		if err := cmp.Or(writes.failure.err(), writes.replay(ctx, db)); err != nil {
 			db.release()
 			return err
 		}
@@ -193,7 +193,7 @@ func (s *Store) swapIn(id state.ValuesID, writes *spool) error {
 		s.files.takeVerified(id)
 		s.markMended(s.finding.Load())
 		return nil
-	})(context.Background()) // the task needs the spool until it ends
+	})(context.WithoutCancel(ctx)) // the task needs the spool until it ends
 	if !isTaken.Swap(true) { // the store has stopped before the task
 		db.release()
 	}
@@ -281,10 +281,17 @@ func (p *spool) appendRecord(groups [][]state.ValueWrite) (err error) {
 
 func (p *spool) unreplayedBytes() int64 { return p.written.Load() - p.replayed }
 
-// replay applies the records to db that were appended since the previous call.
-func (p *spool) replay(db *database) error {
+// replay applies the records to db that were appended since the previous call. It stops before the disk is full, because a
+// failed flush of db would stop the node.
+func (p *spool) replay(ctx context.Context, db *database) error {
 	const errDamagedSpool = clusterapi.SentinelError("the file with the new writes is damaged")
-	for end := p.written.Load(); p.replayed < end; {
+	for end, nextCheck := p.written.Load(), p.replayed; p.replayed < end; {
+		if p.replayed >= nextCheck {
+			if err := cmp.Or(context.Cause(ctx), p.store.checkRoom(0)); err != nil {
+				return err
+			}
+			nextCheck = p.replayed + maxBatchBytes
+		}
 		var head [spoolHeadBytes]byte
 		if _, err := p.file.ReadAt(head[:], p.replayed); err != nil {
 			return err

@@ -306,3 +306,37 @@ func TestFailedRepairKeepsTheOlderCheckpointIfThereIsRoom(t *testing.T) {
 		})
 	}
 }
+
+func TestReplayOfTheSpoolEndsEarly(t *testing.T) {
+	for _, want := range []error{clusterapi.ErrNoRoom, context.Canceled} {
+		t.Run(want.Error(), func(t *testing.T) {
+			testkit.Within(t, time.Second, func(t *testing.T) {
+				n, twin := newTwins(t, vfs.NewMem())
+				var isFull atomic.Bool
+				n.checkRoom = func(uint64) error {
+					if isFull.Load() {
+						return clusterapi.ErrNoRoom
+					}
+					return nil
+				}
+				n.noteDamage(WrongValues, state.ErrWrongValues)
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				ours, theirs := net.Pipe()
+				go twin.ServeFetch(t.Context(), theirs, "damaged", func(context.Context, state.Instant) error { return nil })
+				err := n.Fetch(ctx, ours, func(context.Context, state.Instant) error {
+					n.fill("new")
+					n.checkValues() // the writes are in the spool now
+					if isFull.Store(errors.Is(want, clusterapi.ErrNoRoom)); !isFull.Load() {
+						cancel()
+					}
+					return nil
+				})
+				if !errors.Is(err, want) || n.severity() != WrongValues || n.Err() != nil {
+					t.Errorf("got %v and the severity %d, and the store reports %v", err, n.severity(), n.Err())
+				}
+				n.checkValues()
+			})
+		})
+	}
+}
