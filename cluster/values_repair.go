@@ -46,17 +46,28 @@ const (
 // repairStatus is what other goroutines see of a repair.
 type repairStatus struct {
 	damaged           chan struct{} // capacity 1; signals that the store has found damage
-	problem           atomic.Pointer[string]
+	problem           atomic.Pointer[error]
+	hasIntactMajority atomic.Bool // whether the other voters were a majority of intact nodes at the latest survey
 	isServedElsewhere atomic.Bool
 	finished          atomic.Int64 // a repair can be too quick for monitoring to see the damage
 }
 
 // latestProblem returns why the latest step of the running repair has failed, with advice, or "".
 func (r *repairStatus) latestProblem() string {
-	if problem := r.problem.Load(); problem != nil {
-		return *problem
+	problem := r.problem.Load()
+	if problem == nil {
+		return ""
 	}
-	return ""
+	text := strings.ReplaceAll((*problem).Error(), "\n", "; ")
+	// The problem stays during the whole next attempt, and other nodes can fail meanwhile. An empty node can't vote, so the
+	// others must be a majority without it.
+	switch {
+	case !errors.Is(*problem, errNoCopy):
+		return text
+	case r.hasIntactMajority.Load():
+		return text + "; while the other nodes are an intact majority, you can also start this node with an empty data directory"
+	}
+	return text + "; keep this node and its data directory, because the cluster needs its vote"
 }
 
 // watchValues searches for missing files, and repairs all damage that the store finds, until ctx ends.
@@ -111,7 +122,7 @@ func (n *Node) saveSnapshotNow(ctx context.Context) error {
 // repairValues returns when the values are intact, or ctx has ended.
 func (n *Node) repairValues(ctx context.Context) {
 	defer n.repair.problem.Store(nil)
-	pause, verifiedAt := peerCheckInterval, time.Now()
+	pause, verifiedAt, logged := peerCheckInterval, time.Now(), ""
 	for failures := 0; ctx.Err() == nil; {
 		var err error
 		severity, _ := n.values.Damage()
@@ -137,9 +148,10 @@ func (n *Node) repairValues(ctx context.Context) {
 			pause = peerCheckInterval
 			continue
 		}
-		if problem := strings.ReplaceAll(err.Error(), "\n", "; "); problem != n.repair.latestProblem() {
-			n.repair.problem.Store(&problem)
+		n.repair.problem.Store(&err)
+		if problem := n.repair.latestProblem(); problem != logged {
 			n.log.Error("failed to repair the stored state, retrying", "error", problem)
+			logged = problem
 		}
 		if errors.Is(err, errNoSource) { // waiting for a node costs nothing
 			pause = peerCheckInterval
@@ -149,7 +161,11 @@ func (n *Node) repairValues(ctx context.Context) {
 	}
 }
 
-const errNoSource = clusterapi.SentinelError("no other node can send intact stored state")
+const (
+	errNoSource = clusterapi.SentinelError("no other node can send intact stored state")
+	// errNoCopy marks the problems to which latestProblem adds whether an empty data directory is safe.
+	errNoCopy = clusterapi.SentinelError("an intact node has sent no copy")
+)
 
 // fetchValues replaces the values with those of another node. Each attempt asks the next intact node. The error has advice.
 func (n *Node) fetchValues(ctx context.Context, attempt int) error {
@@ -160,7 +176,10 @@ func (n *Node) fetchValues(ctx context.Context, attempt int) error {
 		return fmt.Errorf("%w%s; keep this node's data directory; if no intact node can return, save what is readable with `limpet snapshot save` or "+
 			"`limpet key export`, then restart this node, and restore a backup if the damage stays", errNoSource, peers.obstacles)
 	case len(sources) == 0:
-		return fmt.Errorf("%w, because the intact nodes run an older release; upgrade %s%s", errNoSource, peers.intact[0].Name, peers.alternative())
+		return clusterapi.Mark(fmt.Errorf("%w, because the intact nodes run an older release; upgrade %s", errNoSource, peers.intact[0].Name), errNoCopy)
+	}
+	if old := n.repair.problem.Load(); old != nil && errors.Is(*old, errNoSource) { // the copy can take hours
+		n.repair.problem.Store(nil)
 	}
 	source := sources[attempt%len(sources)]
 	n.log.Info("copying the stored state from another node", "from", source.Name)
@@ -169,7 +188,8 @@ func (n *Node) fetchValues(ctx context.Context, attempt int) error {
 		err = n.values.Fetch(ctx, conn, n.group.AwaitApplied)
 	}
 	if err != nil {
-		return fmt.Errorf("copy the stored state from %s: %w; this node tries again%s", source.Name, err, peers.alternative())
+		n.surveyPeers(ctx) // the source may have crashed, or have found damage of its own
+		return clusterapi.Mark(fmt.Errorf("copy the stored state from %s: %w; this node tries again", source.Name, err), errNoCopy)
 	}
 	return nil
 }
@@ -182,19 +202,18 @@ func (n *Node) serveRepair(conn net.Conn, from string) {
 // peerSurvey describes the other voters.
 type peerSurvey struct {
 	intact    []clusterapi.NodeStatus // the voters that are current, and know of no damage
-	voters    int                     // including this node
 	obstacles string                  // why the remaining voters aren't intact, in parentheses; may be ""
 }
 
-// surveyPeers asks the other voters for their status.
+// surveyPeers asks the other voters for their status, and updates hasIntactMajority.
 func (n *Node) surveyPeers(ctx context.Context) (out peerSurvey) {
-	applied := n.group.Raft().AppliedIndex()
+	applied, voters := n.group.Raft().AppliedIndex(), 0
 	var obstacles []string
 	for _, s := range n.QuickStatus(ctx) {
 		if !s.Voter {
 			continue
 		}
-		out.voters++
+		voters++
 		switch {
 		case s.Name == n.Name():
 		case s.Error != "":
@@ -210,15 +229,8 @@ func (n *Node) surveyPeers(ctx context.Context) (out peerSurvey) {
 	if len(obstacles) > 0 {
 		out.obstacles = " (" + strings.Join(obstacles, ", ") + ")"
 	}
+	n.repair.hasIntactMajority.Store(2*len(out.intact) > voters)
 	return out
-}
-
-// alternative returns the end of an error's advice. An empty node can't vote, so the others must be a majority without it.
-func (p peerSurvey) alternative() string {
-	if 2*len(p.intact) > p.voters {
-		return "; the other nodes are an intact majority, so you can also start this node with an empty data directory"
-	}
-	return "; keep this node and its data directory, because the cluster needs its vote"
 }
 
 // leaveWorkToIntactNodes hands the leadership over and turns callers away while another node is intact, until ctx ends.

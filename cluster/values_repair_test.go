@@ -342,3 +342,34 @@ func TestNodesWithoutAnIntactPeerServeUntilARestore(t *testing.T) {
 		})
 	}
 }
+
+func TestRepairProblemFollowsTheOtherNodesDuringACopy(t *testing.T) {
+	testkit.Within(t, 2*time.Minute, func(t *testing.T) {
+		disks, attempts := &faultyDisks{}, atomic.Int32{}
+		b, texts := startDamagedCluster(t, disks.configure, "node-1")
+		disks.set("node-1", func(op errorfs.Op) error {
+			if !isReceivedTable(op) {
+				return nil
+			}
+			if time.Sleep(20 * time.Second); attempts.Add(1) == 1 {
+				return syscall.ENOSPC
+			}
+			return nil
+		})
+		b.kill("node-2")
+		b.kill("node-3")
+		b.findDamage("node-1")
+		b.awaitRepairProblem("node-1", "restore a backup")
+		b.start("node-2", "node-3")
+		time.Sleep(10 * time.Second)
+		if got := b.nodes["node-1"].Storage().GetRepairProblem(); got != "" {
+			t.Errorf("during the first copy: got the problem %q", got)
+		}
+		time.Sleep(15 * time.Second)
+		b.awaitRepairProblem("node-1", "empty data directory")
+		b.kill("node-3")
+		b.awaitRepairProblem("node-1", "the cluster needs its vote")
+		b.start("node-3")
+		b.awaitRepair(time.Minute, texts)
+	})
+}
