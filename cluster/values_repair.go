@@ -82,6 +82,9 @@ func (n *Node) watchValues(ctx context.Context) {
 			n.values.FindMissingFiles(ctx)
 			n.replaceMissingSnapshot(ctx)
 		case <-n.repair.damaged:
+			if severity, _ := n.values.Damage(); severity == valuestore.Intact { // the signal is from a finding during the previous repair
+				continue
+			}
 			whileDamaged, end := context.WithCancel(ctx)
 			var helper sync.WaitGroup
 			helper.Go(func() { n.leaveWorkToIntactNodes(whileDamaged) })

@@ -373,3 +373,15 @@ func TestRepairProblemFollowsTheOtherNodesDuringACopy(t *testing.T) {
 		b.awaitRepair(time.Minute, texts)
 	})
 }
+
+// The check makes the damage suspected, and the repair's own verification then finds the broken file.
+func TestRepairWithTwoFindingsCountsOnce(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		b, _ := startDamagedCluster(t, nil, "node-1")
+		_ = b.nodes["node-1"].values.Check(t.Context())
+		time.Sleep(5 * time.Second)
+		if s := b.nodes["node-1"].Storage(); s.GetRepairs() != 1 || s.GetDamage() != "" {
+			t.Errorf("got %v, want one finished repair", s)
+		}
+	})
+}
