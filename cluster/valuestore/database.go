@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -365,6 +366,28 @@ func (watchedFS) Lock(string) (io.Closer, error) { return io.NopCloser(nil), nil
 
 // Link implements vfs.FS.
 func (f watchedFS) Link(from, to string) error { return f.db.store.linkOrCopy(from, to) }
+
+// Open implements vfs.FS.
+func (f watchedFS) Open(name string, options ...vfs.OpenOption) (vfs.File, error) {
+	file, err := f.FS.Open(name, options...)
+	if err != nil || f.db.role != asLive || !strings.HasSuffix(name, tableSuffix) {
+		return file, err
+	}
+	return liveTable{file}, nil
+}
+
+// liveTable is a table of the live database that is open for reading. It reports a bad sector as a damaged block. The error of a
+// compaction wouldn't show whether a read or a write has failed, so the node would stop.
+type liveTable struct{ vfs.File }
+
+// ReadAt implements vfs.File.
+func (f liveTable) ReadAt(p []byte, offset int64) (int, error) {
+	n, err := f.File.ReadAt(p, offset)
+	if errors.Is(err, syscall.EIO) {
+		err = fmt.Errorf("%w: %w", pebble.ErrCorruption, err)
+	}
+	return n, err
+}
 
 // Create implements vfs.FS.
 func (f watchedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {

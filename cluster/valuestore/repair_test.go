@@ -340,3 +340,36 @@ func TestReplayOfTheSpoolEndsEarly(t *testing.T) {
 		})
 	}
 }
+
+func TestCompactionThatMeetsABadSectorStopsNoNode(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		var isBad atomic.Bool
+		n, twin := newTwins(t, errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if isBad.Load() && op.Kind == errorfs.OpFileReadAt && strings.HasSuffix(op.Path, tableSuffix) {
+				return syscall.EIO
+			}
+			return nil
+		})))
+		n.fill("new")
+		twin.fill("new")
+		n.snapshot()
+		synctest.Wait()
+		isBad.Store(true)
+		if _, err := n.Compact(t.Context(), func(int64) error { return nil }); err == nil || n.severity() != BrokenFile || n.Err() != nil {
+			t.Fatalf("got %v and the severity %d, and the store reports %v", err, n.severity(), n.Err())
+		}
+		for i := range 40 { // pebble now starts compactions by itself, and virtual time passes only if they pause
+			for _, x := range []*testNode{n, twin} {
+				x.fill(fmt.Sprint(i))
+				r, err := x.readLive(t.Context())
+				must(t, err)
+				must(t, r.db.flush(t.Context()))
+				r.Close()
+			}
+		}
+		time.Sleep(5 * time.Second)
+		isBad.Store(false)
+		must(t, n.fetchFrom(twin, doNothing, doNothing))
+		n.checkValues()
+	})
+}
