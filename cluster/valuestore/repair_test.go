@@ -326,7 +326,7 @@ func TestReplayOfTheSpoolEndsEarly(t *testing.T) {
 				go twin.ServeFetch(t.Context(), theirs, "damaged", func(context.Context, state.Instant) error { return nil })
 				err := n.Fetch(ctx, ours, func(context.Context, state.Instant) error {
 					n.fill("new")
-					n.checkValues() // the writes are in the spool now
+					n.checkValues() //nolint:contextcheck // this read moves the writes to the spool, and must outlast ctx
 					if isFull.Store(errors.Is(want, clusterapi.ErrNoRoom)); !isFull.Load() {
 						cancel()
 					}
