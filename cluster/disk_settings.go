@@ -95,9 +95,10 @@ func chooseDiskSettings(have settings.Disk, reports []diskReport) settings.Disk 
 
 // historyLimit returns how many bytes of finished runs a disk can spare. A nearly full disk refuses no runs, so without this
 // limit, their history could fill it and stop the node. The history keeps a share, because other files may have filled the disk.
+// Deleted runs never return, so the limit begins only below the free space that a restore or a transfer leaves.
 func historyLimit(free, size uint64) int64 {
 	const keptShare = 10
-	if free >= logstore.ReserveAfterRefusal(size) {
+	if free >= logstore.Reserve(size)/3 {
 		return math.MaxInt64
 	}
 	return int64(size / keptShare)

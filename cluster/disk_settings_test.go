@@ -53,12 +53,12 @@ func TestLeaderLearnsTheSizeOfTheDisks(t *testing.T) {
 	})
 }
 
-func TestHistoryYieldsOnlyOnANearlyFullDisk(t *testing.T) {
+func TestHistoryYieldsOnlyShortlyBeforeTheDiskIsFull(t *testing.T) {
 	const mib = 1 << 20
 	for _, c := range []struct {
 		free, size uint64
 		want       int64
-	}{{0, 0, math.MaxInt64}, {125 * mib, 1000 * mib, math.MaxInt64}, {124 * mib, 1000 * mib, 100 * mib}} {
+	}{{0, 0, math.MaxInt64}, {45 * mib, 1000 * mib, math.MaxInt64}, {33 * mib, 1000 * mib, 100 * mib}} {
 		if got := historyLimit(c.free, c.size); got != c.want {
 			t.Errorf("%+v: got %d", c, got)
 		}

@@ -10,9 +10,10 @@ import (
 // This file divides the last free space of a disk. As it shrinks, these things happen:
 //
 //	below 1.5 reserves   the disk is low: the node frees deleted state and its old log
-//	below 1.25 reserves  the node deletes old finished runs, and a refusal of calls goes on
+//	below 1.25 reserves  a refusal of calls goes on
 //	below 1 reserve      the disk is nearly full: the cluster refuses calls that store more
 //	below 1/2 reserve    transfers and restores to this node fail
+//	below 1/3 reserve    the node deletes old finished runs
 //	below 1/16 reserve   compactions fail, so that the log can still record deletions
 
 // Reserve returns the free space below which a disk of the given size counts as nearly full, in bytes. The log, snapshots
