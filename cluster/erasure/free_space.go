@@ -30,6 +30,8 @@ const (
 	flushShare = 64
 	// minAttemptPause is shorter than the pause between failed rounds, because calls may be refused meanwhile.
 	minAttemptPause = 10 * time.Second
+	// maxExtraPause limits attempt.extraPause.
+	maxExtraPause = time.Hour
 )
 
 // attempt describes the latest attempt to free space.
@@ -38,17 +40,23 @@ type attempt struct {
 	free     uint64         // free space at its beginning if it has failed, and otherwise at its end
 	err      error
 	pauseEnd time.Time
+	// extraPause follows pauseEnd if the values have only small changes. It doubles with each attempt that has no other reason.
+	// Otherwise, a trickle of calls would rewrite the values all the time on a disk that other files keep low.
+	extraPause time.Duration
 }
 
-// isWorthRepeating reports whether another attempt could free more. Deletions start it at once, because an operator waits for
-// their effect. Overwritten values and the log wait for the end of the pause, so that a disk that stays low isn't rewritten all the time.
-func (a *attempt) isWorthRepeating(values state.ValuesID, free, size uint64) bool {
+// isWorthRepeating reports whether another attempt could free more, and returns the extraPause of that attempt. Deletions start it
+// at once, because an operator waits for their effect. Overwritten values and the log wait for the end of the pause.
+func (a *attempt) isWorthRepeating(values state.ValuesID, free, size uint64) (_ bool, extraPause time.Duration) {
 	notable := logstore.Reserve(size) / notableShare
 	hasDeletions, hasMoreRoom := values.Bytes+int64(notable) < a.values.Bytes, free > a.free+notable
-	if hasDeletions || (errors.Is(a.err, clusterapi.ErrNoRoom) && hasMoreRoom) {
-		return true
+	switch {
+	case hasDeletions || (errors.Is(a.err, clusterapi.ErrNoRoom) && hasMoreRoom):
+		return true, 0
+	case a.err != nil || free+notable < a.free:
+		return !time.Now().Before(a.pauseEnd), 0
 	}
-	return !time.Now().Before(a.pauseEnd) && (a.err != nil || values.Changes != a.values.Changes || free+notable < a.free)
+	return values.Changes != a.values.Changes && time.Since(a.pauseEnd) >= a.extraPause, min(max(2*a.extraPause, minAttemptPause), maxExtraPause)
 }
 
 // freeSpaceWhenLow makes attempts while the disk is low, until ctx ends.
@@ -67,12 +75,16 @@ func (e *Eraser) freeSpaceWhenLow(ctx context.Context) {
 		if view.ClusterID() == "" {
 			continue
 		}
-		if last != nil && !last.isWorthRepeating(view.ValuesID(), free, size) {
+		shouldTry, extraPause := true, time.Duration(0)
+		if last != nil {
+			shouldTry, extraPause = last.isWorthRepeating(view.ValuesID(), free, size)
+		}
+		if !shouldTry {
 			last.values.Bytes = max(last.values.Bytes, view.ValuesID().Bytes)
 			continue
 		}
 		began := time.Now()
-		last = &attempt{values: view.ValuesID(), free: free, err: e.freeSpace(ctx)}
+		last = &attempt{values: view.ValuesID(), free: free, extraPause: extraPause, err: e.freeSpace(ctx)}
 		last.pauseEnd = time.Now().Add(max(minAttemptPause, pausePerWork*time.Since(began)))
 		if ctx.Err() != nil {
 			return

@@ -55,6 +55,30 @@ func TestDeletionsFreeALowDiskAtOnce(t *testing.T) {
 	})
 }
 
+func TestSmallChangesRarelyRewriteADiskThatStaysLow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, s := startFakeNode(t), state.New()
+		s.SetClusterID("c")
+		s.SetLevel(state.NewestLevel)
+		changeFor := func(d time.Duration) {
+			for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(5 * time.Second) {
+				n.locked(func() {
+					s = s.Clone()
+					s.SetStoredKey(&state.StoredKey{ID: state.NewKeyID("tenant", "chat", "k"), Version: "v", Values: []state.StoredField{
+						{Name: "f", Parts: []string{time.Now().Format(time.TimeOnly)}},
+					}})
+					n.view = s.View
+				})
+			}
+		}
+		n.locked(func() { n.free = 1 })
+		changeFor(15 * time.Second)
+		n.expectAfter(0, 2, 1, "USE") // calls during the first attempt may have left much to free
+		changeFor(time.Hour)
+		n.expectAfter(0, 10, 1, "USE")
+	})
+}
+
 func TestFailedAttemptsToFreeSpaceAreRepeated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startFakeNode(t)
