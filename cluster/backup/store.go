@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/files"
@@ -78,30 +80,47 @@ func (d Directory) Clean(_ context.Context, prefix string, idle time.Duration) (
 	return err
 }
 
-// SharedDirectory is a [Directory] that may be on the disk of a node's data. A backup then fails before it takes the room
-// that the node needs to accept calls. On another disk, backups can use all the room.
+// SharedDirectory is a [Directory] that may be on the disk of a node's data. A backup then fails before it fills the disk,
+// which would stop the node. On another disk, backups can use all the room. Only one goroutine at a time may call Create.
 type SharedDirectory struct {
 	Directory
 
 	DataDir string
+	Log     hclog.Logger
+
+	// After a backup that didn't fit, the next one waits until retryAt, or until retryFree bytes are free.
+	retryAt   time.Time
+	retryFree uint64
 }
 
+// pauseAfterLack is the pause after a backup that didn't fit. Each try makes the cluster refuse calls for a moment.
+const pauseAfterLack = time.Hour
+
 // Create implements [Store].
-func (d SharedDirectory) Create(ctx context.Context, name string, fill func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error) {
+func (d *SharedDirectory) Create(ctx context.Context, name string, fill func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error) {
 	if !files.AreOnSameDisk(string(d.Directory), d.DataDir) {
 		return d.Directory.Create(ctx, name, fill)
 	}
-	return d.Directory.Create(ctx, name, func(file io.Writer) (clusterapi.Snapshot, error) {
+	freeBefore, size := logstore.DiskSpace(d.DataDir)
+	advice := fmt.Sprintf("delete old backups in %s and lower backup-keep, or set backup-dir to another disk", d)
+	errLack := fmt.Errorf("%w: the backup would fill the disk of the data directory; %s", clusterapi.ErrNoRoom, advice)
+	if time.Now().Before(d.retryAt) && freeBefore < d.retryFree {
+		return clusterapi.Snapshot{}, errLack
+	}
+	d.retryAt = time.Time{}
+	info, err := d.Directory.Create(ctx, name, func(file io.Writer) (clusterapi.Snapshot, error) {
 		return fill(writerFunc(func(p []byte) (int, error) {
-			// The margin keeps the growth of the log from causing a refusal while the backup is written.
-			free, size := logstore.DiskSpace(d.DataDir)
-			if needed := logstore.ReserveAfterRefusal(size); free < needed {
-				return 0, fmt.Errorf("%w: the backup would leave less than %s on the disk of the data directory, which the node needs to accept calls; delete old backups in %s, or set backup-dir to another disk",
-					clusterapi.ErrNoRoom, clusterapi.Size(needed), d)
+			if free, _ := logstore.DiskSpace(d.DataDir); size > 0 && free < logstore.LogReserve(size)+uint64(len(p)) {
+				d.retryAt, d.retryFree = time.Now().Add(pauseAfterLack), freeBefore+logstore.LogReserve(size)
+				return 0, errLack
 			}
 			return file.Write(p)
 		}))
 	})
+	if free, _ := logstore.DiskSpace(d.DataDir); err == nil && free < logstore.Reserve(size) {
+		d.Log.Warn("the disk of the data directory is nearly full after a backup, so calls that store more fail; "+advice, "free", free)
+	}
+	return info, err
 }
 
 const (

@@ -14,7 +14,7 @@ import (
 //	below 1 reserve      the disk is nearly full: the cluster refuses calls that store more
 //	below 1/2 reserve    transfers and restores to this node fail
 //	below 1/3 reserve    the node deletes old finished runs
-//	below 1/16 reserve   compactions fail, so that the log can still record deletions
+//	below 1/16 reserve   compactions and local backups fail, so that the log can still record deletions
 
 // Reserve returns the free space below which a disk of the given size counts as nearly full, in bytes. The log, snapshots
 // and compactions need the rest, also to delete data.
@@ -24,7 +24,7 @@ func Reserve(size uint64) uint64 { return min(size/10, 2<<30) }
 // distance to [Reserve], each call could switch the refusals on or off.
 func ReserveAfterRefusal(size uint64) uint64 { return Reserve(size) + Reserve(size)/4 }
 
-// LogReserve returns the free space that compactions leave to the log, to snapshots and to new values, in bytes.
+// LogReserve returns the free space that compactions and local backups leave to the log, to snapshots and to new values, in bytes.
 func LogReserve(size uint64) uint64 { return Reserve(size) / 16 }
 
 // IsLow reports whether a node should free space on a disk. That begins before calls are refused, and goes on until they are

@@ -7,15 +7,18 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/cluster/backup/bucket"
 )
 
-// backupStore returns the store for automatic backups: a directory or an S3 bucket. onRetry is [bucket.Config.OnRetry].
-func (s *Settings) backupStore(onRetry func(error)) (backup.Store, error) {
+// backupStore returns the store for automatic backups: a directory or an S3 bucket.
+func (s *Settings) backupStore(log hclog.Logger) (backup.Store, error) {
 	if !strings.HasPrefix(s.BackupDir, bucket.Scheme) {
-		return backup.LimitStalls(backup.SharedDirectory{Directory: backup.Directory(s.BackupDir), DataDir: s.DataDir}), nil
+		return backup.LimitStalls(&backup.SharedDirectory{Directory: backup.Directory(s.BackupDir), DataDir: s.DataDir, Log: log}), nil
 	}
+	onRetry := func(err error) { log.Warn("a request to the bucket failed, retrying", "error", err) }
 	b, err := bucket.Open(bucket.Config{Location: s.BackupDir, CredentialsFile: s.BackupSecrets, Getenv: os.Getenv, OnRetry: onRetry})
 	if err != nil {
 		return nil, s.invalidSetting("backup-dir", bucket.Redact(s.BackupDir), err.Error())
@@ -27,7 +30,7 @@ func (s *Settings) checkBackups() error {
 	if s.BackupSecrets != "" && !strings.HasPrefix(s.BackupDir, bucket.Scheme) {
 		return s.invalidSetting("backup-credentials-file", s.BackupSecrets, "has no effect without a bucket; set backup-dir to s3://BUCKET/PREFIX, or remove this setting")
 	}
-	_, err := s.backupStore(nil)
+	_, err := s.backupStore(hclog.NewNullLogger())
 	return err
 }
 
@@ -40,7 +43,7 @@ func (p *program) runBackups(ctx context.Context) {
 		return
 	}
 	log := p.log.Named("backup")
-	store, err := p.settings.backupStore(func(err error) { log.Warn("a request to the bucket failed, retrying", "error", err) })
+	store, err := p.settings.backupStore(log)
 	if err != nil { // for example, if a credentials file was deleted after the settings were checked
 		p.reportFatal(err)
 		return
