@@ -116,7 +116,7 @@ func (s *watchedStore) Create(ctx context.Context, name string, fill func(io.Wri
 		stall := time.AfterFunc(maxFileSilence, func() { _ = in.CloseWithError(s.stallError()) })
 		defer context.AfterFunc(ctx, func() { _ = in.CloseWithError(context.Cause(ctx)) })()
 		n, err := out.Write(p)
-		hasStalled = !stall.Stop()
+		hasStalled = !stall.Stop() || hasStalled // fill may write again after the error
 		return n, err
 	}))
 	_ = out.Close()

@@ -113,6 +113,24 @@ func directoryWithOldBackup(t *testing.T) backup.Directory {
 	return backup.Directory(dir)
 }
 
+// A buffered or compressing writer writes again when it is closed.
+func TestStallIsReportedAtOnceAfterAFurtherWrite(t *testing.T) {
+	testkit.Within(t, 3*time.Minute, func(t *testing.T) {
+		repaired := make(chan struct{})
+		store := backup.LimitStalls(slowDirectory{backup.Directory(t.TempDir()), func(string) { <-repaired }})
+		_, err := store.Create(t.Context(), "mine", func(w io.Writer) (clusterapi.Snapshot, error) {
+			_, first := w.Write([]byte("a"))
+			_, second := w.Write([]byte("b"))
+			return clusterapi.Snapshot{}, errors.Join(first, second)
+		})
+		if !errors.Is(err, backup.ErrStalled) {
+			t.Errorf("got the error %v", err)
+		}
+		close(repaired)
+		synctest.Wait()
+	})
+}
+
 func TestDirectoryThatHangsFailsTheBackup(t *testing.T) {
 	for _, step := range []string{"list", "clean", "create", "write", "sync", "remove"} {
 		t.Run(step, func(t *testing.T) {
