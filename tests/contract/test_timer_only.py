@@ -45,6 +45,16 @@ def test_http_and_tickets_cannot_call_it(bed, one_caller, key):
     assert "timer_only" in refusal.reason and effects(key) == []
 
 
+@pytest.mark.needs_nodes
+def test_first_try_of_an_imported_timer_calls_the_method(bed, one_caller, key):
+    timers = [
+        {"name": name, "method": method, "argument": [add(name)], "due": f"{year}-01-01T00:00:00Z"}
+        for name, method, year in [("first", "ring", 2020), ("second", "run", 2021)]
+    ]
+    bed.import_keys({"class": key.cls, "key": key.key, "state": {"lines": []}, "timers": timers})
+    assert wait_for_lines(one_caller, key, 2) == ["first", "second"]  # after a failure, the second would go first
+
+
 @slow
 @pytest.mark.needs_nodes
 def test_library_refuses_the_calls_that_an_older_worker_has_let_in(bed, language, one_caller):

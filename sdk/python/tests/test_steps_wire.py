@@ -194,6 +194,7 @@ async def test_result_of_a_stale_attempt_is_sent_again_as_a_late_result(timer: s
     async with in_method({}, STALE, STALE) as node:
         scope = current_scope()
         scope.task.call_id, scope.task.executor.link.worker_id = timer or RUN_ID, "worker"
+        scope.task.is_timer = bool(timer)
         with pytest.raises(asyncio.CancelledError):
             await node.step("a")
         await scope.steps.wait_for_writes(is_stopping=False)

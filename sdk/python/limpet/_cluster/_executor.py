@@ -106,7 +106,7 @@ class Attempt:
         self.handler = handler
         self.method = handler.method
         self.run_id: str = action.workflow_run_id
-        self.call_id = self.run_id
+        self.call_id, self.is_timer = self.run_id, False
         self.task_run_id: str = action.task_run_external_id
         self.is_last_attempt: bool = action.retry_count >= handler.retries
         self.times = assignment.times
@@ -189,7 +189,7 @@ class Attempt:
 
     async def put_late_step(self, record: StepRecord) -> None:
         link = self.executor.link
-        late = {"worker_id": link.worker_id, "call_id": "" if self.call_id == self.run_id else self.call_id}
+        late = {"worker_id": link.worker_id, "call_id": self.call_id if self.is_timer else ""}
         request = steps.encode_put(link.nodes, self.assignment.action, record, late)
         await thread.on_wire(steps.put_step(link.nodes, record.name, request))
 
@@ -407,7 +407,8 @@ class Executor:
         if key is None or fence is None:
             raise NonRetryableError("the task has no fence: a class needs a Limpet cluster, and the key strategy HARD")
         attempt.key, attempt.fence = key, int(fence)
-        attempt.call_id = metadata.get("limpet.pin.call") or attempt.run_id
+        if timer_call_id := metadata.get("limpet.pin.call"):
+            attempt.call_id, attempt.is_timer = timer_call_id, True
         attempt.stored_version = metadata.get("limpet.pin.version")
         attempt.cursor, attempt.user = metadata.get("limpet.pin.cursor", ""), metadata.get("limpet.pin.user") or None
         attempt.has_steps, attempt.has_children = "limpet.pin.steps" in metadata, "limpet.pin.children" in metadata

@@ -97,7 +97,7 @@ class Instances:
     async def call(self, method: Method, run_input: dict[str, Any], task: Task) -> dict[str, Any]:
         """Executes one attempt of a call, and returns the envelope of the result."""
         # Nodes refuse such a call, unless it was queued before the deploy, or an older worker has registered the class.
-        if method.options.timer_only and task.call_id == task.run_id:
+        if method.options.timer_only and not task.is_timer:
             raise NonRetryableError(method.describe_timer_only())
         invoke = method.decode_argument(run_input)
         if self._class.state_type and task.stored_version is None:

@@ -87,6 +87,6 @@ def _forget_command(record: StepRecord, method: Scope) -> str:
     """A worker doesn't know the name of the timer that has made its call."""
     task, key = method.task, shlex.quote(f"{method.cls.name}/{method.key}")
     assert task
-    call = f"--run {task.run_id}" if task.call_id == task.run_id else f"--key {key} --timer TIMER"
+    call = f"--key {key} --timer TIMER" if task.is_timer else f"--run {task.run_id}"
     count = f" --count {record.number}" if record.number > 1 else ""
     return f"limpet step forget {shlex.quote(record.name)} {call}{count}"

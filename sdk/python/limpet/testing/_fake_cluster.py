@@ -124,6 +124,7 @@ class _Attempt:
     store_step: Callable[[StepRecord], StepRecord | None]
     user: str | None = field(init=False)
     call_id: str = field(init=False)
+    is_timer: bool = field(init=False)
     times: CallTimes = field(default_factory=CallTimes)
     commit: Commit | None = None
     method: Method | None = None
@@ -139,7 +140,7 @@ class _Attempt:
 
     def __post_init__(self) -> None:
         self.user = self.run.user
-        self.call_id = self.run.timer_call_id or self.run_id
+        self.call_id, self.is_timer = self.run.timer_call_id or self.run_id, bool(self.run.timer_call_id)
         self.has_steps, self.has_children = bool(self.run.steps.load()), bool(self.run.children)
 
     def cancel(self, reason: str) -> None:
