@@ -376,19 +376,15 @@ func (m *Machine) leaveKey(r *state.Run) {
 func (m *Machine) deleteBinding(b *state.Binding, hasFreeFailed bool) {
 	m.st.DeleteBinding(b.ID)
 	m.moveToUnboundBacklog(b.ID)
-	end := b.End
 	if b.IsDisplaced {
 		m.sendCallsToBack(b.ID)
-	}
-	if b.IsDisplaced && end == state.KeyAged { // for metrics and advice, it matters that room is lacking
-		end = state.KeyEvicted
 	}
 	if w, ok := m.st.Worker(b.Worker); ok && hasFreeFailed && w.Mode == state.ModeDraining {
 		counted := *w
 		counted.UnsavedKeys++
 		m.st.SetWorker(&counted)
 	}
-	m.addKeyNews(News{Kind: KeyFreed, Key: b.ID, Worker: b.Worker, KeyEnd: end, FreeFailed: hasFreeFailed})
+	m.addKeyNews(News{Kind: KeyFreed, Key: b.ID, Worker: b.Worker, KeyEnd: b.ReportedEnd(), FreeFailed: hasFreeFailed})
 	m.addEffect(WorkerChanged, string(b.Worker))
 	m.noteKey(b.ID)
 }
@@ -414,7 +410,7 @@ func deferralReason(v state.View, id state.KeyID) cause.Reason {
 		w, known := v.Worker(b.Worker)
 		switch {
 		case known && b.End != 0:
-			return cause.Because(cause.KeyClosing, id.Name(), truncate(w.Name, maxQuotedValue), string(w.ID), b.End.String())
+			return cause.Because(cause.KeyClosing, id.Name(), truncate(w.Name, maxQuotedValue), string(w.ID), b.ReportedEnd().String())
 		case keyHostOf(w).restarts:
 			return cause.Because(cause.KeyWorkerAway, id.Name(), truncate(w.Name, maxQuotedValue), string(w.ID))
 		}

@@ -308,7 +308,7 @@ func checkFreeWorkflowUnused(s state.View, flow *state.Workflow) *Refusal {
 // freeRunInput returns the input of a free run as JSON. The fence is a string, as in the metadata of tasks.
 func freeRunInput(b *state.Binding) []byte {
 	return []byte(`{"space":` + jsonString(b.ID.Space()) + `,"key":` + jsonString(b.ID.Key()) +
-		`,"fence":"` + itoa(b.Fence) + `","reason":"` + b.End.String() + `"}`)
+		`,"fence":"` + itoa(b.Fence) + `","reason":"` + b.ReportedEnd().String() + `"}`)
 }
 
 // jsonString returns valid UTF-8 as a JSON string. Package json isn't used, because all builds must create the same

@@ -34,7 +34,7 @@ var callGuides = map[cause.Code]callGuide{ //nolint:gochecknoglobals // a table 
 	cause.WorkerSuspect: {clears: "the worker reconnects, or counts as lost; then the call starts again, unless its method is at_most_once"},
 	cause.WorkersAtMax: {
 		summary: "there is no room for its key: {2 worker has|workers have} reached max_keys of the class {1q}",
-		clears:  roomClears + "has no more calls. After 10 s, the busy key that was held longest leaves when its running call has ended",
+		clears:  roomClears + "has no more calls. After 10 s, the busy key that was held longest finishes its call and leaves, unless it was just loaded",
 	},
 	cause.WorkersKeepKeys: {
 		summary: "there is no room for its key: {2 worker has|workers have} reached max_keys of the class {1q}, which evicts no keys",

@@ -74,6 +74,15 @@ func (b *Binding) Fields(c *codec.Codec) {
 	codec.Num(c, 20, &b.StaysUntil)
 }
 
+// ReportedEnd returns End as users see it. A displaced key closes like an aged one, which no new run can open again. But it counts as
+// evicted, because a lack of room is the cause.
+func (b *Binding) ReportedEnd() KeyEnd {
+	if b.IsDisplaced && b.End == KeyAged {
+		return KeyEvicted
+	}
+	return b.End
+}
+
 // IdleTime returns how long the key stays without runs on a worker with the given options.
 func (b *Binding) IdleTime(o definition.KeyOptions) time.Duration {
 	return cmp.Or(o.Idle, b.TTL, definition.DefaultKeyIdle)
