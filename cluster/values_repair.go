@@ -50,6 +50,14 @@ type repairStatus struct {
 	hasIntactMajority atomic.Bool // whether the other voters were a majority of intact nodes at the latest survey
 	isServedElsewhere atomic.Bool
 	finished          atomic.Int64 // a repair can be too quick for monitoring to see the damage
+	finishedAt        atomic.Pointer[time.Time]
+}
+
+// hasFinishedLately reports whether operators should still be told of the latest repair.
+func (r *repairStatus) hasFinishedLately() bool {
+	const duration = 15 * time.Minute // like the alert LimpetStoredStateDamaged
+	at := r.finishedAt.Load()
+	return at != nil && time.Since(*at) < duration
 }
 
 // latestProblem returns why the latest step of the running repair has failed, with advice, or "".
@@ -90,6 +98,7 @@ func (n *Node) watchValues(ctx context.Context) {
 			helper.Go(func() { n.leaveWorkToIntactNodes(whileDamaged) })
 			n.repairValues(ctx)
 			n.repair.finished.Add(1)
+			n.repair.finishedAt.Store(new(time.Now()))
 			end()
 			helper.Wait()
 		}

@@ -380,7 +380,7 @@ func TestRepairWithTwoFindingsCountsOnce(t *testing.T) {
 		b, _ := startDamagedCluster(t, nil, "node-1")
 		_ = b.nodes["node-1"].values.Check(t.Context())
 		time.Sleep(5 * time.Second)
-		if s := b.nodes["node-1"].Storage(); s.GetRepairs() != 1 || s.GetDamage() != "" {
+		if s := b.nodes["node-1"].Storage(); s.GetRepairs() != 1 || !s.GetWasRepairedLately() || s.GetDamage() != "" {
 			t.Errorf("got %v, want one finished repair", s)
 		}
 	})

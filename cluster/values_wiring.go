@@ -168,6 +168,7 @@ func (n *Node) Storage() *limpetv1.NodeStorage {
 	out := &limpetv1.NodeStorage{
 		DiskBytes: stats.DiskBytes, ReceivedBytes: stats.ReceivedBytes, ExpectedBytes: stats.ExpectedBytes,
 		SetAside: n.storage.SetAsideFolders(), ErasureProblem: n.eraser.Problem(), Repairs: n.repair.finished.Load(),
+		WasRepairedLately: n.repair.hasFinishedLately(),
 	}
 	if severity, damage := n.values.Damage(); severity != valuestore.Intact {
 		out.HasWrongValues, out.Damage, out.RepairProblem = true, damage, n.repair.latestProblem()

@@ -227,8 +227,11 @@ func checkBackup(st *limpetv1.GetClusterStatusResponse, now time.Time) []finding
 	if st.GetStoredKeys() == 0 || time.UnixMilli(st.GetBackupMs()).AddDate(0, 0, maxAgeDays).After(now) {
 		return nil
 	}
-	return []finding{{gradeWarning, fmt.Sprintf("%d key(s) have stored state, but the cluster knows of no backup in the last %d days; "+
-		"set backup-dir, or use `limpet snapshot save`; backups contain the state unencrypted", st.GetStoredKeys(), maxAgeDays)}}
+	advice := "set backup-dir, or use `limpet snapshot save`; backups contain the state unencrypted"
+	if slices.ContainsFunc(st.GetNodes(), func(n *limpetv1.NodeInfo) bool { return n.GetStorage().GetBackupProblem() != "" }) {
+		advice = "use `limpet snapshot save` until the automatic backups work"
+	}
+	return []finding{{gradeWarning, fmt.Sprintf("%d key(s) have stored state, but the cluster knows of no backup in the last %d days; %s", st.GetStoredKeys(), maxAgeDays, advice)}}
 }
 
 // describeToleratedFailures describes how many more nodes can fail before the cluster loses its majority.

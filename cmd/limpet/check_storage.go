@@ -83,7 +83,7 @@ func checkStorage(st *limpetv1.GetClusterStatusResponse) (out []finding) {
 		out = append(out, checkDamage(st, n)...)
 		switch {
 		case s.GetErasureProblem() != "":
-			out = append(out, finding{gradeWarning, n.GetName() + " fails to erase deleted state and to free its space: " + input.Line(s.GetErasureProblem())})
+			out = append(out, finding{gradeWarning, n.GetName() + " can't erase deleted state or free enough space; at its latest try: " + input.Line(s.GetErasureProblem())})
 		case s.GetIsErasureOverdue():
 			out = append(out, finding{gradeWarning, n.GetName() + " may have kept deleted state for longer than erase-within; " +
 				"this ends soon after a start or a change of the setting, and otherwise the node's log has the reason"})
@@ -109,6 +109,8 @@ func checkDamage(st *limpetv1.GetClusterStatusResponse, n *limpetv1.NodeInfo) []
 		return []finding{{gradeCritical, fmt.Sprintf("%s has damaged stored values (%s), and fails to repair them: %s", n.GetName(), input.Line(s.GetDamage()), input.Line(s.GetRepairProblem()))}}
 	case s.GetDamage() != "":
 		return []finding{{gradeWarning, fmt.Sprintf("%s has damaged stored values (%s), and is repairing them; keep the nodes running, and check this node's disk", n.GetName(), input.Line(s.GetDamage()))}}
+	case s.GetWasRepairedLately():
+		return []finding{{gradeWarning, n.GetName() + " has repaired damaged stored values in the last 15 minutes; check its disk, and read its log"}}
 	case !s.GetHasWrongValues():
 		return nil
 	}

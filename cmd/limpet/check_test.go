@@ -83,6 +83,7 @@ func TestClusterGrades(t *testing.T) {
 		{"stored values are wrong", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Storage = &limpetv1.NodeStorage{HasWrongValues: true} }}, nil, gradeCritical},
 		{"wrong values, and a node is down", [3]func(*limpetv1.NodeInfo){stores(&limpetv1.NodeStorage{HasWrongValues: true}), silent}, nil, gradeCritical},
 		{"a node repairs itself", [3]func(*limpetv1.NodeInfo){1: stores(&limpetv1.NodeStorage{HasWrongValues: true, Damage: "DAMAGE"})}, nil, gradeWarning},
+		{"a repair has just ended", [3]func(*limpetv1.NodeInfo){1: stores(&limpetv1.NodeStorage{Repairs: 1, WasRepairedLately: true})}, nil, gradeWarning},
 		{"a repair fails", [3]func(*limpetv1.NodeInfo){1: stores(&limpetv1.NodeStorage{Damage: "DAMAGE", RepairProblem: "REASON"})}, nil, gradeCritical},
 		{"erasure fails", [3]func(*limpetv1.NodeInfo){stores(&limpetv1.NodeStorage{IsErasureOverdue: true, ErasureProblem: "REASON"})}, nil, gradeWarning},
 		{"a backup fails", [3]func(*limpetv1.NodeInfo){stores(&limpetv1.NodeStorage{BackupProblem: "REASON"})}, nil, gradeWarning},

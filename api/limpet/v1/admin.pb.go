@@ -763,9 +763,11 @@ type NodeStorage struct {
 	// Why the latest automatic backup of this node has failed; empty after a successful one.
 	BackupProblem string `protobuf:"bytes,11,opt,name=backup_problem,json=backupProblem,proto3" json:"backup_problem,omitempty"`
 	// Repairs that the node has finished since its start.
-	Repairs       int64 `protobuf:"varint,12,opt,name=repairs,proto3" json:"repairs,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Repairs int64 `protobuf:"varint,12,opt,name=repairs,proto3" json:"repairs,omitempty"`
+	// True if the node has finished a repair in the last 15 minutes.
+	WasRepairedLately bool `protobuf:"varint,13,opt,name=was_repaired_lately,json=wasRepairedLately,proto3" json:"was_repaired_lately,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *NodeStorage) Reset() {
@@ -880,6 +882,13 @@ func (x *NodeStorage) GetRepairs() int64 {
 		return x.Repairs
 	}
 	return 0
+}
+
+func (x *NodeStorage) GetWasRepairedLately() bool {
+	if x != nil {
+		return x.WasRepairedLately
+	}
+	return false
 }
 
 type RemoveNodeRequest struct {
@@ -11940,7 +11949,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"disk_fails\x18\x15 \x01(\bR\tdiskFails\x12\x18\n" +
 	"\ahealthy\x18\x16 \x01(\bR\ahealthy\x12\x16\n" +
 	"\x06health\x18\x17 \x01(\tR\x06health\x120\n" +
-	"\astorage\x18\x18 \x01(\v2\x16.limpet.v1.NodeStorageR\astorage\"\xc0\x03\n" +
+	"\astorage\x18\x18 \x01(\v2\x16.limpet.v1.NodeStorageR\astorage\"\xf0\x03\n" +
 	"\vNodeStorage\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x01 \x01(\x03R\tdiskBytes\x12%\n" +
@@ -11955,7 +11964,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x0ferasure_problem\x18\n" +
 	" \x01(\tR\x0eerasureProblem\x12%\n" +
 	"\x0ebackup_problem\x18\v \x01(\tR\rbackupProblem\x12\x18\n" +
-	"\arepairs\x18\f \x01(\x03R\arepairs\"=\n" +
+	"\arepairs\x18\f \x01(\x03R\arepairs\x12.\n" +
+	"\x13was_repaired_lately\x18\r \x01(\bR\x11wasRepairedLately\"=\n" +
 	"\x11RemoveNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x14\n" +

@@ -71,7 +71,7 @@ function Figures({ o, stats: { span, points, total, failures } }: { o: GetOvervi
 function StorageProblems({ o }: { o: GetOverviewResponse }) {
   const problems = o.nodes.flatMap((n) => [
     n.damage && [`${n.name} has damaged stored values, and ${n.repairProblem ? 'fails to repair' : 'is repairing'} them.`, [n.damage, n.repairProblem].filter(Boolean).join('; ')],
-    n.erasureProblem && [`${n.name} fails to erase deleted state.`, n.erasureProblem],
+    n.erasureProblem && [`${n.name} can't erase deleted state or free enough space.`, n.erasureProblem],
     n.backupProblem && n.state.toLowerCase() === 'leader' && ['The latest automatic backup has failed.', n.backupProblem],
   ]).filter((problem) => Array.isArray(problem));
   if (o.isDiskNearlyFull) problems.unshift(['Calls that add stored state fail, because a disk is nearly full.', 'Delete keys, or free space on the disk that "limpet check" names.']);

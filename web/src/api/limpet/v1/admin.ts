@@ -216,6 +216,8 @@ export interface NodeStorage {
   backupProblem: string;
   /** Repairs that the node has finished since its start. */
   repairs: string;
+  /** True if the node has finished a repair in the last 15 minutes. */
+  wasRepairedLately: boolean;
 }
 
 export interface RemoveNodeRequest {
