@@ -65,10 +65,18 @@ func IsBetweenCalls(v state.View, id state.KeyID) bool {
 	return oldestOrdinaryRun(v, id, state.KeyStaying) == nil
 }
 
+// hasStayed reports whether a key has been on its worker long enough to be displaced. A shared call can stream for hours, so a key
+// that has only such calls needn't have ended one.
+func hasStayed(v state.View, b *state.Binding) bool {
+	if b.StaysUntil != 0 {
+		return v.Now() >= b.StaysUntil
+	}
+	return v.Now().Sub(b.Since) >= maxStay && v.OldestKeyRun(b.ID, state.KeyStaying) != nil && IsBetweenCalls(v, b.ID)
+}
+
 // MayDisplace reports whether the call t, whose key has no worker, may make the busy key with the binding b leave.
 func MayDisplace(v state.View, t *state.TaskRun, b *state.Binding) bool {
-	hasStayed := b.StaysUntil != 0 && v.Now() >= b.StaysUntil
-	if b.Phase != state.BindingBusy || !hasStayed || WaitForRoom(v, t) < RoomPatience || neverEvicts(v, b) {
+	if b.Phase != state.BindingBusy || !hasStayed(v, b) || WaitForRoom(v, t) < RoomPatience || neverEvicts(v, b) {
 		return false
 	}
 	for _, above := range waitingAncestors(v, v.MustRun(t.Run)) {

@@ -79,6 +79,40 @@ func TestKeyStaysAsLongAsItsFirstCallHasTaken(t *testing.T) {
 	})
 }
 
+func TestKeyWithOneEndlessSharedCallIsDisplacedAfterAMinute(t *testing.T) {
+	playWithRestores(t, classWorkflows+"workflow c.read NONE read:key=input.key;shared;timeout=1h", []scenario{{"by a call", `
+		worker one 5 shared-slots=5 c.read` + classWorker + `,max=1
+		trigger stream c.read sticky=c/1
+		start stream.read
+		trigger new c.a sticky=c/2` + tick("59999ms") + "? key c/1 => one busy" + tick("1ms") + "sleep 5s\nfree c/1\n? gets new.a => one cold..."}})
+}
+
+func TestCallBehindABacklogMakesRoomOnlyOnce(t *testing.T) {
+	playWithRestores(t, classWorkflows, []scenario{{"on one of two workers", `
+		worker one 1` + classWorker + `,max=1
+		trigger a c.a sticky=c/1
+		worker two 1` + classWorker + `,max=1
+		trigger b c.a sticky=c/2
+		complete a.a
+		trigger p1 plain
+		complete b.a
+		trigger p2 plain
+		start p1.a
+		start p2.a
+		trigger p3 plain
+		trigger p4 plain
+		trigger new c.a sticky=c/3
+		complete p1.a
+		free c/1
+		start p3.a
+		sleep 30s
+		complete p2.a
+		? key c/2 => two idle
+		? p4.a => ASSIGNED...
+		complete p3.a
+		? gets new.a => one cold...`}})
+}
+
 func TestKeyOfAWorkflowIsNotDisplaced(t *testing.T) {
 	playWithRestores(t, classWorkflows+"worker one 5"+classWorker+",max=1", []scenario{{"by a call", `
 		trigger first task sticky=c/1

@@ -106,11 +106,31 @@ func (d *decider) roomSoon(w *state.Worker, space string, hasSlot bool) int {
 	return room
 }
 
-// servesMuchLaterCalls reports whether a worker's free slots would stay unused, or go to calls that came fsm.RoomPatience after t.
-// Otherwise, all calls wait long, and t should wait for its turn at a worker that has room.
+// servesMuchLaterCalls reports whether a worker's free slots would stay unused, or go to work that came fsm.RoomPatience after t.
+// Otherwise, all work waits long, and t should wait for its turn at a worker that has room. Room on this worker wouldn't start t sooner,
+// so t would go on to make room on every other one.
 func (d *decider) servesMuchLaterCalls(id state.WorkerID, t *state.TaskRun) bool {
-	next, ok := d.view.TaskRun(d.turns.postponed[id].Task)
-	return !ok || fsm.WaitForRoom(d.view, t)-d.view.Now().Sub(next.QueuedAt) >= fsm.RoomPatience
+	w, run, waited := d.view.MustWorker(id), d.view.MustRun(t.Run), fsm.WaitForRoom(d.view, t)
+	isRival := func(other *state.TaskRun) bool {
+		d.spend(1)
+		isMuchLater := waited-d.view.Now().Sub(other.QueuedAt) >= fsm.RoomPatience && d.view.MustRun(other.Run).Priority <= run.Priority
+		return !isMuchLater && other.Tenant == t.Tenant && fsm.RejectReason(d.view, w, other) == ""
+	}
+	for pinned := range d.firstOfEachKind(id, true) {
+		if isRival(pinned) {
+			return false
+		}
+	}
+	head, ok := d.view.NextServedCohort(state.QueueHead{})
+	for examined := 0; ok && head.Task != t.ID && examined < state.LongQueue; examined++ {
+		earlier := d.view.MustTaskRun(head.Task)
+		r := d.view.MustRun(earlier.Run)
+		if hasRoom := !r.UsesKey() || d.view.HasRoomForKey(w, r.Sticky.ID.Space()); hasRoom && isRival(earlier) {
+			return false
+		}
+		head, ok = d.view.NextServedCohort(head)
+	}
+	return true
 }
 
 // makeRoomForOverdueCalls makes room for the cohorts whose first call has waited for fsm.RoomPatience. It must run before the pass
