@@ -46,6 +46,8 @@ func (n *Node) SaveSnapshot(ctx context.Context, w io.Writer) (clusterapi.Snapsh
 		return clusterapi.Snapshot{}, err
 	}
 	defer r.Close()
+	n.runningBackups.Add(1)
+	defer n.runningBackups.Add(-1)
 	return backup.Write(w, r.View(), r.WriteValues, n.Wall())
 }
 

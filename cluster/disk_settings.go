@@ -103,3 +103,12 @@ func historyLimit(free, size uint64) int64 {
 	}
 	return int64(size / keptShare)
 }
+
+// currentHistoryLimit is like historyLimit, but there is no limit during a backup. A local backup that doesn't fit takes the free
+// space only for a moment.
+func (n *Node) currentHistoryLimit(free, size uint64) int64 {
+	if n.runningBackups.Load() > 0 {
+		return math.MaxInt64
+	}
+	return historyLimit(free, size)
+}

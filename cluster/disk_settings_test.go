@@ -64,3 +64,27 @@ func TestHistoryYieldsOnlyShortlyBeforeTheDiskIsFull(t *testing.T) {
 		}
 	}
 }
+
+// limitProbe records the limit of the history on a full disk while it receives a backup.
+type limitProbe struct {
+	node  *Node
+	limit int64
+}
+
+func (p *limitProbe) Write(data []byte) (int, error) {
+	p.limit = p.node.currentHistoryLimit(0, 1000)
+	return len(data), nil
+}
+
+func TestHistoryDoesNotYieldToARunningBackup(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		n := startTestCluster(t, 1, func(*Config) {}).leader()
+		during := &limitProbe{node: n}
+		if _, err := n.SaveSnapshot(t.Context(), during); err != nil {
+			t.Fatal(err)
+		}
+		if after := n.currentHistoryLimit(0, 1000); during.limit != math.MaxInt64 || after != 100 {
+			t.Errorf("got the limit %d during the backup and %d afterwards, want none and 100", during.limit, after)
+		}
+	})
+}

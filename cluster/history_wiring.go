@@ -24,7 +24,7 @@ func (n *Node) openHistory() {
 	cfg := history.Config{Bounds: n.cfg.History, Logger: n.log.Named("history")}
 	if n.cfg.DataDir != "" {
 		cfg.Dir = filepath.Join(n.cfg.DataDir, history.Folder)
-		cfg.DiskLimit = func() int64 { return historyLimit(n.DiskSpace()) }
+		cfg.DiskLimit = func() int64 { return n.currentHistoryLimit(n.DiskSpace()) }
 	}
 	n.history = history.OpenOrMemory(cfg)
 	n.history.NoteGap(0) // the node may have lost files, or have stopped during a copy

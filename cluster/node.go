@@ -95,6 +95,7 @@ type Node struct {
 	levelRaise     levelRaise
 	valuesStalled  chan struct{} // capacity 1; signals that entries wait for the disk of the values
 	repair         repairStatus
+	runningBackups atomic.Int32 // calls of SaveSnapshot
 	fatalOnce      sync.Once
 
 	ctx       context.Context //nolint:containedctx // ends when the node closes
