@@ -194,7 +194,8 @@ func (m *Machine) noteInterruption(ended, next *state.TaskRun) {
 	}
 }
 
-// unfinishedChild returns a run that the call t has started, and may wait for. It returns nil if there is none among the first.
+// unfinishedChild returns a run that the call t has started, and may wait for. It examines up to maxReadyRuns children, and
+// returns nil if all of them have ended.
 func unfinishedChild(v state.View, t *state.TaskRun) *state.Run {
 	if !v.Has(feature.AwaitedCalls) || !v.IsCall(t) {
 		return nil

@@ -111,7 +111,7 @@ func (s *Store) refuseIfBroken() error {
 	return nil
 }
 
-// loseLive gives the live database up. Only the writer may call it.
+// loseLive discards the live database. Only the writer may call it.
 func (s *Store) loseLive(cause error) {
 	s.noteDamage(BrokenFile, cause)
 	s.replaceLive(nil)

@@ -43,7 +43,7 @@ func overloadPlans() []Named {
 	}
 }
 
-// limitWorkers gives the plan workers with little of the resource that the step Overload uses up.
+// limitWorkers lowers the workers' slots or their room for keys, whichever the step Overload uses up.
 func (p *Plan) limitWorkers(resource string) {
 	p.useOnlyThreeWorkers()
 	if resource == allSlots {
@@ -114,7 +114,7 @@ func (w *world) takeAllSlots(host string, end time.Time) {
 	}
 }
 
-// keepKeyBusy gives a key the given number of unfinished calls, until the time end.
+// keepKeyBusy starts a call whenever a key has fewer than the given number of unfinished calls, until the time end.
 func (w *world) keepKeyBusy(host, key string, calls int, end time.Time) {
 	for time.Now().Before(end) && sleep(w.ctx, 20*time.Millisecond) == nil {
 		if w.observer.latest().view.CountUnfinishedKeyRuns(storedKeyID(key)) < calls {
