@@ -109,7 +109,11 @@ func (w *world) takeAllSlots(host string, end time.Time) {
 	if sleep(w.ctx, maxSlotWait) != nil {
 		return
 	}
-	if _, hasWorker := w.observer.latest().view.Binding(storedKeyID(withTimer)); !hasWorker {
+	v := w.observer.latest().view
+	hasStarted := slices.ContainsFunc(slices.Collect(v.Runs(false)), func(r *state.Run) bool {
+		return r.IsTimerCall() && r.Sticky.ID == storedKeyID(withTimer) && v.MustTaskRun(r.Tasks[0]).Worker != ""
+	})
+	if !hasStarted {
 		w.fail("the timer of the key %s has not started within %s, while busy keys were served", withTimer, maxSlotWait)
 	}
 }
