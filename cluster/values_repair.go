@@ -179,7 +179,8 @@ const (
 	errNoCopy = clusterapi.SentinelError("an intact node has sent no copy")
 )
 
-// fetchValues replaces the values with those of another node. Each attempt asks the next intact node. The error has advice.
+// fetchValues replaces this node's values with a copy from another node. Each attempt asks the next intact node. The error names
+// the operator's next step.
 func (n *Node) fetchValues(ctx context.Context, attempt int) error {
 	peers := n.surveyPeers(ctx)
 	sources := slices.DeleteFunc(slices.Clone(peers.intact), func(s clusterapi.NodeStatus) bool { return s.Level < firstLevelWithRepair })

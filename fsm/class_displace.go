@@ -106,7 +106,7 @@ func (m *Machine) sendCallsToBack(id state.KeyID) {
 	}
 }
 
-// inheritedDisplacement returns the mark for the deferred run r, which is about to become ready. A run without the mark of the
+// inheritedDisplacement returns the mark for the run r, which is about to become ready. A run without the mark of the
 // runs before it would overtake them.
 func inheritedDisplacement(s state.View, r *state.Run) *state.Displacement {
 	first := s.OldestKeyRun(r.Sticky.ID, state.KeyReady)

@@ -6,7 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 // busyKeys fills a worker with the keys c/1 and c/2, which it has got in this order. Each has a running call and a waiting one.
@@ -59,6 +61,20 @@ func TestCallDisplacesTheKeyThatWasHeldLongest(t *testing.T) {
 		{"not for a call that was cancelled", waiter + "\ncancel new" + tick("1m") + bothStay},
 		{"not if another worker has room", waiter + "\nworker two 1" + classWorker + tick("1m") + bothStay},
 	})
+}
+
+func TestMetricsCountADisplacedKeyAsEvicted(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(busyKeys + "trigger new c.a sticky=c/3" + tick("10s") + "complete a1.a\nno-scheduler\nfree c/1")
+	var ends []state.KeyEnd
+	for _, news := range fsm.NewsOf(p.m) {
+		if news.Kind == fsm.KeyFreed {
+			ends = append(ends, news.KeyEnd)
+		}
+	}
+	if len(ends) != 1 || ends[0] != state.KeyEvicted {
+		t.Errorf("got the ends %v, want one eviction", ends)
+	}
 }
 
 func TestKeyStaysAsLongAsItsFirstCallHasTaken(t *testing.T) {

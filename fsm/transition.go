@@ -201,8 +201,8 @@ func (m *Machine) deferRun(id state.RunID) {
 func (m *Machine) admitRun(id state.RunID, b *state.Binding) {
 	s := m.st
 	r := new(*s.MustRun(id))
-	key := keyInStage(r, state.KeyReady)
-	key.Displaced, r.Sticky = inheritedDisplacement(s.View, s.MustRun(id)), key
+	r.Sticky = keyInStage(r, state.KeyReady)
+	r.Sticky.Displaced = inheritedDisplacement(s.View, r)
 	s.SetRun(r)
 	if b != nil {
 		m.pinRun(newPin(s.View, r, b.Worker, state.PinKey))

@@ -52,8 +52,11 @@ func (d *decider) hasTurn(t *state.TaskRun, id state.WorkerID) bool {
 	if d.isPostponed(t, id) {
 		return false
 	}
+	if !d.view.IsCall(t) {
+		return true
+	}
 	position := d.positionAt(id, t)
-	if position.Before(d.turns.end) || !d.view.IsCall(t) || d.holdsBackPinnedTask(position) {
+	if position.Before(d.turns.end) || d.holdsBackPinnedTask(position) {
 		return true
 	}
 	if d.turns.postponed == nil {

@@ -41,10 +41,11 @@ func (d *decider) makeRoomForKey(t *state.TaskRun) bool {
 
 // fullWorkers describes the workers that could take a waiting key if they had room.
 type fullWorkers struct {
+	space string // of the waiting key
 	// evicting contains the workers on which keys should make room. withSlot contains those among them that have a free slot.
 	evicting, withSlot []state.WorkerID
-	// closing is the room that closing keys will leave, and finishing counts further ones, which still wait for a started run.
-	// closingSoon is the part of both that waits for neither a call nor a slot. Only overdue calls get the last two, and withSlot.
+	// closing is the room that closing keys will leave. finishing counts the closing keys that still wait for a started run.
+	// closingSoon is the room that waits for neither a call nor a slot. withSlot, finishing and closingSoon are set only for overdue calls.
 	closing, finishing, closingSoon int
 }
 
@@ -54,6 +55,7 @@ func (d *decider) findFullWorkers(t *state.TaskRun) (full fullWorkers) {
 	if d.view.CountKeysOf(t.Tenant, space) == 0 {
 		return fullWorkers{}
 	}
+	full.space = space
 	isOverdue, hasRoomElsewhere := fsm.WaitForRoom(d.view, t) >= fsm.RoomPatience, false
 	for w := range d.view.ServingWorkers(t.Tenant) {
 		d.spend(1 + len(w.Labels))
@@ -79,7 +81,7 @@ func (d *decider) findFullWorkers(t *state.TaskRun) (full fullWorkers) {
 		}
 	}
 	if hasRoomElsewhere {
-		full.withSlot = slices.DeleteFunc(full.withSlot, func(id state.WorkerID) bool { return !d.servesMuchLaterCalls(id, t) })
+		full.withSlot = slices.DeleteFunc(full.withSlot, func(id state.WorkerID) bool { return !d.servesMuchLaterWork(id, t) })
 		full.evicting = full.withSlot
 	}
 	return full
@@ -106,10 +108,10 @@ func (d *decider) roomSoon(w *state.Worker, space string, hasSlot bool) int {
 	return room
 }
 
-// servesMuchLaterCalls reports whether a worker's free slots would stay unused, or go to work that came fsm.RoomPatience after t.
+// servesMuchLaterWork reports whether a worker's free slots would stay unused, or go to work that came fsm.RoomPatience after t.
 // Otherwise, all work waits long, and t should wait for its turn at a worker that has room. Room on this worker wouldn't start t sooner,
 // so t would go on to make room on every other one.
-func (d *decider) servesMuchLaterCalls(id state.WorkerID, t *state.TaskRun) bool {
+func (d *decider) servesMuchLaterWork(id state.WorkerID, t *state.TaskRun) bool {
 	w, run, waited := d.view.MustWorker(id), d.view.MustRun(t.Run), fsm.WaitForRoom(d.view, t)
 	isRival := func(other *state.TaskRun) bool {
 		d.spend(1)
@@ -148,7 +150,7 @@ func (d *decider) makeRoomForOverdueCalls(cohorts cohortQueue) {
 			continue
 		}
 		full := d.findFullWorkers(t)
-		if d.longestIdleKey(full.withSlot, d.view.MustRun(t.Run).Sticky.ID.Space()) != nil {
+		if d.longestIdleKey(full.withSlot, full.space) != nil {
 			d.evictForCohort(t, full.withSlot, full.closingSoon)
 		} else if len(full.evicting) > 0 {
 			d.displaceForCohort(t, full)
@@ -159,7 +161,7 @@ func (d *decider) makeRoomForOverdueCalls(cohorts cohortQueue) {
 // displaceForCohort displaces a busy key for each overdue key in the cohort of t, unless a closing key will leave room for it.
 func (d *decider) displaceForCohort(t *state.TaskRun, full fullWorkers) {
 	missing := 0
-	if d.longestIdleKey(full.evicting, d.view.MustRun(t.Run).Sticky.ID.Space()) == nil {
+	if d.longestIdleKey(full.evicting, full.space) == nil {
 		missing = d.countWaitingKeys(t, fsm.RoomPatience, maxEvictionsAtOnce) - full.closing - full.finishing
 	}
 	missingSoon := d.countWaitingKeys(t, 2*fsm.RoomPatience, maxEvictionsAtOnce) - full.closingSoon

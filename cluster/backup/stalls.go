@@ -27,7 +27,7 @@ func LimitStalls(s Store) Store { return &watchedStore{Store: s} }
 type watchedStore struct {
 	Store
 
-	// unfinished receives the result of a call for which its caller has stopped waiting. It is nil if there is none.
+	// unfinished receives the result of a call that has stalled and is still running. It is nil if no call has stalled.
 	unfinished <-chan error
 }
 

@@ -9,7 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// setValues gives the node a state whose values have the given size.
+// setValues sets the size of the stored values in the node's state.
 func (n *fakeNode) setValues(mebibytes int) {
 	s := state.New()
 	s.SetClusterID("c")

@@ -24,11 +24,11 @@ import (
 // keeps taking writes and serving its intact rows, since it may be the only copy. If it can't do even that, it is lost: the
 // store drops all writes and refuses all reads until the repair. That loses nothing, because the log has these writes.
 
-// damageFile tells the next process about damage. A start reads no values, so the node would otherwise look healthy until the
+// damageFile records damage across restarts. A start reads no values, so the node would otherwise look healthy until the
 // next read of the damaged block.
 const damageFile = "damaged"
 
-// Severity says how far damage reaches. A finding replaces an earlier one only if it has a higher severity.
+// Severity grades damage. A new finding replaces the current finding only if it is more severe.
 type Severity int
 
 const (

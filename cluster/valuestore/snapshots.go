@@ -163,7 +163,7 @@ func (s snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error
 	return meta, content, err
 }
 
-// FailedToOpen reports whether the given snapshot is the latest one that Raft has failed to open, for example to send it.
+// FailedToOpen reports whether Raft's latest failure to open a snapshot, for example for a transfer, concerned this snapshot.
 func (s *Store) FailedToOpen(snapshot string) bool {
 	id := s.unopenedSnapshot.Load()
 	return id != nil && *id == snapshot

@@ -9,8 +9,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/say"
 )
 
-// describeLongWait returns words that follow the name of a class or a workflow: how long its work has waited, why, and what helps.
-// They must be enough for the operator of another tenant, who can't explain the run.
+// describeLongWait returns the end of a sentence about a class or a workflow: the length of the wait, its cause and the remedy.
+// The text includes the remedy, because an operator can't use `limpet explain` on the runs of another tenant.
 func describeLongWait(p *limpetv1.WorkflowProblem) string {
 	wait := say.Duration(time.Duration(p.GetWaitMs()) * time.Millisecond)
 	var text string

@@ -92,7 +92,8 @@ func workOf(v state.View, t *state.TaskRun) waitingWork {
 	return waitingWork{t.Tenant, v.MustVersion(t.Version).Name, limpetv1.ProblemTasksWait}
 }
 
-// reasonOfLongWait tells two reasons of calls apart from the codes that they share with workflows, because the remedies differ.
+// reasonOfLongWait returns the code of the reason why t waits. A parked key and a key's line of calls get codes of their own,
+// because their remedies differ from the remedies for workflows.
 func reasonOfLongWait(v state.View, t *state.TaskRun) string {
 	switch why := fsm.WaitReason(v, t); {
 	case why.Code == cause.KeyOnDisk:
