@@ -988,6 +988,9 @@ type Command struct {
 	//	*Command_ParkKeys
 	//	*Command_LoadKeys
 	//	*Command_UploadListPart
+	//	*Command_PutFolder
+	//	*Command_ConfirmRemovedFolders
+	//	*Command_ForgetDisk
 	//	*Command_PublishMessages
 	//	*Command_UploadPayload
 	//	*Command_ResetTopic
@@ -1669,6 +1672,33 @@ func (x *Command) GetUploadListPart() *UploadListPart {
 	return nil
 }
 
+func (x *Command) GetPutFolder() *PutFolder {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_PutFolder); ok {
+			return x.PutFolder
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetConfirmRemovedFolders() *ConfirmRemovedFolders {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ConfirmRemovedFolders); ok {
+			return x.ConfirmRemovedFolders
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetForgetDisk() *ForgetDisk {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ForgetDisk); ok {
+			return x.ForgetDisk
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetPublishMessages() *PublishMessages {
 	if x != nil {
 		if x, ok := x.Kind.(*Command_PublishMessages); ok {
@@ -1985,6 +2015,18 @@ type Command_UploadListPart struct {
 	UploadListPart *UploadListPart `protobuf:"bytes,624,opt,name=upload_list_part,json=uploadListPart,proto3,oneof"`
 }
 
+type Command_PutFolder struct {
+	PutFolder *PutFolder `protobuf:"bytes,630,opt,name=put_folder,json=putFolder,proto3,oneof"`
+}
+
+type Command_ConfirmRemovedFolders struct {
+	ConfirmRemovedFolders *ConfirmRemovedFolders `protobuf:"bytes,631,opt,name=confirm_removed_folders,json=confirmRemovedFolders,proto3,oneof"`
+}
+
+type Command_ForgetDisk struct {
+	ForgetDisk *ForgetDisk `protobuf:"bytes,632,opt,name=forget_disk,json=forgetDisk,proto3,oneof"`
+}
+
 type Command_PublishMessages struct {
 	PublishMessages *PublishMessages `protobuf:"bytes,700,opt,name=publish_messages,json=publishMessages,proto3,oneof"`
 }
@@ -2138,6 +2180,12 @@ func (*Command_ParkKeys) isCommand_Kind() {}
 func (*Command_LoadKeys) isCommand_Kind() {}
 
 func (*Command_UploadListPart) isCommand_Kind() {}
+
+func (*Command_PutFolder) isCommand_Kind() {}
+
+func (*Command_ConfirmRemovedFolders) isCommand_Kind() {}
+
+func (*Command_ForgetDisk) isCommand_Kind() {}
 
 func (*Command_PublishMessages) isCommand_Kind() {}
 
@@ -5078,7 +5126,9 @@ type RegisterWorker struct {
 	// Sorted by space, without duplicates. Classes without such options can be missing.
 	Classes []*WorkerClass `protobuf:"bytes,16,rep,name=classes,proto3" json:"classes,omitempty"`
 	// True if member is the name of a companion, and not of the worker's own process. Since level 9.
-	Companion     bool `protobuf:"varint,17,opt,name=companion,proto3" json:"companion,omitempty"`
+	Companion bool `protobuf:"varint,17,opt,name=companion,proto3" json:"companion,omitempty"`
+	// The ID of the worker's disk, or empty. Since level 10.
+	Disk          string `protobuf:"bytes,18,opt,name=disk,proto3" json:"disk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5230,6 +5280,13 @@ func (x *RegisterWorker) GetCompanion() bool {
 		return x.Companion
 	}
 	return false
+}
+
+func (x *RegisterWorker) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
 }
 
 // AttachSession records that a worker has opened its assignment stream to a node.
@@ -9998,6 +10055,256 @@ func (x *ForgetStep) GetRead() *HeadsRead {
 	return nil
 }
 
+// PutFolder changes the record of a key's folder. If the worker no longer holds the key with the fence, the command only starts the
+// calls with this fence again. Since level 10.
+type PutFolder struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	TenantId string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	WorkerId string                 `protobuf:"bytes,2,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	Space    string                 `protobuf:"bytes,3,opt,name=space,proto3" json:"space,omitempty"`
+	Key      string                 `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
+	Fence    int64                  `protobuf:"varint,5,opt,name=fence,proto3" json:"fence,omitempty"`
+	Change   *FolderChange          `protobuf:"bytes,6,opt,name=change,proto3" json:"change,omitempty"`
+	// ID of the caller's token, and incarnation of the calling process.
+	Token         string `protobuf:"bytes,7,opt,name=token,proto3" json:"token,omitempty"`
+	Incarnation   string `protobuf:"bytes,8,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutFolder) Reset() {
+	*x = PutFolder{}
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutFolder) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutFolder) ProtoMessage() {}
+
+func (x *PutFolder) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutFolder.ProtoReflect.Descriptor instead.
+func (*PutFolder) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
+}
+
+func (x *PutFolder) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *PutFolder) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *PutFolder) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *PutFolder) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *PutFolder) GetFence() int64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
+func (x *PutFolder) GetChange() *FolderChange {
+	if x != nil {
+		return x.Change
+	}
+	return nil
+}
+
+func (x *PutFolder) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
+
+func (x *PutFolder) GetIncarnation() string {
+	if x != nil {
+		return x.Incarnation
+	}
+	return ""
+}
+
+// ConfirmRemovedFolders reports that a disk no longer has the folders of some deleted keys. Since level 10.
+type ConfirmRemovedFolders struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TenantId      string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	Disk          string                 `protobuf:"bytes,2,opt,name=disk,proto3" json:"disk,omitempty"`
+	FolderIds     []string               `protobuf:"bytes,3,rep,name=folder_ids,json=folderIds,proto3" json:"folder_ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfirmRemovedFolders) Reset() {
+	*x = ConfirmRemovedFolders{}
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmRemovedFolders) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmRemovedFolders) ProtoMessage() {}
+
+func (x *ConfirmRemovedFolders) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmRemovedFolders.ProtoReflect.Descriptor instead.
+func (*ConfirmRemovedFolders) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
+}
+
+func (x *ConfirmRemovedFolders) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *ConfirmRemovedFolders) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
+}
+
+func (x *ConfirmRemovedFolders) GetFolderIds() []string {
+	if x != nil {
+		return x.FolderIds
+	}
+	return nil
+}
+
+// ForgetDisk gives up all folders of a disk without workers, or the folder of one key. Since level 10.
+type ForgetDisk struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	TenantId string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	Disk     string                 `protobuf:"bytes,2,opt,name=disk,proto3" json:"disk,omitempty"`
+	Actor    string                 `protobuf:"bytes,3,opt,name=actor,proto3" json:"actor,omitempty"`
+	// Empty for the whole disk. The node sets read.
+	Space         string     `protobuf:"bytes,4,opt,name=space,proto3" json:"space,omitempty"`
+	Key           string     `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
+	Read          *HeadsRead `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForgetDisk) Reset() {
+	*x = ForgetDisk{}
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForgetDisk) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForgetDisk) ProtoMessage() {}
+
+func (x *ForgetDisk) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForgetDisk.ProtoReflect.Descriptor instead.
+func (*ForgetDisk) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
+}
+
+func (x *ForgetDisk) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *ForgetDisk) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
+}
+
+func (x *ForgetDisk) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
+}
+
+func (x *ForgetDisk) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *ForgetDisk) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *ForgetDisk) GetRead() *HeadsRead {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
 // RenewFence gives the sticky key of a task run a higher fence, if the key still has the given one. Since level 8.
 type RenewFence struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -10013,7 +10320,7 @@ type RenewFence struct {
 
 func (x *RenewFence) Reset() {
 	*x = RenewFence{}
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10025,7 +10332,7 @@ func (x *RenewFence) String() string {
 func (*RenewFence) ProtoMessage() {}
 
 func (x *RenewFence) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10038,7 +10345,7 @@ func (x *RenewFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewFence.ProtoReflect.Descriptor instead.
 func (*RenewFence) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *RenewFence) GetTenantId() string {
@@ -10094,7 +10401,7 @@ type ImportStoredKeys struct {
 
 func (x *ImportStoredKeys) Reset() {
 	*x = ImportStoredKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10106,7 +10413,7 @@ func (x *ImportStoredKeys) String() string {
 func (*ImportStoredKeys) ProtoMessage() {}
 
 func (x *ImportStoredKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10119,7 +10426,7 @@ func (x *ImportStoredKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportStoredKeys.ProtoReflect.Descriptor instead.
 func (*ImportStoredKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ImportStoredKeys) GetTenantId() string {
@@ -10175,7 +10482,7 @@ type UploadListPart struct {
 
 func (x *UploadListPart) Reset() {
 	*x = UploadListPart{}
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10187,7 +10494,7 @@ func (x *UploadListPart) String() string {
 func (*UploadListPart) ProtoMessage() {}
 
 func (x *UploadListPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10200,7 +10507,7 @@ func (x *UploadListPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadListPart.ProtoReflect.Descriptor instead.
 func (*UploadListPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *UploadListPart) GetTenantId() string {
@@ -10234,7 +10541,7 @@ type DeleteStoredKeys struct {
 
 func (x *DeleteStoredKeys) Reset() {
 	*x = DeleteStoredKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	mi := &file_limpet_v1_command_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10246,7 +10553,7 @@ func (x *DeleteStoredKeys) String() string {
 func (*DeleteStoredKeys) ProtoMessage() {}
 
 func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	mi := &file_limpet_v1_command_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10259,7 +10566,7 @@ func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeys.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *DeleteStoredKeys) GetTenantId() string {
@@ -10315,7 +10622,7 @@ type ParkKeys struct {
 
 func (x *ParkKeys) Reset() {
 	*x = ParkKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	mi := &file_limpet_v1_command_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10327,7 +10634,7 @@ func (x *ParkKeys) String() string {
 func (*ParkKeys) ProtoMessage() {}
 
 func (x *ParkKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	mi := &file_limpet_v1_command_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10340,7 +10647,7 @@ func (x *ParkKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParkKeys.ProtoReflect.Descriptor instead.
 func (*ParkKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ParkKeys) GetIds() []string {
@@ -10364,7 +10671,7 @@ type LoadKeys struct {
 
 func (x *LoadKeys) Reset() {
 	*x = LoadKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[97]
+	mi := &file_limpet_v1_command_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10376,7 +10683,7 @@ func (x *LoadKeys) String() string {
 func (*LoadKeys) ProtoMessage() {}
 
 func (x *LoadKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[97]
+	mi := &file_limpet_v1_command_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10389,7 +10696,7 @@ func (x *LoadKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadKeys.ProtoReflect.Descriptor instead.
 func (*LoadKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *LoadKeys) GetIds() []string {
@@ -10427,7 +10734,7 @@ type HeadsRead struct {
 
 func (x *HeadsRead) Reset() {
 	*x = HeadsRead{}
-	mi := &file_limpet_v1_command_proto_msgTypes[98]
+	mi := &file_limpet_v1_command_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10439,7 +10746,7 @@ func (x *HeadsRead) String() string {
 func (*HeadsRead) ProtoMessage() {}
 
 func (x *HeadsRead) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[98]
+	mi := &file_limpet_v1_command_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10452,7 +10759,7 @@ func (x *HeadsRead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeadsRead.ProtoReflect.Descriptor instead.
 func (*HeadsRead) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *HeadsRead) GetEra() int64 {
@@ -10487,7 +10794,7 @@ type ParkedHead struct {
 
 func (x *ParkedHead) Reset() {
 	*x = ParkedHead{}
-	mi := &file_limpet_v1_command_proto_msgTypes[99]
+	mi := &file_limpet_v1_command_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10499,7 +10806,7 @@ func (x *ParkedHead) String() string {
 func (*ParkedHead) ProtoMessage() {}
 
 func (x *ParkedHead) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[99]
+	mi := &file_limpet_v1_command_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10512,7 +10819,7 @@ func (x *ParkedHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParkedHead.ProtoReflect.Descriptor instead.
 func (*ParkedHead) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ParkedHead) GetId() string {
@@ -10546,7 +10853,7 @@ type PublishMessages struct {
 
 func (x *PublishMessages) Reset() {
 	*x = PublishMessages{}
-	mi := &file_limpet_v1_command_proto_msgTypes[100]
+	mi := &file_limpet_v1_command_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10558,7 +10865,7 @@ func (x *PublishMessages) String() string {
 func (*PublishMessages) ProtoMessage() {}
 
 func (x *PublishMessages) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[100]
+	mi := &file_limpet_v1_command_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10571,7 +10878,7 @@ func (x *PublishMessages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishMessages.ProtoReflect.Descriptor instead.
 func (*PublishMessages) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *PublishMessages) GetTenantId() string {
@@ -10627,7 +10934,7 @@ type TopicMessage struct {
 
 func (x *TopicMessage) Reset() {
 	*x = TopicMessage{}
-	mi := &file_limpet_v1_command_proto_msgTypes[101]
+	mi := &file_limpet_v1_command_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10639,7 +10946,7 @@ func (x *TopicMessage) String() string {
 func (*TopicMessage) ProtoMessage() {}
 
 func (x *TopicMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[101]
+	mi := &file_limpet_v1_command_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10652,7 +10959,7 @@ func (x *TopicMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMessage.ProtoReflect.Descriptor instead.
 func (*TopicMessage) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *TopicMessage) GetPayload() []byte {
@@ -10686,7 +10993,7 @@ type UploadPayload struct {
 
 func (x *UploadPayload) Reset() {
 	*x = UploadPayload{}
-	mi := &file_limpet_v1_command_proto_msgTypes[102]
+	mi := &file_limpet_v1_command_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10698,7 +11005,7 @@ func (x *UploadPayload) String() string {
 func (*UploadPayload) ProtoMessage() {}
 
 func (x *UploadPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[102]
+	mi := &file_limpet_v1_command_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10711,7 +11018,7 @@ func (x *UploadPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPayload.ProtoReflect.Descriptor instead.
 func (*UploadPayload) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *UploadPayload) GetTenantId() string {
@@ -10765,7 +11072,7 @@ type ResetTopic struct {
 
 func (x *ResetTopic) Reset() {
 	*x = ResetTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[103]
+	mi := &file_limpet_v1_command_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10777,7 +11084,7 @@ func (x *ResetTopic) String() string {
 func (*ResetTopic) ProtoMessage() {}
 
 func (x *ResetTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[103]
+	mi := &file_limpet_v1_command_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10790,7 +11097,7 @@ func (x *ResetTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetTopic.ProtoReflect.Descriptor instead.
 func (*ResetTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{103}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ResetTopic) GetTenantId() string {
@@ -10841,7 +11148,7 @@ type DeleteTopic struct {
 
 func (x *DeleteTopic) Reset() {
 	*x = DeleteTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[104]
+	mi := &file_limpet_v1_command_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10853,7 +11160,7 @@ func (x *DeleteTopic) String() string {
 func (*DeleteTopic) ProtoMessage() {}
 
 func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[104]
+	mi := &file_limpet_v1_command_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10866,7 +11173,7 @@ func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopic.ProtoReflect.Descriptor instead.
 func (*DeleteTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{104}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *DeleteTopic) GetTenantId() string {
@@ -10906,7 +11213,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x18\n" +
 	"\ainstant\x18\x02 \x01(\x03R\ainstant\x12\x12\n" +
 	"\x04wall\x18\x03 \x01(\x03R\x04wall\x12.\n" +
-	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\xcf$\n" +
+	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\x9f&\n" +
 	"\aCommand\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -10995,7 +11302,12 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x12delete_stored_keys\x18\xed\x04 \x01(\v2\x1b.limpet.v1.DeleteStoredKeysH\x00R\x10deleteStoredKeys\x123\n" +
 	"\tpark_keys\x18\xee\x04 \x01(\v2\x13.limpet.v1.ParkKeysH\x00R\bparkKeys\x123\n" +
 	"\tload_keys\x18\xef\x04 \x01(\v2\x13.limpet.v1.LoadKeysH\x00R\bloadKeys\x12F\n" +
-	"\x10upload_list_part\x18\xf0\x04 \x01(\v2\x19.limpet.v1.UploadListPartH\x00R\x0euploadListPart\x12H\n" +
+	"\x10upload_list_part\x18\xf0\x04 \x01(\v2\x19.limpet.v1.UploadListPartH\x00R\x0euploadListPart\x126\n" +
+	"\n" +
+	"put_folder\x18\xf6\x04 \x01(\v2\x14.limpet.v1.PutFolderH\x00R\tputFolder\x12[\n" +
+	"\x17confirm_removed_folders\x18\xf7\x04 \x01(\v2 .limpet.v1.ConfirmRemovedFoldersH\x00R\x15confirmRemovedFolders\x129\n" +
+	"\vforget_disk\x18\xf8\x04 \x01(\v2\x15.limpet.v1.ForgetDiskH\x00R\n" +
+	"forgetDisk\x12H\n" +
 	"\x10publish_messages\x18\xbc\x05 \x01(\v2\x1a.limpet.v1.PublishMessagesH\x00R\x0fpublishMessages\x12B\n" +
 	"\x0eupload_payload\x18\xbd\x05 \x01(\v2\x18.limpet.v1.UploadPayloadH\x00R\ruploadPayload\x129\n" +
 	"\vreset_topic\x18\xbe\x05 \x01(\v2\x15.limpet.v1.ResetTopicH\x00R\n" +
@@ -11304,7 +11616,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"expression\x18\x01 \x01(\tR\n" +
 	"expression\x12\x10\n" +
 	"\x03ttl\x18\x02 \x01(\x03R\x03ttl\x12\x16\n" +
-	"\x06method\x18\x03 \x01(\x05R\x06method\"\x9a\x04\n" +
+	"\x06method\x18\x03 \x01(\x05R\x06method\"\xae\x04\n" +
 	"\x0eRegisterWorker\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12\x12\n" +
@@ -11326,7 +11638,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06member\x18\x0e \x01(\tR\x06member\x12\x14\n" +
 	"\x05token\x18\x0f \x01(\tR\x05token\x120\n" +
 	"\aclasses\x18\x10 \x03(\v2\x16.limpet.v1.WorkerClassR\aclasses\x12\x1c\n" +
-	"\tcompanion\x18\x11 \x01(\bR\tcompanion\"\xa8\x01\n" +
+	"\tcompanion\x18\x11 \x01(\bR\tcompanion\x12\x12\n" +
+	"\x04disk\x18\x12 \x01(\tR\x04disk\"\xa8\x01\n" +
 	"\rAttachSession\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x18\n" +
@@ -11731,7 +12044,29 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x05space\x18\x06 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\a \x01(\tR\x03key\x12\x14\n" +
 	"\x05timer\x18\b \x01(\tR\x05timer\x12(\n" +
-	"\x04read\x18\t \x01(\v2\x14.limpet.v1.HeadsReadR\x04read\"\x97\x01\n" +
+	"\x04read\x18\t \x01(\v2\x14.limpet.v1.HeadsReadR\x04read\"\xec\x01\n" +
+	"\tPutFolder\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +
+	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12\x14\n" +
+	"\x05space\x18\x03 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\x04 \x01(\tR\x03key\x12\x14\n" +
+	"\x05fence\x18\x05 \x01(\x03R\x05fence\x12/\n" +
+	"\x06change\x18\x06 \x01(\v2\x17.limpet.v1.FolderChangeR\x06change\x12\x14\n" +
+	"\x05token\x18\a \x01(\tR\x05token\x12 \n" +
+	"\vincarnation\x18\b \x01(\tR\vincarnation\"g\n" +
+	"\x15ConfirmRemovedFolders\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x12\n" +
+	"\x04disk\x18\x02 \x01(\tR\x04disk\x12\x1d\n" +
+	"\n" +
+	"folder_ids\x18\x03 \x03(\tR\tfolderIds\"\xa5\x01\n" +
+	"\n" +
+	"ForgetDisk\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x12\n" +
+	"\x04disk\x18\x02 \x01(\tR\x04disk\x12\x14\n" +
+	"\x05actor\x18\x03 \x01(\tR\x05actor\x12\x14\n" +
+	"\x05space\x18\x04 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\x05 \x01(\tR\x03key\x12(\n" +
+	"\x04read\x18\x06 \x01(\v2\x14.limpet.v1.HeadsReadR\x04read\"\x97\x01\n" +
 	"\n" +
 	"RenewFence\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
@@ -11890,137 +12225,141 @@ func file_limpet_v1_command_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 15)
-var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 105)
+var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 108)
 var file_limpet_v1_command_proto_goTypes = []any{
-	(Strategy)(0),                // 0: limpet.v1.Strategy
-	(ConditionKind)(0),           // 1: limpet.v1.ConditionKind
-	(ConditionAction)(0),         // 2: limpet.v1.ConditionAction
-	(OnLost)(0),                  // 3: limpet.v1.OnLost
-	(Cancelled)(0),               // 4: limpet.v1.Cancelled
-	(WebhookSource)(0),           // 5: limpet.v1.WebhookSource
-	(WebhookAuthType)(0),         // 6: limpet.v1.WebhookAuthType
-	(WebhookAlgorithm)(0),        // 7: limpet.v1.WebhookAlgorithm
-	(WebhookEncoding)(0),         // 8: limpet.v1.WebhookEncoding
-	(Comparator)(0),              // 9: limpet.v1.Comparator
-	(LeaseCause)(0),              // 10: limpet.v1.LeaseCause
-	(WorkerMode)(0),              // 11: limpet.v1.WorkerMode
-	(DrainKeys)(0),               // 12: limpet.v1.DrainKeys
-	(IfStateGone)(0),             // 13: limpet.v1.IfStateGone
-	(JudgementFault)(0),          // 14: limpet.v1.JudgementFault
-	(*Entry)(nil),                // 15: limpet.v1.Entry
-	(*Command)(nil),              // 16: limpet.v1.Command
-	(*Bootstrap)(nil),            // 17: limpet.v1.Bootstrap
-	(*RaiseLevel)(nil),           // 18: limpet.v1.RaiseLevel
-	(*RevokeToken)(nil),          // 19: limpet.v1.RevokeToken
-	(*PutTenant)(nil),            // 20: limpet.v1.PutTenant
-	(*TenantLimits)(nil),         // 21: limpet.v1.TenantLimits
-	(*DeleteTenant)(nil),         // 22: limpet.v1.DeleteTenant
-	(*KeepToken)(nil),            // 23: limpet.v1.KeepToken
-	(*PutKey)(nil),               // 24: limpet.v1.PutKey
-	(*PutSettings)(nil),          // 25: limpet.v1.PutSettings
-	(*RecordAct)(nil),            // 26: limpet.v1.RecordAct
-	(*Settings)(nil),             // 27: limpet.v1.Settings
-	(*PutWorkflow)(nil),          // 28: limpet.v1.PutWorkflow
-	(*WorkflowDefinition)(nil),   // 29: limpet.v1.WorkflowDefinition
-	(*StickyKeyDeclaration)(nil), // 30: limpet.v1.StickyKeyDeclaration
-	(*TaskDefinition)(nil),       // 31: limpet.v1.TaskDefinition
-	(*Condition)(nil),            // 32: limpet.v1.Condition
-	(*SetWorkflow)(nil),          // 33: limpet.v1.SetWorkflow
-	(*StickyKeySettings)(nil),    // 34: limpet.v1.StickyKeySettings
-	(*DeleteWorkflow)(nil),       // 35: limpet.v1.DeleteWorkflow
-	(*PauseWorkflow)(nil),        // 36: limpet.v1.PauseWorkflow
-	(*PutFilter)(nil),            // 37: limpet.v1.PutFilter
-	(*DeleteFilter)(nil),         // 38: limpet.v1.DeleteFilter
-	(*PutWebhook)(nil),           // 39: limpet.v1.PutWebhook
-	(*DeleteWebhook)(nil),        // 40: limpet.v1.DeleteWebhook
-	(*WebhookAuth)(nil),          // 41: limpet.v1.WebhookAuth
-	(*SlotRequest)(nil),          // 42: limpet.v1.SlotRequest
-	(*Label)(nil),                // 43: limpet.v1.Label
-	(*LabelWish)(nil),            // 44: limpet.v1.LabelWish
-	(*Concurrency)(nil),          // 45: limpet.v1.Concurrency
-	(*RateLimit)(nil),            // 46: limpet.v1.RateLimit
-	(*Batch)(nil),                // 47: limpet.v1.Batch
-	(*DefaultFilter)(nil),        // 48: limpet.v1.DefaultFilter
-	(*Idempotency)(nil),          // 49: limpet.v1.Idempotency
-	(*RegisterWorker)(nil),       // 50: limpet.v1.RegisterWorker
-	(*AttachSession)(nil),        // 51: limpet.v1.AttachSession
-	(*DetachSession)(nil),        // 52: limpet.v1.DetachSession
-	(*Why)(nil),                  // 53: limpet.v1.Why
-	(*SuspectSessions)(nil),      // 54: limpet.v1.SuspectSessions
-	(*LoseLease)(nil),            // 55: limpet.v1.LoseLease
-	(*RemoveWorker)(nil),         // 56: limpet.v1.RemoveWorker
-	(*PutWorkerLabels)(nil),      // 57: limpet.v1.PutWorkerLabels
-	(*SetWorkerMode)(nil),        // 58: limpet.v1.SetWorkerMode
-	(*ReportExit)(nil),           // 59: limpet.v1.ReportExit
-	(*TriggerRuns)(nil),          // 60: limpet.v1.TriggerRuns
-	(*RunSpec)(nil),              // 61: limpet.v1.RunSpec
-	(*Verdict)(nil),              // 62: limpet.v1.Verdict
-	(*StickyKeyVerdict)(nil),     // 63: limpet.v1.StickyKeyVerdict
-	(*CancelTasks)(nil),          // 64: limpet.v1.CancelTasks
-	(*ReplayTasks)(nil),          // 65: limpet.v1.ReplayTasks
-	(*PastRuns)(nil),             // 66: limpet.v1.PastRuns
-	(*Event)(nil),                // 67: limpet.v1.Event
-	(*PushEvents)(nil),           // 68: limpet.v1.PushEvents
-	(*JudgeCondition)(nil),       // 69: limpet.v1.JudgeCondition
-	(*PutSchedules)(nil),         // 70: limpet.v1.PutSchedules
-	(*ScheduleSpec)(nil),         // 71: limpet.v1.ScheduleSpec
-	(*SetSchedules)(nil),         // 72: limpet.v1.SetSchedules
-	(*ScheduleChange)(nil),       // 73: limpet.v1.ScheduleChange
-	(*DeleteSchedules)(nil),      // 74: limpet.v1.DeleteSchedules
-	(*FireSchedule)(nil),         // 75: limpet.v1.FireSchedule
-	(*PutRateLimit)(nil),         // 76: limpet.v1.PutRateLimit
-	(*PauseRateLimit)(nil),       // 77: limpet.v1.PauseRateLimit
-	(*ResumeRateLimit)(nil),      // 78: limpet.v1.ResumeRateLimit
-	(*DeleteRateLimit)(nil),      // 79: limpet.v1.DeleteRateLimit
-	(*ReleaseKey)(nil),           // 80: limpet.v1.ReleaseKey
-	(*Assign)(nil),               // 81: limpet.v1.Assign
-	(*ReportStarted)(nil),        // 82: limpet.v1.ReportStarted
-	(*ReportCompleted)(nil),      // 83: limpet.v1.ReportCompleted
-	(*ReportFailed)(nil),         // 84: limpet.v1.ReportFailed
-	(*ReportCancelled)(nil),      // 85: limpet.v1.ReportCancelled
-	(*RefreshTimeout)(nil),       // 86: limpet.v1.RefreshTimeout
-	(*ReleaseSlot)(nil),          // 87: limpet.v1.ReleaseSlot
-	(*LogLine)(nil),              // 88: limpet.v1.LogLine
-	(*PutLogs)(nil),              // 89: limpet.v1.PutLogs
-	(*Chunk)(nil),                // 90: limpet.v1.Chunk
-	(*PutChunks)(nil),            // 91: limpet.v1.PutChunks
-	(*AddWait)(nil),              // 92: limpet.v1.AddWait
-	(*StepCondition)(nil),        // 93: limpet.v1.StepCondition
-	(*AddChildren)(nil),          // 94: limpet.v1.AddChildren
-	(*AddMemo)(nil),              // 95: limpet.v1.AddMemo
-	(*SetMemo)(nil),              // 96: limpet.v1.SetMemo
-	(*EvictTask)(nil),            // 97: limpet.v1.EvictTask
-	(*RestoreTask)(nil),          // 98: limpet.v1.RestoreTask
-	(*BranchTask)(nil),           // 99: limpet.v1.BranchTask
-	(*ReleasePin)(nil),           // 100: limpet.v1.ReleasePin
-	(*MovePin)(nil),              // 101: limpet.v1.MovePin
-	(*ReleaseStickyKey)(nil),     // 102: limpet.v1.ReleaseStickyKey
-	(*EvictStickyKey)(nil),       // 103: limpet.v1.EvictStickyKey
-	(*PutStep)(nil),              // 104: limpet.v1.PutStep
-	(*MarkUnusedSteps)(nil),      // 105: limpet.v1.MarkUnusedSteps
-	(*ForgetStep)(nil),           // 106: limpet.v1.ForgetStep
-	(*RenewFence)(nil),           // 107: limpet.v1.RenewFence
-	(*ImportStoredKeys)(nil),     // 108: limpet.v1.ImportStoredKeys
-	(*UploadListPart)(nil),       // 109: limpet.v1.UploadListPart
-	(*DeleteStoredKeys)(nil),     // 110: limpet.v1.DeleteStoredKeys
-	(*ParkKeys)(nil),             // 111: limpet.v1.ParkKeys
-	(*LoadKeys)(nil),             // 112: limpet.v1.LoadKeys
-	(*HeadsRead)(nil),            // 113: limpet.v1.HeadsRead
-	(*ParkedHead)(nil),           // 114: limpet.v1.ParkedHead
-	(*PublishMessages)(nil),      // 115: limpet.v1.PublishMessages
-	(*TopicMessage)(nil),         // 116: limpet.v1.TopicMessage
-	(*UploadPayload)(nil),        // 117: limpet.v1.UploadPayload
-	(*ResetTopic)(nil),           // 118: limpet.v1.ResetTopic
-	(*DeleteTopic)(nil),          // 119: limpet.v1.DeleteTopic
-	(*ClassOptions)(nil),         // 120: limpet.v1.ClassOptions
-	(*WorkerClass)(nil),          // 121: limpet.v1.WorkerClass
-	(*Commit)(nil),               // 122: limpet.v1.Commit
-	(*CallTimes)(nil),            // 123: limpet.v1.CallTimes
-	(*MethodStep)(nil),           // 124: limpet.v1.MethodStep
-	(*LateStep)(nil),             // 125: limpet.v1.LateStep
-	(*StepName)(nil),             // 126: limpet.v1.StepName
-	(*ImportedKey)(nil),          // 127: limpet.v1.ImportedKey
-	(*ListPart)(nil),             // 128: limpet.v1.ListPart
+	(Strategy)(0),                 // 0: limpet.v1.Strategy
+	(ConditionKind)(0),            // 1: limpet.v1.ConditionKind
+	(ConditionAction)(0),          // 2: limpet.v1.ConditionAction
+	(OnLost)(0),                   // 3: limpet.v1.OnLost
+	(Cancelled)(0),                // 4: limpet.v1.Cancelled
+	(WebhookSource)(0),            // 5: limpet.v1.WebhookSource
+	(WebhookAuthType)(0),          // 6: limpet.v1.WebhookAuthType
+	(WebhookAlgorithm)(0),         // 7: limpet.v1.WebhookAlgorithm
+	(WebhookEncoding)(0),          // 8: limpet.v1.WebhookEncoding
+	(Comparator)(0),               // 9: limpet.v1.Comparator
+	(LeaseCause)(0),               // 10: limpet.v1.LeaseCause
+	(WorkerMode)(0),               // 11: limpet.v1.WorkerMode
+	(DrainKeys)(0),                // 12: limpet.v1.DrainKeys
+	(IfStateGone)(0),              // 13: limpet.v1.IfStateGone
+	(JudgementFault)(0),           // 14: limpet.v1.JudgementFault
+	(*Entry)(nil),                 // 15: limpet.v1.Entry
+	(*Command)(nil),               // 16: limpet.v1.Command
+	(*Bootstrap)(nil),             // 17: limpet.v1.Bootstrap
+	(*RaiseLevel)(nil),            // 18: limpet.v1.RaiseLevel
+	(*RevokeToken)(nil),           // 19: limpet.v1.RevokeToken
+	(*PutTenant)(nil),             // 20: limpet.v1.PutTenant
+	(*TenantLimits)(nil),          // 21: limpet.v1.TenantLimits
+	(*DeleteTenant)(nil),          // 22: limpet.v1.DeleteTenant
+	(*KeepToken)(nil),             // 23: limpet.v1.KeepToken
+	(*PutKey)(nil),                // 24: limpet.v1.PutKey
+	(*PutSettings)(nil),           // 25: limpet.v1.PutSettings
+	(*RecordAct)(nil),             // 26: limpet.v1.RecordAct
+	(*Settings)(nil),              // 27: limpet.v1.Settings
+	(*PutWorkflow)(nil),           // 28: limpet.v1.PutWorkflow
+	(*WorkflowDefinition)(nil),    // 29: limpet.v1.WorkflowDefinition
+	(*StickyKeyDeclaration)(nil),  // 30: limpet.v1.StickyKeyDeclaration
+	(*TaskDefinition)(nil),        // 31: limpet.v1.TaskDefinition
+	(*Condition)(nil),             // 32: limpet.v1.Condition
+	(*SetWorkflow)(nil),           // 33: limpet.v1.SetWorkflow
+	(*StickyKeySettings)(nil),     // 34: limpet.v1.StickyKeySettings
+	(*DeleteWorkflow)(nil),        // 35: limpet.v1.DeleteWorkflow
+	(*PauseWorkflow)(nil),         // 36: limpet.v1.PauseWorkflow
+	(*PutFilter)(nil),             // 37: limpet.v1.PutFilter
+	(*DeleteFilter)(nil),          // 38: limpet.v1.DeleteFilter
+	(*PutWebhook)(nil),            // 39: limpet.v1.PutWebhook
+	(*DeleteWebhook)(nil),         // 40: limpet.v1.DeleteWebhook
+	(*WebhookAuth)(nil),           // 41: limpet.v1.WebhookAuth
+	(*SlotRequest)(nil),           // 42: limpet.v1.SlotRequest
+	(*Label)(nil),                 // 43: limpet.v1.Label
+	(*LabelWish)(nil),             // 44: limpet.v1.LabelWish
+	(*Concurrency)(nil),           // 45: limpet.v1.Concurrency
+	(*RateLimit)(nil),             // 46: limpet.v1.RateLimit
+	(*Batch)(nil),                 // 47: limpet.v1.Batch
+	(*DefaultFilter)(nil),         // 48: limpet.v1.DefaultFilter
+	(*Idempotency)(nil),           // 49: limpet.v1.Idempotency
+	(*RegisterWorker)(nil),        // 50: limpet.v1.RegisterWorker
+	(*AttachSession)(nil),         // 51: limpet.v1.AttachSession
+	(*DetachSession)(nil),         // 52: limpet.v1.DetachSession
+	(*Why)(nil),                   // 53: limpet.v1.Why
+	(*SuspectSessions)(nil),       // 54: limpet.v1.SuspectSessions
+	(*LoseLease)(nil),             // 55: limpet.v1.LoseLease
+	(*RemoveWorker)(nil),          // 56: limpet.v1.RemoveWorker
+	(*PutWorkerLabels)(nil),       // 57: limpet.v1.PutWorkerLabels
+	(*SetWorkerMode)(nil),         // 58: limpet.v1.SetWorkerMode
+	(*ReportExit)(nil),            // 59: limpet.v1.ReportExit
+	(*TriggerRuns)(nil),           // 60: limpet.v1.TriggerRuns
+	(*RunSpec)(nil),               // 61: limpet.v1.RunSpec
+	(*Verdict)(nil),               // 62: limpet.v1.Verdict
+	(*StickyKeyVerdict)(nil),      // 63: limpet.v1.StickyKeyVerdict
+	(*CancelTasks)(nil),           // 64: limpet.v1.CancelTasks
+	(*ReplayTasks)(nil),           // 65: limpet.v1.ReplayTasks
+	(*PastRuns)(nil),              // 66: limpet.v1.PastRuns
+	(*Event)(nil),                 // 67: limpet.v1.Event
+	(*PushEvents)(nil),            // 68: limpet.v1.PushEvents
+	(*JudgeCondition)(nil),        // 69: limpet.v1.JudgeCondition
+	(*PutSchedules)(nil),          // 70: limpet.v1.PutSchedules
+	(*ScheduleSpec)(nil),          // 71: limpet.v1.ScheduleSpec
+	(*SetSchedules)(nil),          // 72: limpet.v1.SetSchedules
+	(*ScheduleChange)(nil),        // 73: limpet.v1.ScheduleChange
+	(*DeleteSchedules)(nil),       // 74: limpet.v1.DeleteSchedules
+	(*FireSchedule)(nil),          // 75: limpet.v1.FireSchedule
+	(*PutRateLimit)(nil),          // 76: limpet.v1.PutRateLimit
+	(*PauseRateLimit)(nil),        // 77: limpet.v1.PauseRateLimit
+	(*ResumeRateLimit)(nil),       // 78: limpet.v1.ResumeRateLimit
+	(*DeleteRateLimit)(nil),       // 79: limpet.v1.DeleteRateLimit
+	(*ReleaseKey)(nil),            // 80: limpet.v1.ReleaseKey
+	(*Assign)(nil),                // 81: limpet.v1.Assign
+	(*ReportStarted)(nil),         // 82: limpet.v1.ReportStarted
+	(*ReportCompleted)(nil),       // 83: limpet.v1.ReportCompleted
+	(*ReportFailed)(nil),          // 84: limpet.v1.ReportFailed
+	(*ReportCancelled)(nil),       // 85: limpet.v1.ReportCancelled
+	(*RefreshTimeout)(nil),        // 86: limpet.v1.RefreshTimeout
+	(*ReleaseSlot)(nil),           // 87: limpet.v1.ReleaseSlot
+	(*LogLine)(nil),               // 88: limpet.v1.LogLine
+	(*PutLogs)(nil),               // 89: limpet.v1.PutLogs
+	(*Chunk)(nil),                 // 90: limpet.v1.Chunk
+	(*PutChunks)(nil),             // 91: limpet.v1.PutChunks
+	(*AddWait)(nil),               // 92: limpet.v1.AddWait
+	(*StepCondition)(nil),         // 93: limpet.v1.StepCondition
+	(*AddChildren)(nil),           // 94: limpet.v1.AddChildren
+	(*AddMemo)(nil),               // 95: limpet.v1.AddMemo
+	(*SetMemo)(nil),               // 96: limpet.v1.SetMemo
+	(*EvictTask)(nil),             // 97: limpet.v1.EvictTask
+	(*RestoreTask)(nil),           // 98: limpet.v1.RestoreTask
+	(*BranchTask)(nil),            // 99: limpet.v1.BranchTask
+	(*ReleasePin)(nil),            // 100: limpet.v1.ReleasePin
+	(*MovePin)(nil),               // 101: limpet.v1.MovePin
+	(*ReleaseStickyKey)(nil),      // 102: limpet.v1.ReleaseStickyKey
+	(*EvictStickyKey)(nil),        // 103: limpet.v1.EvictStickyKey
+	(*PutStep)(nil),               // 104: limpet.v1.PutStep
+	(*MarkUnusedSteps)(nil),       // 105: limpet.v1.MarkUnusedSteps
+	(*ForgetStep)(nil),            // 106: limpet.v1.ForgetStep
+	(*PutFolder)(nil),             // 107: limpet.v1.PutFolder
+	(*ConfirmRemovedFolders)(nil), // 108: limpet.v1.ConfirmRemovedFolders
+	(*ForgetDisk)(nil),            // 109: limpet.v1.ForgetDisk
+	(*RenewFence)(nil),            // 110: limpet.v1.RenewFence
+	(*ImportStoredKeys)(nil),      // 111: limpet.v1.ImportStoredKeys
+	(*UploadListPart)(nil),        // 112: limpet.v1.UploadListPart
+	(*DeleteStoredKeys)(nil),      // 113: limpet.v1.DeleteStoredKeys
+	(*ParkKeys)(nil),              // 114: limpet.v1.ParkKeys
+	(*LoadKeys)(nil),              // 115: limpet.v1.LoadKeys
+	(*HeadsRead)(nil),             // 116: limpet.v1.HeadsRead
+	(*ParkedHead)(nil),            // 117: limpet.v1.ParkedHead
+	(*PublishMessages)(nil),       // 118: limpet.v1.PublishMessages
+	(*TopicMessage)(nil),          // 119: limpet.v1.TopicMessage
+	(*UploadPayload)(nil),         // 120: limpet.v1.UploadPayload
+	(*ResetTopic)(nil),            // 121: limpet.v1.ResetTopic
+	(*DeleteTopic)(nil),           // 122: limpet.v1.DeleteTopic
+	(*ClassOptions)(nil),          // 123: limpet.v1.ClassOptions
+	(*WorkerClass)(nil),           // 124: limpet.v1.WorkerClass
+	(*Commit)(nil),                // 125: limpet.v1.Commit
+	(*CallTimes)(nil),             // 126: limpet.v1.CallTimes
+	(*MethodStep)(nil),            // 127: limpet.v1.MethodStep
+	(*LateStep)(nil),              // 128: limpet.v1.LateStep
+	(*StepName)(nil),              // 129: limpet.v1.StepName
+	(*FolderChange)(nil),          // 130: limpet.v1.FolderChange
+	(*ImportedKey)(nil),           // 131: limpet.v1.ImportedKey
+	(*ListPart)(nil),              // 132: limpet.v1.ListPart
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
 	16,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
@@ -12087,99 +12426,104 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	101, // 61: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
 	102, // 62: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
 	103, // 63: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
-	107, // 64: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
-	108, // 65: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
-	110, // 66: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
-	111, // 67: limpet.v1.Command.park_keys:type_name -> limpet.v1.ParkKeys
-	112, // 68: limpet.v1.Command.load_keys:type_name -> limpet.v1.LoadKeys
-	109, // 69: limpet.v1.Command.upload_list_part:type_name -> limpet.v1.UploadListPart
-	115, // 70: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
-	117, // 71: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
-	118, // 72: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
-	119, // 73: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
-	27,  // 74: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
-	21,  // 75: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
-	27,  // 76: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
-	31,  // 77: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
-	31,  // 78: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
-	0,   // 79: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
-	45,  // 80: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	48,  // 81: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
-	49,  // 82: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
-	30,  // 83: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
-	120, // 84: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
-	42,  // 85: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
-	44,  // 86: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
-	46,  // 87: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
-	45,  // 88: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	47,  // 89: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
-	32,  // 90: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
-	1,   // 91: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
-	2,   // 92: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
-	3,   // 93: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
-	4,   // 94: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
-	34,  // 95: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
-	0,   // 96: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
-	5,   // 97: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
-	41,  // 98: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
-	6,   // 99: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
-	7,   // 100: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
-	8,   // 101: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
-	43,  // 102: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
-	9,   // 103: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
-	42,  // 104: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
-	43,  // 105: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
-	121, // 106: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
-	53,  // 107: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
-	53,  // 108: limpet.v1.Why.of:type_name -> limpet.v1.Why
-	53,  // 109: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
-	10,  // 110: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
-	53,  // 111: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
-	43,  // 112: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
-	11,  // 113: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
-	12,  // 114: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
-	61,  // 115: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
-	44,  // 116: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
-	3,   // 117: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 118: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
-	63,  // 119: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
-	66,  // 120: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
-	13,  // 121: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
-	3,   // 122: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 123: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	67,  // 124: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	14,  // 125: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	71,  // 126: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	73,  // 127: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 128: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 129: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	122, // 130: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
-	123, // 131: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
-	123, // 132: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
-	88,  // 133: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	90,  // 134: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	93,  // 135: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	61,  // 136: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	53,  // 137: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	66,  // 138: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
-	124, // 139: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
-	125, // 140: limpet.v1.PutStep.late:type_name -> limpet.v1.LateStep
-	126, // 141: limpet.v1.MarkUnusedSteps.steps:type_name -> limpet.v1.StepName
-	126, // 142: limpet.v1.ForgetStep.step:type_name -> limpet.v1.StepName
-	66,  // 143: limpet.v1.ForgetStep.past:type_name -> limpet.v1.PastRuns
-	113, // 144: limpet.v1.ForgetStep.read:type_name -> limpet.v1.HeadsRead
-	127, // 145: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
-	113, // 146: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	128, // 147: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
-	113, // 148: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	113, // 149: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
-	114, // 150: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
-	116, // 151: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	152, // [152:152] is the sub-list for method output_type
-	152, // [152:152] is the sub-list for method input_type
-	152, // [152:152] is the sub-list for extension type_name
-	152, // [152:152] is the sub-list for extension extendee
-	0,   // [0:152] is the sub-list for field type_name
+	110, // 64: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
+	111, // 65: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
+	113, // 66: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
+	114, // 67: limpet.v1.Command.park_keys:type_name -> limpet.v1.ParkKeys
+	115, // 68: limpet.v1.Command.load_keys:type_name -> limpet.v1.LoadKeys
+	112, // 69: limpet.v1.Command.upload_list_part:type_name -> limpet.v1.UploadListPart
+	107, // 70: limpet.v1.Command.put_folder:type_name -> limpet.v1.PutFolder
+	108, // 71: limpet.v1.Command.confirm_removed_folders:type_name -> limpet.v1.ConfirmRemovedFolders
+	109, // 72: limpet.v1.Command.forget_disk:type_name -> limpet.v1.ForgetDisk
+	118, // 73: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
+	120, // 74: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
+	121, // 75: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
+	122, // 76: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
+	27,  // 77: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
+	21,  // 78: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
+	27,  // 79: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
+	31,  // 80: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
+	31,  // 81: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
+	0,   // 82: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
+	45,  // 83: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	48,  // 84: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
+	49,  // 85: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
+	30,  // 86: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
+	123, // 87: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
+	42,  // 88: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
+	44,  // 89: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
+	46,  // 90: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
+	45,  // 91: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	47,  // 92: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
+	32,  // 93: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
+	1,   // 94: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
+	2,   // 95: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
+	3,   // 96: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
+	4,   // 97: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
+	34,  // 98: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
+	0,   // 99: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
+	5,   // 100: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
+	41,  // 101: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
+	6,   // 102: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
+	7,   // 103: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
+	8,   // 104: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
+	43,  // 105: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
+	9,   // 106: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
+	42,  // 107: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
+	43,  // 108: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
+	124, // 109: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
+	53,  // 110: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
+	53,  // 111: limpet.v1.Why.of:type_name -> limpet.v1.Why
+	53,  // 112: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
+	10,  // 113: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
+	53,  // 114: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
+	43,  // 115: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
+	11,  // 116: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
+	12,  // 117: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
+	61,  // 118: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
+	44,  // 119: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
+	3,   // 120: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 121: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
+	63,  // 122: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
+	66,  // 123: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
+	13,  // 124: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
+	3,   // 125: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 126: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	67,  // 127: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	14,  // 128: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	71,  // 129: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	73,  // 130: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 131: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 132: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	125, // 133: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
+	126, // 134: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
+	126, // 135: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
+	88,  // 136: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	90,  // 137: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	93,  // 138: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	61,  // 139: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	53,  // 140: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	66,  // 141: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
+	127, // 142: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
+	128, // 143: limpet.v1.PutStep.late:type_name -> limpet.v1.LateStep
+	129, // 144: limpet.v1.MarkUnusedSteps.steps:type_name -> limpet.v1.StepName
+	129, // 145: limpet.v1.ForgetStep.step:type_name -> limpet.v1.StepName
+	66,  // 146: limpet.v1.ForgetStep.past:type_name -> limpet.v1.PastRuns
+	116, // 147: limpet.v1.ForgetStep.read:type_name -> limpet.v1.HeadsRead
+	130, // 148: limpet.v1.PutFolder.change:type_name -> limpet.v1.FolderChange
+	116, // 149: limpet.v1.ForgetDisk.read:type_name -> limpet.v1.HeadsRead
+	131, // 150: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
+	116, // 151: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	132, // 152: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
+	116, // 153: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	116, // 154: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
+	117, // 155: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
+	119, // 156: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	157, // [157:157] is the sub-list for method output_type
+	157, // [157:157] is the sub-list for method input_type
+	157, // [157:157] is the sub-list for extension type_name
+	157, // [157:157] is the sub-list for extension extendee
+	0,   // [0:157] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
@@ -12258,6 +12602,9 @@ func file_limpet_v1_command_proto_init() {
 		(*Command_ParkKeys)(nil),
 		(*Command_LoadKeys)(nil),
 		(*Command_UploadListPart)(nil),
+		(*Command_PutFolder)(nil),
+		(*Command_ConfirmRemovedFolders)(nil),
+		(*Command_ForgetDisk)(nil),
 		(*Command_PublishMessages)(nil),
 		(*Command_UploadPayload)(nil),
 		(*Command_ResetTopic)(nil),
@@ -12279,7 +12626,7 @@ func file_limpet_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_command_proto_rawDesc), len(file_limpet_v1_command_proto_rawDesc)),
 			NumEnums:      15,
-			NumMessages:   105,
+			NumMessages:   108,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -3324,6 +3324,447 @@ func (x *LoadItemsResponse) GetItems() []string {
 	return nil
 }
 
+type GetFolderRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	WorkerId      string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	Key           *FencedKey             `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetFolderRequest) Reset() {
+	*x = GetFolderRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[52]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetFolderRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetFolderRequest) ProtoMessage() {}
+
+func (x *GetFolderRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[52]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetFolderRequest.ProtoReflect.Descriptor instead.
+func (*GetFolderRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{52}
+}
+
+func (x *GetFolderRequest) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *GetFolderRequest) GetKey() *FencedKey {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+type GetFolderResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if the worker no longer holds the key with this fence. The attempts with this fence are over then: the worker must stop
+	// them, and report nothing.
+	IsStale bool `protobuf:"varint,1,opt,name=is_stale,json=isStale,proto3" json:"is_stale,omitempty"`
+	// A UUID that names the tenant's folders on all disks. It differs between clusters and between tenants, and backups contain it.
+	Home string `protobuf:"bytes,2,opt,name=home,proto3" json:"home,omitempty"`
+	// The following fields are empty if the key has no folder.
+	FolderId string `protobuf:"bytes,3,opt,name=folder_id,json=folderId,proto3" json:"folder_id,omitempty"`
+	Disk     string `protobuf:"bytes,4,opt,name=disk,proto3" json:"disk,omitempty"`
+	// The fence of the latest load. A copy of the folder with a lower fence has older files.
+	Fence         int64 `protobuf:"varint,5,opt,name=fence,proto3" json:"fence,omitempty"`
+	Hard          bool  `protobuf:"varint,6,opt,name=hard,proto3" json:"hard,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetFolderResponse) Reset() {
+	*x = GetFolderResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetFolderResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetFolderResponse) ProtoMessage() {}
+
+func (x *GetFolderResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetFolderResponse.ProtoReflect.Descriptor instead.
+func (*GetFolderResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *GetFolderResponse) GetIsStale() bool {
+	if x != nil {
+		return x.IsStale
+	}
+	return false
+}
+
+func (x *GetFolderResponse) GetHome() string {
+	if x != nil {
+		return x.Home
+	}
+	return ""
+}
+
+func (x *GetFolderResponse) GetFolderId() string {
+	if x != nil {
+		return x.FolderId
+	}
+	return ""
+}
+
+func (x *GetFolderResponse) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
+}
+
+func (x *GetFolderResponse) GetFence() int64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
+func (x *GetFolderResponse) GetHard() bool {
+	if x != nil {
+		return x.Hard
+	}
+	return false
+}
+
+type PutFolderRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	WorkerId      string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	Key           *FencedKey             `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Change        *FolderChange          `protobuf:"bytes,3,opt,name=change,proto3" json:"change,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutFolderRequest) Reset() {
+	*x = PutFolderRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutFolderRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutFolderRequest) ProtoMessage() {}
+
+func (x *PutFolderRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutFolderRequest.ProtoReflect.Descriptor instead.
+func (*PutFolderRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{54}
+}
+
+func (x *PutFolderRequest) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *PutFolderRequest) GetKey() *FencedKey {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *PutFolderRequest) GetChange() *FolderChange {
+	if x != nil {
+		return x.Change
+	}
+	return nil
+}
+
+type PutFolderResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in GetFolderResponse. Nothing was changed then.
+	IsStale       bool `protobuf:"varint,1,opt,name=is_stale,json=isStale,proto3" json:"is_stale,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutFolderResponse) Reset() {
+	*x = PutFolderResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutFolderResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutFolderResponse) ProtoMessage() {}
+
+func (x *PutFolderResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutFolderResponse.ProtoReflect.Descriptor instead.
+func (*PutFolderResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *PutFolderResponse) GetIsStale() bool {
+	if x != nil {
+		return x.IsStale
+	}
+	return false
+}
+
+type CheckFoldersRequest struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	WorkerId string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	// The home that the lists of this request are from. If it isn't the cluster's, the node ignores them.
+	Home string `protobuf:"bytes,2,opt,name=home,proto3" json:"home,omitempty"`
+	// Up to 1,000 folders on the worker's disk.
+	Folders []*LocalFolder `protobuf:"bytes,3,rep,name=folders,proto3" json:"folders,omitempty"`
+	// Up to 1,000 IDs from the field deleted of an earlier response. The disk no longer has these folders.
+	Removed       []string `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckFoldersRequest) Reset() {
+	*x = CheckFoldersRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[56]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckFoldersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckFoldersRequest) ProtoMessage() {}
+
+func (x *CheckFoldersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[56]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckFoldersRequest.ProtoReflect.Descriptor instead.
+func (*CheckFoldersRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{56}
+}
+
+func (x *CheckFoldersRequest) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *CheckFoldersRequest) GetHome() string {
+	if x != nil {
+		return x.Home
+	}
+	return ""
+}
+
+func (x *CheckFoldersRequest) GetFolders() []*LocalFolder {
+	if x != nil {
+		return x.Folders
+	}
+	return nil
+}
+
+func (x *CheckFoldersRequest) GetRemoved() []string {
+	if x != nil {
+		return x.Removed
+	}
+	return nil
+}
+
+type LocalFolder struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the class, with its namespace.
+	Space         string `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
+	Key           string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	FolderId      string `protobuf:"bytes,3,opt,name=folder_id,json=folderId,proto3" json:"folder_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LocalFolder) Reset() {
+	*x = LocalFolder{}
+	mi := &file_limpet_v1_member_proto_msgTypes[57]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LocalFolder) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LocalFolder) ProtoMessage() {}
+
+func (x *LocalFolder) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[57]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LocalFolder.ProtoReflect.Descriptor instead.
+func (*LocalFolder) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{57}
+}
+
+func (x *LocalFolder) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *LocalFolder) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *LocalFolder) GetFolderId() string {
+	if x != nil {
+		return x.FolderId
+	}
+	return ""
+}
+
+type CheckFoldersResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in GetFolderResponse.
+	Home string `protobuf:"bytes,1,opt,name=home,proto3" json:"home,omitempty"`
+	// The IDs of the request's folders that aren't their key's folder on this disk. That doesn't prove that a key was deleted.
+	NotCurrent []string `protobuf:"bytes,2,rep,name=not_current,json=notCurrent,proto3" json:"not_current,omitempty"`
+	// Up to 1,000 IDs of folders on this disk whose keys were deleted or have expired. They are returned until they are in removed.
+	Deleted       []string `protobuf:"bytes,3,rep,name=deleted,proto3" json:"deleted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckFoldersResponse) Reset() {
+	*x = CheckFoldersResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckFoldersResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckFoldersResponse) ProtoMessage() {}
+
+func (x *CheckFoldersResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckFoldersResponse.ProtoReflect.Descriptor instead.
+func (*CheckFoldersResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *CheckFoldersResponse) GetHome() string {
+	if x != nil {
+		return x.Home
+	}
+	return ""
+}
+
+func (x *CheckFoldersResponse) GetNotCurrent() []string {
+	if x != nil {
+		return x.NotCurrent
+	}
+	return nil
+}
+
+func (x *CheckFoldersResponse) GetDeleted() []string {
+	if x != nil {
+		return x.Deleted
+	}
+	return nil
+}
+
 type ReadListRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the class, with its namespace.
@@ -3342,7 +3783,7 @@ type ReadListRequest struct {
 
 func (x *ReadListRequest) Reset() {
 	*x = ReadListRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[52]
+	mi := &file_limpet_v1_member_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3354,7 +3795,7 @@ func (x *ReadListRequest) String() string {
 func (*ReadListRequest) ProtoMessage() {}
 
 func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[52]
+	mi := &file_limpet_v1_member_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3367,7 +3808,7 @@ func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListRequest.ProtoReflect.Descriptor instead.
 func (*ReadListRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{52}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ReadListRequest) GetSpace() string {
@@ -3427,7 +3868,7 @@ type ReadListResponse struct {
 
 func (x *ReadListResponse) Reset() {
 	*x = ReadListResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[53]
+	mi := &file_limpet_v1_member_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3439,7 +3880,7 @@ func (x *ReadListResponse) String() string {
 func (*ReadListResponse) ProtoMessage() {}
 
 func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[53]
+	mi := &file_limpet_v1_member_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3452,7 +3893,7 @@ func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListResponse.ProtoReflect.Descriptor instead.
 func (*ReadListResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{53}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ReadListResponse) GetItems() []string {
@@ -3494,7 +3935,7 @@ type GetStateRequest struct {
 
 func (x *GetStateRequest) Reset() {
 	*x = GetStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[54]
+	mi := &file_limpet_v1_member_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3506,7 +3947,7 @@ func (x *GetStateRequest) String() string {
 func (*GetStateRequest) ProtoMessage() {}
 
 func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[54]
+	mi := &file_limpet_v1_member_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3519,7 +3960,7 @@ func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateRequest.ProtoReflect.Descriptor instead.
 func (*GetStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{54}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *GetStateRequest) GetSpace() string {
@@ -3546,7 +3987,7 @@ type GetStateResponse struct {
 
 func (x *GetStateResponse) Reset() {
 	*x = GetStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[55]
+	mi := &file_limpet_v1_member_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3558,7 +3999,7 @@ func (x *GetStateResponse) String() string {
 func (*GetStateResponse) ProtoMessage() {}
 
 func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[55]
+	mi := &file_limpet_v1_member_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3571,7 +4012,7 @@ func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateResponse.ProtoReflect.Descriptor instead.
 func (*GetStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{55}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetStateResponse) GetStored() *StoredKeyInfo {
@@ -3602,7 +4043,7 @@ type ListStatesRequest struct {
 
 func (x *ListStatesRequest) Reset() {
 	*x = ListStatesRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[56]
+	mi := &file_limpet_v1_member_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3614,7 +4055,7 @@ func (x *ListStatesRequest) String() string {
 func (*ListStatesRequest) ProtoMessage() {}
 
 func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[56]
+	mi := &file_limpet_v1_member_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3627,7 +4068,7 @@ func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesRequest.ProtoReflect.Descriptor instead.
 func (*ListStatesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{56}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ListStatesRequest) GetSpace() string {
@@ -3690,7 +4131,7 @@ type ListStatesResponse struct {
 
 func (x *ListStatesResponse) Reset() {
 	*x = ListStatesResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[57]
+	mi := &file_limpet_v1_member_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3702,7 +4143,7 @@ func (x *ListStatesResponse) String() string {
 func (*ListStatesResponse) ProtoMessage() {}
 
 func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[57]
+	mi := &file_limpet_v1_member_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3715,7 +4156,7 @@ func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesResponse.ProtoReflect.Descriptor instead.
 func (*ListStatesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{57}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListStatesResponse) GetKeys() []*StoredKeyInfo {
@@ -3972,7 +4413,37 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x05limit\x18\a \x01(\x05R\x05limit\"D\n" +
 	"\x11LoadItemsResponse\x12\x19\n" +
 	"\bis_stale\x18\x01 \x01(\bR\aisStale\x12\x14\n" +
-	"\x05items\x18\x02 \x03(\tR\x05items\"\x8d\x01\n" +
+	"\x05items\x18\x02 \x03(\tR\x05items\"W\n" +
+	"\x10GetFolderRequest\x12\x1b\n" +
+	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12&\n" +
+	"\x03key\x18\x02 \x01(\v2\x14.limpet.v1.FencedKeyR\x03key\"\x9d\x01\n" +
+	"\x11GetFolderResponse\x12\x19\n" +
+	"\bis_stale\x18\x01 \x01(\bR\aisStale\x12\x12\n" +
+	"\x04home\x18\x02 \x01(\tR\x04home\x12\x1b\n" +
+	"\tfolder_id\x18\x03 \x01(\tR\bfolderId\x12\x12\n" +
+	"\x04disk\x18\x04 \x01(\tR\x04disk\x12\x14\n" +
+	"\x05fence\x18\x05 \x01(\x03R\x05fence\x12\x12\n" +
+	"\x04hard\x18\x06 \x01(\bR\x04hard\"\x88\x01\n" +
+	"\x10PutFolderRequest\x12\x1b\n" +
+	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12&\n" +
+	"\x03key\x18\x02 \x01(\v2\x14.limpet.v1.FencedKeyR\x03key\x12/\n" +
+	"\x06change\x18\x03 \x01(\v2\x17.limpet.v1.FolderChangeR\x06change\".\n" +
+	"\x11PutFolderResponse\x12\x19\n" +
+	"\bis_stale\x18\x01 \x01(\bR\aisStale\"\x92\x01\n" +
+	"\x13CheckFoldersRequest\x12\x1b\n" +
+	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x12\n" +
+	"\x04home\x18\x02 \x01(\tR\x04home\x120\n" +
+	"\afolders\x18\x03 \x03(\v2\x16.limpet.v1.LocalFolderR\afolders\x12\x18\n" +
+	"\aremoved\x18\x04 \x03(\tR\aremoved\"R\n" +
+	"\vLocalFolder\x12\x14\n" +
+	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x1b\n" +
+	"\tfolder_id\x18\x03 \x01(\tR\bfolderId\"e\n" +
+	"\x14CheckFoldersResponse\x12\x12\n" +
+	"\x04home\x18\x01 \x01(\tR\x04home\x12\x1f\n" +
+	"\vnot_current\x18\x02 \x03(\tR\n" +
+	"notCurrent\x12\x18\n" +
+	"\adeleted\x18\x03 \x03(\tR\adeleted\"\x8d\x01\n" +
 	"\x0fReadListRequest\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
@@ -4004,7 +4475,7 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"with_items\x18\a \x01(\bR\twithItems\"V\n" +
 	"\x12ListStatesResponse\x12,\n" +
 	"\x04keys\x18\x01 \x03(\v2\x18.limpet.v1.StoredKeyInfoR\x04keys\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next2\xc5\x0f\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next2\xa6\x11\n" +
 	"\x06Member\x12C\n" +
 	"\bGetNodes\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12I\n" +
 	"\n" +
@@ -4029,7 +4500,10 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x11ReportUnusedSteps\x12#.limpet.v1.ReportUnusedStepsRequest\x1a$.limpet.v1.ReportUnusedStepsResponse\x12R\n" +
 	"\rLoadChildKeys\x12\x1f.limpet.v1.LoadChildKeysRequest\x1a .limpet.v1.LoadChildKeysResponse\x12F\n" +
 	"\tLoadState\x12\x1b.limpet.v1.LoadStateRequest\x1a\x1c.limpet.v1.LoadStateResponse\x12F\n" +
-	"\tLoadItems\x12\x1b.limpet.v1.LoadItemsRequest\x1a\x1c.limpet.v1.LoadItemsResponse\x12C\n" +
+	"\tLoadItems\x12\x1b.limpet.v1.LoadItemsRequest\x1a\x1c.limpet.v1.LoadItemsResponse\x12F\n" +
+	"\tGetFolder\x12\x1b.limpet.v1.GetFolderRequest\x1a\x1c.limpet.v1.GetFolderResponse\x12F\n" +
+	"\tPutFolder\x12\x1b.limpet.v1.PutFolderRequest\x1a\x1c.limpet.v1.PutFolderResponse\x12O\n" +
+	"\fCheckFolders\x12\x1e.limpet.v1.CheckFoldersRequest\x1a\x1f.limpet.v1.CheckFoldersResponse\x12C\n" +
 	"\bReadList\x12\x1a.limpet.v1.ReadListRequest\x1a\x1b.limpet.v1.ReadListResponse\x12C\n" +
 	"\bGetState\x12\x1a.limpet.v1.GetStateRequest\x1a\x1b.limpet.v1.GetStateResponse\x12I\n" +
 	"\n" +
@@ -4050,7 +4524,7 @@ func file_limpet_v1_member_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_member_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
+var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
 var file_limpet_v1_member_proto_goTypes = []any{
 	(StreamedCall_Kind)(0),            // 0: limpet.v1.StreamedCall.Kind
 	(*GetNodesRequest)(nil),           // 1: limpet.v1.GetNodesRequest
@@ -4105,33 +4579,41 @@ var file_limpet_v1_member_proto_goTypes = []any{
 	(*LoadStateResponse)(nil),         // 50: limpet.v1.LoadStateResponse
 	(*LoadItemsRequest)(nil),          // 51: limpet.v1.LoadItemsRequest
 	(*LoadItemsResponse)(nil),         // 52: limpet.v1.LoadItemsResponse
-	(*ReadListRequest)(nil),           // 53: limpet.v1.ReadListRequest
-	(*ReadListResponse)(nil),          // 54: limpet.v1.ReadListResponse
-	(*GetStateRequest)(nil),           // 55: limpet.v1.GetStateRequest
-	(*GetStateResponse)(nil),          // 56: limpet.v1.GetStateResponse
-	(*ListStatesRequest)(nil),         // 57: limpet.v1.ListStatesRequest
-	(*ListStatesResponse)(nil),        // 58: limpet.v1.ListStatesResponse
-	(DrainKeys)(0),                    // 59: limpet.v1.DrainKeys
-	(*ClassOptions)(nil),              // 60: limpet.v1.ClassOptions
-	(*Commit)(nil),                    // 61: limpet.v1.Commit
-	(*MethodStep)(nil),                // 62: limpet.v1.MethodStep
-	(*LateStep)(nil),                  // 63: limpet.v1.LateStep
-	(*StepName)(nil),                  // 64: limpet.v1.StepName
-	(*StateField)(nil),                // 65: limpet.v1.StateField
-	(*ListInfo)(nil),                  // 66: limpet.v1.ListInfo
-	(*StoredKeyInfo)(nil),             // 67: limpet.v1.StoredKeyInfo
-	(*WatchKeyRequest)(nil),           // 68: limpet.v1.WatchKeyRequest
-	(*CreateTicketRequest)(nil),       // 69: limpet.v1.CreateTicketRequest
-	(*WatchKeyResponse)(nil),          // 70: limpet.v1.WatchKeyResponse
-	(*CreateTicketResponse)(nil),      // 71: limpet.v1.CreateTicketResponse
+	(*GetFolderRequest)(nil),          // 53: limpet.v1.GetFolderRequest
+	(*GetFolderResponse)(nil),         // 54: limpet.v1.GetFolderResponse
+	(*PutFolderRequest)(nil),          // 55: limpet.v1.PutFolderRequest
+	(*PutFolderResponse)(nil),         // 56: limpet.v1.PutFolderResponse
+	(*CheckFoldersRequest)(nil),       // 57: limpet.v1.CheckFoldersRequest
+	(*LocalFolder)(nil),               // 58: limpet.v1.LocalFolder
+	(*CheckFoldersResponse)(nil),      // 59: limpet.v1.CheckFoldersResponse
+	(*ReadListRequest)(nil),           // 60: limpet.v1.ReadListRequest
+	(*ReadListResponse)(nil),          // 61: limpet.v1.ReadListResponse
+	(*GetStateRequest)(nil),           // 62: limpet.v1.GetStateRequest
+	(*GetStateResponse)(nil),          // 63: limpet.v1.GetStateResponse
+	(*ListStatesRequest)(nil),         // 64: limpet.v1.ListStatesRequest
+	(*ListStatesResponse)(nil),        // 65: limpet.v1.ListStatesResponse
+	(DrainKeys)(0),                    // 66: limpet.v1.DrainKeys
+	(*ClassOptions)(nil),              // 67: limpet.v1.ClassOptions
+	(*Commit)(nil),                    // 68: limpet.v1.Commit
+	(*MethodStep)(nil),                // 69: limpet.v1.MethodStep
+	(*LateStep)(nil),                  // 70: limpet.v1.LateStep
+	(*StepName)(nil),                  // 71: limpet.v1.StepName
+	(*StateField)(nil),                // 72: limpet.v1.StateField
+	(*ListInfo)(nil),                  // 73: limpet.v1.ListInfo
+	(*FolderChange)(nil),              // 74: limpet.v1.FolderChange
+	(*StoredKeyInfo)(nil),             // 75: limpet.v1.StoredKeyInfo
+	(*WatchKeyRequest)(nil),           // 76: limpet.v1.WatchKeyRequest
+	(*CreateTicketRequest)(nil),       // 77: limpet.v1.CreateTicketRequest
+	(*WatchKeyResponse)(nil),          // 78: limpet.v1.WatchKeyResponse
+	(*CreateTicketResponse)(nil),      // 79: limpet.v1.CreateTicketResponse
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
-	59, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
+	66, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
 	8,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	10, // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
 	9,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
-	59, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
+	66, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
 	11, // 6: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
 	11, // 7: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
 	15, // 8: limpet.v1.FindStaleAttemptsRequest.attempts:type_name -> limpet.v1.RunningAttempt
@@ -4143,75 +4625,85 @@ var file_limpet_v1_member_proto_depIdxs = []int32{
 	33, // 14: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
 	35, // 15: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
 	33, // 16: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
-	60, // 17: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
-	61, // 18: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
-	62, // 19: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
-	62, // 20: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
-	63, // 21: limpet.v1.PutStepRequest.late:type_name -> limpet.v1.LateStep
-	62, // 22: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
-	64, // 23: limpet.v1.ReportUnusedStepsRequest.steps:type_name -> limpet.v1.StepName
+	67, // 17: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
+	68, // 18: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
+	69, // 19: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
+	69, // 20: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
+	70, // 21: limpet.v1.PutStepRequest.late:type_name -> limpet.v1.LateStep
+	69, // 22: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
+	71, // 23: limpet.v1.ReportUnusedStepsRequest.steps:type_name -> limpet.v1.StepName
 	48, // 24: limpet.v1.LoadChildKeysResponse.children:type_name -> limpet.v1.ChildKeyInfo
-	65, // 25: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
-	66, // 26: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
-	67, // 27: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	67, // 28: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
-	1,  // 29: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
-	4,  // 30: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
-	6,  // 31: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
-	12, // 32: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
-	14, // 33: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
-	17, // 34: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
-	19, // 35: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
-	21, // 36: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
-	1,  // 37: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
-	25, // 38: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
-	27, // 39: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
-	29, // 40: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
-	32, // 41: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
-	36, // 42: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
-	38, // 43: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
-	40, // 44: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
-	42, // 45: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
-	44, // 46: limpet.v1.Member.ReportUnusedSteps:input_type -> limpet.v1.ReportUnusedStepsRequest
-	46, // 47: limpet.v1.Member.LoadChildKeys:input_type -> limpet.v1.LoadChildKeysRequest
-	49, // 48: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
-	51, // 49: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
-	53, // 50: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
-	55, // 51: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
-	57, // 52: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
-	68, // 53: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
-	69, // 54: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
-	2,  // 55: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	5,  // 56: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	7,  // 57: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	13, // 58: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	16, // 59: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
-	18, // 60: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
-	20, // 61: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	23, // 62: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
-	2,  // 63: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
-	26, // 64: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
-	28, // 65: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
-	31, // 66: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
-	34, // 67: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
-	37, // 68: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
-	39, // 69: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
-	41, // 70: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
-	43, // 71: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
-	45, // 72: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
-	47, // 73: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
-	50, // 74: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
-	52, // 75: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
-	54, // 76: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
-	56, // 77: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
-	58, // 78: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
-	70, // 79: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
-	71, // 80: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
-	55, // [55:81] is the sub-list for method output_type
-	29, // [29:55] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	72, // 25: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
+	73, // 26: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
+	11, // 27: limpet.v1.GetFolderRequest.key:type_name -> limpet.v1.FencedKey
+	11, // 28: limpet.v1.PutFolderRequest.key:type_name -> limpet.v1.FencedKey
+	74, // 29: limpet.v1.PutFolderRequest.change:type_name -> limpet.v1.FolderChange
+	58, // 30: limpet.v1.CheckFoldersRequest.folders:type_name -> limpet.v1.LocalFolder
+	75, // 31: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	75, // 32: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
+	1,  // 33: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
+	4,  // 34: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
+	6,  // 35: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
+	12, // 36: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
+	14, // 37: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
+	17, // 38: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
+	19, // 39: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
+	21, // 40: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
+	1,  // 41: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
+	25, // 42: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
+	27, // 43: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
+	29, // 44: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
+	32, // 45: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
+	36, // 46: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
+	38, // 47: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
+	40, // 48: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
+	42, // 49: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
+	44, // 50: limpet.v1.Member.ReportUnusedSteps:input_type -> limpet.v1.ReportUnusedStepsRequest
+	46, // 51: limpet.v1.Member.LoadChildKeys:input_type -> limpet.v1.LoadChildKeysRequest
+	49, // 52: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
+	51, // 53: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
+	53, // 54: limpet.v1.Member.GetFolder:input_type -> limpet.v1.GetFolderRequest
+	55, // 55: limpet.v1.Member.PutFolder:input_type -> limpet.v1.PutFolderRequest
+	57, // 56: limpet.v1.Member.CheckFolders:input_type -> limpet.v1.CheckFoldersRequest
+	60, // 57: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
+	62, // 58: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
+	64, // 59: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
+	76, // 60: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
+	77, // 61: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
+	2,  // 62: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 63: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 64: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	13, // 65: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	16, // 66: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
+	18, // 67: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
+	20, // 68: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	23, // 69: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	2,  // 70: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
+	26, // 71: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
+	28, // 72: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
+	31, // 73: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
+	34, // 74: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
+	37, // 75: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
+	39, // 76: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
+	41, // 77: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
+	43, // 78: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
+	45, // 79: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
+	47, // 80: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
+	50, // 81: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
+	52, // 82: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
+	54, // 83: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
+	56, // 84: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
+	59, // 85: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
+	61, // 86: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
+	63, // 87: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
+	65, // 88: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
+	78, // 89: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
+	79, // 90: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
+	62, // [62:91] is the sub-list for method output_type
+	33, // [33:62] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_member_proto_init() }
@@ -4228,7 +4720,7 @@ func file_limpet_v1_member_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_member_proto_rawDesc), len(file_limpet_v1_member_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   58,
+			NumMessages:   65,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -43,6 +43,9 @@ const (
 	Member_LoadChildKeys_FullMethodName     = "/limpet.v1.Member/LoadChildKeys"
 	Member_LoadState_FullMethodName         = "/limpet.v1.Member/LoadState"
 	Member_LoadItems_FullMethodName         = "/limpet.v1.Member/LoadItems"
+	Member_GetFolder_FullMethodName         = "/limpet.v1.Member/GetFolder"
+	Member_PutFolder_FullMethodName         = "/limpet.v1.Member/PutFolder"
+	Member_CheckFolders_FullMethodName      = "/limpet.v1.Member/CheckFolders"
 	Member_ReadList_FullMethodName          = "/limpet.v1.Member/ReadList"
 	Member_GetState_FullMethodName          = "/limpet.v1.Member/GetState"
 	Member_ListStates_FullMethodName        = "/limpet.v1.Member/ListStates"
@@ -107,6 +110,12 @@ type MemberClient interface {
 	// Returns items of a stored list for an attempt that has the list's key. If the list has another generation by now, the call
 	// starts again without using a retry.
 	LoadItems(ctx context.Context, in *LoadItemsRequest, opts ...grpc.CallOption) (*LoadItemsResponse, error)
+	// Returns what the cluster knows about the folder of a key that the calling worker holds. It includes all earlier changes.
+	GetFolder(ctx context.Context, in *GetFolderRequest, opts ...grpc.CallOption) (*GetFolderResponse, error)
+	// Reports a change of the folder of a key that the calling worker holds. A repeated call is safe.
+	PutFolder(ctx context.Context, in *PutFolderRequest, opts ...grpc.CallOption) (*PutFolderResponse, error)
+	// Returns which folders on the calling worker's disk are no longer needed. It includes all earlier changes.
+	CheckFolders(ctx context.Context, in *CheckFoldersRequest, opts ...grpc.CallOption) (*CheckFoldersResponse, error)
 	// Returns a page of a stored list. It includes all earlier commits, and needs no worker.
 	ReadList(ctx context.Context, in *ReadListRequest, opts ...grpc.CallOption) (*ReadListResponse, error)
 	// Returns the stored data of a key. It includes all earlier commits, and needs no worker.
@@ -340,6 +349,36 @@ func (c *memberClient) LoadItems(ctx context.Context, in *LoadItemsRequest, opts
 	return out, nil
 }
 
+func (c *memberClient) GetFolder(ctx context.Context, in *GetFolderRequest, opts ...grpc.CallOption) (*GetFolderResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetFolderResponse)
+	err := c.cc.Invoke(ctx, Member_GetFolder_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *memberClient) PutFolder(ctx context.Context, in *PutFolderRequest, opts ...grpc.CallOption) (*PutFolderResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PutFolderResponse)
+	err := c.cc.Invoke(ctx, Member_PutFolder_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *memberClient) CheckFolders(ctx context.Context, in *CheckFoldersRequest, opts ...grpc.CallOption) (*CheckFoldersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CheckFoldersResponse)
+	err := c.cc.Invoke(ctx, Member_CheckFolders_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *memberClient) ReadList(ctx context.Context, in *ReadListRequest, opts ...grpc.CallOption) (*ReadListResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReadListResponse)
@@ -456,6 +495,12 @@ type MemberServer interface {
 	// Returns items of a stored list for an attempt that has the list's key. If the list has another generation by now, the call
 	// starts again without using a retry.
 	LoadItems(context.Context, *LoadItemsRequest) (*LoadItemsResponse, error)
+	// Returns what the cluster knows about the folder of a key that the calling worker holds. It includes all earlier changes.
+	GetFolder(context.Context, *GetFolderRequest) (*GetFolderResponse, error)
+	// Reports a change of the folder of a key that the calling worker holds. A repeated call is safe.
+	PutFolder(context.Context, *PutFolderRequest) (*PutFolderResponse, error)
+	// Returns which folders on the calling worker's disk are no longer needed. It includes all earlier changes.
+	CheckFolders(context.Context, *CheckFoldersRequest) (*CheckFoldersResponse, error)
 	// Returns a page of a stored list. It includes all earlier commits, and needs no worker.
 	ReadList(context.Context, *ReadListRequest) (*ReadListResponse, error)
 	// Returns the stored data of a key. It includes all earlier commits, and needs no worker.
@@ -538,6 +583,15 @@ func (UnimplementedMemberServer) LoadState(context.Context, *LoadStateRequest) (
 }
 func (UnimplementedMemberServer) LoadItems(context.Context, *LoadItemsRequest) (*LoadItemsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method LoadItems not implemented")
+}
+func (UnimplementedMemberServer) GetFolder(context.Context, *GetFolderRequest) (*GetFolderResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetFolder not implemented")
+}
+func (UnimplementedMemberServer) PutFolder(context.Context, *PutFolderRequest) (*PutFolderResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PutFolder not implemented")
+}
+func (UnimplementedMemberServer) CheckFolders(context.Context, *CheckFoldersRequest) (*CheckFoldersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CheckFolders not implemented")
 }
 func (UnimplementedMemberServer) ReadList(context.Context, *ReadListRequest) (*ReadListResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReadList not implemented")
@@ -942,6 +996,60 @@ func _Member_LoadItems_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Member_GetFolder_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetFolderRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).GetFolder(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_GetFolder_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).GetFolder(ctx, req.(*GetFolderRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Member_PutFolder_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PutFolderRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).PutFolder(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_PutFolder_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).PutFolder(ctx, req.(*PutFolderRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Member_CheckFolders_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CheckFoldersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).CheckFolders(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_CheckFolders_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).CheckFolders(ctx, req.(*CheckFoldersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Member_ReadList_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ReadListRequest)
 	if err := dec(in); err != nil {
@@ -1111,6 +1219,18 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "LoadItems",
 			Handler:    _Member_LoadItems_Handler,
+		},
+		{
+			MethodName: "GetFolder",
+			Handler:    _Member_GetFolder_Handler,
+		},
+		{
+			MethodName: "PutFolder",
+			Handler:    _Member_PutFolder_Handler,
+		},
+		{
+			MethodName: "CheckFolders",
+			Handler:    _Member_CheckFolders_Handler,
 		},
 		{
 			MethodName: "ReadList",

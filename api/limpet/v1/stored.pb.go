@@ -23,6 +23,65 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type FolderChange_Operation int32
+
+const (
+	FolderChange_OPERATION_UNSPECIFIED FolderChange_Operation = 0
+	// The worker has the key's folder, and has written the fence into it. The hook load runs afterwards.
+	FolderChange_KEEP FolderChange_Operation = 1
+	// The worker lacks the key's SOFT folder, and gives it up before it makes a new one.
+	FolderChange_DROP FolderChange_Operation = 2
+	// The first load of a new folder has completed.
+	FolderChange_CREATE FolderChange_Operation = 3
+	// The worker waits for the folder's lock. If holder is empty, it has stopped waiting.
+	FolderChange_WAIT FolderChange_Operation = 4
+)
+
+// Enum value maps for FolderChange_Operation.
+var (
+	FolderChange_Operation_name = map[int32]string{
+		0: "OPERATION_UNSPECIFIED",
+		1: "KEEP",
+		2: "DROP",
+		3: "CREATE",
+		4: "WAIT",
+	}
+	FolderChange_Operation_value = map[string]int32{
+		"OPERATION_UNSPECIFIED": 0,
+		"KEEP":                  1,
+		"DROP":                  2,
+		"CREATE":                3,
+		"WAIT":                  4,
+	}
+)
+
+func (x FolderChange_Operation) Enum() *FolderChange_Operation {
+	p := new(FolderChange_Operation)
+	*p = x
+	return p
+}
+
+func (x FolderChange_Operation) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (FolderChange_Operation) Descriptor() protoreflect.EnumDescriptor {
+	return file_limpet_v1_stored_proto_enumTypes[0].Descriptor()
+}
+
+func (FolderChange_Operation) Type() protoreflect.EnumType {
+	return &file_limpet_v1_stored_proto_enumTypes[0]
+}
+
+func (x FolderChange_Operation) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use FolderChange_Operation.Descriptor instead.
+func (FolderChange_Operation) EnumDescriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{4, 0}
+}
+
 type FieldChange_Operation int32
 
 const (
@@ -68,11 +127,11 @@ func (x FieldChange_Operation) String() string {
 }
 
 func (FieldChange_Operation) Descriptor() protoreflect.EnumDescriptor {
-	return file_limpet_v1_stored_proto_enumTypes[0].Descriptor()
+	return file_limpet_v1_stored_proto_enumTypes[1].Descriptor()
 }
 
 func (FieldChange_Operation) Type() protoreflect.EnumType {
-	return &file_limpet_v1_stored_proto_enumTypes[0]
+	return &file_limpet_v1_stored_proto_enumTypes[1]
 }
 
 func (x FieldChange_Operation) Number() protoreflect.EnumNumber {
@@ -81,7 +140,7 @@ func (x FieldChange_Operation) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FieldChange_Operation.Descriptor instead.
 func (FieldChange_Operation) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{4, 0}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{6, 0}
 }
 
 type MethodStep_Status int32
@@ -133,11 +192,11 @@ func (x MethodStep_Status) String() string {
 }
 
 func (MethodStep_Status) Descriptor() protoreflect.EnumDescriptor {
-	return file_limpet_v1_stored_proto_enumTypes[1].Descriptor()
+	return file_limpet_v1_stored_proto_enumTypes[2].Descriptor()
 }
 
 func (MethodStep_Status) Type() protoreflect.EnumType {
-	return &file_limpet_v1_stored_proto_enumTypes[1]
+	return &file_limpet_v1_stored_proto_enumTypes[2]
 }
 
 func (x MethodStep_Status) Number() protoreflect.EnumNumber {
@@ -146,7 +205,7 @@ func (x MethodStep_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MethodStep_Status.Descriptor instead.
 func (MethodStep_Status) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{13, 0}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{15, 0}
 }
 
 // ClassOptions contains the options of a class that the cluster acts on.
@@ -230,7 +289,9 @@ type WorkerClasses struct {
 	Classes []*WorkerClass         `protobuf:"bytes,1,rep,name=classes,proto3" json:"classes,omitempty"`
 	// The names of the classes whose calls are not recorded. Nodes of release 0.2.0 ignore this field, but they would refuse
 	// WorkerClass.unrecorded.
-	Unrecorded    []string `protobuf:"bytes,2,rep,name=unrecorded,proto3" json:"unrecorded,omitempty"`
+	Unrecorded []string `protobuf:"bytes,2,rep,name=unrecorded,proto3" json:"unrecorded,omitempty"`
+	// The ID of the worker's disk: up to 64 lower-case letters, digits and hyphens. A class with a folder needs it. Since level 10.
+	Disk          string `protobuf:"bytes,3,opt,name=disk,proto3" json:"disk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -279,6 +340,13 @@ func (x *WorkerClasses) GetUnrecorded() []string {
 	return nil
 }
 
+func (x *WorkerClasses) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
+}
+
 // WorkerClass contains the options that a class has in the code of one worker.
 type WorkerClass struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -295,7 +363,9 @@ type WorkerClass struct {
 	SharedMethods     []string `protobuf:"bytes,5,rep,name=shared_methods,json=sharedMethods,proto3" json:"shared_methods,omitempty"`
 	AtMostOnceMethods []string `protobuf:"bytes,6,rep,name=at_most_once_methods,json=atMostOnceMethods,proto3" json:"at_most_once_methods,omitempty"`
 	// True if the worker's calls are not recorded. The node sets it from WorkerClasses.unrecorded.
-	Unrecorded    bool `protobuf:"varint,7,opt,name=unrecorded,proto3" json:"unrecorded,omitempty"`
+	Unrecorded bool `protobuf:"varint,7,opt,name=unrecorded,proto3" json:"unrecorded,omitempty"`
+	// Set if the class is stored, and declares a folder. Since level 10.
+	Folder        *FolderOptions `protobuf:"bytes,8,opt,name=folder,proto3" json:"folder,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -379,6 +449,140 @@ func (x *WorkerClass) GetUnrecorded() bool {
 	return false
 }
 
+func (x *WorkerClass) GetFolder() *FolderOptions {
+	if x != nil {
+		return x.Folder
+	}
+	return nil
+}
+
+// FolderOptions describes the folder that a class declares.
+type FolderOptions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True for HARD, and false for SOFT.
+	Hard bool `protobuf:"varint,1,opt,name=hard,proto3" json:"hard,omitempty"`
+	// For SOFT: how long a call waits for a worker of its key's disk.
+	WaitMs int64 `protobuf:"varint,2,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
+	// As in Commit. It applies to a key that has only a folder, until the key's first commit.
+	KeepMs        int64 `protobuf:"varint,3,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FolderOptions) Reset() {
+	*x = FolderOptions{}
+	mi := &file_limpet_v1_stored_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FolderOptions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FolderOptions) ProtoMessage() {}
+
+func (x *FolderOptions) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_stored_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FolderOptions.ProtoReflect.Descriptor instead.
+func (*FolderOptions) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *FolderOptions) GetHard() bool {
+	if x != nil {
+		return x.Hard
+	}
+	return false
+}
+
+func (x *FolderOptions) GetWaitMs() int64 {
+	if x != nil {
+		return x.WaitMs
+	}
+	return 0
+}
+
+func (x *FolderOptions) GetKeepMs() int64 {
+	if x != nil {
+		return x.KeepMs
+	}
+	return 0
+}
+
+// FolderChange is what a worker tells the cluster about the folder of a key that it holds.
+type FolderChange struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Operation FolderChange_Operation `protobuf:"varint,1,opt,name=operation,proto3,enum=limpet.v1.FolderChange_Operation" json:"operation,omitempty"`
+	// The ID of the folder, except for WAIT: up to 64 lower-case letters, digits and hyphens. The worker chooses it.
+	FolderId string `protobuf:"bytes,2,opt,name=folder_id,json=folderId,proto3" json:"folder_id,omitempty"`
+	// For WAIT: the process that has the lock, for people. The node cuts it off after 256 bytes.
+	Holder        string `protobuf:"bytes,3,opt,name=holder,proto3" json:"holder,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FolderChange) Reset() {
+	*x = FolderChange{}
+	mi := &file_limpet_v1_stored_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FolderChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FolderChange) ProtoMessage() {}
+
+func (x *FolderChange) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_stored_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FolderChange.ProtoReflect.Descriptor instead.
+func (*FolderChange) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *FolderChange) GetOperation() FolderChange_Operation {
+	if x != nil {
+		return x.Operation
+	}
+	return FolderChange_OPERATION_UNSPECIFIED
+}
+
+func (x *FolderChange) GetFolderId() string {
+	if x != nil {
+		return x.FolderId
+	}
+	return ""
+}
+
+func (x *FolderChange) GetHolder() string {
+	if x != nil {
+		return x.Holder
+	}
+	return ""
+}
+
 // Commit contains what a call changes. All of it takes effect together with the result, or nothing.
 type Commit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -406,7 +610,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[3]
+	mi := &file_limpet_v1_stored_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -418,7 +622,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[3]
+	mi := &file_limpet_v1_stored_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -431,7 +635,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{3}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Commit) GetBaseVersion() string {
@@ -512,7 +716,7 @@ type FieldChange struct {
 
 func (x *FieldChange) Reset() {
 	*x = FieldChange{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[4]
+	mi := &file_limpet_v1_stored_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -524,7 +728,7 @@ func (x *FieldChange) String() string {
 func (*FieldChange) ProtoMessage() {}
 
 func (x *FieldChange) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[4]
+	mi := &file_limpet_v1_stored_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -537,7 +741,7 @@ func (x *FieldChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldChange.ProtoReflect.Descriptor instead.
 func (*FieldChange) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{4}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *FieldChange) GetName() string {
@@ -588,7 +792,7 @@ type TimerSetting struct {
 
 func (x *TimerSetting) Reset() {
 	*x = TimerSetting{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[5]
+	mi := &file_limpet_v1_stored_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -600,7 +804,7 @@ func (x *TimerSetting) String() string {
 func (*TimerSetting) ProtoMessage() {}
 
 func (x *TimerSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[5]
+	mi := &file_limpet_v1_stored_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -613,7 +817,7 @@ func (x *TimerSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimerSetting.ProtoReflect.Descriptor instead.
 func (*TimerSetting) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{5}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TimerSetting) GetName() string {
@@ -691,7 +895,7 @@ type StoredKeyInfo struct {
 
 func (x *StoredKeyInfo) Reset() {
 	*x = StoredKeyInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[6]
+	mi := &file_limpet_v1_stored_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -703,7 +907,7 @@ func (x *StoredKeyInfo) String() string {
 func (*StoredKeyInfo) ProtoMessage() {}
 
 func (x *StoredKeyInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[6]
+	mi := &file_limpet_v1_stored_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -716,7 +920,7 @@ func (x *StoredKeyInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredKeyInfo.ProtoReflect.Descriptor instead.
 func (*StoredKeyInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{6}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *StoredKeyInfo) GetSpace() string {
@@ -799,7 +1003,7 @@ type ListInfo struct {
 
 func (x *ListInfo) Reset() {
 	*x = ListInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[7]
+	mi := &file_limpet_v1_stored_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -811,7 +1015,7 @@ func (x *ListInfo) String() string {
 func (*ListInfo) ProtoMessage() {}
 
 func (x *ListInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[7]
+	mi := &file_limpet_v1_stored_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -824,7 +1028,7 @@ func (x *ListInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInfo.ProtoReflect.Descriptor instead.
 func (*ListInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{7}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListInfo) GetName() string {
@@ -875,7 +1079,7 @@ type UploadPart struct {
 
 func (x *UploadPart) Reset() {
 	*x = UploadPart{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[8]
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -887,7 +1091,7 @@ func (x *UploadPart) String() string {
 func (*UploadPart) ProtoMessage() {}
 
 func (x *UploadPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[8]
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -900,7 +1104,7 @@ func (x *UploadPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPart.ProtoReflect.Descriptor instead.
 func (*UploadPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{8}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *UploadPart) GetId() string {
@@ -933,7 +1137,7 @@ type ListPart struct {
 
 func (x *ListPart) Reset() {
 	*x = ListPart{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	mi := &file_limpet_v1_stored_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -945,7 +1149,7 @@ func (x *ListPart) String() string {
 func (*ListPart) ProtoMessage() {}
 
 func (x *ListPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	mi := &file_limpet_v1_stored_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -958,7 +1162,7 @@ func (x *ListPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPart.ProtoReflect.Descriptor instead.
 func (*ListPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{9}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListPart) GetSpace() string {
@@ -1008,7 +1212,7 @@ type StateField struct {
 
 func (x *StateField) Reset() {
 	*x = StateField{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	mi := &file_limpet_v1_stored_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1020,7 +1224,7 @@ func (x *StateField) String() string {
 func (*StateField) ProtoMessage() {}
 
 func (x *StateField) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	mi := &file_limpet_v1_stored_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1033,7 +1237,7 @@ func (x *StateField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateField.ProtoReflect.Descriptor instead.
 func (*StateField) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *StateField) GetName() string {
@@ -1080,7 +1284,7 @@ type TimerInfo struct {
 
 func (x *TimerInfo) Reset() {
 	*x = TimerInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[11]
+	mi := &file_limpet_v1_stored_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1092,7 +1296,7 @@ func (x *TimerInfo) String() string {
 func (*TimerInfo) ProtoMessage() {}
 
 func (x *TimerInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[11]
+	mi := &file_limpet_v1_stored_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1105,7 +1309,7 @@ func (x *TimerInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimerInfo.ProtoReflect.Descriptor instead.
 func (*TimerInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{11}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TimerInfo) GetName() string {
@@ -1209,7 +1413,7 @@ type ImportedKey struct {
 
 func (x *ImportedKey) Reset() {
 	*x = ImportedKey{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[12]
+	mi := &file_limpet_v1_stored_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1221,7 +1425,7 @@ func (x *ImportedKey) String() string {
 func (*ImportedKey) ProtoMessage() {}
 
 func (x *ImportedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[12]
+	mi := &file_limpet_v1_stored_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1234,7 +1438,7 @@ func (x *ImportedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportedKey.ProtoReflect.Descriptor instead.
 func (*ImportedKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{12}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ImportedKey) GetSpace() string {
@@ -1300,7 +1504,7 @@ type MethodStep struct {
 
 func (x *MethodStep) Reset() {
 	*x = MethodStep{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[13]
+	mi := &file_limpet_v1_stored_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1312,7 +1516,7 @@ func (x *MethodStep) String() string {
 func (*MethodStep) ProtoMessage() {}
 
 func (x *MethodStep) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[13]
+	mi := &file_limpet_v1_stored_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1325,7 +1529,7 @@ func (x *MethodStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MethodStep.ProtoReflect.Descriptor instead.
 func (*MethodStep) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MethodStep) GetName() string {
@@ -1395,7 +1599,7 @@ type StepName struct {
 
 func (x *StepName) Reset() {
 	*x = StepName{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[14]
+	mi := &file_limpet_v1_stored_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1407,7 +1611,7 @@ func (x *StepName) String() string {
 func (*StepName) ProtoMessage() {}
 
 func (x *StepName) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[14]
+	mi := &file_limpet_v1_stored_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1420,7 +1624,7 @@ func (x *StepName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepName.ProtoReflect.Descriptor instead.
 func (*StepName) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StepName) GetName() string {
@@ -1450,7 +1654,7 @@ type LateStep struct {
 
 func (x *LateStep) Reset() {
 	*x = LateStep{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[15]
+	mi := &file_limpet_v1_stored_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1462,7 +1666,7 @@ func (x *LateStep) String() string {
 func (*LateStep) ProtoMessage() {}
 
 func (x *LateStep) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[15]
+	mi := &file_limpet_v1_stored_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1475,7 +1679,7 @@ func (x *LateStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LateStep.ProtoReflect.Descriptor instead.
 func (*LateStep) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *LateStep) GetWorkerId() string {
@@ -1506,7 +1710,7 @@ type CallTimes struct {
 
 func (x *CallTimes) Reset() {
 	*x = CallTimes{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[16]
+	mi := &file_limpet_v1_stored_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1518,7 +1722,7 @@ func (x *CallTimes) String() string {
 func (*CallTimes) ProtoMessage() {}
 
 func (x *CallTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[16]
+	mi := &file_limpet_v1_stored_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1531,7 +1735,7 @@ func (x *CallTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallTimes.ProtoReflect.Descriptor instead.
 func (*CallTimes) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CallTimes) GetLoadUs() int64 {
@@ -1567,12 +1771,13 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"unrecorded\x12\x16\n" +
 	"\x06shared\x18\x03 \x01(\bR\x06shared\x12\x1d\n" +
 	"\n" +
-	"timer_only\x18\x04 \x01(\bR\ttimerOnly\"a\n" +
+	"timer_only\x18\x04 \x01(\bR\ttimerOnly\"u\n" +
 	"\rWorkerClasses\x120\n" +
 	"\aclasses\x18\x01 \x03(\v2\x16.limpet.v1.WorkerClassR\aclasses\x12\x1e\n" +
 	"\n" +
 	"unrecorded\x18\x02 \x03(\tR\n" +
-	"unrecorded\"\x82\x02\n" +
+	"unrecorded\x12\x12\n" +
+	"\x04disk\x18\x03 \x01(\tR\x04disk\"\xb4\x02\n" +
 	"\vWorkerClass\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x05R\aversion\x12!\n" +
@@ -1582,7 +1787,23 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\x14at_most_once_methods\x18\x06 \x03(\tR\x11atMostOnceMethods\x12\x1e\n" +
 	"\n" +
 	"unrecorded\x18\a \x01(\bR\n" +
-	"unrecorded\"\xbb\x02\n" +
+	"unrecorded\x120\n" +
+	"\x06folder\x18\b \x01(\v2\x18.limpet.v1.FolderOptionsR\x06folder\"U\n" +
+	"\rFolderOptions\x12\x12\n" +
+	"\x04hard\x18\x01 \x01(\bR\x04hard\x12\x17\n" +
+	"\await_ms\x18\x02 \x01(\x03R\x06waitMs\x12\x17\n" +
+	"\akeep_ms\x18\x03 \x01(\x03R\x06keepMs\"\xd6\x01\n" +
+	"\fFolderChange\x12?\n" +
+	"\toperation\x18\x01 \x01(\x0e2!.limpet.v1.FolderChange.OperationR\toperation\x12\x1b\n" +
+	"\tfolder_id\x18\x02 \x01(\tR\bfolderId\x12\x16\n" +
+	"\x06holder\x18\x03 \x01(\tR\x06holder\"P\n" +
+	"\tOperation\x12\x19\n" +
+	"\x15OPERATION_UNSPECIFIED\x10\x00\x12\b\n" +
+	"\x04KEEP\x10\x01\x12\b\n" +
+	"\x04DROP\x10\x02\x12\n" +
+	"\n" +
+	"\x06CREATE\x10\x03\x12\b\n" +
+	"\x04WAIT\x10\x04\"\xbb\x02\n" +
 	"\x06Commit\x12!\n" +
 	"\fbase_version\x18\x01 \x01(\tR\vbaseVersion\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x18\n" +
@@ -1713,47 +1934,52 @@ func file_limpet_v1_stored_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_stored_proto_rawDescData
 }
 
-var file_limpet_v1_stored_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_limpet_v1_stored_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_limpet_v1_stored_proto_goTypes = []any{
-	(FieldChange_Operation)(0), // 0: limpet.v1.FieldChange.Operation
-	(MethodStep_Status)(0),     // 1: limpet.v1.MethodStep.Status
-	(*ClassOptions)(nil),       // 2: limpet.v1.ClassOptions
-	(*WorkerClasses)(nil),      // 3: limpet.v1.WorkerClasses
-	(*WorkerClass)(nil),        // 4: limpet.v1.WorkerClass
-	(*Commit)(nil),             // 5: limpet.v1.Commit
-	(*FieldChange)(nil),        // 6: limpet.v1.FieldChange
-	(*TimerSetting)(nil),       // 7: limpet.v1.TimerSetting
-	(*StoredKeyInfo)(nil),      // 8: limpet.v1.StoredKeyInfo
-	(*ListInfo)(nil),           // 9: limpet.v1.ListInfo
-	(*UploadPart)(nil),         // 10: limpet.v1.UploadPart
-	(*ListPart)(nil),           // 11: limpet.v1.ListPart
-	(*StateField)(nil),         // 12: limpet.v1.StateField
-	(*TimerInfo)(nil),          // 13: limpet.v1.TimerInfo
-	(*ImportedKey)(nil),        // 14: limpet.v1.ImportedKey
-	(*MethodStep)(nil),         // 15: limpet.v1.MethodStep
-	(*StepName)(nil),           // 16: limpet.v1.StepName
-	(*LateStep)(nil),           // 17: limpet.v1.LateStep
-	(*CallTimes)(nil),          // 18: limpet.v1.CallTimes
+	(FolderChange_Operation)(0), // 0: limpet.v1.FolderChange.Operation
+	(FieldChange_Operation)(0),  // 1: limpet.v1.FieldChange.Operation
+	(MethodStep_Status)(0),      // 2: limpet.v1.MethodStep.Status
+	(*ClassOptions)(nil),        // 3: limpet.v1.ClassOptions
+	(*WorkerClasses)(nil),       // 4: limpet.v1.WorkerClasses
+	(*WorkerClass)(nil),         // 5: limpet.v1.WorkerClass
+	(*FolderOptions)(nil),       // 6: limpet.v1.FolderOptions
+	(*FolderChange)(nil),        // 7: limpet.v1.FolderChange
+	(*Commit)(nil),              // 8: limpet.v1.Commit
+	(*FieldChange)(nil),         // 9: limpet.v1.FieldChange
+	(*TimerSetting)(nil),        // 10: limpet.v1.TimerSetting
+	(*StoredKeyInfo)(nil),       // 11: limpet.v1.StoredKeyInfo
+	(*ListInfo)(nil),            // 12: limpet.v1.ListInfo
+	(*UploadPart)(nil),          // 13: limpet.v1.UploadPart
+	(*ListPart)(nil),            // 14: limpet.v1.ListPart
+	(*StateField)(nil),          // 15: limpet.v1.StateField
+	(*TimerInfo)(nil),           // 16: limpet.v1.TimerInfo
+	(*ImportedKey)(nil),         // 17: limpet.v1.ImportedKey
+	(*MethodStep)(nil),          // 18: limpet.v1.MethodStep
+	(*StepName)(nil),            // 19: limpet.v1.StepName
+	(*LateStep)(nil),            // 20: limpet.v1.LateStep
+	(*CallTimes)(nil),           // 21: limpet.v1.CallTimes
 }
 var file_limpet_v1_stored_proto_depIdxs = []int32{
-	4,  // 0: limpet.v1.WorkerClasses.classes:type_name -> limpet.v1.WorkerClass
-	6,  // 1: limpet.v1.Commit.changes:type_name -> limpet.v1.FieldChange
-	7,  // 2: limpet.v1.Commit.timers:type_name -> limpet.v1.TimerSetting
-	0,  // 3: limpet.v1.FieldChange.operation:type_name -> limpet.v1.FieldChange.Operation
-	12, // 4: limpet.v1.StoredKeyInfo.fields:type_name -> limpet.v1.StateField
-	13, // 5: limpet.v1.StoredKeyInfo.timers:type_name -> limpet.v1.TimerInfo
-	9,  // 6: limpet.v1.StoredKeyInfo.lists:type_name -> limpet.v1.ListInfo
-	10, // 7: limpet.v1.ListPart.part:type_name -> limpet.v1.UploadPart
-	6,  // 8: limpet.v1.ListPart.changes:type_name -> limpet.v1.FieldChange
-	5,  // 9: limpet.v1.ImportedKey.commit:type_name -> limpet.v1.Commit
-	10, // 10: limpet.v1.ImportedKey.upload:type_name -> limpet.v1.UploadPart
-	1,  // 11: limpet.v1.MethodStep.status:type_name -> limpet.v1.MethodStep.Status
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	5,  // 0: limpet.v1.WorkerClasses.classes:type_name -> limpet.v1.WorkerClass
+	6,  // 1: limpet.v1.WorkerClass.folder:type_name -> limpet.v1.FolderOptions
+	0,  // 2: limpet.v1.FolderChange.operation:type_name -> limpet.v1.FolderChange.Operation
+	9,  // 3: limpet.v1.Commit.changes:type_name -> limpet.v1.FieldChange
+	10, // 4: limpet.v1.Commit.timers:type_name -> limpet.v1.TimerSetting
+	1,  // 5: limpet.v1.FieldChange.operation:type_name -> limpet.v1.FieldChange.Operation
+	15, // 6: limpet.v1.StoredKeyInfo.fields:type_name -> limpet.v1.StateField
+	16, // 7: limpet.v1.StoredKeyInfo.timers:type_name -> limpet.v1.TimerInfo
+	12, // 8: limpet.v1.StoredKeyInfo.lists:type_name -> limpet.v1.ListInfo
+	13, // 9: limpet.v1.ListPart.part:type_name -> limpet.v1.UploadPart
+	9,  // 10: limpet.v1.ListPart.changes:type_name -> limpet.v1.FieldChange
+	8,  // 11: limpet.v1.ImportedKey.commit:type_name -> limpet.v1.Commit
+	13, // 12: limpet.v1.ImportedKey.upload:type_name -> limpet.v1.UploadPart
+	2,  // 13: limpet.v1.MethodStep.status:type_name -> limpet.v1.MethodStep.Status
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_stored_proto_init() }
@@ -1766,8 +1992,8 @@ func file_limpet_v1_stored_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_stored_proto_rawDesc), len(file_limpet_v1_stored_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   17,
+			NumEnums:      3,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

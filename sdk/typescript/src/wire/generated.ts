@@ -14,6 +14,7 @@ export interface Any {
 export interface WorkerClasses {
   classes: WorkerClass[];
   unrecorded: string[];
+  disk: string;
 }
 
 export interface WorkerClass {
@@ -24,6 +25,13 @@ export interface WorkerClass {
   sharedMethods: string[];
   atMostOnceMethods: string[];
   unrecorded: boolean;
+  folder?: FolderOptions;
+}
+
+export interface FolderOptions {
+  hard: boolean;
+  waitMs: number;
+  keepMs: number;
 }
 
 export interface HeartbeatRequest {
@@ -952,6 +960,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
   WorkerClasses: [
     [1, 'classes', 'WorkerClass', 'repeated'],
     [2, 'unrecorded', 'string', 'repeated'],
+    [3, 'disk', 'string', 'single'],
   ],
   WorkerClass: [
     [1, 'space', 'string', 'single'],
@@ -961,6 +970,12 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [5, 'sharedMethods', 'string', 'repeated'],
     [6, 'atMostOnceMethods', 'string', 'repeated'],
     [7, 'unrecorded', 'bool', 'single'],
+    [8, 'folder', 'FolderOptions', 'optional'],
+  ],
+  FolderOptions: [
+    [1, 'hard', 'bool', 'single'],
+    [2, 'waitMs', 'int', 'single'],
+    [3, 'keepMs', 'int', 'single'],
   ],
   HeartbeatRequest: [
     [1, 'workerId', 'string', 'single'],

@@ -6,6 +6,7 @@ import type {
   CallTimes,
   ClassOptions,
   Commit,
+  FolderChange,
   ImportedKey,
   LateStep,
   ListPart,
@@ -385,6 +386,9 @@ export interface Command {
   parkKeys?: ParkKeys | undefined;
   loadKeys?: LoadKeys | undefined;
   uploadListPart?: UploadListPart | undefined;
+  putFolder?: PutFolder | undefined;
+  confirmRemovedFolders?: ConfirmRemovedFolders | undefined;
+  forgetDisk?: ForgetDisk | undefined;
   publishMessages?: PublishMessages | undefined;
   uploadPayload?: UploadPayload | undefined;
   resetTopic?: ResetTopic | undefined;
@@ -922,6 +926,8 @@ export interface RegisterWorker {
   classes: WorkerClass[];
   /** True if member is the name of a companion, and not of the worker's own process. Since level 9. */
   companion: boolean;
+  /** The ID of the worker's disk, or empty. Since level 10. */
+  disk: string;
 }
 
 /** AttachSession records that a worker has opened its assignment stream to a node. */
@@ -1706,6 +1712,42 @@ export interface ForgetStep {
   space: string;
   key: string;
   timer: string;
+  read?: HeadsRead | undefined;
+}
+
+/**
+ * PutFolder changes the record of a key's folder. If the worker no longer holds the key with the fence, the command only starts the
+ * calls with this fence again. Since level 10.
+ */
+export interface PutFolder {
+  tenantId: string;
+  workerId: string;
+  space: string;
+  key: string;
+  fence: string;
+  change?:
+    | FolderChange
+    | undefined;
+  /** ID of the caller's token, and incarnation of the calling process. */
+  token: string;
+  incarnation: string;
+}
+
+/** ConfirmRemovedFolders reports that a disk no longer has the folders of some deleted keys. Since level 10. */
+export interface ConfirmRemovedFolders {
+  tenantId: string;
+  disk: string;
+  folderIds: string[];
+}
+
+/** ForgetDisk gives up all folders of a disk without workers, or the folder of one key. Since level 10. */
+export interface ForgetDisk {
+  tenantId: string;
+  disk: string;
+  actor: string;
+  /** Empty for the whole disk. The node sets read. */
+  space: string;
+  key: string;
   read?: HeadsRead | undefined;
 }
 

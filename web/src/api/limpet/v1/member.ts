@@ -6,6 +6,7 @@ import type { DrainKeys } from "./command";
 import type {
   ClassOptions,
   Commit,
+  FolderChange,
   LateStep,
   ListInfo,
   MethodStep,
@@ -492,6 +493,64 @@ export interface LoadItemsResponse {
   items: string[];
 }
 
+export interface GetFolderRequest {
+  workerId: string;
+  key?: FencedKey | undefined;
+}
+
+export interface GetFolderResponse {
+  /**
+   * True if the worker no longer holds the key with this fence. The attempts with this fence are over then: the worker must stop
+   * them, and report nothing.
+   */
+  isStale: boolean;
+  /** A UUID that names the tenant's folders on all disks. It differs between clusters and between tenants, and backups contain it. */
+  home: string;
+  /** The following fields are empty if the key has no folder. */
+  folderId: string;
+  disk: string;
+  /** The fence of the latest load. A copy of the folder with a lower fence has older files. */
+  fence: string;
+  hard: boolean;
+}
+
+export interface PutFolderRequest {
+  workerId: string;
+  key?: FencedKey | undefined;
+  change?: FolderChange | undefined;
+}
+
+export interface PutFolderResponse {
+  /** As in GetFolderResponse. Nothing was changed then. */
+  isStale: boolean;
+}
+
+export interface CheckFoldersRequest {
+  workerId: string;
+  /** The home that the lists of this request are from. If it isn't the cluster's, the node ignores them. */
+  home: string;
+  /** Up to 1,000 folders on the worker's disk. */
+  folders: LocalFolder[];
+  /** Up to 1,000 IDs from the field deleted of an earlier response. The disk no longer has these folders. */
+  removed: string[];
+}
+
+export interface LocalFolder {
+  /** The name of the class, with its namespace. */
+  space: string;
+  key: string;
+  folderId: string;
+}
+
+export interface CheckFoldersResponse {
+  /** As in GetFolderResponse. */
+  home: string;
+  /** The IDs of the request's folders that aren't their key's folder on this disk. That doesn't prove that a key was deleted. */
+  notCurrent: string[];
+  /** Up to 1,000 IDs of folders on this disk whose keys were deleted or have expired. They are returned until they are in removed. */
+  deleted: string[];
+}
+
 export interface ReadListRequest {
   /** The name of the class, with its namespace. */
   space: string;
@@ -626,6 +685,12 @@ export interface Member {
    * starts again without using a retry.
    */
   LoadItems(request: LoadItemsRequest): Promise<LoadItemsResponse>;
+  /** Returns what the cluster knows about the folder of a key that the calling worker holds. It includes all earlier changes. */
+  GetFolder(request: GetFolderRequest): Promise<GetFolderResponse>;
+  /** Reports a change of the folder of a key that the calling worker holds. A repeated call is safe. */
+  PutFolder(request: PutFolderRequest): Promise<PutFolderResponse>;
+  /** Returns which folders on the calling worker's disk are no longer needed. It includes all earlier changes. */
+  CheckFolders(request: CheckFoldersRequest): Promise<CheckFoldersResponse>;
   /** Returns a page of a stored list. It includes all earlier commits, and needs no worker. */
   ReadList(request: ReadListRequest): Promise<ReadListResponse>;
   /** Returns the stored data of a key. It includes all earlier commits, and needs no worker. */

@@ -31,6 +31,8 @@ export interface WorkerClasses {
    * WorkerClass.unrecorded.
    */
   unrecorded: string[];
+  /** The ID of the worker's disk: up to 64 lower-case letters, digits and hyphens. A class with a folder needs it. Since level 10. */
+  disk: string;
 }
 
 /** WorkerClass contains the options that a class has in the code of one worker. */
@@ -51,6 +53,49 @@ export interface WorkerClass {
   atMostOnceMethods: string[];
   /** True if the worker's calls are not recorded. The node sets it from WorkerClasses.unrecorded. */
   unrecorded: boolean;
+  /** Set if the class is stored, and declares a folder. Since level 10. */
+  folder?: FolderOptions | undefined;
+}
+
+/** FolderOptions describes the folder that a class declares. */
+export interface FolderOptions {
+  /** True for HARD, and false for SOFT. */
+  hard: boolean;
+  /** For SOFT: how long a call waits for a worker of its key's disk. */
+  waitMs: string;
+  /** As in Commit. It applies to a key that has only a folder, until the key's first commit. */
+  keepMs: string;
+}
+
+/** FolderChange is what a worker tells the cluster about the folder of a key that it holds. */
+export interface FolderChange {
+  operation: FolderChange_Operation;
+  /** The ID of the folder, except for WAIT: up to 64 lower-case letters, digits and hyphens. The worker chooses it. */
+  folderId: string;
+  /** For WAIT: the process that has the lock, for people. The node cuts it off after 256 bytes. */
+  holder: string;
+}
+
+export const FolderChange_Operation = {
+  OPERATION_UNSPECIFIED: "OPERATION_UNSPECIFIED",
+  /** KEEP - The worker has the key's folder, and has written the fence into it. The hook load runs afterwards. */
+  KEEP: "KEEP",
+  /** DROP - The worker lacks the key's SOFT folder, and gives it up before it makes a new one. */
+  DROP: "DROP",
+  /** CREATE - The first load of a new folder has completed. */
+  CREATE: "CREATE",
+  /** WAIT - The worker waits for the folder's lock. If holder is empty, it has stopped waiting. */
+  WAIT: "WAIT",
+} as const;
+
+export type FolderChange_Operation = typeof FolderChange_Operation[keyof typeof FolderChange_Operation];
+
+export namespace FolderChange_Operation {
+  export type OPERATION_UNSPECIFIED = typeof FolderChange_Operation.OPERATION_UNSPECIFIED;
+  export type KEEP = typeof FolderChange_Operation.KEEP;
+  export type DROP = typeof FolderChange_Operation.DROP;
+  export type CREATE = typeof FolderChange_Operation.CREATE;
+  export type WAIT = typeof FolderChange_Operation.WAIT;
 }
 
 /** Commit contains what a call changes. All of it takes effect together with the result, or nothing. */
