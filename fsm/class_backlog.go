@@ -88,16 +88,19 @@ func RunWaitingForWorker(v state.View, id state.KeyID) *state.Run {
 	return r
 }
 
-// fitsNoWorker reports whether workers serve the class of a key, but none that has or can get the key could run its call t.
+// fitsNoWorker reports whether workers serve the class of a key, but none that has or can get the key could run its call t. So
+// the keys of a disk that is lost, or that keeps its keys at max_keys, don't delay the timers of other disks.
 func fitsNoWorker(v state.View, id state.KeyID, t *state.TaskRun) (isServed bool) {
 	if b, isBound := v.Binding(id); isBound {
 		if w, isKnown := v.Worker(b.Worker); isKnown && CanRun(v, w, t) {
 			return false
 		}
 	}
+	r := v.MustRun(t.Run)
 	for w := range v.WorkersOfClass(t.Tenant, id.Space()) {
 		takesKeys := w.Lease.State != state.LeaseLost && w.Mode == state.ModeActive && !v.IsOutdated(w, id.Space())
-		if takesKeys && CanRun(v, w, t) {
+		staysFull := r.NeededDisk() != "" && w.Class(id.Space()).NeverEvicts && !v.HasRoomForKey(w, id.Space())
+		if takesKeys && r.SuitsDisk(w) && !staysFull && CanRun(v, w, t) {
 			return false
 		}
 		isServed = isServed || takesKeys

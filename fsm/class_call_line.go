@@ -210,11 +210,16 @@ func unfinishedChild(v state.View, t *state.TaskRun) *state.Run {
 	return nil
 }
 
-// DelayOfRunningCall names what may keep the running call t from ending: a run that it has started, or else an earlier call that
-// still holds its key. It returns nil if there is neither.
+// DelayOfRunningCall names what may keep the running call t from ending: the lock of its folder, a run that it has started, or
+// else an earlier call that still holds its key. It returns nil if there is none of them.
 func DelayOfRunningCall(v state.View, t *state.TaskRun) *cause.Reason {
 	if t.Status != state.Running {
 		return nil
+	}
+	if key := v.MustRun(t.Run).Sticky; key != nil {
+		if b, isBound := v.Binding(key.ID); isBound && b.FolderHolder != "" && b.Fence == t.Fence {
+			return new(cause.Because(cause.FolderLocked, b.FolderHolder))
+		}
 	}
 	if child := unfinishedChild(v, t); child != nil {
 		return new(cause.Because(cause.OwnCallUnfinished, string(child.ID), v.MustVersion(child.Version).Name))

@@ -16,7 +16,7 @@ import (
 // This file applies these commits. class_timer.go starts the calls of timers, class_event.go stores the events for watchers,
 // class_stored_key.go imports, deletes and expires keys, and class_options.go decides which calls must commit.
 // class_room.go has the limits for all keys together, and state/class_values.go the way of the values to the disk.
-// class_parking.go lets unused keys leave the memory, and class_list.go has the stored lists.
+// class_parking.go lets unused keys leave the memory, class_list.go has the stored lists, and class_folder.go the folders.
 //
 // # A commit
 //
@@ -75,6 +75,9 @@ func (m *Machine) commitCall(t *state.TaskRun, report *limpetv1.ReportCompleted)
 		if old == nil && next != nil && !s.HasStoredKeys(t.Tenant, id.Space()) {
 			m.makeClassStored(s.MustWorker(t.Worker), id.Space())
 		}
+		if c.GetDestroy() {
+			m.deleteFolder(id)
+		}
 		m.commitEvents(id, lastEvent, next, c, r.ID)
 		m.setStoredKey(id, next)
 		m.completeTaskRun(t, bindFirstCursor(s.View, r, lastEvent, report.GetOutput()))
@@ -107,6 +110,7 @@ func planCommit(s state.View, id state.KeyID, old *state.StoredKey, c *limpetv1.
 	next := &state.StoredKey{ID: id, UpdatedWall: s.Wall()}
 	if old != nil && !c.GetDestroy() {
 		next.ID, next.Version, next.Values, next.Lists, next.Timers = old.ID, old.Version, old.Values, old.Lists, old.Timers
+		next.Folder = s.FolderOf(old)
 	}
 	if c.GetKeepMs() > 0 {
 		next.ExpiresAt = s.Now().Add(time.Duration(c.GetKeepMs()) * time.Millisecond)
@@ -134,7 +138,7 @@ func planCommit(s state.View, id state.KeyID, old *state.StoredKey, c *limpetv1.
 		return tooMuch(cause.KeyListsTooMany, len(next.Lists), limpetv1.MaxKeyLists)
 	case len(next.Timers) > limpetv1.MaxKeyTimers:
 		return tooMuch(cause.KeyTimersTooMany, len(next.Timers), limpetv1.MaxKeyTimers)
-	case next.Version == "" && len(next.Timers) == 0:
+	case next.IsEmpty():
 		return nil, nil
 	}
 	return next, nil

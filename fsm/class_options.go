@@ -24,6 +24,7 @@ import (
 //	SharedMethods     a call gets a definition that agrees with the worker of its key       planStickyKey
 //	AtMostOnceMethods the same, and a lost attempt isn't repeated, whatever its definition  reassignmentLimit
 //	Unrecorded        the same, and the worker's runs are never recorded                    markIfUnrecorded
+//	Folder            a load copies it to the record of the key's folder                    putFolder
 //
 // A key stays with an outdated worker until it leaves for another reason, so a new version costs no instance. The newest
 // version isn't stored, but follows the workers. That makes stopping the newer workers a rollback.
@@ -51,6 +52,11 @@ func workerClassesFrom(s state.View, c *limpetv1.RegisterWorker) (out []state.Wo
 			SharedMethods: x.GetSharedMethods(), AtMostOnceMethods: x.GetAtMostOnceMethods(),
 			Unrecorded: x.GetUnrecorded() && s.Has(feature.UnrecordedWorkers),
 		})
+		if f := x.GetFolder(); f != nil && c.GetDisk() != "" && s.Has(feature.Folders) {
+			out[len(out)-1].Folder = &state.FolderOptions{
+				IsHard: f.GetHard(), Wait: time.Duration(f.GetWaitMs()) * time.Millisecond, Keep: time.Duration(f.GetKeepMs()) * time.Millisecond,
+			}
+		}
 	}
 	return out
 }

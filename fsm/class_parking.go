@@ -70,9 +70,11 @@ func CanPark(v state.View, id state.KeyID) bool {
 	return isLive
 }
 
-// KeysToRead returns the keys whose heads a command needs, because it imports or deletes them, or forgets a step of their timer.
+// KeysToRead returns the keys whose heads a command needs, because it imports or deletes them, or forgets their folder or a
+// step of their timer.
 func KeysToRead(c Command) []state.KeyID {
-	return slices.Concat(keysOfImport(c.GetImportStoredKeys()), keysOfDeletion(c.GetDeleteStoredKeys()), keysOfForgottenStep(c.GetForgetStep()))
+	return slices.Concat(keysOfImport(c.GetImportStoredKeys()), keysOfDeletion(c.GetDeleteStoredKeys()), keysOfForgottenStep(c.GetForgetStep()),
+		keysOfForgottenFolder(c.GetForgetDisk()))
 }
 
 func keysOfImport(c *limpetv1.ImportStoredKeys) (ids []state.KeyID) {

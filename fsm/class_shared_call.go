@@ -105,7 +105,7 @@ func (m *Machine) completeSharedCall(t *state.TaskRun, output []byte) {
 	s, id := m.st, m.st.MustRun(t.Run).Sticky.ID
 	if old, _ := s.StoredKey(id); findTimerOfRun(old, t.Run) >= 0 {
 		next := new(*old)
-		if next.Timers = changeTimers(s.View, old.Timers, nil, t.Run); next.Version == "" && len(next.Timers) == 0 {
+		if next.Timers = changeTimers(s.View, old.Timers, nil, t.Run); next.IsEmpty() {
 			next = nil
 		}
 		m.setStoredKey(id, next)

@@ -19,6 +19,7 @@ import (
 func (m *Machine) setStoredKey(id state.KeyID, next *state.StoredKey) {
 	before := m.st.LastKeyEvent(id)
 	var after state.EventPosition
+	m.countFolder(id, next)
 	if next == nil {
 		m.st.DeleteStoredKey(id)
 		after = m.st.LastKeyEvent(id) // the key's topic can remain
@@ -35,6 +36,9 @@ func (m *Machine) setStoredKey(id state.KeyID, next *state.StoredKey) {
 // instance doesn't keep the old data in memory. Its events are removed, because they no longer lead to its state.
 func (m *Machine) replaceStoredKey(id state.KeyID, next *state.StoredKey) {
 	old, _ := m.st.StoredKey(id)
+	if next == nil {
+		m.deleteFolder(id)
+	}
 	m.removeKeyEvents(id, maxEventsRemovedWithKey)
 	m.setStoredKey(id, next)
 	m.cancelRunsOfRemovedTimers(old, next)
@@ -109,7 +113,7 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 		}
 		old := read.storedKey(s.View, id)
 		uploaded, refusal := findUploadedLists(s.View, id, x.GetUpload())
-		next, why := planCommit(s.View, id, uploaded, x.GetCommit(), "")
+		next, why := planCommit(s.View, id, withFolderOf(s.View, uploaded, old), x.GetCommit(), "")
 		switch {
 		case seen[id]:
 			return Result{}, refuse(CodeInvalid, "key", id.Name(), cause.StoredKeyTwice)
@@ -149,6 +153,19 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 		m.parkUnusedKeys(keys)
 	}
 	return Result{}, nil
+}
+
+// withFolderOf returns the data on which an import builds: the uploaded lists, and the folder of the replaced key. Each can be nil.
+func withFolderOf(s state.View, uploaded, replaced *state.StoredKey) *state.StoredKey {
+	if s.FolderOf(replaced) == nil {
+		return uploaded
+	}
+	base := &state.StoredKey{ID: replaced.ID}
+	if uploaded != nil {
+		*base = *uploaded
+	}
+	base.Folder = replaced.Folder
+	return base
 }
 
 // deleteStoredKeys deletes the data of several keys. The result lists the keys that had data.

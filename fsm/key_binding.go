@@ -16,7 +16,7 @@ import (
 //
 // This file has the life of a binding. key_trigger.go gives new runs their key, key_defer.go defers and
 // admits runs, key_free.go frees keys, and key_loss.go handles lost workers. class_shared_call.go,
-// class_displace.go and class_options.go add rules for classes.
+// class_displace.go, class_disk.go and class_options.go add rules for classes.
 //
 // # A binding
 //
@@ -170,6 +170,7 @@ func (m *Machine) settleKey(id state.KeyID) {
 	if !isBound {
 		if isAwaited := s.ReindexAwaited(id); !isAwaited {
 			m.admitDeferredRuns(id, nil)
+			m.directRunsToDisk(id)
 		}
 		return
 	}
@@ -182,7 +183,7 @@ func (m *Machine) settleKey(id state.KeyID) {
 	if host.isLost && m.deleteBindingIfLost(&b, w, host) {
 		return
 	}
-	if hasOutdatedProcess(s.View, &b, w) {
+	if hasOutdatedProcess(s.View, &b, w) || hasLeftDisk(s.View, &b, w) {
 		m.deleteLostBinding(&b)
 		return
 	}
@@ -289,7 +290,7 @@ func (m *Machine) useKey(r *state.Run, t *state.TaskRun, w *state.Worker) (hasBo
 			b.Warm = s.IsWarm(&b)
 			b.Fence, b.Era, b.Process = s.NextFence(), s.Era(), w.Process
 			b.HasNewFence = s.Has(feature.NewInstances)
-			b.Interrupted, b.SeemsBlocked = "", false
+			b.Interrupted, b.SeemsBlocked, b.FolderHolder = "", false, ""
 		}
 		t.HasNewFence = b.HasNewFence
 		if t.KeyState, t.Fence, b.TTL = state.KeyCold, b.Fence, r.Sticky.TTL; b.Warm {
@@ -342,6 +343,7 @@ func (m *Machine) renewFence(c *limpetv1.RenewFence) (Result, *Refusal) {
 // pinReadyRuns pins the runs of a key that has just been bound, the oldest first.
 func (m *Machine) pinReadyRuns(id state.KeyID, worker state.WorkerID) {
 	for _, r := range slices.Collect(m.st.KeyRuns(id, state.KeyReady)) {
+		m.setDiskWait(r, nil)
 		m.pinRun(newPin(m.st.View, r, worker, state.PinKey))
 	}
 }
@@ -389,13 +391,15 @@ func (m *Machine) deleteBinding(b *state.Binding, hasFreeFailed bool) {
 	m.noteKey(b.ID)
 }
 
-// checkKey returns an objection if the first assignment of a run would bind a key to a worker that is outdated, or has no
-// room for it.
+// checkKey returns an objection if the first assignment of a run would bind a key to a worker that lacks its disk, is
+// outdated, or has no room for it.
 func (c candidate) checkKey() objection {
 	if !c.run.UsesKey() {
 		return objection{}
 	}
 	switch space := c.run.Sticky.ID.Space(); {
+	case !c.run.SuitsDisk(c.worker):
+		return objection{cause.WorkerLacksDisk, c.run.NeededDisk()}
 	case c.view.IsOutdated(c.worker, space):
 		return objection{cause.WorkerOutdated, space}
 	case !c.view.HasRoomForKey(c.worker, space):

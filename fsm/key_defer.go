@@ -70,10 +70,10 @@ func defersRuns(s state.View, b *state.Binding) bool {
 	return b.End != 0 || !hostOfBinding(s, b).admitsRuns()
 }
 
-// keyInStage returns a copy of the key of a run, with another stage.
+// keyInStage returns a copy of the key of a run, with another stage. Only directRunsToDisk gives it a wait for a disk.
 func keyInStage(r *state.Run, stage state.KeyStage) *state.RunKey {
 	key := *r.Sticky
-	key.Stage = stage
+	key.Stage, key.Disk = stage, nil
 	return &key
 }
 

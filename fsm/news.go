@@ -8,7 +8,7 @@ import (
 // NewsKind is the kind of change that [News] reports.
 type NewsKind uint8
 
-// These are the kinds of changes to leases, pins and sticky keys. The last two kinds are for metrics. Timelines
+// These are the kinds of changes to leases, pins and sticky keys. The kinds for keys and folders are for metrics. Timelines
 // show them only if a free run has failed.
 const (
 	// LeaseLive means that the worker has opened a stream. Before, it had none, or its stream was interrupted.
@@ -26,6 +26,13 @@ const (
 	KeyTaskAssigned
 	// KeyFreed means that a sticky key has left the worker.
 	KeyFreed
+	// FolderKept means that a new instance has got the files of its key, and FolderCreated that it has filled a new folder.
+	FolderKept
+	FolderCreated
+	// FolderMoved means that a SOFT key has given up its folder on another disk. FolderMissing means that the folder was older or
+	// missing on the worker's own disk.
+	FolderMoved
+	FolderMissing
 )
 
 // News describes a change to a lease or a pin, which nodes show in their timeline. It isn't part of the state, and no

@@ -28,6 +28,8 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 		}
 		if now < t.ScheduleBy {
 			switch {
+			case isAtEndOfDiskWait(t, diskWaitOf(s.View, t)):
+				m.directRunsToDisk(s.MustRun(t.Run).Sticky.ID)
 			case t.Deadline == t.DelayedUntil, needsMethodCheck(s.View, t):
 				next := *t
 				next.Deadline = m.nextDeadline(t)
@@ -79,8 +81,8 @@ func (m *Machine) extendScheduleTimeout(t *state.TaskRun) {
 
 // nextDeadline returns the next time at which something must happen to a queued task run. This is its schedule timeout,
 // or, if it is earlier, the end of the wait for its batch or for the pinned worker of its SOFT run. The wait for the
-// worker starts when all limits allow the task run to start. The delay of worker_drain.go, and the check for a removed
-// method, also need a timer.
+// worker starts when all limits allow the task run to start. The delay of worker_drain.go, the check for a removed
+// method, and the wait for a disk also need a timer.
 func (m *Machine) nextDeadline(t *state.TaskRun) state.Instant {
 	s, deadline := m.st, t.ScheduleBy
 	if s.Now() < t.DelayedUntil {
@@ -88,6 +90,9 @@ func (m *Machine) nextDeadline(t *state.TaskRun) state.Instant {
 	}
 	if needsMethodCheck(s.View, t) {
 		deadline = nextRoomCheck(s.View, t, min(deadline, nextMethodCheck(t, s.Now())))
+	}
+	if wait := diskWaitOf(s.View, t); wait != nil && wait.Until != 0 {
+		deadline = min(deadline, wait.Until)
 	}
 	if t.WaitsForLimit || t.WaitsForKey {
 		return deadline
@@ -165,7 +170,7 @@ func (m *Machine) scheduleTimeoutReason(t *state.TaskRun) endReason {
 	pin, pinned := s.Pin(t.Run)
 	fewWorkers := workers <= maxExplainedWorkers && workers*len(v.Tasks) <= 10*maxExplainedWorkers
 	switch {
-	case fewWorkers || t.WaitsForLimit || t.WaitsForKey:
+	case fewWorkers || t.WaitsForLimit || t.WaitsForKey || s.MustRun(t.Run).NeededDisk() != "":
 		why = WaitReasons(s.View, t)
 	case !pinned:
 	case s.Has(feature.ShortTimeoutReasons) && pin.Strategy == definition.StrategySoft &&

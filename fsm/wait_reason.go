@@ -498,6 +498,9 @@ func (s *workerCounts) addIncapableWorkers(alike []*state.Worker, gaps []objecti
 // unpinnedReasons is called for a task run that may run on any worker. It returns the reasons why the task run waits.
 func unpinnedReasons(v state.View, t *state.TaskRun, workers []WorkerGroup) (out []cause.Reason) {
 	r := v.MustRun(t.Run)
+	if r.NeededDisk() != "" {
+		return []cause.Reason{diskWaitReason(v, t)}
+	}
 	version := v.MustVersion(t.Version)
 	c := candidate{view: v, task: v.Task(t), run: r}
 	var s workerCounts

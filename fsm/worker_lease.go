@@ -83,6 +83,9 @@ func (m *Machine) registerWorker(c *limpetv1.RegisterWorker) (Result, *Refusal) 
 		Token: c.GetToken(), Member: c.GetMember(), Classes: workerClassesFrom(s.View, c),
 		HasCompanion: c.GetCompanion() && s.Has(feature.Companions),
 	}
+	if s.Has(feature.Folders) {
+		w.Disk = c.GetDisk()
+	}
 	m.setLeaseState(&w.Lease, state.LeaseSuspect, m.newLeaseEndReason(cause.Registered))
 	// A process with another generation replaces no worker: it becomes a new one, and the state keeps the old one too.
 	replaced, ok := s.WorkerWithIdentity(w.Tenant, w.Identity)
@@ -215,7 +218,9 @@ func (m *Machine) setLeaseState(l *state.Lease, to state.LeaseState, why leaseEn
 // storeWorker stores a worker, and wakes its session.
 func (m *Machine) storeWorker(w *state.Worker) {
 	m.noteChangeOfWorker(w)
+	old, _ := m.st.Worker(w.ID)
 	m.st.SetWorker(w)
+	m.updateDisksOfWorker(old, w)
 	m.addEffect(WorkerChanged, string(w.ID))
 }
 

@@ -11,15 +11,43 @@ import (
 
 // chooseWorkerForKey returns the worker for a task run whose key has no binding, or nil. It follows the label score and the
 // load like chooseWorker, but only among workers with room for the key. Among equal scores, it skips workers with far
-// more keys than the others. Always choosing the fewest keys would send all new keys to a new worker.
+// more keys than the others. Always choosing the fewest keys would send all new keys to a new worker. A key with a folder
+// goes to its disk; see fsm/class_disk.go.
 func (d *decider) chooseWorkerForKey(run *state.Run, t *state.TaskRun) (*state.Worker, string) {
 	// A shared call would otherwise bring a key back to the worker that it has just left for the next call.
-	if next := fsm.OvertakenCall(d.view, run); next != nil {
+	next := fsm.OvertakenCall(d.view, run)
+	if wait := run.Sticky.Disk; wait != nil {
+		w := d.bestWorkerOfDisk(run, t, next)
+		if w == nil && next != nil && wait.IsHard() {
+			w = d.bestWorkerOfDisk(run, t, nil)
+		}
+		if w != nil || !wait.IsOver {
+			return w, ReasonDisk
+		}
+	}
+	if next != nil {
 		if w, reason := d.bestWorkerForKey(run, t, next); w != nil {
 			return w, reason
 		}
 	}
 	return d.bestWorkerForKey(run, t, nil)
+}
+
+// bestWorkerOfDisk is like bestWorkerForKey, among the workers that have the folder of the run's key.
+func (d *decider) bestWorkerOfDisk(run *state.Run, t, next *state.TaskRun) (best *state.Worker) {
+	var bestScore int64
+	for w := range d.view.WorkersOfDisk(t.Tenant, run.Sticky.Disk.Disk) {
+		d.spend(1 + len(w.Labels))
+		canStart := fsm.RejectReason(d.view, w, t) == "" && d.view.HasRoomForKey(w, run.Sticky.ID.Space()) && d.suitsRun(w, run, t)
+		if !canStart || (next != nil && !fsm.CanRunAll(d.view, w, next)) {
+			continue
+		}
+		score, _ := LabelScore(d.view.Wishes(t), w.Labels)
+		if best == nil || score > bestScore || (score == bestScore && LessLoaded(w, best)) {
+			best, bestScore = w, score
+		}
+	}
+	return best
 }
 
 // bestWorkerForKey is the search of chooseWorkerForKey. Unless next is nil, the worker must be able to run it too.
@@ -98,7 +126,7 @@ func (d *decider) leastLoadedWorkerForKey(p *state.Profile, run *state.Run, t *s
 
 // suitsRun reports whether a worker could take the key of a run if it were idle and had room.
 func (d *decider) suitsRun(w *state.Worker, run *state.Run, t *state.TaskRun) bool {
-	if d.view.IsOutdated(w, run.Sticky.ID.Space()) {
+	if !run.SuitsDisk(w) || d.view.IsOutdated(w, run.Sticky.ID.Space()) {
 		return false
 	}
 	if run.Sticky.Strategy == definition.StrategyHard {
@@ -112,10 +140,12 @@ func (d *decider) moveKey(t *state.TaskRun) bool {
 	if d.view.CountBindings() == 0 || !fsm.MustMoveKey(d.view, t) {
 		return false
 	}
+	run := d.view.MustRun(t.Run)
+	folder := d.view.ResidentFolder(run.Sticky.ID)
 	for w := range d.view.ServingWorkers(t.Tenant) {
 		d.spend(1 + len(w.Labels))
-		if d.suitsRun(w, d.view.MustRun(t.Run), t) {
-			hasMoved := d.tryCommand(fsm.NewEviction(t, d.view.MustRun(t.Run).Sticky.ID))
+		if lacksHardFolder := folder != nil && folder.IsHard && folder.Disk != w.Disk; !lacksHardFolder && d.suitsRun(w, run, t) {
+			hasMoved := d.tryCommand(fsm.NewEviction(t, run.Sticky.ID))
 			d.incomplete = d.incomplete || hasMoved
 			return hasMoved
 		}

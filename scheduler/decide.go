@@ -23,6 +23,8 @@ const (
 	ReasonOverflow = "OVERFLOW"
 	// ReasonParent means that a child run starts on the worker of its parent task run.
 	ReasonParent = "PARENT_WORKER"
+	// ReasonDisk means that the worker's disk has the folder of the run's key.
+	ReasonDisk = "FOLDER_DISK"
 	// ReasonLabels means that the worker had the highest score for the preferred labels.
 	ReasonLabels = "LABEL_WEIGHT"
 	// ReasonLeastLoaded means that the worker was the least loaded eligible one.

@@ -127,7 +127,7 @@ func (d *decider) servesMuchLaterWork(id state.WorkerID, t *state.TaskRun) bool 
 	for examined := 0; ok && head.Task != t.ID && examined < state.LongQueue; examined++ {
 		earlier := d.view.MustTaskRun(head.Task)
 		r := d.view.MustRun(earlier.Run)
-		if hasRoom := !r.UsesKey() || d.view.HasRoomForKey(w, r.Sticky.ID.Space()); hasRoom && isRival(earlier) {
+		if hasRoom := !r.UsesKey() || d.view.HasRoomForKey(w, r.Sticky.ID.Space()); hasRoom && r.SuitsDisk(w) && isRival(earlier) {
 			return false
 		}
 		head, ok = d.view.NextServedCohort(head)

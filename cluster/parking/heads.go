@@ -122,5 +122,7 @@ func setRead(cmd fsm.Command, read *limpetv1.HeadsRead) {
 		c.DeleteStoredKeys.Read = read
 	case *limpetv1.Command_ForgetStep:
 		c.ForgetStep.Read = read
+	case *limpetv1.Command_ForgetDisk:
+		c.ForgetDisk.Read = read
 	}
 }

@@ -586,3 +586,25 @@ const (
 	HeadsOld         Code = "VERDICT_OLD/HEADS"
 	NoMemoryForHeads Code = "NO_ROOM/HEADS"
 )
+
+// Codes for keys that wait for the disk of their folder.
+const (
+	HardDiskGone      Code = "WAITING_FOR_DISK"
+	HardDiskBusy      Code = "WAITING_FOR_DISK/BUSY"
+	SoftDiskGone      Code = "WAITING_FOR_DISK/SOFT"
+	SoftDiskBusy      Code = "WAITING_FOR_DISK/SOFT_BUSY"
+	DiskWorkerRejects Code = "WAITING_FOR_DISK/WORKER"
+	WorkerLacksDisk   Code = "WAITING_FOR_DISK/OTHER_DISK"
+	FolderLocked      Code = "FOLDER_LOCKED"
+)
+
+// Codes for refused changes of folders and disks.
+const (
+	ClassWithoutFolder     Code = "FOLDER_UNDECLARED"
+	FolderOperationUnknown Code = "FOLDER_OPERATION_UNKNOWN"
+	FolderNotCurrent       Code = "FOLDER_NOT_CURRENT"
+	FolderIsHard           Code = "FOLDER_IS_HARD"
+	FolderNotOnDisk        Code = "FOLDER_NOT_ON_DISK"
+	DiskUnknown            Code = "DISK_UNKNOWN"
+	DiskInUse              Code = "DISK_IN_USE"
+)

@@ -21,6 +21,10 @@ const (
 	changedStepHint     = "the steps must not change while runs continue; deploy the earlier code, start a new run, or run the task again from this step"
 	retryLaterHint      = "try again when some have finished"
 	freeTopicsHint      = "wait until messages expire, or delete topics with `limpet topic delete`"
+	hardDiskText        = "its key {1q} has a HARD folder on disk {2}"
+	softDiskText        = "its key {1q} waits for up to {3} more for its SOFT folder on disk {2}"
+	diskGoneText        = ", whose last worker {4q} left {5} ago"
+	diskBusyText        = ", where no worker can take it now: {*; }"
 	newCursorHint       = "subscribe without a cursor to read the messages that are still stored"
 )
 
@@ -44,15 +48,29 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.PinStepStreamClosed: {text: pinnedToWorkerText + ", whose stream of steps has been closed for {5}{advice}; restart the worker if it does not open the stream again"},
 	cause.NoStepStream:        {text: "{1 live worker has|live workers have} the action {2q}, but no open stream of steps; restart workers that do not open it again"},
 
-	cause.KeyClosing:      {text: "its key {1q} is leaving worker {2q} ({3}) for the reason {4q}, and can't start anywhere before that worker has freed it"},
-	cause.KeyWorkerAway:   {text: "its key {1q} stays with worker {2q} ({3}), whose program is restarting"},
-	cause.KeyOnDisk:       {text: "the leader has not loaded its key {1q} from the disk yet"},
-	cause.KeyLineFull:     {text: "{2} older runs of its key {1q} have not started"},
-	cause.WorkersAtMax:    {text: "{2 suitable worker has|suitable workers have} no room for another key of the space {1q}"},
-	cause.WorkersKeepKeys: {text: "{2 suitable worker has|suitable workers have} no room for another key of the class {1q}, which evicts no keys"},
-	cause.WorkersOutdated: {text: "only workers with version {2} of the class {1q} get new keys, and none of them can take it now"},
-	cause.WorkerOutdated:  {text: "has an older version of the class {1q} than another worker"},
-	cause.WorkerAtMax:     {text: "has no room for another key of the space {1q}"},
+	cause.KeyClosing:             {text: "its key {1q} is leaving worker {2q} ({3}) for the reason {4q}, and can't start anywhere before that worker has freed it"},
+	cause.KeyWorkerAway:          {text: "its key {1q} stays with worker {2q} ({3}), whose program is restarting"},
+	cause.KeyOnDisk:              {text: "the leader has not loaded its key {1q} from the disk yet"},
+	cause.KeyLineFull:            {text: "{2} older runs of its key {1q} have not started"},
+	cause.WorkersAtMax:           {text: "{2 suitable worker has|suitable workers have} no room for another key of the space {1q}"},
+	cause.WorkersKeepKeys:        {text: "{2 suitable worker has|suitable workers have} no room for another key of the class {1q}, which evicts no keys"},
+	cause.HardDiskGone:           {text: hardDiskText + diskGoneText + "{advice}; start a worker with this disk, or give up its files with `limpet disk forget {2}`"},
+	cause.HardDiskBusy:           {text: hardDiskText + diskBusyText},
+	cause.SoftDiskGone:           {text: softDiskText + diskGoneText},
+	cause.SoftDiskBusy:           {text: softDiskText + diskBusyText},
+	cause.DiskWorkerRejects:      {text: "worker {1q} {*}"},
+	cause.WorkerLacksDisk:        {text: "doesn't have disk {1}, which has the key's folder"},
+	cause.FolderLocked:           {text: "the key's folder is still in use by {1}; if that process is frozen or cut off, stop it"},
+	cause.ClassWithoutFolder:     {"is a class for which this worker has declared no folder", "register the worker with the folder and a disk"},
+	cause.FolderOperationUnknown: {"is not an operation on a folder", "use KEEP, DROP, CREATE or WAIT"},
+	cause.FolderNotCurrent:       {"is not the folder of the key {1q}", "read the key's folder again"},
+	cause.FolderIsHard:           {"is a HARD folder, which no worker can give up", "an operator can, with `limpet disk forget {2} --key {1}`"},
+	cause.FolderNotOnDisk:        {"has no folder on disk {1}", "`limpet key get CLASS/KEY` shows the disk of a key"},
+	cause.DiskUnknown:            {"is not a known disk", "see `limpet disk list`"},
+	cause.DiskInUse:              {"still has a worker", "stop its workers first, or give up the folder of a single key with --key CLASS/KEY"},
+	cause.WorkersOutdated:        {text: "only workers with version {2} of the class {1q} get new keys, and none of them can take it now"},
+	cause.WorkerOutdated:         {text: "has an older version of the class {1q} than another worker"},
+	cause.WorkerAtMax:            {text: "has no room for another key of the space {1q}"},
 
 	cause.KeyStillUsed:  {text: "a new run needs the state of the key {1q}, so the worker keeps it"},
 	cause.KeyWorkerLost: {text: "the worker was lost before it had freed the key {1q}"},

@@ -73,6 +73,8 @@ const workersCommand = "limpet worker list"
 const (
 	getRunCommand          = "limpet run get {run}"
 	holdClears             = "the code takes the stored steps: deploy the earlier code, or keep the new one with `limpet run replay RUN --from-step N`"
+	disksCommand           = "limpet disk list"
+	softDiskClears         = "a worker with this disk can take the key, or the wait is over; then the key gets a new folder on another disk"
 	stepsCommand           = "limpet run steps {run}"
 	getPinnedWorkerCommand = "limpet worker get {3}"
 	// resumeWorkerCommand lets the worker of a pinned run accept tasks again.
@@ -119,6 +121,13 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 		Wait, "only workers with version {2} of the class {1q} get new keys, and none of them can take it now", "such a worker is connected and active, or all of them have stopped", diagnosticCommand("limpet worker list"),
 		"No key goes to a worker with a lower `version` while one with a higher version has a lease and isn't draining, even if it is paused. To roll back, stop or drain the newer workers.",
 	},
+	cause.HardDiskGone: {
+		Blocked, hardDiskText + diskGoneText, "a worker with this disk starts, or you give up the disk's files with `limpet disk forget {2}`", diagnosticCommand(disksCommand),
+		"The key has a [folder](../classes/folders.md), and no worker with its disk can take the key now. The calls of a `HARD` key wait until their `start_timeout`. Start a worker with this disk. If the disk is lost for good, `limpet disk forget` gives its keys new, empty folders. A `SOFT` key waits for the folder's `wait`, and then gets a new folder on another disk.",
+	},
+	cause.HardDiskBusy: {Wait, hardDiskText + diskBusyText, "a worker with this disk can take the key", diagnosticCommand(disksCommand), ""},
+	cause.SoftDiskGone: {Wait, softDiskText + diskGoneText, softDiskClears, diagnosticCommand(disksCommand), ""},
+	cause.SoftDiskBusy: {Wait, softDiskText + diskBusyText, softDiskClears, diagnosticCommand(disksCommand), ""},
 	cause.ParentsPending: {
 		Wait, "{1 parent task is|parent tasks are} unfinished", "all parents have finished", diagnosticCommand(getRunCommand),
 		"The task runs after its parent tasks. If a parent takes too long, run `limpet explain` for the parent.",

@@ -19,6 +19,7 @@ func (v View) Check() []string {
 	c.checkTenants()
 	c.checkWorkflows()
 	c.checkWorkers()
+	c.checkDisks()
 	c.checkRuns()
 	c.checkClaims()
 	c.checkBatches()

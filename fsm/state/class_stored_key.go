@@ -14,7 +14,7 @@ import (
 // fsm/class_commit.go explains the rules.
 type StoredKey struct {
 	ID KeyID
-	// Version is the random name that the latest change of Values or Lists has given them. It is empty if there are only timers.
+	// Version is the random name that the latest change of Values or Lists has given them. It is empty if there are only timers or a folder.
 	Version     string
 	Values      []StoredField // sorted by name
 	Lists       []StoredList  // sorted by name
@@ -29,7 +29,12 @@ type StoredKey struct {
 	LoadedAt Instant
 	// Backlog is nil unless the key's due timers wait for their turn.
 	Backlog *BacklogPlace
+	// Folder is nil if the key has none. Read it with [View.FolderOf].
+	Folder *KeyFolder
 }
+
+// IsEmpty reports whether the key has nothing that is worth storing.
+func (k *StoredKey) IsEmpty() bool { return k.Version == "" && len(k.Timers) == 0 && k.Folder == nil }
 
 // Fields implements codec.Object.
 func (k *StoredKey) Fields(c *codec.Codec) {
@@ -45,6 +50,7 @@ func (k *StoredKey) Fields(c *codec.Codec) {
 	codec.Num(c, 10, &k.LoadedAt)
 	codec.Opt(c, 11, &k.Backlog)
 	codec.Subs(c, 12, &k.Lists)
+	codec.Opt(c, 13, &k.Folder)
 }
 
 // StoredField is a top-level field of a state.
@@ -240,11 +246,14 @@ func (k *StoredKey) ValueBytes() (n int) {
 
 // Cost returns the approximate size of the key with its values, in bytes. It is 0 for nil.
 func (k *StoredKey) Cost() int {
-	const eachKey, eachField, eachList, eachTimer, eachCall = 320, 80, 96, 256, 80
+	const eachKey, eachField, eachList, eachTimer, eachCall, eachFolder = 320, 80, 96, 256, 80, 160
 	if k == nil {
 		return 0
 	}
 	n := eachKey + len(k.ID) + eachField*len(k.Values) + eachTimer*len(k.Timers) + k.SizeWithLists()
+	if k.Folder != nil {
+		n += eachFolder
+	}
 	for i := range k.Lists {
 		n += eachList + len(k.Lists[i].Name)
 	}

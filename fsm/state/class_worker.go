@@ -17,6 +17,7 @@ type WorkerClass struct {
 	NeverEvicts, KeepsUntilIdle      bool
 	Unrecorded                       bool
 	SharedMethods, AtMostOnceMethods []string
+	Folder                           *FolderOptions // nil without a folder
 }
 
 // Fields implements codec.Object.
@@ -28,6 +29,7 @@ func (x *WorkerClass) Fields(c *codec.Codec) {
 	codec.Strs(c, 5, &x.SharedMethods)
 	codec.Strs(c, 6, &x.AtMostOnceMethods)
 	codec.Flag(c, 7, &x.Unrecorded)
+	codec.Opt(c, 8, &x.Folder)
 }
 
 func (x *WorkerClass) cost() int {

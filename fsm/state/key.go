@@ -114,6 +114,8 @@ type RunKey struct {
 	User string
 	// Displaced is nil unless the run was waiting when its key had to make room for another one.
 	Displaced *Displacement
+	// Disk is nil unless the run is ready, and its key has a folder but no worker.
+	Disk *DiskWait
 }
 
 // Displacement is the moment at which a busy key has left its worker to make room; see fsm/class_displace.go.
@@ -139,6 +141,7 @@ func (k *RunKey) Fields(c *codec.Codec) {
 	codec.Str(c, 6, &k.Timer)
 	codec.Str(c, 7, &k.User)
 	codec.Opt(c, 8, &k.Displaced)
+	codec.Opt(c, 9, &k.Disk)
 }
 
 // UsesKey reports whether the run has a sticky key, and is not a free run.

@@ -46,6 +46,8 @@ type Binding struct {
 	FreeRun RunID
 	// SharedUntil is the time at which a closing key stops waiting for its shared calls, or 0 if it doesn't wait only for them.
 	SharedUntil Instant
+	// FolderHolder describes the process whose lock on the key's folder delays the load, or is empty. No rule reads it.
+	FolderHolder string
 
 	group *bindingGroup // derived from Worker and ID
 }
@@ -72,6 +74,7 @@ func (b *Binding) Fields(c *codec.Codec) {
 	codec.Flag(c, 18, &b.SeemsBlocked)
 	codec.Flag(c, 19, &b.IsDisplaced)
 	codec.Num(c, 20, &b.StaysUntil)
+	codec.Str(c, 21, &b.FolderHolder)
 }
 
 // ReportedEnd returns End as users see it. A displaced key closes like an aged one, which no new run can open again. But it counts as

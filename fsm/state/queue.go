@@ -33,7 +33,7 @@ func (v View) slotBorrowerKeysOf(t *TaskRun) (keys [2]slotBorrowerKey, n int) {
 		keys[0].needs = v.requirementsOf(t, isPinned)
 	}
 	if t.IsAssignable() && !isPinned && r.UsesKey() {
-		keys[0].needs.labels += "/" + r.Sticky.ID.Space() // the worker may have room for the keys of only some spaces
+		keys[0].needs.labels += "/" + r.Sticky.ID.Space() + "/" + r.NeededDisk() // the worker may suit only some spaces and disks
 	}
 	switch {
 	case keys[0].worker == "", !t.IsAssignable() && (t.Paused || !r.UsesKey()):
@@ -224,9 +224,8 @@ func (v View) queuePositionOf(t *TaskRun) queuePosition {
 }
 
 // cohortOf returns the cohort of a task run. Task runs of the same cohort have the same requirements for a worker: they
-// execute the same task of the same version, with the same labels from the trigger and the same space of
-// sticky keys. A HARD run whose pin was cleared
-// gets a cohort of its own. Such a run may have fewer unfinished tasks than a new run. So a worker may exist for it,
+// execute the same task of the same version, with the same labels from the trigger, the same space of sticky keys, and
+// the same disk for the key's folder. A HARD run whose pin was cleared gets a cohort of its own. Such a run may have fewer unfinished tasks than a new run. So a worker may exist for it,
 // even if no worker can run all tasks of a new run.
 func (v View) cohortOf(t *TaskRun) string {
 	cohort := v.Task(t).Cohort
@@ -234,6 +233,9 @@ func (v View) cohortOf(t *TaskRun) string {
 		cohort += r.labelCohort
 		if r.Sticky != nil {
 			cohort += "/" + r.Sticky.Strategy.String() + "/" + r.Sticky.ID.Space()
+		}
+		if disk := r.NeededDisk(); disk != "" {
+			cohort += "/" + disk
 		}
 		if r.Unpinned > 0 && len(r.Tasks) > 1 && v.StrategyOf(r) == definition.StrategyHard {
 			cohort += "/" + string(r.ID)

@@ -228,6 +228,12 @@ func (v View) OldestFinished() (*Run, bool) {
 // SetRun stores a run. The caller must not change it afterwards.
 func (s *State) SetRun(r *Run) {
 	old, had := tablesOf(s.View).runs().Set(r.ID, r)
+	if had && old.NeededDisk() != r.NeededDisk() { // its task runs change their cohort
+		tablesOf(s.View).runs().Set(r.ID, old)
+		s.eachQueuedTask(old, s.leaveQueue)
+		tablesOf(s.View).runs().Set(r.ID, r)
+		s.eachQueuedTask(r, s.enterQueue)
+	}
 	if !had {
 		r.labelCohort = cohortOfLabels(r.Labels)
 		tablesOf(s.View).runOrder.Set(r.Seq, r.ID)

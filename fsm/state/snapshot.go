@@ -62,6 +62,8 @@ const (
 	kindParkedClass
 	kindRowChange
 	kindListUpload
+	kindDisk
+	kindDeletedFolder
 )
 
 type snapshotHeader struct {

@@ -83,6 +83,10 @@ type tables struct {
 	awaitedKeys     table.Map[KeyID, struct{}]
 	movedByRestores int64 // nanoseconds by which restores have moved the times of parked keys; see class_parked_rows.go
 
+	disks          table.Map[string, *Disk]
+	deletedFolders table.Map[string, *deletedFolder]
+	workersByDisk  table.Index[workerNameKey] // with the ID of the disk in place of the worker's name
+
 	workflowsByName      table.Map[string, WorkflowID]
 	workflowsBySpelling  table.Map[string, WorkflowID] // workflows that are only found by the exact spelling, because another name differs only in case
 	runOrder             table.Map[Seq, RunID]

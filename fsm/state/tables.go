@@ -70,6 +70,8 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	objectTableInfo(kindParkedClass, func(t *tables) *table.Map[KeyID, *ParkedClass] { return &t.parkedClasses }, func(p *ParkedClass) KeyID { return p.ID }),
 	objectTableInfo(kindRowChange, func(t *tables) *table.Map[Seq, *RowChange] { return &t.rowChanges }, func(r *RowChange) Seq { return r.Seq }),
 	objectTableInfo(kindListUpload, func(t *tables) *table.Map[KeyID, *ListUpload] { return &t.listUploads }, func(u *ListUpload) KeyID { return u.Key }),
+	objectTableInfo(kindDisk, func(t *tables) *table.Map[string, *Disk] { return &t.disks }, (*Disk).key),
+	objectTableInfo(kindDeletedFolder, func(t *tables) *table.Map[string, *deletedFolder] { return &t.deletedFolders }, func(f *deletedFolder) string { return f.Key }),
 
 	mapTableInfo(func(t *tables) *table.Map[KeyID, struct{}] { return &t.awaitedKeys }),
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsByName }),
@@ -120,6 +122,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	setTableInfo(func(t *tables) *table.Index[tenantWorkerKey] { return &t.workersOfTenants }, lessTenantWorker),
 	setTableInfo(func(t *tables) *table.Index[workerNameKey] { return &t.workersByName }, lessWorkerName),
 	setTableInfo(func(t *tables) *table.Index[workerNameKey] { return &t.workersByFreeWorkflow }, lessWorkerName),
+	setTableInfo(func(t *tables) *table.Index[workerNameKey] { return &t.workersByDisk }, lessWorkerName),
 	setTableInfo(func(t *tables) *table.Index[classVersionKey] { return &t.classVersions }, lessClassVersion),
 	setTableInfo(func(t *tables) *table.Index[dueScheduleKey] { return &t.dueSchedules }, lessDueSchedule),
 	setTableInfo(func(t *tables) *table.Index[workflowScheduleKey] { return &t.schedulesOfWorkflows }, lessWorkflowSchedule),

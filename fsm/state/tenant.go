@@ -32,6 +32,8 @@ type Tenant struct {
 	Webhooks    *trigger.WebhookList
 	// EventDrops is nil if no event with a scope was dropped. Since level 7.
 	EventDrops *EventDrops
+	// FolderHome is the result of [View.FolderHome]. Since level 10.
+	FolderHome string
 }
 
 // TenantLimits limits the resources that a tenant may use. 0 means no limit.
@@ -71,6 +73,7 @@ func (t *Tenant) Fields(c *codec.Codec) {
 	codec.Num(c, 15, &t.Limits.TopicBytes)
 	codec.Num(c, 16, &t.Limits.TopicSeconds)
 	codec.Num(c, 17, &t.Limits.StoredBytes)
+	codec.Str(c, 18, &t.FolderHome)
 }
 
 // First reports whether the tenant was created with the cluster.

@@ -89,6 +89,8 @@ type Worker struct {
 	Member string
 	// HasCompanion is true if Member is another process than the worker's, so that it can die alone.
 	HasCompanion bool
+	// Disk is the ID of the directory in which the worker keeps folders, or empty. Since level 10.
+	Disk string
 
 	// DrainBy is the time at which a draining worker loses its lease even if it still holds task runs. It is 0 if the
 	// drain has no deadline.
@@ -186,6 +188,7 @@ func (w *Worker) Fields(c *codec.Codec) {
 	codec.Flag(c, 40, &w.KeepsKeys)
 	codec.Num(c, 41, &w.HandOverAt)
 	codec.Flag(c, 42, &w.HasCompanion)
+	codec.Str(c, 43, &w.Disk)
 }
 
 // EndOwnMode ends a mode that the worker's process has set itself, or a drain that is over. If an operator had paused
@@ -295,7 +298,7 @@ func (w *Worker) CountSlots(request []definition.Slots, sign int32) {
 // Cost returns the approximate size of the worker in memory, in bytes.
 func (w *Worker) Cost() int {
 	n := recordOverhead + len(w.Name) + len(w.Identity) + len(w.Incarnation) + len(w.Generation) + len(w.Member) +
-		len(w.SDK) + len(w.SDKVersion) + len(w.LanguageVersion) + len(w.OS)
+		len(w.SDK) + len(w.SDKVersion) + len(w.LanguageVersion) + len(w.OS) + len(w.Disk)
 	for _, a := range w.Actions {
 		n += len(a)
 	}
@@ -468,6 +471,9 @@ func (s *State) indexWorker(w *Worker) {
 	for _, k := range w.classVersionKeys() {
 		tablesOf(s.View).classVersions.Set(k)
 	}
+	if w.Disk != "" {
+		tablesOf(s.View).workersByDisk.Set(w.diskKey())
+	}
 	s.setTimer(WorkerTimer, w.nextTimer(), string(w.ID))
 	s.updateSchedulerAttention(w)
 }
@@ -482,6 +488,9 @@ func (s *State) unindexWorker(w *Worker) {
 	}
 	for _, k := range w.classVersionKeys() {
 		tablesOf(s.View).classVersions.Delete(k)
+	}
+	if w.Disk != "" {
+		tablesOf(s.View).workersByDisk.Delete(w.diskKey())
 	}
 	s.stopTimer(WorkerTimer, w.nextTimer(), string(w.ID))
 }

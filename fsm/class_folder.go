@@ -1,0 +1,266 @@
+package fsm
+
+import (
+	"slices"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// A key of a stored class can have a folder on the disk of a worker. The cluster never sees its files. It only records which folder
+// is the key's current one ([state.KeyFolder]), so that no instance gets older files. This file changes that record, and
+// class_disk.go sends keys to their disks. The worker's side is in internal/workerdisk.
+//
+// # A load
+//
+// The worker that holds a key compares the record with its disk, and reports one of these changes:
+//
+//	KEEP      before the load      The folder is here. The worker has written the key's fence into it, and the record gets that fence.
+//	DROP      before the load      A SOFT folder is elsewhere, older or missing. From now on, no copy of it is current.
+//	CREATE    after the load       A new folder is complete. Until then, the key has no record, so half a clone binds it to no disk.
+//
+// A copy of the folder with a lower fence has missed a load, so its files are older. The worker writes first: in the other order, a
+// crash would make the only copy look old. A plain count of loads would fail. If a cloned disk raises its count and dies before it
+// reports, the original's next load reaches the same count. Fences are unique, and grow even across a restore.
+//
+// # A deletion
+//
+// A missing record proves nothing, because a restore can lose it. So deleting a key records its folder's ID with the disk, until a
+// worker has removed the files. Only this record allows a worker to remove a HARD folder.
+//
+// # Invariants
+//
+//   - Only the holder of the key's current fence changes the record. Whatever else removes the record raises the fence, so no call
+//     commits whose files have gone with the folder.
+//   - A HARD record ends only with its key, or by the command of an operator.
+
+// These constants are part of the log's meaning.
+const (
+	// Beyond these numbers of deleted folders that wait for their disk, further folders stay until a person removes them.
+	maxDeletedFoldersOfDisk = 100_000
+	maxDeletedFolders       = 500_000
+	maxFolderHolderBytes    = 256
+)
+
+// HoldsKey reports whether the current process of a worker has a key with a fence.
+func HoldsKey(v state.View, w *state.Worker, id state.KeyID, fence int64) bool {
+	b, isBound := v.Binding(id)
+	return isBound && b.Worker == w.ID && b.Fence == fence && b.Era == v.Era() && b.Process == w.Process && w.Lease.State != state.LeaseLost
+}
+
+// putFolder applies a worker's report about the folder of a key. Result.Ignored is true if the worker doesn't hold the key.
+func (m *Machine) putFolder(c *limpetv1.PutFolder) (Result, *Refusal) {
+	s, change := m.st, c.GetChange()
+	w, refusal := m.findWorker(c.GetTenantId(), c.GetWorkerId())
+	if refusal == nil {
+		refusal = m.checkTenantExists(c.GetTenantId())
+	}
+	if refusal == nil {
+		refusal = CheckProcess(w, newCaller(c))
+	}
+	if refusal != nil {
+		return Result{}, refusal
+	}
+	options := w.Class(c.GetSpace()).Folder
+	if options == nil {
+		return Result{}, refuse(CodeInvalid, "space", c.GetSpace(), cause.ClassWithoutFolder)
+	}
+	id := state.NewKeyID(w.Tenant, c.GetSpace(), c.GetKey())
+	if !HoldsKey(s.View, w, id, c.GetFence()) {
+		m.restartCallsWithFence(id, w.ID, c.GetFence())
+		return Result{Ignored: true}, nil
+	}
+	disk, _ := s.Disk(w.Tenant, w.Disk)
+	reported := state.KeyFolder{
+		ID: change.GetFolderId(), Disk: disk.ID, DiskSeq: disk.CreatedSeq, Fence: c.GetFence(), IsHard: options.IsHard, Wait: options.Wait,
+	}
+	holder := ""
+	switch change.GetOperation() {
+	case limpetv1.FolderChange_KEEP:
+		refusal = m.keepFolder(id, &reported)
+	case limpetv1.FolderChange_DROP:
+		refusal = m.dropFolder(id, &reported)
+	case limpetv1.FolderChange_CREATE:
+		refusal = m.createFolder(id, &reported, w)
+	case limpetv1.FolderChange_WAIT:
+		holder = truncate(change.GetHolder(), maxFolderHolderBytes)
+	default:
+		refusal = refuse(CodeInvalid, "change.operation", change.GetOperation().String(), cause.FolderOperationUnknown)
+	}
+	if b, _ := s.Binding(id); refusal == nil && b.FolderHolder != holder {
+		next := *b
+		next.FolderHolder = holder
+		s.SetBinding(&next)
+	}
+	return Result{}, refusal
+}
+
+// restartCallsWithFence queues the calls again that a worker holds with an outdated fence. The worker reports nothing about them.
+func (m *Machine) restartCallsWithFence(id state.KeyID, worker state.WorkerID, fence int64) {
+	s := m.st
+	for _, r := range slices.Collect(s.KeyRuns(id, state.KeyStaying)) {
+		if t := s.MustTaskRun(r.Tasks[0]); s.IsCall(t) && t.Status.Held() && t.Worker == worker && t.Fence == fence {
+			m.requeue(t, m.newEndReason(cause.StateChanged))
+		}
+	}
+}
+
+func (m *Machine) keepFolder(id state.KeyID, reported *state.KeyFolder) *Refusal {
+	old := m.st.ResidentFolder(id)
+	if old == nil || old.ID != reported.ID || old.Disk != reported.Disk {
+		return refuse(CodeConflict, "change.folder_id", reported.ID, cause.FolderNotCurrent, id.Name())
+	}
+	if *old != *reported {
+		m.setFolder(id, reported)
+		m.addKeyNews(News{Kind: FolderKept, Key: id})
+	}
+	return nil
+}
+
+func (m *Machine) dropFolder(id state.KeyID, reported *state.KeyFolder) *Refusal {
+	old := m.st.ResidentFolder(id)
+	switch {
+	case old == nil || old.ID != reported.ID: // the command is repeated
+		return nil
+	case old.IsHard:
+		return refuse(CodeConflict, "change.folder_id", reported.ID, cause.FolderIsHard, id.Name(), old.Disk)
+	case old.Disk == reported.Disk:
+		m.addKeyNews(News{Kind: FolderMissing, Key: id})
+	default:
+		m.addKeyNews(News{Kind: FolderMoved, Key: id})
+	}
+	m.setFolder(id, nil)
+	return nil
+}
+
+func (m *Machine) createFolder(id state.KeyID, reported *state.KeyFolder, w *state.Worker) *Refusal {
+	s := m.st
+	if current := s.ResidentFolder(id); current != nil && current.ID == reported.ID { // the command is repeated
+		return nil
+	} else if current != nil {
+		return refuse(CodeConflict, "change.folder_id", reported.ID, cause.FolderNotCurrent, id.Name())
+	}
+	old, _ := s.StoredKey(id)
+	next := state.StoredKey{ID: id, UpdatedWall: s.Wall(), LastEvent: s.LastKeyEvent(id)}
+	if old != nil {
+		next = *old
+	} else if keep := w.Class(id.Space()).Folder.Keep; keep > 0 {
+		next.ExpiresAt = s.Now().Add(keep)
+	}
+	next.Folder = reported
+	if why := checkRoomForState(s.View, id, storedGrowth{}.add(s.View, old, &next)); why != nil {
+		return refuseWithReason(CodeExhausted, "key", id.Name(), *why)
+	}
+	if !s.HasStoredKeys(w.Tenant, id.Space()) {
+		m.makeClassStored(w, id.Space())
+	}
+	m.setStoredKey(id, &next)
+	m.addKeyNews(News{Kind: FolderCreated, Key: id})
+	return nil
+}
+
+// setFolder replaces the folder of a resident key. If f is nil, and the key has nothing else, it deletes the key.
+func (m *Machine) setFolder(id state.KeyID, f *state.KeyFolder) {
+	old, _ := m.st.StoredKey(id)
+	next := new(*old)
+	if next.Folder = f; next.IsEmpty() {
+		next = nil
+	}
+	m.setStoredKey(id, next)
+}
+
+// countFolder is called before next, which can be nil, replaces the data of a key. It updates the disks' numbers of keys.
+func (m *Machine) countFolder(id state.KeyID, next *state.StoredKey) {
+	s := m.st
+	from, to := s.ResidentFolder(id), s.FolderOf(next)
+	if from == to {
+		return
+	}
+	count := func(f *state.KeyFolder, by int) {
+		if f == nil {
+			return
+		}
+		old, _ := s.Disk(id.Tenant(), f.Disk)
+		d := *old
+		if f.IsHard {
+			d.HardKeys += by
+		} else {
+			d.SoftKeys += by
+		}
+		s.SetDisk(&d)
+	}
+	count(from, -1)
+	count(to, 1)
+	m.noteKey(id) // its runs may wait for the disk
+}
+
+// deleteFolder is called before the data of a resident key is deleted or destroyed. It allows the disk to remove the key's files.
+func (m *Machine) deleteFolder(id state.KeyID) {
+	s := m.st
+	if f := s.ResidentFolder(id); f != nil {
+		d, _ := s.Disk(id.Tenant(), f.Disk)
+		if d.DeletedFolders < maxDeletedFoldersOfDisk && s.CountDeletedFolders() < maxDeletedFolders {
+			s.SetFolderDeleted(d.Tenant, d.ID, f.ID, true)
+		}
+	}
+	m.fenceOffFolder(id)
+}
+
+// fenceOffFolder raises the fence of a key whose instance may have a folder, even one whose first load is still running. The running
+// call then starts again with a new instance. The stored version can't cause that, because a key with only a folder has none.
+func (m *Machine) fenceOffFolder(id state.KeyID) {
+	s := m.st
+	b, isBound := s.Binding(id)
+	if !isBound {
+		return
+	}
+	if w, known := s.Worker(b.Worker); known && w.Class(id.Space()).Folder != nil {
+		next := *b
+		next.Fence, next.HasNewFence, next.FolderHolder = s.NextFence(), true, ""
+		s.SetBinding(&next)
+	}
+}
+
+// confirmRemovedFolders ends the records of deleted folders.
+func (m *Machine) confirmRemovedFolders(c *limpetv1.ConfirmRemovedFolders) (Result, *Refusal) {
+	s, tenant, res := m.st, state.TenantID(c.GetTenantId()), Result{Ignored: true}
+	for _, id := range c.GetFolderIds() {
+		if s.IsFolderDeleted(tenant, c.GetDisk(), id) {
+			s.SetFolderDeleted(tenant, c.GetDisk(), id, false)
+			res.Ignored = false
+		}
+	}
+	return res, nil
+}
+
+func keysOfForgottenFolder(c *limpetv1.ForgetDisk) []state.KeyID {
+	if c.GetSpace() == "" {
+		return nil
+	}
+	return []state.KeyID{state.NewKeyID(state.TenantID(c.GetTenantId()), c.GetSpace(), c.GetKey())}
+}
+
+// forgetFolder gives up the folder of one key on the disk d, so that its next load gets a new one. The files stay.
+func (m *Machine) forgetFolder(c *limpetv1.ForgetDisk, d *state.Disk) (Result, *Refusal) {
+	s := m.st
+	if why := definition.CheckKeySpace(c.GetSpace()); why != nil {
+		return Result{}, refuseWithReason(CodeInvalid, "space", c.GetSpace(), *why)
+	}
+	keys := keysOfForgottenFolder(c)
+	read, refusal := verifyRead(s.View, keys, c.GetRead())
+	if refusal != nil {
+		return Result{}, refusal
+	}
+	id := keys[0]
+	if f := s.FolderOf(read.storedKey(s.View, id)); f == nil || f.Disk != d.ID {
+		return Result{}, refuse(CodeNotFound, "key", id.Name(), cause.FolderNotOnDisk, d.ID)
+	}
+	m.applyRead(read)
+	m.setFolder(id, nil)
+	m.fenceOffFolder(id)
+	m.releaseIfBound(id)
+	m.addAuditRecord(&state.Audit{Tenant: d.Tenant, Actor: c.GetActor(), Action: "disk forget", Target: id.Name(), From: d.ID})
+	return Result{IDs: []string{"1"}}, nil
+}
