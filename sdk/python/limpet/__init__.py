@@ -24,6 +24,7 @@ from limpet._errors import (
     StateError,
     StepInterrupted,
 )
+from limpet._folder import Folder
 from limpet._instances._current_call import CurrentCall, current_call
 from limpet._instances._step_api import step, step_id
 from limpet._read_list import ListPage, read_list
@@ -44,6 +45,7 @@ __all__ = [
     "Chunk",
     "ClusterError",
     "CurrentCall",
+    "Folder",
     "HookError",
     "InstanceInfo",
     "ListPage",

@@ -11,6 +11,7 @@ from limpet._base._settings import Settings, read_environment
 from limpet._call import Declaration, Transport, declaration_of
 from limpet._cluster._transport import ClusterTransport
 from limpet._declare import Class, find_methods
+from limpet._folder import find_folder
 from limpet._state._state_type import StateType
 from limpet._stateful import Stateful
 from limpet._stored import Stored, find_state_annotation
@@ -147,6 +148,7 @@ class App:
                 _options.choice(f"on_stop of {title}", on_stop, get_args(OnStop)) == "keep_until_idle",
                 _options.whole_number(f"version of {title}", version, 0, 2**31 - 1),
                 find_lists(owner),
+                find_folder(owner),
             )
             # A notebook defines a class again when its cell runs again.
             if (earlier := self._classes.get(cls.name)) and not _is_redefinition(earlier.type, owner):
@@ -170,11 +172,14 @@ class App:
         labels: Sequence[Label] = (),
         lifespan: Lifespan | None = None,
         drain_timeout: _options.Duration = "30s",
+        disk: str | os.PathLike[str] | None = None,
     ) -> Worker:
         """Returns a worker for `classes`, by default all classes of the app, and for ordinary `workflows`.
 
         `drain_timeout` limits the hand-over of the keys after SIGTERM. `slots` limits the calls that run at once,
         100 by default. `lifespan` is an async generator that runs before and after the worker.
+
+        `disk` is the directory for the folders of keys, by default `LIMPET_DISK`. Only classes with a `Folder` need it.
         """
         return Worker(
             self._target.settings(),
@@ -187,6 +192,7 @@ class App:
             labels=labels,
             lifespan=lifespan,
             drain_timeout=_options.duration("drain_timeout", drain_timeout, 1),
+            disk=disk,
         )
 
     def _get_transport(self) -> Transport:

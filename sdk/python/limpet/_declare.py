@@ -276,6 +276,12 @@ def _warn_of_inherited_options(found: Method, function: Any) -> None:
         )
 
 
+@dataclass(frozen=True)
+class FolderOptions:
+    is_hard: bool
+    wait: timedelta  # 0 for a HARD folder
+
+
 @dataclass(frozen=True, eq=False)
 class Class:
     """A stateful class with its options. The name has no namespace."""
@@ -294,6 +300,7 @@ class Class:
     keeps_until_idle: bool = False
     version: int = 0
     list_types: dict[str, StepType] = field(default_factory=dict, repr=False)  # of the items of each stored list
+    folder: FolderOptions | None = None
 
     def workflow_name(self, method: Method) -> str:
         return f"{self.name}.{method.name.lower()}"

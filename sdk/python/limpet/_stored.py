@@ -99,7 +99,7 @@ class Stored(Stateful, Generic[S]):
         return f"{prefix}.{int(number) + (0 if scope.is_shared else len(self._limpet_state.events))}"
 
     def destroy(self) -> Awaitable[None]:
-        """Deletes the state, lists, timers and earlier events of this key. The events of this call are kept.
+        """Deletes the state, lists, timers, folder and earlier events of this key. The events of this call are kept.
 
         `state` has its defaults at once, and the lists are empty. The instance is closed.
         """
@@ -213,7 +213,7 @@ async def read_state(cls: type[Stored[S]], key: str | int, /) -> S | None:
 
 
 async def delete_key(cls: type[Stored[Any]], key: str | int, /) -> bool:
-    """Deletes the state, lists and timers of a key, even if they are unreadable, and returns whether it had any.
+    """Deletes the state, lists, timers and folder of a key, even if unreadable, and returns whether it had any.
 
     Like `limpet key delete`, it needs the role operate. It takes effect at once, also if a calling method fails later.
     """

@@ -10,6 +10,7 @@ import threading
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Literal, NamedTuple, Protocol
 
 from limpet._base._times import CallTimes
@@ -96,6 +97,22 @@ class StepRecord(NamedTuple):
 EarlierCalls = Mapping[tuple[str, str], Sequence[int]]
 
 
+class LockedFolder(Protocol):
+    """The folder of a key, from its opening until `close`."""
+
+    is_new: bool
+    is_lost: bool  # true if another process has locked the folder while the companion restarted
+
+    @property
+    def path(self) -> Path: ...
+
+    async def mark_loaded(self) -> bool:
+        """Makes a new folder the key's folder. It returns False if the worker no longer holds the key."""
+
+    def close(self) -> None:
+        """Unlocks the folder, and discards a new one that wasn't marked. A second call has no effect."""
+
+
 class Task(Protocol):
     """One attempt of a call or of a free run."""
 
@@ -139,6 +156,9 @@ class Task(Protocol):
 
     async def load_items(self, name: str, generation: str, start: int, limit: int) -> list[bytes] | None:
         """Returns 1 to `limit` committed items of a list. If the attempt is over, it cancels it and returns None."""
+
+    async def open_folder(self, fence: int, on_lost: Callable[[], object]) -> LockedFolder | None:
+        """Waits for the key's folder. It returns None if the worker no longer holds the key with this fence."""
 
     def attach_commit(self, commit: Commit) -> Callable[[], Awaitable[object]]:
         """Adds a commit to the completion. The result waits until the cluster has applied or ignored it."""

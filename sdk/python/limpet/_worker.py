@@ -14,7 +14,7 @@ from typing import Any, Protocol, Self
 
 from limpet._adapter import _sdk
 from limpet._base import _log, _options
-from limpet._base._settings import Settings, wants_companion
+from limpet._base._settings import Settings, default_disk, wants_companion
 from limpet._cluster import _workflows
 from limpet._cluster._executor import Executor, Handler
 from limpet._cluster._signals import Log, stop_on_signal
@@ -23,12 +23,14 @@ from limpet._errors import ClusterError
 from limpet._instances import _shared_calls
 from limpet._instances._instances import Instances
 from limpet._wire import thread
+from limpet._wire.companion import Disk
 from limpet._wire.link import Link, Offer, Registration
 
 Lifespan = Callable[[], AsyncGenerator[Any, Any]]
 
 _DEFAULT_SLOTS = 100
 _SWEEP_SECONDS = 60
+_FOLDER_SWEEP_SECONDS = 3
 # After the drain, the worker waits this long for its methods, and this long for `close`. A method may never return.
 _GRACE_SECONDS = 5
 # Rescues begin when the cluster has been silent for this time, or when only this part of the drain timeout is left.
@@ -73,6 +75,7 @@ class Worker:
         labels: Sequence[Label],
         lifespan: Lifespan | None,
         drain_timeout: timedelta,
+        disk: str | os.PathLike[str] | None,
     ) -> None:
         if not isinstance(name, str) or not name.strip():
             raise ValueError(f"name is {name!r}: must be a text that is not empty")
@@ -90,6 +93,7 @@ class Worker:
         self._sdk_client = sdk_client
         self._name = settings.qualify(name)
         self._classes = {settings.qualify(cls.name): cls for cls in classes}
+        self._disk = self._choose_disk(disk)
         self._workflows = list(workflows)
         self._slots = {"default": slots or _DEFAULT_SLOTS, **({"durable": durable_slots} if durable_slots else {})}
         if any(method.options.shared for cls in classes for method in cls.methods.values()):
@@ -114,6 +118,21 @@ class Worker:
         self._is_ready = asyncio.Event()
         self._must_stop = asyncio.Event()
         self._has_stalled = False
+
+    def _choose_disk(self, given: str | os.PathLike[str] | None) -> Disk | None:
+        """Returns None if no class has a folder."""
+        path = os.fspath(given) if isinstance(given, os.PathLike) else given
+        if path is not None and (not isinstance(path, str) or not path or "\0" in path):
+            raise ValueError(f"disk is {given!r}: must be the path of a directory")
+        is_hard = {space: cls.folder.is_hard for space, cls in self._classes.items() if cls.folder}
+        if not is_hard:
+            return None
+        if not (path := path or default_disk(self._settings)):
+            raise ValueError(
+                f"{self._classes[next(iter(is_hard))].type.__name__} has a Folder, but the worker has no disk: "
+                "pass a directory that outlasts the worker as app.worker(..., disk=PATH), or set LIMPET_DISK"
+            )
+        return Disk(os.path.abspath(path), self._name, is_hard, is_only_job=not self._wants_companion)
 
     @property
     def id(self) -> str | None:
@@ -183,7 +202,7 @@ class Worker:
 
     async def _run(self) -> int:
         """Returns the number of keys that were not saved."""
-        link = self._link = Link(self._settings)
+        link = self._link = Link(self._settings, self._disk)
 
         async def find_stale(space: str, fences: dict[str, int]) -> list[str]:
             return await thread.on_wire(link.find_stale(space, fences))
@@ -204,11 +223,12 @@ class Worker:
             cleanup.callback(link.post, link.nodes.close)
             # The lifespan ends last, so that close can still use its resources.
             value = await cleanup.enter_async_context(_open_lifespan(self._lifespan))
-            if self._wants_companion:
+            if self._wants_companion or self._disk:
                 link.post(link.companion.start)
                 cleanup.push_async_callback(
                     lambda: asyncio.shield(asyncio.wrap_future(thread.submit(link.companion.stop())))
                 )
+            disk_id = await thread.on_wire(link.companion.disk_id()) if self._disk else ""
             bridge = functools.cache(
                 lambda: _sdk.adapter().Bridge(self._sdk_client(), link, self._labels, value, self._slots)
             )
@@ -223,7 +243,8 @@ class Worker:
                 from limpet._cluster._health import serve_health
 
                 await cleanup.enter_async_context(serve_health(self._settings.health, lambda: self._inspect(executor)))
-            offer = Offer(self._name, actions, self._slots, self._labels, _workflows.worker_classes(self._classes))
+            classes = _workflows.worker_classes(self._classes, disk_id)
+            offer = Offer(self._name, actions, self._slots, self._labels, classes)
             return await self._serve(executor, definitions, offer)
 
     async def _serve(self, executor: Executor, definitions: list[Registration], offer: Offer) -> int:
@@ -244,7 +265,8 @@ class Worker:
         self._is_registering = True
         # It is no task, so it goes on when asyncio.run cancels all tasks, for example after sys.exit.
         serving = asyncio.wrap_future(thread.submit(serve()))
-        sweeping = asyncio.create_task(_sweep(self._instances))
+        sweeps = [asyncio.create_task(_sweep(self._instances))]
+        sweeps += [asyncio.create_task(_sweep_folders(one)) for one in self._instances if one.has_folder]
         with contextlib.suppress(asyncio.CancelledError):  # it is one more reason for the hand-over
             await _first(serving, self._must_stop.wait())
         deadline = time.monotonic() + self._drain_seconds
@@ -255,7 +277,8 @@ class Worker:
             if not serving.done() and link.worker_id:
                 is_reachable = await self._hand_over(executor, serving, deadline)
         finally:
-            sweeping.cancel()
+            for sweep in sweeps:
+                sweep.cancel()
             try:
                 await self._end_work(executor, deadline)
                 await thread.on_wire(link.leave(is_reachable=is_reachable))
@@ -385,3 +408,9 @@ async def _sweep(instances: list[Instances]) -> None:
         await asyncio.sleep(_SWEEP_SECONDS)
         for one in instances:
             await one.sweep_idle()
+
+
+async def _sweep_folders(instances: Instances) -> None:
+    while True:
+        await asyncio.sleep(_FOLDER_SWEEP_SECONDS)
+        await instances.sweep_folders()

@@ -1,5 +1,6 @@
 """The types that a caller sees. `make lint NAME=python` checks them, and fails if an ignored error is gone."""
 
+from pathlib import Path
 from typing import assert_type
 
 import limpet
@@ -50,6 +51,18 @@ class Archive(limpet.Stored[Message]):
         self.messages.append("hello")  # type: ignore[arg-type]
         self.messages[0]  # type: ignore[index]
         self.messages = []  # type: ignore[assignment]
+
+
+@app.stateful()
+class Workspace(limpet.Stored[Message]):
+    folder = limpet.Folder(sticky="SOFT", wait="1m")
+
+    async def look(self) -> None:
+        assert_type(self.folder.path, Path)
+        assert_type(self.folder.is_new, bool)
+        self.folder.path = Path()  # type: ignore[misc]
+        limpet.Folder(sticky="soft")  # type: ignore[arg-type]
+        limpet.Folder()  # type: ignore[call-arg]
 
 
 async def right_calls(cluster: FakeCluster) -> None:

@@ -70,6 +70,7 @@ class Settings:
     labels: Mapping[str, str] = field(default_factory=dict)
     health: Health | None = None
     max_tasks: int | None = None
+    disk: str = ""
     # The lines of this logger and its descendants are stored with the run that logs them.
     captured_logger: logging.Logger | None = field(default_factory=logging.getLogger)
 
@@ -104,6 +105,11 @@ def read_environment() -> Settings:
 def wants_companion(settings: Settings) -> bool:
     """LIMPET_COMPANION concerns the process, so it also applies to settings that don't come from the environment."""
     return _parse(all_variables(), "LIMPET_COMPANION", bool, True) and not settings.is_under_agent
+
+
+def default_disk(settings: Settings) -> str:
+    """Like LIMPET_COMPANION, LIMPET_DISK applies to all settings. It also overrides the disk of `limpet dev`."""
+    return all_variables().get("LIMPET_DISK") or settings.disk
 
 
 def parse_dev_file(text: str) -> dict[str, str]:
@@ -144,6 +150,7 @@ def read_variables(variables: Mapping[str, str]) -> Settings:
         if _parse(variables, f"{health}ENABLED", bool, False)
         else None,
         max_tasks=_parse(variables, f"{_SDK}TERMINATE_WORKER_AFTER_NUM_TASKS", int, None),
+        disk=get("LIMPET_DISK"),
         captured_logger=None if _parse(variables, f"{_SDK}DISABLE_LOG_CAPTURE", bool, False) else logging.getLogger(),
     )
 

@@ -43,7 +43,7 @@ from limpet._instances._instances import Instances
 from limpet._instances._leftovers import FREE_RETRIES
 from limpet._state._key_state import Commit
 from limpet._state._lists import Lists
-from limpet._task import EarlierCalls, Scope, StepRecord, current_scope
+from limpet._task import EarlierCalls, LockedFolder, Scope, StepRecord, current_scope
 from limpet._wire import steps, thread
 from limpet._wire.assignment import Assignment, DelayedStarts
 from limpet._wire.call_stream import Kind
@@ -161,6 +161,9 @@ class Attempt:
         if items is None and not self.has_ended:
             self.cancel(_TAKEN_BACK)
         return items
+
+    async def open_folder(self, fence: int, on_lost: Callable[[], object]) -> LockedFolder | None:
+        return await self.executor.link.companion.folders.open(self.handler.space, self.key, fence, on_lost)
 
     def attach_commit(self, commit: Commit) -> Callable[[], Awaitable[object]]:
         self.commit, wait = commit.as_message(), self.assignment.report_waiter()

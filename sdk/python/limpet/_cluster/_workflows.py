@@ -1,16 +1,18 @@
 """Turns a class into the workflows and the label that the cluster needs. All libraries use the same names and JSON."""
 
+from datetime import timedelta
 from typing import Any
 
 from limpet._declare import Class, Method
 from limpet._instances._leftovers import FREE_RETRIES
-from limpet._wire.link import TIMER_ONLY, Registration
+from limpet._wire.link import FOLDER, TIMER_ONLY, Registration
 from limpet._wire.messages import Message, message_type, rpc
 
 SHARED_SLOT_TYPE = "limpet.shared"
 SHARED_SLOTS = 100
 
 _GROUP_ROUND_ROBIN = 3
+_MILLISECOND = timedelta(milliseconds=1)
 _STORED_SUFFIX = ":stored"
 _FEATURES = {
     "stored": "limpet.Stored",
@@ -26,7 +28,7 @@ def label(space: str, cls: Class) -> tuple[str, str]:
     return f"limpet.key.{space}", " ".join([*options, f"free={space}-free", "state=memory"])
 
 
-def worker_classes(classes: dict[str, Class]) -> bytes:
+def worker_classes(classes: dict[str, Class], disk_id: str = "") -> bytes:
     """Returns the options that a worker declares for its classes, which are given by space. It is empty for none."""
     declared = [
         {
@@ -36,17 +38,27 @@ def worker_classes(classes: dict[str, Class]) -> bytes:
             "keeps_until_idle": c.keeps_until_idle,
             "shared_methods": _methods_with(c, "shared"),
             "at_most_once_methods": _methods_with(c, "at_most_once"),
+            "folder": _folder_options(c),
         }
         for space, c in classes.items()
         if _worker_options(c)
     ]
     unrecorded = [space for space, c in classes.items() if not c.is_recorded]
-    return bytes(message_type("WorkerClasses")(classes=declared, unrecorded=unrecorded).SerializeToString())
+    message = message_type("WorkerClasses")(classes=declared, unrecorded=unrecorded, disk=disk_id)
+    return bytes(message.SerializeToString())
+
+
+def _folder_options(cls: Class) -> Message:
+    if cls.folder is None:
+        return None
+    wait_ms, keep_ms = cls.folder.wait // _MILLISECOND, cls.keep // _MILLISECOND if cls.keep else 0
+    return message_type("FolderOptions")(hard=cls.folder.is_hard, wait_ms=wait_ms, keep_ms=keep_ms)
 
 
 def _worker_options(cls: Class) -> list[str]:
     options = {"evict=False": not cls.evicts, "on_stop": cls.keeps_until_idle, "version": cls.version > 0}
     options |= {f"{name}=True": bool(_methods_with(cls, name)) for name in ("shared", "at_most_once")}
+    options[FOLDER] = cls.folder is not None
     return [name for name, is_set in options.items() if is_set]
 
 

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
+from limpet._instances._held_folder import HeldFolder
 from limpet._instances._shared_calls import SharedCalls
 from limpet._state._key_state import KeyState
 from limpet._task import Task
@@ -20,6 +21,7 @@ class Entry:
     shared: SharedCalls = field(default_factory=SharedCalls)
     instance: Any = None
     state: KeyState | None = None  # set while the instance of a stored class exists
+    folder: HeldFolder | None = None  # set while the instance of a class with a folder exists
     calls: int = 0  # of a stored class's instance, without shared calls
     loading: asyncio.Task[None] | None = None
     last_used: float = 0

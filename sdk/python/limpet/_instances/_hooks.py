@@ -6,7 +6,7 @@ The caller must hold the lock of the key, except for shared methods, reports of 
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, NoReturn
 
 from limpet._base import _log
 from limpet._base._stack import stack_of
@@ -16,6 +16,7 @@ from limpet._errors import AppError, HookError, NonRetryableError
 from limpet._instances import _failure
 from limpet._instances._entries import Entry
 from limpet._instances._fences import Fences
+from limpet._instances._held_folder import HeldFolder
 from limpet._instances._shared_calls import GRACE_SECONDS
 from limpet._instances._steps import Steps, steps_of
 from limpet._state._key_state import KeyState
@@ -25,6 +26,8 @@ from limpet._threads import finish
 
 # How long a load can go on after its call has ended, so that the next call finds the instance.
 _LATE_LOAD_SECONDS = 10 * 60
+
+LOST_FOLDER = "another process has locked its folder while the companion restarted"
 
 # The ends of a method after which its worker goes on. An awaited task can be cancelled without the attempt.
 _FAILURES = Exception, asyncio.CancelledError, SystemExit, BaseExceptionGroup
@@ -49,9 +52,10 @@ class UserCode(ScopeBlock):
 class Hooks:
     """Loads, saves and closes the instances of one class, and counts the instances that lose their changes."""
 
-    def __init__(self, cls: Class, fences: Fences) -> None:
+    def __init__(self, cls: Class, fences: Fences, on_lost_folder: Callable[[str], object]) -> None:
         self._class = cls
         self._fences = fences
+        self._on_lost_folder = on_lost_folder
         self.is_stopping = False
         # An agent drains the worker before it passes a signal on. So such a drain counts as a part of the stop.
         self.is_drained = False
@@ -73,16 +77,19 @@ class Hooks:
         """Loads an instance. If the call ends meanwhile, the load goes on, so that the next call can succeed."""
         with task.times.load:
             fence = await self._fences.for_load(task)
+            folder = await self._open_folder(task, fence) if self._class.folder else None
         self.is_drained = False  # if the drain goes on, the free run of this key says so
 
         async def create() -> None:
             instance = object.__new__(self._class.type)
             vars(instance).update(key=task.key, fence=fence, _limpet_task=task)
+            if folder:
+                instance._limpet_folder = folder.locked.path, folder.locked.is_new
             if state:
                 instance._limpet_state, state.shared_calls = state, entry.shared.attempts
                 state.ownership.begin_call(instance)
             instance.__init__()
-            entry.instance, entry.state, entry.calls = instance, state, 0
+            entry.instance, entry.state, entry.folder, entry.calls = instance, state, folder, 0
             await instance.load()
 
         async def load() -> None:
@@ -91,6 +98,8 @@ class Hooks:
                     await self.run_hook("load", create, task.key, task)
                     if state:
                         state.end_load(entry.instance)
+                    if folder:
+                        await self._confirm_folder(task, folder)
                 entry.needs_rescue = True
                 entry.shared.open(fence)
             except BaseException:
@@ -108,7 +117,32 @@ class Hooks:
                 await finish(loading)
             limit.cancel()
             raise
+        finally:
+            if folder and entry.folder is not folder:  # without an instance, `close` hasn't released it
+                folder.release()
         loading.result()
+
+    async def _open_folder(self, task: Task, fence: int) -> HeldFolder:
+        key = task.key  # the callback must not keep the task in memory
+        try:
+            locked = await task.open_folder(fence, lambda: self._on_lost_folder(key))
+        except (OSError, NonRetryableError) as error:
+            raise self._describe_folder_error(key, error) from None
+        return HeldFolder(locked) if locked else _end_stale(task)
+
+    async def _confirm_folder(self, task: Task, folder: HeldFolder) -> None:
+        """Ends a load by marking a new folder as complete."""
+        if folder.locked.is_lost:
+            raise HookError(f"{self.title(task.key)} is closed: {LOST_FOLDER}")
+        try:
+            if folder.locked.is_new and not await folder.locked.mark_loaded():
+                _end_stale(task)
+        except (OSError, NonRetryableError) as error:
+            raise self._describe_folder_error(task.key, error) from None
+
+    def _describe_folder_error(self, key: str, error: Exception) -> Exception:
+        kind = NonRetryableError if isinstance(error, NonRetryableError) else HookError
+        return kind(f"can't use the folder of {self.title(key)}: {error}")
 
     async def run_method(self, entry: Entry, task: Task, method: Method, invoke: Invoke) -> dict[str, Any]:
         """Runs a method that isn't shared, and returns the envelope of its result."""
@@ -162,6 +196,7 @@ class Hooks:
             await entry.shared.shut(GRACE_SECONDS)
             instance, entry.instance, entry.needs_rescue = entry.instance, None, False
             state, entry.state, entry.latest_call = entry.state, None, None
+            folder, entry.folder = entry.folder, None
             if instance is None:  # a release has given up the instance meanwhile
                 return
             if state:
@@ -172,6 +207,9 @@ class Hooks:
             except Exception as error:
                 reason = _failure.reason_of(error)
                 _log.error(f"close of {self.title(instance.key)} failed: {reason}\n{stack_of(error)}".rstrip())
+            finally:
+                if folder:
+                    folder.release()
             if state and (problem := state.discard_stray_change("a hook or a background task")):
                 _log.error(problem)
 
@@ -221,6 +259,11 @@ async def load_earlier_calls(task: Task) -> None:
     """Runs before the method, so that its calls needn't wait for the keys, and keep their order."""
     task.earlier_calls = index_calls(await task.load_child_keys())
     raise_if_cancelled(task)
+
+
+def _end_stale(task: Task) -> NoReturn:
+    task.cancel("its key has moved, or was deleted")
+    raise asyncio.CancelledError
 
 
 def raise_if_cancelled(task: Task) -> None:

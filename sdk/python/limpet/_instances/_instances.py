@@ -7,7 +7,7 @@ A call has these steps:
 1. Cancel the key's attempts with a lower fence, and take the key's lock.
 2. Compare the fences. An attempt with a lower fence than the instance fails. An instance with a lower fence is closed.
 3. Save earlier changes that this method could lose, or follow the stored version (`_stored_calls`).
-4. Load an instance if there is none (`_hooks`). The load may need a new fence (`_fences`).
+4. Load an instance if there is none (`_hooks`). It may need a new fence (`_fences`), and a folder (`_held_folder`).
 5. Run the method. Then a stored class commits or rolls back, and a method with `save=True` saves.
 
 A free run takes the lock, saves the instance, and closes it. `_leftovers` handles the instances that get no free run.
@@ -44,7 +44,7 @@ from limpet._errors import NonRetryableError
 from limpet._instances import _failure
 from limpet._instances._entries import Entries, Entry
 from limpet._instances._fences import Fences
-from limpet._instances._hooks import Hooks, Invoke, UserCode, load_earlier_calls, raise_if_cancelled
+from limpet._instances._hooks import LOST_FOLDER, Hooks, Invoke, UserCode, load_earlier_calls, raise_if_cancelled
 from limpet._instances._leftovers import FindStale, Leftovers
 from limpet._instances._shared_calls import run_or_abandon
 from limpet._instances._stored_calls import IsReloadDue, StoredCalls, view_committed
@@ -64,15 +64,18 @@ class Instances:
         self._class = cls
         self._entries = Entries(clock)
         self._fences = Fences()
-        self._hooks = Hooks(cls, self._fences)
+        self._hooks = Hooks(cls, self._fences, self._drop_if_folder_is_lost)
+        self._drops: set[asyncio.Task[None]] = set()  # asyncio keeps only weak references
         self._stored = StoredCalls(cls, self._hooks)
         self._leftovers = leftovers = Leftovers(cls, self._entries, self._fences, self._hooks, find_stale)
         self.sweep_idle = leftovers.sweep_idle
+        self.sweep_folders = leftovers.sweep_folders
         self.start_rescues = leftovers.start_rescues
         self.interrupt_loads = leftovers.interrupt_loads
         self.close_all = leftovers.close_all
         self.report_remaining = leftovers.report_remaining
         self.is_recorded = cls.is_recorded
+        self.has_folder = cls.folder is not None
         self.is_reload_due: IsReloadDue | None = None  # a fake cluster sets it
 
     @property
@@ -109,6 +112,8 @@ class Instances:
             fence = self._check_attempt(entry, task)
             if entry.instance is not None and entry.instance.fence < fence:
                 await self._hooks.drop(entry, task, _HIGHER_FENCE)
+            if entry.folder and entry.folder.locked.is_lost:
+                await self._hooks.drop_for_reload(entry, task, LOST_FOLDER)
             await self._save_earlier_changes(entry, method, task)
             state = await self._stored.follow_version(entry, task)
             if entry.instance is None:
@@ -131,6 +136,29 @@ class Instances:
                 older.cancel(_HIGHER_FENCE)
         if entry.loading and entry.instance is not None and entry.instance.fence < task.fence:
             entry.loading.cancel()
+
+    def _drop_if_folder_is_lost(self, key: str) -> None:
+        """Interrupts the code of an instance whose files another process may be using, and closes the instance."""
+        entry = self._entries.get(key)
+        if entry is None or (folder := entry.folder) is None or not folder.locked.is_lost:
+            return
+        _log.warning(f"{self._hooks.title(key)} is closed: {LOST_FOLDER}")
+        for attempt in entry.attempts:
+            if attempt is entry.instance._limpet_task and attempt.method:
+                attempt.cancel(LOST_FOLDER)
+        if entry.loading:
+            entry.loading.cancel()
+
+        async def drop() -> None:
+            if entry.folder is folder:
+                await entry.shared.shut(0)
+            async with self._entries.lock(key):
+                if entry.folder is folder:
+                    self._fences.note_closed(key, entry.instance.fence)
+                    await self._hooks.drop(entry, None, LOST_FOLDER)
+
+        self._drops.add(dropping := asyncio.create_task(drop()))
+        dropping.add_done_callback(self._drops.discard)
 
     def _check_attempt(self, entry: Entry, task: Task) -> int:
         """Returns the fence of an attempt. It raises an error if the attempt is cancelled or outdated."""
@@ -209,6 +237,8 @@ class Instances:
 
     async def _call_shared(self, task: Task, method: Method, invoke: Invoke) -> dict[str, Any]:
         async def run(instance: Any, view: StateView | None) -> dict[str, Any]:
+            if entry.folder and (runner := asyncio.current_task()):
+                entry.folder.keep_for(runner)
             if task.has_children:
                 await load_earlier_calls(task)
             with UserCode(self._class, task.key, task, is_hook=False, is_shared=True, view=view):
@@ -281,6 +311,13 @@ class Instances:
             for attempt in entry.attempts:
                 attempt.is_abandoned = True
             entry.shared.interrupt(lambda _: True)
+            if entry.folder:
+                entry.folder.keep_for(asyncio.create_task(_wait_until_free(entry.lock)))
             reason = "its method doesn't return"
             await self._hooks.drop(entry, task, reason)
             raise NonRetryableError(self._hooks.describe_unsaved(task.key, reason))
+
+
+async def _wait_until_free(lock: asyncio.Lock) -> None:
+    async with lock:
+        pass

@@ -1,7 +1,8 @@
 """Saves and closes the instances that get no free run.
 
 A worker that was lost and has returned isn't told which keys have left it. So a *sweep* asks the cluster about the
-unused instances, and closes the instances of such keys.
+unused instances, and closes the instances of such keys. A class with a folder is swept every few seconds, because
+another worker of the same disk may be waiting for the lock of such an instance.
 
 A stopping worker that gets no free runs *rescues* the instances of a class with `fenced=True`: it saves them, and keeps
 them in case the cluster returns. The key may have moved meanwhile, so only the store's check makes this safe.
@@ -51,22 +52,27 @@ class Leftovers:
             if key not in self._entries:
                 self._fences.forget(key, fences[key])
 
-    async def sweep(self, unused_seconds: float, task: Task | None = None) -> None:
+    async def sweep_folders(self) -> None:
+        """Like `sweep` for all unused instances. It runs too often to log that the cluster doesn't answer."""
+        await self.sweep(0, is_quiet=True)
+
+    async def sweep(self, unused_seconds: float, task: Task | None = None, *, is_quiet: bool = False) -> None:
         """Closes the instances that have been unused for this time, if their keys have left this worker."""
         async with self._sweeping:
             limit = self._entries.clock() - unused_seconds
             fences = {k: e.instance.fence for k, e in self._entries.items() if not e.is_in_use and e.last_used <= limit}
-            for key in await self._ask_for_stale(fences):
+            for key in await self._ask_for_stale(fences, is_quiet=is_quiet):
                 entry = self._entries.get(key)
                 if entry and not entry.is_in_use and entry.instance.fence == fences[key]:
                     async with self._entries.lock(key):
                         await self._hooks.drop(entry, task, _MOVED)
 
-    async def _ask_for_stale(self, fences: dict[str, int]) -> list[str]:
+    async def _ask_for_stale(self, fences: dict[str, int], *, is_quiet: bool = False) -> list[str]:
         try:
             return await self._find_stale(fences) if fences else []
         except ClusterError as error:
-            _log.warning(f"can't check which keys of {self._class.name} have left this worker: {error}")
+            if not is_quiet:
+                _log.warning(f"can't check which keys of {self._class.name} have left this worker: {error}")
             return []
 
     @property

@@ -3,6 +3,9 @@
 A program may call `os.wait()` until it has no child left, so the companion detaches itself: the started process starts
 the real companion, and ends. The program of release 0.3.0 doesn't know that, and remains a child. In both cases, the
 companion has ended when its output ends, and it is in the process group of the started process.
+
+A worker with a disk can't work without its companion, which has the locks of the folders (`folders`). Its lines can
+fill the pipe, so a further thread writes them.
 """
 
 import asyncio
@@ -10,21 +13,24 @@ import contextlib
 import contextvars
 import json
 import os
+import queue
 import signal
 import ssl
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, NamedTuple
 
 from limpet._base import _log
 from limpet._base._program import find_program
 from limpet._base._settings import Settings
-from limpet._wire.thread import wire_loop
+from limpet._wire.folders import Folders, Line
+from limpet._wire.thread import submit, wire_loop
 
 _NAME_SECONDS = 3
+_DISK_SECONDS = 60
 _STOP_SECONDS = 1
 # After this many short lives in a row, each restart follows a pause.
 _QUICK_RESTARTS = 5
@@ -36,25 +42,40 @@ _FAILED = 1
 _F_SETNOSIGPIPE = 73  # of macOS
 
 
+class Disk(NamedTuple):
+    path: str  # absolute
+    worker_name: str
+    is_hard: Mapping[str, bool]  # by the spaces of the classes with a folder
+    is_only_job: bool  # true if the companion must not watch the worker
+
+
 class Companion:
     """Only the wire thread calls the public methods. Another thread starts the process, and reads its lines."""
 
-    def __init__(self, settings: Settings, incarnation: str) -> None:
+    def __init__(self, settings: Settings, incarnation: str, disk: Disk | None = None) -> None:
+        self.folders = Folders()
         self._settings = settings
-        self._name = ""
+        self._disk = disk
+        self._name = self._disk_id = ""
+        self._problem = ""  # why there is no companion, or no ID of the disk
+        self._has_answered = asyncio.Event()  # also set if there is no companion
         self._is_started = False
         self._may_register = asyncio.Event()
         self._has_ended = asyncio.Event()
         self._must_stop = threading.Event()
         self._lock = threading.Lock()  # for the following fields
         self._process: subprocess.Popen[bytes] | None = None
-        self._input: _Descriptor | None = None
+        self._write: Callable[[Line], object] | None = None
         self._first_line: dict[str, object] = {
             "parent": os.getpid(),
             "addresses": settings.addresses,
             "token": settings.token,
             "incarnation": incarnation,
         }
+        if disk:
+            classes = [{"space": space, "hard": is_hard} for space, is_hard in disk.is_hard.items()]
+            self._first_line["disk"] = {"path": disk.path, "worker_name": disk.worker_name, "classes": classes}
+            self._first_line["disk_only"] = disk.is_only_job
 
     def start(self) -> None:
         try:
@@ -74,7 +95,8 @@ class Companion:
             thread = threading.Thread(target=self._supervise, args=arguments, name="limpet-companion", daemon=True)
             contextvars.Context().run(thread.start)
         except (OSError, RuntimeError) as error:
-            _log_absence(error)
+            self._note_absence(error)
+            self._has_answered.set()
         else:
             self._is_started = True
             wire_loop().call_later(_NAME_SECONDS, self._may_register.set)
@@ -83,14 +105,27 @@ class Companion:
         """Returns the name in gossip, or "" if there is no companion, or if it starts too slowly."""
         if self._is_started:
             await self._may_register.wait()
-        return self._name
+        return "" if self._disk and self._disk.is_only_job else self._name
+
+    async def disk_id(self) -> str:
+        """Waits for the ID of the disk. It raises `RuntimeError` if the companion can't open the disk."""
+        assert self._disk
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._has_answered.wait(), _DISK_SECONDS)
+        if not self._disk_id:
+            problem = self._problem or f"`limpet companion` hasn't opened it within {_DISK_SECONDS} s"
+            raise RuntimeError(f"the worker {self._disk.worker_name} can't use the disk {self._disk.path}: {problem}")
+        return self._disk_id
 
     def set_worker(self, worker_id: str, node: str) -> None:
         self._send({"worker": worker_id, "node": node})
 
     async def stop(self) -> None:
-        """Lets the companion leave gossip, and waits for its end."""
-        if not self._is_started:
+        """Lets the companion leave gossip, and waits for its end.
+
+        While an abandoned method keeps its folder, the companion stays until that method or the process ends.
+        """
+        if not self._is_started or self.folders.defer_until_closed(lambda: submit(self.stop())):
             return
         self._must_stop.set()
         self._send({"stop": True})
@@ -102,8 +137,8 @@ class Companion:
     def _send(self, line: Mapping[str, object]) -> None:
         with self._lock:
             self._first_line |= line
-            if self._input:
-                self._input.write_line(line)
+            if self._write:
+                self._write(line)
 
     def _kill(self) -> None:
         with self._lock, contextlib.suppress(OSError):  # the program may have changed its user
@@ -124,8 +159,8 @@ class Companion:
                     reason = f"can't run {program}: {error}"
                 if self._must_stop.is_set():
                     return
-                if not self._name:
-                    _log_absence(reason)
+                if not (self._disk_id if self._disk else self._name):
+                    self._note_absence(reason)
                     return
                 short_lives = short_lives + 1 if time.monotonic() - began < _SHORT_LIFE_SECONDS else 0
                 if short_lives <= _QUICK_RESTARTS:
@@ -136,7 +171,7 @@ class Companion:
                     pause = min(max(2 * pause, _MIN_PAUSE_SECONDS), _MAX_PAUSE_SECONDS)
                     _log.warn_once(f"the companion keeps failing: {reason}")
         finally:
-            for event in self._may_register, self._has_ended:
+            for event in self._may_register, self._has_answered, self._has_ended:
                 wire_loop().call_soon_threadsafe(event.set)
 
     def _run_once(self, program: str, env: Mapping[str, str]) -> int:
@@ -158,11 +193,15 @@ class Companion:
             stdin.close()
             stdout.close()
             try:
+                write = cleanup.enter_context(_write_in_thread(to_child)) if self._disk else to_child.write_line
                 with self._lock:
-                    self._process, self._input = process, to_child
+                    self._process, self._write = process, write
                     if self._must_stop.is_set():
                         return 0
-                    to_child.write_line(self._first_line)
+                    if self._disk:
+                        self.folders.connect(self._first_line, write)
+                    else:
+                        write(self._first_line)
                 for line in from_child.read_lines():
                     try:
                         message = dict(json.loads(line))
@@ -176,7 +215,7 @@ class Companion:
             finally:
                 self._kill()
                 with self._lock:
-                    self._process = self._input = None  # another group can get the number
+                    self._process = self._write = None  # another group can get the number
                 process.wait()
         if is_detached:
             return _FAILED if has_failed else _KILLED
@@ -186,11 +225,32 @@ class Companion:
         if "resume" in line:
             with self._lock:
                 self._first_line["resume"] = line["resume"]
-        if "name" in line:
-            self._name = str(line["name"])
-            wire_loop().call_soon_threadsafe(self._may_register.set)
+        if line.keys() & {"name", "disk", "disk_error"}:
+            self._name = str(line.get("name", ""))
+            if self._disk:
+                self._receive_disk(self._disk, line)
+            for event in self._may_register, self._has_answered:
+                wire_loop().call_soon_threadsafe(event.set)
         if "warning" in line:
             _log.warn_once(f"companion: {line['warning']}")
+        if "info" in line:
+            _log.info(str(line["info"]))
+        self.folders.receive(line)
+
+    def _receive_disk(self, disk: Disk, line: Line) -> None:
+        too_old = "the program limpet is too old for folders: install the version of this library, or set LIMPET_BIN"
+        found, problem = line.get("disk"), line.get("disk_error") or too_old
+        if not self._disk_id:
+            self._disk_id, self._problem = found or "", problem
+        elif found != self._disk_id:
+            problem = "it has another ID now; restart the worker" if found else problem
+            _log.warn_once(f"the restarted companion can't use the disk {disk.path}: {problem}")
+
+    def _note_absence(self, reason: object) -> None:
+        if self._disk:
+            self._problem = self._problem or f"folders need `limpet companion`, but {reason}"
+        else:
+            _log.info(f"the worker has no companion, so the cluster needs some seconds to notice a crash: {reason}")
 
 
 class _Descriptor:
@@ -232,5 +292,19 @@ class _Descriptor:
             return False
 
 
-def _log_absence(reason: object) -> None:
-    _log.info(f"the worker has no companion, so the cluster needs some seconds to notice a crash: {reason}")
+@contextlib.contextmanager
+def _write_in_thread(pipe: _Descriptor) -> Iterator[Callable[[Line], None]]:
+    """Yields a function that queues a line. The pipe's reader must have ended before the end of the block."""
+    lines: queue.SimpleQueue[Line | None] = queue.SimpleQueue()
+
+    def write_all() -> None:
+        while (line := lines.get()) is not None:
+            pipe.write_line(line)
+
+    thread = threading.Thread(target=write_all, name="limpet-companion-input", daemon=True)
+    thread.start()
+    try:
+        yield lines.put
+    finally:
+        lines.put(None)
+        thread.join(_STOP_SECONDS)

@@ -150,6 +150,7 @@ class DevCluster:
 
         By default, the worker imports the module of the app, and serves its classes. `command` starts another
         program instead, such as your own worker with ordinary workflows. `env` adds environment variables.
+        All workers share one disk for folders, unless `env` has another `LIMPET_DISK`.
         """
         known = self._ready_workers()
         log = Path(tempfile.mkdtemp(dir=self._directory)) / "worker.log"

@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast
 
 from limpet._app import App
@@ -40,8 +41,9 @@ from limpet._state._key_state import Commit
 from limpet._state._lists import Lists, ListVersion
 from limpet._state._state_type import Fields
 from limpet._stored import Done
-from limpet._task import Chunk, EarlierCalls, InstanceInfo, Scope, StepRecord, Update, current_scope
+from limpet._task import Chunk, EarlierCalls, InstanceInfo, LockedFolder, Scope, StepRecord, Update, current_scope
 from limpet.testing._fake_events import FakeEvents, FakeFeed
+from limpet.testing._fake_folders import FakeDisk
 from limpet.testing._fake_pauses import FakePauses
 from limpet.testing._fake_steps import FakeSteps, PlannedKill
 from limpet.testing._fake_store import FakeStore, FakeTimer, Key, Row
@@ -122,6 +124,7 @@ class _Attempt:
     stored_version: str | None
     cursor: str
     store_step: Callable[[StepRecord], StepRecord | None]
+    open_with_fence: Callable[[int], LockedFolder | None]
     user: str | None = field(init=False)
     call_id: str = field(init=False)
     is_timer: bool = field(init=False)
@@ -187,6 +190,9 @@ class _Attempt:
         self.is_taken_back = self.is_cancelled = self.future.cancel()
         return None
 
+    async def open_folder(self, fence: int, on_lost: Callable[[], object]) -> LockedFolder | None:
+        return self.open_with_fence(fence)
+
     def attach_commit(self, commit: Commit) -> Callable[[], Awaitable[object]]:
         self.commit = commit
         return lambda: asyncio.sleep(0)  # the next call of the key begins only after the commit
@@ -229,6 +235,8 @@ class FakeCluster:
     `limpet.watch` work. Their clock stands still until `advance` moves it, or until a call pauses between two attempts:
     such a pause takes no real time. `limpet.create_ticket` returns a ticket that no node accepts; call methods with
     `as_user` instead.
+
+    A `Folder` is a temporary directory. It outlives `release` and `kill_worker`, and is deleted with its key.
     """
 
     def __init__(self, app: App, *, context: "Context | None" = None) -> None:
@@ -245,7 +253,8 @@ class FakeCluster:
         self._releases: set[asyncio.Task[None]] = set()  # that shared calls and deletions have asked for
         self._runs: dict[str, tuple[Request, _Run, asyncio.Task[Any]]] = {}
         self._attempts: dict[asyncio.Future[Any], _Attempt] = {}
-        self._store = FakeStore()
+        self._store = FakeStore(self._delete_folder)
+        self._disk = FakeDisk()
         self._pauses = FakePauses(self._store, self._start_work_of_pause)
         self._timer_calls: dict[asyncio.Task[Any], Key] = {}
         self._planned_kill: PlannedKill | None = None
@@ -331,7 +340,7 @@ class FakeCluster:
         await self._leave_replaced(cls, key, self._store.import_fields(_stored_key(cls, key), fields))
 
     async def delete(self, cls: type[Any], key: str | int) -> None:
-        """Deletes the state, the lists and the timers of a key, like `limpet key delete`."""
+        """Deletes the state, the lists, the timers and the folder of a key, like `limpet key delete`."""
         await self._leave_replaced(cls, key, self._store.replace(_stored_key(cls, key), Row()))
 
     async def release(self, cls: type[Any], key: str | int) -> None:
@@ -389,10 +398,29 @@ class FakeCluster:
         for instances in killed.values():
             instances.interrupt_loads()
         self._fences.clear()
+        self._disk.close_all()
         self._keys_changed.set()
         for task, attempt in self._attempts.items():
             attempt.is_cancelled, attempt.is_abandoned = task.cancel(), True
         return list(self._attempts)
+
+    def _open_folder(self, cls: Class, key: str, fence: int) -> LockedFolder | None:
+        def store(path: Path) -> bool:
+            if is_current := self._fences[cls].get(key) == fence:
+                self._store.put_folder((cls, key), path)
+            return is_current
+
+        is_stale = self._fences[cls].get(key) != fence
+        return None if is_stale else self._disk.open(self._store.get((cls, key)).folder, store)
+
+    def _delete_folder(self, key: Key, path: Path) -> None:
+        """Raises the key's fence, so that its running calls start again with a new instance and a new folder."""
+        self._disk.delete(path)
+        if key[1] in (bound := self._fences[key[0]]):
+            bound[key[1]] = next(_fences)
+        for task, attempt in self._attempts.items():
+            if attempt.bound is bound and attempt.key == key[1] and attempt.method and not attempt.has_ended:
+                attempt.is_taken_back, attempt.is_cancelled = True, task.cancel()
 
     def _store_step(self, run: _Run, record: StepRecord) -> StepRecord | None:
         kill = self._planned_kill
@@ -605,6 +633,7 @@ class FakeCluster:
                 version,
                 events.cursor,
                 partial(self._store_step, run),
+                partial(self._open_folder, cls, key),
             )
             attempt.method = method
             run.show(events, "call")

@@ -3,8 +3,10 @@
 import dataclasses
 import uuid
 from collections import defaultdict
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from pydantic_core import to_json
@@ -59,13 +61,19 @@ class Row:
     timers: dict[str, FakeTimer] = field(default_factory=dict)
     expires: datetime | None = None
     lists: dict[str, FakeList] = field(default_factory=dict)  # a commit changes them in place
+    folder: Path | None = None
+
+    @property
+    def has_data(self) -> bool:
+        return bool(self.version or self.timers or self.folder)
 
     def get_list(self, name: str) -> FakeList:
         return self.lists.get(name) or FakeList("", [])
 
 
 class FakeStore:
-    def __init__(self) -> None:
+    def __init__(self, on_deleted_folder: Callable[[Key, Path], object]) -> None:
+        self._on_deleted_folder = on_deleted_folder
         self.now = datetime.now(UTC)
         self.rows: dict[Key, Row] = {}
         self.events: dict[Key, FakeEvents] = defaultdict(lambda: FakeEvents(lambda: self.now))
@@ -87,14 +95,15 @@ class FakeStore:
                 due = timer.when if isinstance(timer.when, datetime) else self.now + timer.when
                 timers[name] = FakeTimer(timer.method, due, _envelope=timer.envelope)
         expires = old.expires if commit.is_shared else self.now + commit.keep if commit.keep else None
-        row = Row(commit.version or old.version, apply_changes(old.fields, commit.changes), timers, expires, old.lists)
+        fields = apply_changes(old.fields, commit.changes)
+        row = Row(commit.version or old.version, fields, timers, expires, old.lists, old.folder)
         _check_limits(key[1], row)
         for name, operation, items in commit.list_changes:
             if operation == REPLACE_ITEMS:
                 del row.lists[name]
             if items:
                 row.lists.setdefault(name, FakeList(commit.version, [])).items.extend(items)
-        self.events[key].commit(commit.events, destroys=commit.destroys, has_data=bool(row.version or row.timers))
+        self.events[key].commit(commit.events, destroys=commit.destroys, has_data=row.has_data)
         return [other for other in self._put(key, row) if other != run_id]
 
     def replace(self, key: Key, row: Row) -> list[str]:
@@ -105,12 +114,20 @@ class FakeStore:
     def _put(self, key: Key, row: Row) -> list[str]:
         """Stores a row, or deletes an empty one. It returns the unfinished runs of the removed timers."""
         old = self.rows.pop(key, Row())
-        if row.version or row.timers:
+        if row.has_data:
             self.rows[key] = row
+        if old.folder and not row.folder:
+            self._on_deleted_folder(key, old.folder)
         return [t._run_id for t in old.timers.values() if t._run_id and t not in row.timers.values()]
 
+    def put_folder(self, key: Key, path: Path) -> None:
+        keep = key[0].keep
+        old = self.rows.get(key) or Row(expires=self.now + keep if keep else None)
+        self.rows[key] = dataclasses.replace(old, folder=path)
+
     def import_fields(self, key: Key, fields: dict[str, Any]) -> list[str]:
-        row = Row(uuid.uuid4().hex, {name: to_json(value) for name, value in sorted(fields.items())})
+        encoded = {name: to_json(value) for name, value in sorted(fields.items())}
+        row = Row(uuid.uuid4().hex, encoded, folder=self.get(key).folder)
         _check_limits(key[1], row)
         return self.replace(key, row)
 
