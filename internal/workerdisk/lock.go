@@ -1,0 +1,102 @@
+package workerdisk
+
+// This file has the locks. They belong to the operating system, so they end with their process. A lock belongs to an open
+// file and not to a process, so it also excludes other goroutines, and child processes don't inherit it.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+)
+
+const (
+	firstLockPause = 2 * time.Millisecond
+	maxLockPause   = 50 * time.Millisecond
+	// holderBytes is the size of a lock file, which describes the lock's holder.
+	holderBytes = 256
+)
+
+var errLocked = errors.New("the lock is taken")
+
+type fileLock struct {
+	disk *Disk
+	file *os.File
+}
+
+// tryLock locks the file at path, and creates it if necessary. It returns errLocked if the lock is taken.
+func (d *Disk) tryLock(path string) (*fileLock, error) {
+	var lock *fileLock
+	err := d.change(func() error {
+		file, err := lockFile(path)
+		if err != nil {
+			return err
+		}
+		// The text only informs people, so a full disk must not fail the lock. Padding replaces a truncation, after which
+		// ext4 would flush the file.
+		_, _ = file.WriteAt(fmt.Appendf(nil, "%-*s", holderBytes, d.cfg.Holder)[:holderBytes], 0)
+		lock = &fileLock{d, file}
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.locks[lock] = struct{}{}
+		return nil
+	})
+	return lock, err
+}
+
+// waitForLock calls try until it returns something other than errLocked, or ctx ends. It polls, because a blocking call
+// of the operating system can't be cancelled. If onLocked isn't nil, it runs before each pause, and its error ends the wait.
+func waitForLock(ctx context.Context, try func() (*fileLock, error), onLocked func() error) (*fileLock, error) {
+	for pause := firstLockPause; ; pause = min(2*pause, maxLockPause) {
+		lock, err := try()
+		if !errors.Is(err, errLocked) {
+			return lock, err
+		}
+		if onLocked != nil {
+			if err := onLocked(); err != nil {
+				return nil, err
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(pause):
+		}
+	}
+}
+
+// release ends the lock. Further calls of release and remove do nothing.
+func (l *fileLock) release() { l.end(unlockFile) }
+
+// remove ends the lock, and deletes its file.
+func (l *fileLock) remove() { l.end(removeLockFile) }
+
+func (l *fileLock) end(unlock func(*os.File)) {
+	d := l.disk
+	_ = d.change(func() error { // Kill has released the lock
+		d.mu.Lock()
+		_, isHeld := d.locks[l]
+		delete(d.locks, l)
+		d.mu.Unlock()
+		if isHeld {
+			unlock(l.file)
+		}
+		return nil
+	})
+}
+
+// readHolder returns the description of the process that has the lock at path.
+func readHolder(path string) string {
+	var text []byte
+	if file, err := os.Open(path); err == nil {
+		text, _ = io.ReadAll(io.LimitReader(file, holderBytes))
+		_ = file.Close()
+	}
+	if holder := strings.TrimSpace(strings.ToValidUTF8(string(text), "")); holder != "" {
+		return holder
+	}
+	return "another process"
+}
