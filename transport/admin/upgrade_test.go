@@ -1,13 +1,17 @@
 package admin_test
 
 import (
+	"context"
 	"net/http"
 	"strconv"
 	"testing"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
+	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -25,6 +29,12 @@ func errorOf(_ any, err error) error { return err }
 func workflowWith(name string, task *compatv1.CreateTaskOpts) *compatv1.CreateWorkflowVersionRequest {
 	task.ReadableId, task.Action = "t", name+":t"
 	return &compatv1.CreateWorkflowVersionRequest{Name: name, Tasks: []*compatv1.CreateTaskOpts{task}}
+}
+
+// withFolder adds the header with which a worker registers a disk, and the class chat with a folder.
+func withFolder(ctx context.Context, disk string, folder *limpetv1.FolderOptions) context.Context {
+	header, _ := proto.Marshal(&limpetv1.WorkerClasses{Disk: disk, Classes: []*limpetv1.WorkerClass{{Space: "chat", Folder: folder}}})
+	return metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderClasses, string(header))
 }
 
 func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
@@ -97,6 +107,10 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			{feature.SharedMethods, putClass(&limpetv1.ClassOptions{Shared: true})},
 			{feature.WorkerClasses, putClass(nil)},
 			{feature.KeyEvents, watchKey()},
+			{feature.Folders, errorOf(sdk.Dispatcher.Register(withFolder(ctx, "disk", &limpetv1.FolderOptions{}), &compat.WorkerRegisterRequest{
+				WorkerName: "w", Labels: map[string]*compat.WorkerLabels{"limpet.key.chat": {StrValue: new("state=memory")}},
+			}))},
+			{feature.Folders, errorOf(limpetv1.NewMemberClient(sdk.Conn).CheckFolders(ctx, &limpetv1.CheckFoldersRequest{WorkerId: tokenID}))},
 			{feature.ValuesOnDisk, errorOf(a.ChangeSettings(ctx, &limpetv1.ChangeSettingsRequest{Settings: map[string]string{"erase-within": "1h"}}))},
 			{feature.MethodSteps, errorOf(limpetv1.NewMemberClient(sdk.Conn).LoadSteps(ctx, &limpetv1.LoadStepsRequest{TaskRunId: tokenID}))},
 			{feature.StepHistory, errorOf(limpetv1.NewMemberClient(sdk.Conn).PutStep(ctx, &limpetv1.PutStepRequest{

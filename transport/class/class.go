@@ -12,10 +12,11 @@
 //	commit.go      the worker ends the call with its result and its changes
 //	wait.go        [Waiter] waits for the end of the run
 //
-// Four files serve other requests:
+// Five files serve other requests:
 //
 //	stored_key.go  readers get the stored data of keys, without a worker
 //	stored_list.go workers and readers get the items of lists
+//	folder.go      workers read and change the records of folders, and learn which folders they can delete
 //	watch.go       watchers get the events and the running calls of a key
 //	ticket.go      a ticket lets a browser call and watch one key
 //

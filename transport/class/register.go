@@ -3,6 +3,7 @@ package class
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -59,16 +60,17 @@ func ApplyOptions(v state.View, d *limpetv1.WorkflowDefinition, options *limpetv
 	d.Tasks[0].Slots = []*limpetv1.SlotRequest{{Type: limpetv1.SharedSlotType, Units: 1}}
 }
 
-// ReadWorkerClasses returns the classes in the header of a registration, sorted. Each needs the label for its space.
-func ReadWorkerClasses(ctx context.Context, labels []*limpetv1.Label) ([]*limpetv1.WorkerClass, error) {
+// AddWorkerClasses adds the classes in the header of a registration to its command, sorted. Each needs the label for its space.
+// It adds the worker's disk only if a class has a folder.
+func AddWorkerClasses(ctx context.Context, d *call.Cluster, cmd *limpetv1.RegisterWorker) error {
 	const field = "header " + limpetv1.HeaderClasses
 	var declared limpetv1.WorkerClasses
 	if header := request.Header(ctx, limpetv1.HeaderClasses); proto.Unmarshal([]byte(header), &declared) != nil {
-		return nil, input.Invalid(field, strconv.Itoa(len(header))+" bytes", "must be an encoded WorkerClasses", "")
+		return input.Invalid(field, strconv.Itoa(len(header))+" bytes", "must be an encoded WorkerClasses", "")
 	}
-	classes := declared.GetClasses()
+	classes, labels := declared.GetClasses(), cmd.GetLabels()
 	if err := input.Range(field+": unrecorded.length", len(declared.GetUnrecorded()), 0, len(labels)); err != nil {
-		return nil, err
+		return err
 	}
 	for _, space := range declared.GetUnrecorded() {
 		if i := slices.IndexFunc(classes, func(c *limpetv1.WorkerClass) bool { return c.GetSpace() == space }); i >= 0 {
@@ -82,18 +84,29 @@ func ReadWorkerClasses(ctx context.Context, labels []*limpetv1.Label) ([]*limpet
 		key := limpetv1.StickyKeyPrefix + c.GetSpace()
 		switch {
 		case !slices.ContainsFunc(labels, func(l *limpetv1.Label) bool { return l.GetKey() == key }):
-			return nil, input.Invalid(field+": space", c.GetSpace(), "must be a space for which the worker has a label "+limpetv1.StickyKeyPrefix+"SPACE", "")
+			return input.Invalid(field+": space", c.GetSpace(), "must be a space for which the worker has a label "+limpetv1.StickyKeyPrefix+"SPACE", "")
 		case i > 0 && classes[i-1].GetSpace() == c.GetSpace():
-			return nil, input.Invalid(field+": space", c.GetSpace(), "must occur only once", "")
+			return input.Invalid(field+": space", c.GetSpace(), "must occur only once", "")
 		case len(c.ProtoReflect().GetUnknown()) > 0:
-			return nil, input.Invalid(field+": space", c.GetSpace(), "has an option that this version doesn't know", "upgrade the nodes")
+			return input.Invalid(field+": space", c.GetSpace(), "has an option that this version doesn't know", "upgrade the nodes")
 		}
 		methods := slices.Concat(c.GetSharedMethods(), c.GetAtMostOnceMethods())
 		if err := cmp.Or(input.NotNegative(field+": version", c.GetVersion()), input.Names(field+": methods", methods)); err != nil {
-			return nil, err
+			return err
 		}
+		if c.GetFolder() == nil {
+			continue
+		}
+		if err := checkFolderOptions(field+": ", c, declared.GetDisk()); err != nil {
+			return err
+		}
+		if err := d.Require(feature.Folders); err != nil {
+			return fmt.Errorf("class %q: %w", c.GetSpace(), err)
+		}
+		cmd.Disk = declared.GetDisk()
 	}
-	return classes, nil
+	cmd.Classes = classes
+	return nil
 }
 
 // sharedSlotsOfWorker lets a hundred keys of one worker reach the limit of a shared method.

@@ -38,7 +38,7 @@ func (d *dispatcherService) Register(ctx context.Context, r *compat.WorkerRegist
 	if err = d.checkKeyLabels(ctx, cmd.GetLabels(), func(state.View) *state.Worker { return plannedWorker(cmd) }); err != nil {
 		return nil, err
 	}
-	if cmd.Classes, err = class.ReadWorkerClasses(ctx, cmd.GetLabels()); err != nil {
+	if err = class.AddWorkerClasses(ctx, d.cluster, cmd); err != nil {
 		return nil, err
 	}
 	class.WidenSharedSlots(d.cfg.Backend.View(), cmd.GetSlots())
