@@ -325,6 +325,14 @@ func stateFeatures() []stateFeature {
 			script("trigger more say sticky=c/2"),
 		},
 		{
+			"folders",
+			script(keyWithFolder("soft/40s") + `trigger other c.a sticky=c/2
+				folder other.a CREATE y
+				commit other.a destroy
+				lose one` + callOfFolder),
+			script("trigger more c.a sticky=c/1"),
+		},
+		{
 			"steps of methods",
 			script(firedTimer + `step fired.a plan 1
 				fail fired.a

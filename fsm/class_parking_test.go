@@ -60,6 +60,8 @@ func (b *testCluster) withHeads(c fsm.Command) fsm.Command {
 	case b.m.Peek().StoredTotal().ParkedKeys == 0:
 	case c.GetImportStoredKeys() != nil:
 		c.GetImportStoredKeys().Read = b.readHeads(fsm.KeysToRead(c))
+	case c.GetForgetDisk() != nil:
+		c.GetForgetDisk().Read = b.readHeads(fsm.KeysToRead(c))
 	case c.GetForgetStep() != nil:
 		c.GetForgetStep().Read = b.readHeads(fsm.KeysToRead(c))
 	default:

@@ -340,6 +340,7 @@ func damages() []damage {
 		{"workersOfTenants", "workers of tenants"},
 		{"workersByName", "names of workers"},
 		{"workersByFreeWorkflow", "free workflows of workers"},
+		{"workersByDisk", "disks of workers"},
 		{"classVersions", "versions of classes"},
 		{"pausedTasks", "paused task runs"},
 		{"bindingsOfWorkers", "bindings of workers"},

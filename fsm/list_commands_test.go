@@ -24,6 +24,10 @@ func newPlayerForLists(t *testing.T) *scenarioPlayer {
 	)
 	p.apply(putSchedules(&limpetv1.ScheduleSpec{Id: p.id("x"), Workflow: "w", Due: 100}, &limpetv1.ScheduleSpec{Id: p.id("y"), Workflow: "w", Due: 200}))
 	p.playLines("import c/x n=1", "import c/y n=1", "import d/x n=1", "import d/y n=1", "park d/x d/y")
+	p.playText(storedMethods + diskWorker("keeper", "a", "hard"))
+	for _, folder := range []string{"x", "y"} {
+		p.playLines("trigger filled c.a sticky=c/"+folder+"-files", "folder filled.a CREATE "+folder, "commit filled.a destroy")
+	}
 	return p
 }
 
@@ -45,6 +49,7 @@ func listCommands(p *scenarioPlayer) []fsm.Command {
 		publish("chat", "1", "1", "2"),
 		importKeys(true, p.importedKey("c/z", "n=1"), p.importedKey("c/x", "n=2"), p.importedKey("c/zz", "n=3")),
 		deleteKeys("c", "x", "x", "y"),
+		confirmRemovedFolders("a", "x", "x", "y"),
 		parkKeys("c/x", "c/x", "c/y"),
 		p.loadKeys("d/x", "d/x", "d/y"),
 		{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{TenantId: testTenant, Ids: []string{p.id("r"), p.id("r"), s}}}},
@@ -127,7 +132,7 @@ func splitCommand(whole fsm.Command) []fsm.Command {
 // number of commands.
 func (p *scenarioPlayer) describeObjects() []string {
 	v := p.m.Peek()
-	out := []string{fmt.Sprintf("%+v", v.UsageOf(testTenant)), p.answerQuery([]string{"labels", "one"}), p.readTopic("chat")}
+	out := []string{fmt.Sprintf("%+v", v.UsageOf(testTenant)), p.answerQuery([]string{"labels", "one"}), p.readTopic("chat"), p.answerQuery([]string{"disk", "a"})}
 	for r := range v.Runs(false) {
 		for _, id := range r.Tasks {
 			t, _ := v.TaskRun(id)

@@ -83,3 +83,17 @@ func (m *model) putRandomStep() {
 		return refusedAnswer(fsm.CodeInvalid)
 	}, "%s, attempt %d, stores the step of a method", t.name(), attempt)
 }
+
+// changeRandomFolder sends a command about a folder. The model's workers have no disks, so none changes anything.
+func (m *model) changeRandomFolder() {
+	isUnknown := func() modelAnswer { return refusedAnswer(fsm.CodeNotFound) }
+	switch m.draw(0, 2, "command") {
+	case 0:
+		put := &limpetv1.PutFolder{TenantId: testTenant, WorkerId: m.nextID(), Space: "stored", Key: "0"}
+		m.applyAndCompare(&limpetv1.Command{Kind: &limpetv1.Command_PutFolder{PutFolder: put}}, isUnknown, "an unknown worker reports a folder")
+	case 1:
+		m.applyAndCompare(forgetDisk("a", ""), isUnknown, "forget an unknown disk")
+	default:
+		m.applyAndCompare(confirmRemovedFolders("a", "x"), func() modelAnswer { return repeatedAnswer() }, "confirm an unknown folder")
+	}
+}

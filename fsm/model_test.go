@@ -195,6 +195,7 @@ func modelSteps() []modelStep {
 		{1, modelStep{"rate limit", (*model).changeRandomRateLimit}},
 		{1, modelStep{"topic", (*model).changeTopic}},
 		{1, modelStep{"step of a method", (*model).putRandomStep}},
+		{1, modelStep{"folder", (*model).changeRandomFolder}},
 		{1, modelStep{"stored key", (*model).changeStoredKey}},
 		{1, modelStep{"webhook", (*model).changeWebhook}},
 	} {

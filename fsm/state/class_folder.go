@@ -266,7 +266,7 @@ func (s *State) SetFolderDeleted(t TenantID, disk, id string, isDeleted bool) {
 	s.SetDisk(&counted)
 }
 
-// checkDisks checks the counts of disks, and the index of their workers.
+// checkDisks checks the counts of disks, the index of their workers, and the runs that wait for them.
 func (c *checker) checkDisks() {
 	v, t := c.v, tablesOf(c.v)
 	workers := 0
@@ -282,7 +282,7 @@ func (c *checker) checkDisks() {
 		return true
 	})
 	if workers != t.workersByDisk.Len() {
-		c.addProblem("indexes: workers with a disk %d/%d (true/indexed)", workers, t.workersByDisk.Len())
+		c.addProblem("indexes: disks of workers %d/%d (true/indexed)", workers, t.workersByDisk.Len())
 	}
 	hard, soft := map[string]int{}, map[string]int{} // never iterated, because the order of a map is random
 	t.storedKeys.Scan(func(id KeyID, k *StoredKey) bool {
@@ -291,6 +291,10 @@ func (c *checker) checkDisks() {
 		} else if f != nil {
 			soft[diskKey(id.Tenant(), f.Disk)]++
 		}
+		return true
+	})
+	t.runs().Scan(func(_ RunID, r *Run) bool {
+		c.checkDiskWait(r)
 		return true
 	})
 	t.disks.Scan(func(key string, d *Disk) bool {
@@ -304,4 +308,21 @@ func (c *checker) checkDisks() {
 		}
 		return true
 	})
+}
+
+func (c *checker) checkDiskWait(r *Run) {
+	if _, isLive := c.v.LiveTenant(r.Tenant); !isLive || r.Sticky == nil || r.Status.Final() {
+		return
+	}
+	var got, want string
+	if r.Sticky.Disk != nil {
+		got = r.Sticky.Disk.Disk
+	}
+	_, isBound := c.v.Binding(r.Sticky.ID)
+	if f := c.v.ResidentFolder(r.Sticky.ID); f != nil && !isBound && r.Sticky.Stage == KeyReady {
+		want = f.Disk
+	}
+	if got != want {
+		c.addProblem("run %s waits for the disk %q instead of %q", r.ID, got, want)
+	}
 }

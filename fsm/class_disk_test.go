@@ -1,0 +1,134 @@
+package fsm_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+)
+
+const callOfFolder = "\ntrigger r c.a sticky=c/1\n"
+
+func TestKeyReturnsToItsDisk(t *testing.T) {
+	const isHome = "\n? r.a => ASSIGNED attempt=0 on one FOLDER_DISK"
+	for _, folder := range []string{"hard", "soft/40s"} {
+		t.Run(folder, func(t *testing.T) {
+			playWithRestores(t, keyWithFolder(folder), []scenario{
+				{"after it has left its worker", callOfFolder + isHome},
+				{"unlike a new key", "trigger r c.a sticky=c/2\n? gets r.a => two ..."},
+				{"after parking", "park c/1" + callOfFolder + "load c/1" + isHome},
+				{"after a pause of its worker", "pause one" + callOfFolder + "? why r.a => WAITING_FOR_DISK/...BUSY...\nsleep 39s\nresume one" + isHome},
+				{"at a new worker", "lose one" + callOfFolder + "sleep 39s" + diskWorker("three", "a", folder) + "? gets r.a => three ..."},
+				{"at its second worker", diskWorker("three", "a", folder) + "pause one" + callOfFolder + "? gets r.a => three ..."},
+				{"after a deploy", strings.Replace(diskWorker("three", "b", folder), "=0,", "=2,", 1) + callOfFolder + "? r.a => QUEUED attempt=0" +
+					strings.Replace(diskWorker("four", "a", folder), "=0,", "=2,", 1) + "? gets r.a => four ..."},
+				{"although a key must be evicted", "lose one" + strings.Replace(diskWorker("three", "a", folder), "state=memory", "state=memory,max=1", 1) + `
+					pause two
+					trigger other c.a sticky=c/2
+					complete other.a
+					resume two` + callOfFolder + "free c/2\n? gets r.a => three ..."},
+				{"without delaying other keys", "lose one" + callOfFolder + "trigger other c.a sticky=c/2\n? gets other.a => two ..."},
+				{"with its calls in order", "pause one" + callOfFolder + "trigger s c.a sticky=c/1\nresume one" + isHome + "\ncomplete r.a\n? gets s.a => one warm..."},
+				{"unless the key is deleted", "lose one" + callOfFolder + "delete-key c/1\n? gets r.a => two ..."},
+				{"unless the disk is forgotten", "lose one" + callOfFolder + "forget-disk a\n? result => 1 false\n? gets r.a => two ...\n? folder c/1 => none"},
+				{"unless its folder is forgotten", "pause one" + callOfFolder + "forget-disk a c/1\n? gets r.a => two ...\n? disk a => hard=0 soft=0 deleted=[] ..."},
+				{"and not to its worker with another disk", "lose one" + diskWorker("old", "a", folder, "identity=i") + callOfFolder + "complete r.a\nlose old" +
+					diskWorker("old", "c", folder, "identity=i") + "trigger s c.a sticky=c/1\n? s.a => QUEUED attempt=0"},
+			})
+		})
+	}
+}
+
+func TestAssignmentToAnotherDiskIsRefused(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(keyWithFolder("hard") + "pause one" + callOfFolder)
+	p.apply(fsm.NewAssign(p.task("r.a"), p.worker("two"), "", false))
+	p.playText("? refusal => ...OTHER_DISK...")
+}
+
+func TestSoftKeyLeavesItsDiskAfterItsWait(t *testing.T) {
+	const s = time.Second
+	moves := func(name string, wait time.Duration, script string) deadlineCase {
+		arrange := func(p *scenarioPlayer) time.Duration {
+			p.playText(keyWithFolder("soft/40s") + "sleep 1s\n" + script)
+			return wait
+		}
+		return deadlineCase{name, arrange, "r.a", "QUEUED ...", "ASSIGNED ... on two LEAST_LOADED"}
+	}
+	checkDeadlines(t, []deadlineCase{
+		moves("from the call", 40*s, "pause one\nsleep 7s"+callOfFolder),
+		moves("from the loss of the last worker", 33*s, "lose one\nsleep 7s"+callOfFolder),
+		moves("from the call, if the loss is later", 33*s, "pause one"+callOfFolder+"sleep 7s\nlose one"),
+		moves("from the call, if a worker has returned", 35*s, "lose one\nsleep 30s"+callOfFolder+"sleep 5s\npause one\nattach one"),
+		moves("from the loss, if the call was running", 40*s, callOfFolder+"start r.a\nsleep 1m\nlose one"),
+		moves("from the first call, although it has ended", 30*s, "pause one\ntrigger gone c.a sticky=c/1\nsleep 10s"+callOfFolder+"cancel gone"),
+		moves("from the end of a drain, although the call is older", 40*s, `
+			trigger slow c.a sticky=c/1
+			start slow.a`+callOfFolder+"sleep 1m\nhand-over one\ncomplete slow.a\nfree c/1"),
+	})
+	playWithRestores(t, keyWithFolder("soft/40s"), []scenario{
+		{"later calls don't wait", "sleep 1s\nlose one\nsleep 40s" + callOfFolder + "? gets r.a => two ..."},
+		{"the reason names the disk", "sleep 1s\nlose one\nsleep 10s" + callOfFolder + "? why r.a => WAITING_FOR_DISK/SOFT(c/1, a, 30s, one, 10s)"},
+	})
+	playWithRestores(t, keyWithFolder("soft/0s"), []scenario{
+		{"without a wait, the disk is still preferred", callOfFolder + "? gets r.a => one ..."},
+		{"without a wait, the key leaves at once", "pause one" + callOfFolder + "? gets r.a => two ..."},
+	})
+}
+
+func TestHardKeyWaitsForItsDisk(t *testing.T) {
+	playWithRestores(t, keyWithFolder("hard")+"lose one"+callOfFolder, []scenario{
+		{"until the timeout of its call", "sleep 4m\n? why r.a => WAITING_FOR_DISK(c/1, a, 0s, one, 4m0s)\nsleep 1m\n? error r.a => ...WAITING_FOR_DISK..."},
+		{"although the worker's record is gone", "sleep 2h\ntrigger s c.a sticky=c/1\n? s.a => QUEUED attempt=0" + diskWorker("three", "a", "hard") + "? gets s.a => three ..."},
+	})
+}
+
+// The leader starts only some timers while earlier ones wait for a worker. Keys of a lost disk must not fill that window.
+func TestKeyOfALostDiskDoesNotCompeteForWorkers(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(keyWithFolder("hard") + "no-scheduler" + callOfFolder)
+	if fsm.RunWaitingForWorker(p.m.Peek(), testKeyID("c/1")) == nil {
+		t.Error("the key doesn't compete, although its disk has a worker")
+	}
+	if p.playText("lose one"); fsm.RunWaitingForWorker(p.m.Peek(), testKeyID("c/1")) != nil {
+		t.Error("the key competes, although its disk has no worker")
+	}
+}
+
+func TestForgettingADisk(t *testing.T) {
+	playWithRestores(t, keyWithFolder("hard"), []scenario{
+		{"is refused while it has a worker", "forget-disk a\n? refusal => CONFLICT ...\n? folder c/1 => x ..."},
+		{"needs a known disk", "forget-disk z\n? refusal => NOT_FOUND ..."},
+		{"needs the disk of the key", "forget-disk b c/1\n? refusal => NOT_FOUND ...\n? folder c/1 => x ..."},
+		{"is audited", "lose one\nforget-disk a\n? audit => ...ops disk forget a 1 keys..."},
+		{"includes parked keys", "park c/1\nlose one\nforget-disk a" + callOfFolder + "load c/1\n? gets r.a => two ..."},
+		{"lasts when it returns", "lose one\nforget-disk a\nattach one\n? folder c/1 => none\n? disk a => hard=0 ...\ndelete-key c/1\n? disk a => hard=0 soft=0 deleted=[] ..."},
+		{"replaces the instances of a worker that returns", callOfFolder + "complete r.a\nlose one\nforget-disk a\nattach one\ntrigger s c.a sticky=c/1\n? instance s.a => 3 new=true"},
+		{"works for one parked key", "park c/1\nforget-disk a c/1\n? place c/1 => none\n? disk a => hard=0 soft=0 deleted=[] ..."},
+		{"starts the running call of one key again", callOfFolder + "forget-disk a c/1\ncomplete r.a\n? r.a => ASSIGNED attempt=1..."},
+	})
+}
+
+func TestUnusedDisksAreRemoved(t *testing.T) {
+	newDisk := diskWorker("new", "n", "hard")
+	playWithRestores(t, keyWithFolder("hard"), []scenario{
+		{"without workers and keys", "lose two" + newDisk + "? disk b => none"},
+		{"not with a worker", newDisk + "? disk b => hard=0 ..."},
+		{"not with a key", "lose one\nsleep 1000h" + newDisk + "? disk a => hard=1 ..."},
+		{"not with a deleted folder", "lose one\ndelete-key c/1\nsleep 719h" + newDisk + "? disk a => ...[x]..."},
+		{"with a deleted folder after a month", "lose one\ndelete-key c/1\nsleep 720h1s" + newDisk + "? disk a => none"},
+	})
+}
+
+func TestFolderHomeSurvivesARestoreIntoAnotherCluster(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(keyWithFolder("hard"))
+	home := p.m.Peek().FolderHome(testTenant)
+	p.m.ContinueAfterRestore(fsm.RestoreOptions{ClusterID: "other", Era: 7})
+	p.m.ApplyCommands([]fsm.Command{{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: &limpetv1.RegisterWorker{TenantId: testTenant, WorkerId: p.nextID(), Disk: "n"}}}})
+	if _, ok := p.m.Peek().Disk(testTenant, "n"); !ok || home == "" || p.m.Peek().FolderHome(testTenant) != home {
+		t.Errorf("got the home %q after the restore, and %q before; the new disk exists: %t", p.m.Peek().FolderHome(testTenant), home, ok)
+	}
+}
