@@ -143,6 +143,9 @@ class Task(Protocol):
     def cancel(self, reason: str) -> None:
         """Interrupts an attempt that the cluster has taken back. Its end isn't reported."""
 
+    def fail(self, error: Exception) -> None:
+        """Reports a failure at once, and interrupts the attempt."""
+
     async def stream(self, text: str, is_json: bool) -> None: ...
 
     async def check_completion(self, output: dict[str, Any]) -> None:

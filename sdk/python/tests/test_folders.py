@@ -157,6 +157,9 @@ class Task(test_instances.Task):
         self.is_cancelled = True
         asyncio.get_running_loop().call_soon(self.running.cancel)
 
+    def fail(self, error: Exception) -> None:
+        self.cancel(str(error))
+
     def attach_commit(self, commit: object) -> None: ...
 
     async def open_folder(self, fence: int, on_lost: Callable[[], object]) -> Locked | None:

@@ -232,6 +232,11 @@ class Attempt:
             self.assignment.is_cancelled = True
             self.interrupt(reason)
 
+    def fail(self, error: Exception) -> None:
+        if not self.is_cancelled:
+            self.executor._report_failure(self, error)
+            self.cancel(str(error))
+
     def interrupt(self, reason: str) -> None:
         if self.task:
             detail = f"for the key {self.key!r}" if self.key else "before its start"  # the task reads the key

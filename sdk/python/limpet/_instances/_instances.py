@@ -111,7 +111,7 @@ class Instances:
         async with self._entries.lock(task.key, task) as entry:
             fence = self._check_attempt(entry, task)
             if entry.instance is not None and entry.instance.fence < fence:
-                await self._hooks.drop(entry, task, _HIGHER_FENCE)
+                await self._drop_outdated(entry, task)
             if entry.folder and entry.folder.locked.is_lost:
                 await self._hooks.drop_for_reload(entry, task, LOST_FOLDER)
             await self._save_earlier_changes(entry, method, task)
@@ -137,15 +137,20 @@ class Instances:
         if entry.loading and entry.instance is not None and entry.instance.fence < task.fence:
             entry.loading.cancel()
 
+    async def _drop_outdated(self, entry: Entry, task: Task) -> None:
+        if entry.folder and not task.stored_version:  # a deletion raises the fence, and leaves nothing to save
+            entry.has_changes = False
+        await self._hooks.drop(entry, task, _HIGHER_FENCE)
+
     def _drop_if_folder_is_lost(self, key: str) -> None:
         """Interrupts the code of an instance whose files another process may be using, and closes the instance."""
         entry = self._entries.get(key)
         if entry is None or (folder := entry.folder) is None or not folder.locked.is_lost:
             return
-        _log.warning(f"{self._hooks.title(key)} is closed: {LOST_FOLDER}")
+        _log.warning(message := f"{self._hooks.title(key)} is closed: {LOST_FOLDER}")
         for attempt in entry.attempts:
-            if attempt is entry.instance._limpet_task and attempt.method:
-                attempt.cancel(LOST_FOLDER)
+            if attempt is entry.instance._limpet_task:
+                attempt.fail(RuntimeError(message))
         if entry.loading:
             entry.loading.cancel()
 
@@ -252,7 +257,7 @@ class Instances:
                         await entry.shared.wait_for_change()
                         continue
                     async with self._entries.lock(task.key):
-                        await self._hooks.drop(entry, task, _HIGHER_FENCE)
+                        await self._drop_outdated(entry, task)
                         await self._load(entry, task, await self._stored.follow_version(entry, task))
                 view = await view_committed(entry.state, task) if entry.state else None
                 with task.times.method:
@@ -296,7 +301,7 @@ class Instances:
                 raise
             else:
                 self._fences.forget(task.key, fence)
-                await self._hooks.drop(entry, task, _HIGHER_FENCE)  # a saved instance has no changes to report
+                await self._drop_outdated(entry, task)  # a saved instance has no changes to report
             finally:
                 take_back_shared_attempts(entry)
 

@@ -149,6 +149,9 @@ class _Attempt:
     def cancel(self, reason: str) -> None:
         pass  # the fake cancels each attempt when it takes the attempt back
 
+    def fail(self, error: Exception) -> None:
+        pass  # only a lost lock causes this, and the fake has no locks
+
     @property
     def context(self) -> Any:
         if self.given_context is None:
