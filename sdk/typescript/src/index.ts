@@ -21,6 +21,7 @@ export {
   StateError,
   StepInterrupted,
 } from './errors.js';
+export { Folder, type FolderOptions } from './folder.js';
 export { type CurrentCall, currentCall, type RunningStep } from './instances/current-call.js';
 export { type StepOptions, step, stepId } from './instances/step.js';
 export type { ListPage, ReadListOptions } from './list-page.js';

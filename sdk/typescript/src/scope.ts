@@ -63,6 +63,8 @@ export interface Task extends FencedKey {
   readonly hasSteps?: boolean;
   /** Only calls and free runs have it. */
   readonly items?: ItemStore;
+  /** Only calls have it. */
+  readonly folders?: FolderStore;
   /** Wraps each method, hook and function of a step. A handle enters the same scope again. */
   enter?<T>(scope: ChildCounter, fn: () => T): T;
 }
@@ -104,6 +106,24 @@ export type ItemRequest = Pick<LoadItemsRequest, 'list' | 'generation' | 'start'
 /** ItemStore loads the committed items of the stored lists of an attempt's key. */
 export interface ItemStore extends Pick<StepStore, 'cancelAttempt'> {
   load(request: ItemRequest): Promise<LoadItemsResponse>;
+}
+
+/** FolderStore gives a call the folder of its key. */
+export interface FolderStore extends Pick<StepStore, 'cancelAttempt'> {
+  /** Waits for the lock until the attempt's signal aborts. Returns undefined if the worker no longer holds the key. */
+  open(fence: number, onLost: () => void): Promise<LockedFolder | undefined>;
+}
+
+/** LockedFolder is the folder of a key, from its opening until close. */
+export interface LockedFolder {
+  readonly path: string;
+  readonly isNew: boolean;
+  /** True if another process has locked the folder while the companion restarted. */
+  readonly isLost: boolean;
+  /** Makes a new folder the key's folder. Returns false if the worker no longer holds the key. */
+  markLoaded(): Promise<boolean>;
+  /** Unlocks the folder, and discards a new one that wasn't marked. */
+  close(): void;
 }
 
 /** TaskStore gives a call the stored state of its key. */

@@ -1,3 +1,4 @@
+import { resolve } from 'node:path';
 import type { Bridge } from './adapter/hatchet.js';
 import { adapter, adapterIfUsed } from './adapter/sdk.js';
 import type { Log } from './base/log.js';
@@ -9,11 +10,12 @@ import {
   checkOptions,
   invalid,
   isObject,
+  isText,
   toSeconds,
 } from './base/options.js';
 import type { CreateWorkerOpts } from './base/sdk-types.js';
-import { qualify, wantsCompanion } from './base/settings.js';
-import { keepAlive, within } from './base/waiting.js';
+import { defaultDisk, qualify, wantsCompanion } from './base/settings.js';
+import { keepAlive, pause, within } from './base/waiting.js';
 import type { StatefulClass } from './caller.js';
 import { Executor, type Handler } from './cluster/executor.js';
 import { guardProcess, isExiting } from './cluster/signals.js';
@@ -23,6 +25,7 @@ import type { Definition } from './definition.js';
 import { ClusterError, messageOf } from './errors.js';
 import { Instances } from './instances/instances.js';
 import type { Stateful } from './stateful.js';
+import type { Disk } from './wire/companion.js';
 import { Link, type Offer, type Registration } from './wire/link.js';
 
 export interface WorkerOptions {
@@ -39,6 +42,8 @@ export interface WorkerOptions {
   drainTimeout?: string;
   /** With false, the worker ignores SIGTERM and SIGINT, and the program must call `stop`. */
   handleSignals?: boolean;
+  /** The directory for the folders of keys. The default is LIMPET_DISK. Only classes with a Folder need it. */
+  disk?: string | undefined;
 }
 
 const workerRules = {
@@ -56,12 +61,14 @@ const workerRules = {
   },
   drainTimeout: aDuration,
   handleSignals: aBoolean,
+  disk: { allowed: 'the path of a directory', accepts: (path: unknown) => isText(path, 4096) },
 };
 
 const defaultSlots = 100;
 /** Shared calls have slots of their own, so that long calls can't take them. */
 const sharedSlots = { 'limpet.shared': 100 };
 const leftoverCheckMs = 60_000;
+const folderCheckMs = 3000;
 const defaultIdleSeconds = 15 * 60;
 
 /** After the drain, the worker waits this long for its methods and for `close`. A method may never return. */
@@ -86,6 +93,7 @@ export class Worker {
   readonly #drainSeconds: number;
   readonly #handlesSignals: boolean;
   readonly #wantsCompanion: boolean;
+  readonly #disk: Disk | undefined;
   #offer: Offer;
   #bridge: Bridge | undefined;
   #stopHealthServer: (() => Promise<void>) | undefined;
@@ -95,6 +103,8 @@ export class Worker {
     this.#markReady = resolve;
   });
   #isRefused = false;
+  /** True from the end of the hand-over on. */
+  #hasStopped = false;
   #running: Promise<void> | undefined;
   #stopping: Promise<void> | undefined;
 
@@ -107,7 +117,15 @@ export class Worker {
   ) {
     if (typeof name !== 'string' || name === '') throw invalid('worker', 'name', name, 'a string that is not empty');
     checkOptions('worker', options, workerRules);
-    const { classes, drainTimeout = '30s', handleSignals = true, workflows = [], labels = {}, ...slots } = options;
+    const {
+      classes,
+      drainTimeout = '30s',
+      handleSignals = true,
+      workflows = [],
+      labels = {},
+      disk,
+      ...slots
+    } = options;
     const definitions = [...new Set(findDefinitions(classes))];
     if (definitions.length + workflows.length === 0) {
       throw new TypeError('worker: it has no classes and no workflows');
@@ -143,11 +161,30 @@ export class Worker {
         ...(definitions.some(({ methods }) => methods.some(({ shared }) => shared)) && sharedSlots),
       },
       labels: allLabels,
-      classes: definitions.flatMap((definition) => workerClassOf(qualify(settings, definition.name), definition) ?? []),
+      classes: this.#instances.flatMap(
+        ({ definition, folderPolicy }) =>
+          workerClassOf(qualify(settings, definition.name), definition, folderPolicy) ?? [],
+      ),
       unrecorded: definitions.filter((one) => !one.isRecorded).map((one) => qualify(settings, one.name)),
     };
+    this.#disk = this.#chooseDisk(disk);
     const hasMiddleware = () => !!this.#target.usedClient?.config.middleware;
     this.#executor = new Executor(this.#link, this.#handlers, this.#log, () => this.#getBridge(), hasMiddleware);
+  }
+
+  /** chooseDisk returns undefined if no class has a folder. */
+  #chooseDisk(given: string | undefined): Disk | undefined {
+    const first = this.#instances.find(({ folderPolicy }) => folderPolicy);
+    if (!first) return undefined;
+    const path = given ?? defaultDisk(this.#target.settings);
+    if (!path) {
+      const advice = 'pass a directory that outlasts the worker in the option disk, or set LIMPET_DISK';
+      throw new TypeError(`worker: ${first.definition.title} has a Folder, but the worker has no disk: ${advice}`);
+    }
+    const classes = this.#offer.classes.flatMap(({ space = '', folder }) =>
+      folder ? { space, hard: folder.hard } : [],
+    );
+    return { path: resolve(path), workerName: this.#offer.name, classes, isOnlyJob: !this.#wantsCompanion };
   }
 
   /** The worker's ID in the cluster, or undefined until it has registered. */
@@ -201,7 +238,9 @@ export class Worker {
 
   async #serve(): Promise<never> {
     adapterIfUsed(); // fails now if the SDK doesn't fit
-    this.#link.start(this.#wantsCompanion);
+    this.#link.start(this.#wantsCompanion, this.#disk);
+    if (this.#disk) await this.#link.diskId(); // fails now, also if no node answers
+    for (const instances of this.#instances) if (instances.folderPolicy) void this.#closeLeftoverFolders(instances);
     await this.#link.putWorkflows(this.#registrations);
     if (this.#sdkOptions) {
       this.#bridge = await adapter().Bridge.withWorkflows(
@@ -252,10 +291,18 @@ export class Worker {
     }
   }
 
+  async #closeLeftoverFolders(instances: Instances): Promise<void> {
+    while (!this.#hasStopped) {
+      await instances.closeLeftoverFolders();
+      await pause(folderCheckMs);
+    }
+  }
+
   async #stop(): Promise<void> {
     const deadline = performance.now() + this.#drainSeconds * 1000;
     for (const instances of this.#instances) instances.beginStop();
     const isReachable = !!this.id && !this.#isRefused && (await this.#handOver(deadline));
+    this.#hasStopped = true;
     this.#executor.cancelAll();
     await within(Math.max(deadline - performance.now(), minRescueMs), Promise.all(this.#startRescues()));
     await this.#waitFor('closing the instances', Promise.all(this.#instances.map((instances) => instances.closeAll())));

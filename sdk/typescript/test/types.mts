@@ -3,6 +3,7 @@ import {
   App,
   type Call,
   currentUser,
+  Folder,
   type InstanceInfo,
   type ListPage,
   Stateful,
@@ -212,3 +213,21 @@ expectType<string | null>()(await step('s', () => ['a'][0]));
 await step('s', Promise.resolve(1));
 // @ts-expect-error: steps have no such option
 await step('s', () => 1, { retries: 1 });
+
+class Workspace extends Stored<object> {
+  folder = new Folder({ sticky: 'SOFT', wait: '1m' });
+  look() {
+    expectType<string>()(this.folder.path);
+    expectType<boolean>()(this.folder.isNew);
+    // @ts-expect-error: the worker chooses the path
+    this.folder.path = '/tmp';
+    // @ts-expect-error: sticky has no default
+    new Folder({});
+    // @ts-expect-error: only a SOFT folder has a wait
+    new Folder({ sticky: 'HARD', wait: '1m' });
+  }
+}
+
+const workspaces = app.stateful(Workspace, { state: {} });
+app.worker('w', { classes: [workspaces], disk: process.env.DISK });
+expectType<'look'>()('look' as keyof ReturnType<typeof workspaces.key>);

@@ -30,6 +30,7 @@ export interface Settings {
   readonly isUnderAgent: boolean;
   readonly logLevel: string | undefined;
   readonly hasHealthServer: boolean;
+  readonly disk?: string;
 }
 
 const sdk = 'HATCHET_CLIENT_';
@@ -55,6 +56,11 @@ export function wantsCompanion({ isUnderAgent }: Settings): boolean {
   if (/^(0|f|false|n|no|off)$/i.test(text)) return false;
   if (/^(|1|t|true|y|yes|on)$/i.test(text)) return !isUnderAgent;
   throw new ClusterError(`LIMPET_COMPANION is ${show(text)}: must be true or false`);
+}
+
+/** defaultDisk reads LIMPET_DISK, which applies to all settings, and overrides the disk of `limpet dev`. */
+export function defaultDisk({ disk }: Settings): string | undefined {
+  return process.env.LIMPET_DISK?.trim() || disk;
 }
 
 /** parseDevFile reads lines of the form NAME=VALUE, in which the value can be in a shell's single quotes. */
@@ -86,6 +92,7 @@ export function readVariables(variables: Variables): Settings {
     isUnderAgent: !!get('LIMPET_AGENT'),
     logLevel: get(`${sdk}LOG_LEVEL`) || undefined,
     hasHealthServer: get(`${sdk}WORKER_HEALTHCHECK_ENABLED`) === 'true',
+    disk: get('LIMPET_DISK'),
   };
 }
 

@@ -16,6 +16,7 @@ import type { Instances } from '../instances/instances.js';
 import { freeRetries } from '../instances/leftovers.js';
 import {
   type ChildCounter,
+  type FolderStore,
   type ItemStore,
   outsideOfScopes,
   type StepStore,
@@ -94,6 +95,14 @@ export class Attempt implements Task {
 
   get items(): ItemStore {
     return new ClusterItemStore(this.executor.link.nodes, this.action, this.signal, () => this.#takeBack());
+  }
+
+  get folders(): FolderStore {
+    const { executor, handler, key, signal } = this;
+    return {
+      open: (fence, onLost) => executor.link.folders.open(handler.space, { key, fence }, signal, onLost),
+      cancelAttempt: () => executor.takeBack(this, 'its key has moved, or was deleted', 'info'),
+    };
   }
 
   log(level: string, line: string): void {

@@ -1,4 +1,5 @@
 import type { Definition, Method } from '../definition.js';
+import type { FolderPolicy } from '../folder.js';
 import { freeRetries } from '../instances/leftovers.js';
 import { encodeRequest, type Request } from '../wire/connection.js';
 import type { CreateTaskOpts, WorkerClass } from '../wire/generated.js';
@@ -39,16 +40,21 @@ export function labelOf(space: string, { maxKeys, idleSeconds, ageSeconds }: Def
 }
 
 /** workerClassOf returns the options of a class that a worker declares, or undefined if all have their defaults. */
-export function workerClassOf(space: string, definition: Definition): Partial<WorkerClass> | undefined {
-  if (workerFeaturesOf(definition).length === 0) return undefined;
-  const { version, neverEvicts, keepsUntilIdle, methods } = definition;
+export function workerClassOf(
+  space: string,
+  definition: Definition,
+  policy?: FolderPolicy,
+): Partial<WorkerClass> | undefined {
+  if (!policy && workerFeaturesOf(definition).length === 0) return undefined;
+  const { version, neverEvicts, keepsUntilIdle, methods, keepSeconds = 0 } = definition;
+  const folder = policy && { folder: { ...policy, keepMs: keepSeconds * 1000 } };
   const namesWith = (option: 'shared' | 'atMostOnce') =>
     methods
       .filter((method) => method[option])
       .map(taskName)
       .sort();
   const [sharedMethods, atMostOnceMethods] = [namesWith('shared'), namesWith('atMostOnce')];
-  return { space, version, neverEvicts, keepsUntilIdle, sharedMethods, atMostOnceMethods };
+  return { space, version, neverEvicts, keepsUntilIdle, sharedMethods, atMostOnceMethods, ...folder };
 }
 
 /** workerFeaturesOf describes the options that a worker must declare for a class. */

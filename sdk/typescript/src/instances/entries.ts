@@ -3,6 +3,7 @@ import type { Log } from '../base/log.js';
 import { type Definition, titleOf } from '../definition.js';
 import type { Task } from '../scope.js';
 import type { Binding, Stateful } from '../stateful.js';
+import type { HeldFolder } from './held-folder.js';
 
 /** A task waits at least this long for code whose own task has ended. Then the instance is replaced. It also limits close. */
 export const stalledSeconds = 20;
@@ -11,6 +12,7 @@ export const stalledSeconds = 20;
 export interface Entry extends Binding {
   /** Undefined until the constructor has returned. */
   instance: Stateful | undefined;
+  folder?: HeldFolder;
   lastUsed: number;
   /** The calls of a stored class's instance, without shared calls. */
   calls: number;

@@ -3,14 +3,16 @@ import { isObject, show } from '../base/options.js';
 import { stackOf } from '../base/stack.js';
 import { reservedInStored } from '../declare.js';
 import { type Definition, encodeResult, type Method, titleOf } from '../definition.js';
-import { AppError, NonRetryableError, reasonOf, StateError } from '../errors.js';
-import { Scope, type Task } from '../scope.js';
+import { AppError, messageOf, NonRetryableError, reasonOf, StateError } from '../errors.js';
+import { constructWithFolder, type FolderPolicy } from '../folder.js';
+import { type FolderStore, type LockedFolder, Scope, type Task } from '../scope.js';
 import type { KeyState } from '../state/key-state.js';
-import { construct, type Stateful } from '../stateful.js';
+import type { Stateful } from '../stateful.js';
 import { bindLists } from '../stored-list.js';
 import { type Entries, type Entry, stalledSeconds } from './entries.js';
 import { describeFailure } from './failure.js';
 import type { Fences } from './fences.js';
+import { HeldFolder, lostFolder } from './held-folder.js';
 import { type SharedCalls, sharedGraceMs } from './shared-calls.js';
 import { noteReturn, stepsOf } from './steps.js';
 
@@ -37,6 +39,7 @@ export class Hooks {
     private readonly entries: Entries,
     private readonly fences: Fences,
     private readonly shared: SharedCalls,
+    private readonly folderPolicy: FolderPolicy | undefined,
   ) {}
 
   get hasSave(): boolean {
@@ -48,9 +51,18 @@ export class Hooks {
   }
 
   async load(entry: Entry, task: Task): Promise<Stateful> {
+    if (this.folderPolicy) await this.#awaitFolder(entry, task, (folders) => this.#openFolder(entry, folders));
+    const instance = await this.#runLoad(entry, task);
+    const folder = entry.folder?.locked;
+    if (folder) await this.#awaitFolder(entry, task, () => confirmFolder(folder));
+    this.open(entry);
+    return instance;
+  }
+
+  async #runLoad(entry: Entry, task: Task): Promise<Stateful> {
     try {
-      const loaded = await this.during(entry, task, 'load', async () => {
-        const instance = construct(this.definition.type, entry);
+      return await this.during(entry, task, 'load', async () => {
+        const instance = constructWithFolder(this.definition, entry, entry.folder?.locked, this.folderPolicy);
         entry.instance = instance;
         const hidden = entry.state && reservedInStored.find((name) => Object.hasOwn(instance, name));
         if (hidden) throw new NonRetryableError(`the field ${hidden} hides a member of Stored; choose another name`);
@@ -62,13 +74,47 @@ export class Hooks {
         entry.needsRescue = true;
         return instance;
       });
-      this.open(entry);
-      return loaded;
     } catch (cause) {
-      const error = this.reportFailure('load', entry, cause);
+      // The deletion of a key with a folder cancels its load, which isn't the class's fault.
+      const isCancelled = entry.folder && task.signal.aborted && isCausedBy(cause, task.signal.reason);
+      const error = isCancelled ? cause : this.reportFailure('load', entry, cause);
       await this.close(entry, task);
       throw error;
     }
+  }
+
+  /** awaitFolder makes a request about a folder, whose result is false if the key has left. A failure closes the entry. */
+  async #awaitFolder(entry: Entry, task: Task, request: (folders: FolderStore) => Promise<boolean>): Promise<void> {
+    const folders = task.folders as FolderStore;
+    let error: unknown;
+    task.times?.begin('load');
+    try {
+      if (await request(folders)) return;
+      folders.cancelAttempt();
+    } catch (cause) {
+      const message = `can't use the folder of ${titleOf(this.definition, entry.key)}: ${messageOf(cause)}`;
+      error = new (describeFailure(cause).isFinal ? NonRetryableError : Error)(message);
+    } finally {
+      task.times?.end();
+    }
+    await this.close(entry, task);
+    throw task.signal.aborted ? task.signal.reason : error;
+  }
+
+  async #openFolder(entry: Entry, folders: FolderStore): Promise<boolean> {
+    const locked = await folders.open(entry.fence, () => this.#dropForLostFolder(entry));
+    if (locked) entry.folder = new HeldFolder(locked);
+    return !!locked;
+  }
+
+  /** dropForLostFolder interrupts the code of an instance whose files another process may be using, and closes the instance. */
+  #dropForLostFolder(entry: Entry): void {
+    if (this.entries.get(entry.key) !== entry) return;
+    const message = `${titleOf(this.definition, entry.key)} is closed: ${lostFolder}`;
+    this.log.warn(message);
+    entry.task?.interrupt?.(new Error(message));
+    void this.dismissShared(entry, 0);
+    void this.entries.queue.run(entry.key, () => this.drop(entry, lostFolder));
   }
 
   /** open admits shared calls to an instance. */
@@ -128,6 +174,7 @@ export class Hooks {
     clearTimeout(timer);
     this.discardStrayChange(entry.state);
     entry.state?.close();
+    entry.folder?.release();
     this.entries.delete(entry.key);
   }
 
@@ -169,7 +216,9 @@ export class Hooks {
     try {
       const result = await new Promise<Awaited<T>>((resolve, giveUp) => {
         entry.running = { patienceSeconds: isHook ? stalledHookSeconds : code.timeoutSeconds, giveUp };
-        Promise.resolve(scope.run(fn)).then(resolve, giveUp);
+        const running = Promise.resolve(scope.run(fn));
+        running.then(resolve, giveUp);
+        entry.folder?.keepFor(running);
       });
       scope.hasReturned = true;
       const steps = stepsOf(scope);
@@ -198,6 +247,16 @@ export class Hooks {
     this.log.error(`${message}\n${stackOf(cause)}`.trimEnd());
     return new (describeFailure(cause).isFinal ? NonRetryableError : Error)(message, { cause });
   }
+}
+
+/** confirmFolder ends a load by marking a new folder as complete. It returns false if the key has left. */
+async function confirmFolder(folder: LockedFolder): Promise<boolean> {
+  if (folder.isLost) throw new Error(lostFolder);
+  return !folder.isNew || folder.markLoaded();
+}
+
+function isCausedBy(error: unknown, reason: unknown): boolean {
+  return error === reason || Object(error).cause === reason;
 }
 
 /** parseLastCall decodes an instance's lastCall. It returns undefined if the user's store had none. */

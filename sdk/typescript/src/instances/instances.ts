@@ -3,12 +3,14 @@ import type { Envelope } from '../base/values.js';
 import { untilAborted } from '../base/waiting.js';
 import { type Definition, describeTimerOnly, type Method, titleOf } from '../definition.js';
 import { NonRetryableError } from '../errors.js';
+import { type FolderPolicy, findFolder } from '../folder.js';
 import { type Task, throwIfAborted } from '../scope.js';
 import { type Stateful, withText } from '../stateful.js';
 import { parseArgument } from '../validation.js';
 import { Entries, type Entry } from './entries.js';
 import { describeFailure } from './failure.js';
 import { Fences } from './fences.js';
+import { lostFolder } from './held-folder.js';
 import { Hooks, parseLastCall } from './hooks.js';
 import { type FindStale, Leftovers } from './leftovers.js';
 import { SharedCalls } from './shared-calls.js';
@@ -28,7 +30,7 @@ const higherFence = 'its key has a higher fence, because it has moved or the clu
  * 1. Wait for the key's turn, and check the argument.
  * 2. Compare the fences. An attempt with a lower fence than the instance fails. An instance with a lower fence is closed.
  * 3. Save earlier changes that this method could lose, or follow the stored version (StoredCalls).
- * 4. Load an instance if there is none (Hooks). The load may need a new fence (Fences).
+ * 4. Load an instance if there is none (Hooks). The load may need a new fence (Fences), and a folder (HeldFolder).
  * 5. Run the method. Then a stored class commits or rolls back, and a method with the option `save` saves.
  *
  * A free run waits for the turn, saves the instance, and closes it. Leftovers handles the instances that get no free run.
@@ -50,6 +52,8 @@ const higherFence = 'its key has a higher fence, because it has moved or the clu
  * - A load can wait for a sweep. A sweep skips the busy keys, so it never waits for that load.
  */
 export class Instances {
+  /** Undefined unless the class has a folder. */
+  readonly folderPolicy: FolderPolicy | undefined;
   readonly #entries: Entries;
   readonly #fences: Fences;
   readonly #shared: SharedCalls;
@@ -64,6 +68,7 @@ export class Instances {
     /** A fake cluster passes it. The first call of an instance has the number 1. */
     private readonly isReloadDue?: (instance: Stateful, callNumber: number) => boolean,
   ) {
+    this.folderPolicy = findFolder(definition, log);
     this.#entries = new Entries(definition, log, (key) => this.#shared.admit(key));
     this.#fences = new Fences(log);
     this.#shared = new SharedCalls(definition, log, {
@@ -73,7 +78,7 @@ export class Instances {
       },
       loadOrWait: (task, method, change) => this.#loadOrWait(task, method, change),
     });
-    this.#hooks = new Hooks(definition, log, this.#entries, this.#fences, this.#shared);
+    this.#hooks = new Hooks(definition, log, this.#entries, this.#fences, this.#shared, this.folderPolicy);
     this.#stored = new StoredCalls(definition, log, this.#entries, this.#hooks);
     this.#leftovers = new Leftovers(definition, log, this.#entries, this.#fences, this.#shared, this.#hooks, findStale);
   }
@@ -151,6 +156,8 @@ export class Instances {
   /** entryFor returns the entry with the task's fence. A new entry has no instance yet. */
   async #entryFor(task: Task, method: Method): Promise<Entry> {
     const { key } = task;
+    const lost = this.#entries.get(key);
+    if (lost?.folder?.locked.isLost) await this.#hooks.drop(lost, lostFolder, task);
     const [old, taskFence] = [this.#entries.get(key), this.#fences.ofTask(task)];
     if (old?.fence === taskFence) {
       // After a failed save, its write can still arrive. It would erase the changes of any method with this fence.
@@ -166,7 +173,7 @@ export class Instances {
       if (!old.isGivenUp && !needsRenewal) return old;
     }
     this.#refuseOutdated(task);
-    if (old) await this.#hooks.drop(old, higherFence, task); // a saved instance has no changes to report
+    if (old) await this.#dropOutdated(old, task); // a saved instance has no changes to report
     if (this.size >= (this.definition.maxKeys ?? Number.POSITIVE_INFINITY)) await this.#leftovers.sweep();
     task.times?.begin('load');
     const fence = await this.#fences.forLoad(task);
@@ -182,6 +189,12 @@ export class Instances {
     const entry: Entry = { key, fence, lastUsed: Date.now(), calls: 0, dropText, ...unused, ...flags };
     this.#entries.set(key, entry);
     return entry;
+  }
+
+  /** dropOutdated closes an instance with a lower fence. The deletion of a folder raises the fence, and leaves nothing to save. */
+  #dropOutdated(entry: Entry, task: Task): Promise<void> {
+    if (entry.folder && !(task.freedVersion ?? task.store?.version)) entry.hasChanges = false;
+    return this.#hooks.drop(entry, higherFence, task);
   }
 
   #refuseOutdated(task: Task): void {
@@ -216,8 +229,8 @@ export class Instances {
       throwIfAborted(task);
       const [entry, fence] = [this.#entries.get(task.key), this.#fences.ofTask(task)];
       if (entry && entry.fence > fence) return;
-      const leave = async (why: string) => {
-        if (entry) await this.#hooks.drop(entry, why, task);
+      const leave = async (why?: string) => {
+        if (entry) await (why ? this.#hooks.drop(entry, why, task) : this.#dropOutdated(entry, task));
         interruptShared();
         this.#fences.forget({ key: task.key, fence });
       };
@@ -229,12 +242,17 @@ export class Instances {
         else if (entry) this.#hooks.open(entry);
         throw error;
       }
-      await leave(higherFence); // a saved instance has no changes to report
+      await leave(); // a saved instance has no changes to report
     });
   }
 
   closeLeftovers(usedBefore?: number): Promise<void> {
     return this.#leftovers.sweep(usedBefore);
+  }
+
+  /** closeLeftoverFolders is like closeLeftovers. It runs too often to log that the cluster doesn't answer. */
+  closeLeftoverFolders(): Promise<void> {
+    return this.#leftovers.sweep(undefined, { isQuiet: true });
   }
 
   beginStop(): void {

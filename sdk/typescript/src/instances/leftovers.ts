@@ -27,7 +27,8 @@ export type FindStale = (keys: readonly FencedKey[]) => Promise<FencedKey[]>;
  * Leftovers saves and closes the instances that get no free run.
  *
  * A worker that was lost and has returned isn't told which keys have left it. So a sweep asks the cluster about the unused
- * instances, and closes the instances of such keys.
+ * instances, and closes the instances of such keys. A class with a folder is swept every few seconds, because another worker
+ * of the same disk may be waiting for the lock of such an instance.
  *
  * A stopping worker that gets no free runs rescues the instances of a class with the option `fenced`: it saves them, and
  * keeps them in case the cluster returns. The key may have moved meanwhile, so only the store's check makes this safe.
@@ -48,7 +49,7 @@ export class Leftovers {
   ) {}
 
   /** sweep closes instances whose keys have left without a free run, if they were last used before a time. */
-  async sweep(usedBefore = Number.POSITIVE_INFINITY): Promise<void> {
+  async sweep(usedBefore = Number.POSITIVE_INFINITY, { isQuiet = false } = {}): Promise<void> {
     const candidates = [...this.entries.values()].filter((entry) => entry.lastUsed < usedBefore);
     const onlyFences = this.fences.list().filter(({ key }) => !this.entries.has(key));
     try {
@@ -61,6 +62,7 @@ export class Leftovers {
         this.fences.forget({ key, fence });
       }
     } catch (error) {
+      if (isQuiet) return;
       this.log.warn(`can't check which keys of ${this.definition.name} have left this worker: ${messageOf(error)}`);
     }
   }

@@ -122,7 +122,9 @@ export class SharedCalls {
     call.scope = scope;
     const run = async () => scope.run(() => method.fn.call(entry.instance as Stateful, argument));
     task.times?.begin('method');
-    const result = await this.#awaitOrAbandon(run(), method, task);
+    const running = run();
+    entry.folder?.keepFor(running);
+    const result = await this.#awaitOrAbandon(running, method, task);
     scope.hasReturned = true;
     task.times?.end(); // after an error, the report ends the step
     task.signal.throwIfAborted();

@@ -106,10 +106,17 @@ export class DevCluster {
     Object.assign(app, { target: this.#target, fake: undefined });
   }
 
-  /** Connects an app, starts a worker for it in this process, and waits until the worker has registered. */
+  /**
+   * Connects an app, starts a worker for it in this process, and waits until the worker has registered.
+   * All workers share one disk, unless the option `disk` names another.
+   */
   async startWorker(app: App, { name, ...options }: WorkerOptions & { name?: string } = {}): Promise<Worker> {
     this.connect(app);
-    const worker = app.worker(name ?? `test-${this.#workers.length + 1}`, { handleSignals: false, ...options });
+    const worker = app.worker(name ?? `test-${this.#workers.length + 1}`, {
+      handleSignals: false,
+      disk: this.env.LIMPET_DISK,
+      ...options,
+    });
     this.#workers.push(worker);
     worker.start().catch(() => {}); // waitUntilReady reports the error
     await worker.waitUntilReady();

@@ -32,7 +32,7 @@ import { type Definition, describeTimerOnly, type Method } from '../definition.j
 import { CallError, ClusterError, codes } from '../errors.js';
 import { describeFailure } from '../instances/failure.js';
 import { stepsOf } from '../instances/steps.js';
-import { currentStep } from '../scope.js';
+import { currentStep, type FolderStore } from '../scope.js';
 import { encodeState } from '../state/json.js';
 import { maxSteps } from '../state/limits.js';
 import { checkNames } from '../state/state-type.js';
@@ -42,11 +42,12 @@ import { aUser, type TicketRequest } from '../tickets.js';
 import type { Commit } from '../wire/generated.js';
 import { currentMethod, FakeCall, type FakeRequest } from './fake-call.js';
 import { FakeChildren } from './fake-children.js';
+import { FakeDisk } from './fake-disk.js';
 import { readItems } from './fake-lists.js';
 import { FakePauses, pauseAfter } from './fake-pauses.js';
 import { type FakeBinding, FakeSpace, keyLeft } from './fake-space.js';
 import { FakeSteps } from './fake-steps.js';
-import { FakeStore, hasData, type StoredTimer } from './fake-store.js';
+import { FakeStore, hasData, type Row, type StoredTimer } from './fake-store.js';
 
 /** FakeTimer is a timer whose call hasn't completed. */
 export interface FakeTimer {
@@ -76,6 +77,7 @@ const maxMessage = 4 << 20;
  * `onStop`, `version` and `record` have no effect. Stored classes have their state, lists, timers, events and `keep`, with a clock
  * that only `advance` and the pauses between attempts move. No pause takes real time.
  * A ticket has its claims, but no signature and no address, so no browser can use it.
+ * A Folder is a temporary directory. It outlives `release` and `killWorker`, and is deleted with its key, or by `stop`.
  */
 export class FakeCluster {
   /** The errors of hooks that a real worker would log. */
@@ -86,7 +88,8 @@ export class FakeCluster {
   readonly #queue = new KeyQueue();
   readonly #previousBackend: Backend | undefined;
   readonly #context: Context<unknown> | undefined;
-  readonly #store = new FakeStore();
+  readonly #store = new FakeStore((row, path, committing) => this.#deleteFolder(row, path, committing));
+  readonly #disk = new FakeDisk();
   readonly #steps = new FakeSteps(() => this.killWorker());
   /** The unfinished calls of timers, and of shared methods. */
   readonly #timerCalls = new Set<FakeCall>();
@@ -211,7 +214,7 @@ export class FakeCluster {
     await this.#replace(...this.#storedKey(declared, key), fields);
   }
 
-  /** Deletes the state, the lists, the timers and the events of a key, like `limpet key delete`. */
+  /** Deletes the state, the lists, the timers, the events and the folder of a key, like `limpet key delete`. */
   async delete(declared: StoredClass<Stored<object>>, key: string | number): Promise<void> {
     await this.#replace(...this.#storedKey(declared, key), {});
   }
@@ -249,6 +252,7 @@ export class FakeCluster {
       space.bindings.clear();
     }
     this.#spaces.clear();
+    this.#disk.closeAll();
     for (const call of this.#calls.values()) call.abortAttempt(workerKilled);
     this.#noteChange();
   }
@@ -298,6 +302,7 @@ export class FakeCluster {
       }
     } while (this.#sharedCalls.size > 0 || [...this.#spaces.values()].some(({ bindings }) => bindings.size > 0));
     this.app.fake = this.#previousBackend;
+    this.#disk.removeAll();
     this.#changes.emit('stopped');
     if (failures.length > 0) throw failures[0];
     this.#steps.checkPlannedKill();
@@ -410,6 +415,27 @@ export class FakeCluster {
     checkNames(fields);
     this.#store.replace(definition, key, fields);
     await this.#enqueueFree(definition, key);
+  }
+
+  #folderStoreFor({ definition, key }: Address, space: FakeSpace, cancelAttempt: () => void): FolderStore {
+    const open = async (fence: number) => {
+      const isCurrent = () => space.bindings.get(key)?.fence === fence;
+      const store = (path: string) => {
+        if (isCurrent()) this.#store.putFolder(definition, key, path);
+        return isCurrent();
+      };
+      return isCurrent() ? this.#disk.open(this.#store.get(definition, key).folder, store) : undefined;
+    };
+    return { open, cancelAttempt };
+  }
+
+  /** deleteFolder raises the key's fence, so that its running calls start again with a new instance and a new folder. */
+  #deleteFolder({ definition, key }: Row, path: string, committing?: FakeCall): void {
+    this.#disk.delete(path);
+    const binding = this.#spaceOf(definition).bindings.get(key);
+    for (const call of binding?.attempts.keys() ?? [])
+      if (call !== committing && !call.hasCommitted) call.abortAttempt(stateReplaced);
+    binding?.raiseFence();
   }
 
   #storedKey(declared: StatefulClass<Stateful>, key: unknown): [Definition, string] {
@@ -538,6 +564,7 @@ export class FakeCluster {
         steps: this.#steps.storeFor(call, () => space.isKilled),
         hasSteps: this.#steps.hasSteps(call),
         items: this.#store.itemStoreFor(definition, key, () => interrupt(stateReplaced)),
+        folders: this.#folderStoreFor(call.request, space, () => interrupt(stateReplaced)),
         context: this.#context,
       };
       space.instances.call(method, { input }, task).then(complete).catch(reject);

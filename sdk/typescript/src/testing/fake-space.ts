@@ -32,9 +32,13 @@ export class FakeBinding {
     call.instanceInfo = { id: String(this.fence), isNew: !this.isWarm };
   }
 
-  renewFence(): number {
+  raiseFence(): void {
     this.fence = ++lastFence;
     this.isWarm = false;
+  }
+
+  renewFence(): number {
+    this.raiseFence();
     for (const call of this.attempts.keys()) this.noteInstance(call);
     return this.fence;
   }

@@ -33,6 +33,8 @@ export interface Row extends StoredState {
   readonly lists: readonly FakeList[];
   readonly timers: readonly StoredTimer[];
   readonly expiresMs: number;
+  /** The path of the key's folder. */
+  readonly folder?: string | undefined;
 }
 
 /** FakeStore has the stored keys, their events and the clock of a FakeCluster, with the rules and limits of a real cluster. */
@@ -40,6 +42,8 @@ export class FakeStore {
   nowMs = Date.now();
   readonly #rows = new Map<string, Row>();
   readonly #events = new Map<string, FakeEvents>();
+
+  constructor(private readonly onDeletedFolder: (row: Row, path: string, committing?: FakeCall) => void) {}
 
   get rows(): Row[] {
     return [...this.#rows.values()];
@@ -100,8 +104,15 @@ export class FakeStore {
 
   /** replace removes the lists, the timers and the events of a key, and sets its fields. Without fields, it deletes the key. */
   replace(definition: Definition, key: string, stored: Fields): void {
-    this.#put({ ...emptyRow(definition, key), version: stored.size > 0 ? randomUUID() : '', stored });
+    const imported = stored.size > 0 && { version: randomUUID(), folder: this.get(definition, key).folder };
+    this.#put({ ...emptyRow(definition, key), ...imported, stored });
     this.eventsOf(definition, key).replace({ isImport: stored.size > 0 });
+  }
+
+  putFolder(definition: Definition, key: string, folder: string): void {
+    const old = this.get(definition, key);
+    const keepMs = (definition.keepSeconds ?? Number.POSITIVE_INFINITY) * 1000;
+    this.#put({ ...old, folder, expiresMs: hasData(old) ? old.expiresMs : this.nowMs + keepMs });
   }
 
   /** waitingTimers returns the timers without an unfinished call, the earliest first. */
@@ -124,16 +135,18 @@ export class FakeStore {
   #put(row: Row, committing?: FakeCall): void {
     checkLimits(row);
     const { definition, key } = row;
-    for (const timer of this.get(definition, key).timers) {
+    const old = this.get(definition, key);
+    for (const timer of old.timers) {
       if (timer.call !== committing && !row.timers.includes(timer)) void timer.call?.cancel();
     }
     this.#rows.delete(`${definition.name}/${key}`);
     if (hasData(row)) this.#rows.set(`${definition.name}/${key}`, row);
+    if (old.folder && !row.folder) this.onDeletedFolder(row, old.folder, committing);
   }
 }
 
-export function hasData({ version, timers }: Row): boolean {
-  return version !== '' || timers.length > 0;
+export function hasData({ version, timers, folder }: Row): boolean {
+  return version !== '' || timers.length > 0 || folder !== undefined;
 }
 
 function emptyRow(definition: Definition, key: string): Row {

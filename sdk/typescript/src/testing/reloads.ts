@@ -1,3 +1,4 @@
+import { isFolderField } from '../folder.js';
 import { sourceOf } from '../state/guesses/instance-fields.js';
 import type { Stateful } from '../stateful.js';
 import { isListField } from '../stored-list.js';
@@ -10,5 +11,7 @@ const hooks = ['load', 'save', 'rollback', 'close'];
 export function isReloadDue(instance: Stateful, callNumber: number): boolean {
   if (callNumber % 2 !== 0 || hooks.some((hook) => hook in instance)) return false;
   if (sourceOf(Object.getPrototypeOf(instance)).hasHiddenFields) return false;
-  return Reflect.ownKeys(instance).every((name) => name === 'lastCall' || isListField(instance, name));
+  return Reflect.ownKeys(instance).every(
+    (name) => name === 'lastCall' || isListField(instance, name) || isFolderField(instance, name),
+  );
 }

@@ -11,10 +11,26 @@ export interface Launch {
   readonly firstLine: Line;
 }
 
+/** Answer is the companion's answer to the line `open` or `loaded` of a folder. */
+export interface Answer {
+  id: number;
+  path?: string;
+  is_new?: boolean;
+  is_stale?: boolean;
+  error?: string;
+  is_final?: boolean;
+}
+
 /** Notice is a message for the main thread. */
 export interface Notice {
   name?: string;
   warning?: string;
+  info?: string;
+  disk?: string;
+  diskError?: string;
+  answer?: Answer;
+  /** The ID of a folder that a restarted companion couldn't lock. */
+  lost?: number;
   /** The reason why the worker gets no companion. */
   absence?: string;
   /** The reason why restarts are delayed. */
@@ -23,7 +39,7 @@ export interface Notice {
 
 /**
  * supervise keeps the companion running, and passes the lines from the port on to it. It closes the port when the last
- * process has ended.
+ * process has ended. A new companion locks the answered folders again, and gets the unanswered requests again.
  *
  * Another thread evaluates the text of this function. So it must use nothing else from a module, and no syntax for which
  * bundlers insert helpers: named inner functions, classes, async, spread and for-of.
@@ -41,6 +57,9 @@ export function supervise(load: (name: string) => unknown, port: MessagePort, la
   let restart: NodeJS.Timeout | undefined;
   let began = 0;
   let shortLives = 0;
+  let hasAnswered = false;
+  /** By ID, from the line `open` until `close`. The fields get the path from the answer. */
+  const folders = new Map<unknown, { fields: Line; request: Line | undefined }>();
 
   const steps = {
     start(): void {
@@ -70,14 +89,38 @@ export function supervise(load: (name: string) => unknown, port: MessagePort, la
         rest = lines.pop() ?? '';
         lines.forEach(steps.receive);
       });
-      own.stdin?.on('error', () => {}).write(`${JSON.stringify(firstLine)}\n`);
+      own.stdin?.on('error', () => {});
+      const open = Array.from(folders.values());
+      if (firstLine.disk) firstLine.folders = open.map((one) => one.fields).filter((fields) => fields.path);
+      steps.write(firstLine);
+      open.forEach((one) => {
+        if (one.request) steps.write(one.request);
+      });
+    },
+
+    write(line: Line): void {
+      child?.stdin?.write(`${JSON.stringify(line)}\n`);
+    },
+
+    /** remember stores a line of the library for the next companion. */
+    remember(line: Line): void {
+      const loaded = folders.get(line.loaded);
+      if (line.open) folders.set((line.open as Line).id, { fields: line.open as Line, request: line });
+      else if (line.close) folders.delete(line.close);
+      else if (loaded) loaded.request = line;
+      else if (!line.loaded) Object.assign(firstLine, line);
     },
 
     receive(line: string): void {
       try {
-        const { name, resume, warning } = JSON.parse(line);
+        const { name, resume, warning, info, disk, disk_error: diskError, answer, lost } = JSON.parse(line);
         if (resume) firstLine.resume = resume;
-        port.postMessage({ name, warning } satisfies Notice);
+        if (firstLine.disk ? disk : resume) hasAnswered = true;
+        const answered = answer && folders.get(answer.id);
+        if (answered) answered.request = undefined;
+        if (answered && answer.path) answered.fields.path = answer.path;
+        folders.delete(lost);
+        port.postMessage({ name, warning, info, disk, diskError, answer, lost } satisfies Notice);
       } catch {
         // Another program can print anything.
       }
@@ -85,7 +128,7 @@ export function supervise(load: (name: string) => unknown, port: MessagePort, la
 
     handleEnd(reason: string, wasKilled: boolean): void {
       child = undefined;
-      if (firstLine.stop || !firstLine.resume) {
+      if (firstLine.stop || !hasAnswered) {
         if (!firstLine.stop) port.postMessage({ absence: reason } satisfies Notice);
         port.close();
         return;
@@ -101,8 +144,8 @@ export function supervise(load: (name: string) => unknown, port: MessagePort, la
   };
 
   port.on('message', (line: Line) => {
-    Object.assign(firstLine, line);
-    child?.stdin?.write(`${JSON.stringify(line)}\n`);
+    steps.remember(line);
+    steps.write(line);
     if (!line.stop) return;
     clearTimeout(restart);
     if (child) setTimeout(() => child?.kill('SIGKILL'), stopMs);

@@ -47,6 +47,7 @@ export class Heartbeats {
       this.#thread.on('error', warn).unref();
     } catch (error) {
       warn(error);
+      companion?.port.postMessage({ absence: messageOf(error) });
       companion?.port.close();
     }
   }

@@ -8,7 +8,7 @@ import type { LoadedState } from '../state/key-state.js';
 import { Addresses } from './addresses.js';
 import { LateCalls, LoopWatch } from './blocked-loop.js';
 import { type Kind, kinds } from './call-stream.js';
-import { Companion } from './companion.js';
+import { Companion, type Disk } from './companion.js';
 import {
   type Connection,
   encodeRequest,
@@ -18,6 +18,7 @@ import {
   type Response,
   RpcError,
 } from './connection.js';
+import type { Folders } from './folders.js';
 import type { AssignedAction, Commit, StepActionEvent, WorkerClass } from './generated.js';
 import { Heartbeats } from './heartbeats.js';
 import { LogLines } from './log-lines.js';
@@ -110,18 +111,32 @@ export class Link {
     this.#lines = new LogLines((line) => this.nodes.call('PutLog', line, { patienceMs: leaveMs }, this.#headers), log);
   }
 
-  /** start starts the thread of the heartbeats, and the companion if it is wanted. The caller must call close. */
-  start(wantsCompanion: boolean): void {
-    if (wantsCompanion)
-      this.#companion = Companion.create(this.settings, this.#headers['limpet-incarnation'], this.log);
+  /** start starts the thread of the heartbeats, and the companion if it is wanted or there is a disk. The caller must call close. */
+  start(wantsCompanion: boolean, disk?: Disk): void {
+    if (wantsCompanion || disk)
+      this.#companion = Companion.create(this.settings, this.#headers['limpet-incarnation'], this.log, disk);
     this.#watch = new LoopWatch();
     this.#heartbeats = new Heartbeats(this.nodes, this.log, this.#watch, this.#companion?.forThread);
   }
 
-  /** close fails all calls, and ends the companion and the thread. */
+  /** Only a worker with a disk may use it. */
+  get folders(): Folders {
+    return (this.#companion as Companion).folders;
+  }
+
+  /** diskId waits for the ID of the worker's disk, and throws if the disk can't be used. It is '' without a disk. */
+  async diskId(): Promise<string> {
+    return (await this.#companion?.diskId()) ?? '';
+  }
+
+  /** close fails all calls, and ends the companion and the thread. These stay while an abandoned method keeps its folder. */
   async close(): Promise<void> {
     this.nodes.close();
     this.#watch?.close();
+    if (!this.#companion?.folders.deferUntilClosed(() => void this.#endCompanion())) await this.#endCompanion();
+  }
+
+  async #endCompanion(): Promise<void> {
     await this.#companion?.stop();
     this.#heartbeats?.close();
   }
@@ -332,13 +347,20 @@ export class Link {
     };
     const tries = { ...forever, tryMs: registerMs };
     const companion = await this.#companion?.name();
-    const declared = encode('WorkerClasses', { classes, unrecorded }).toString('base64');
+    const disk = await this.diskId();
+    const declared = encode('WorkerClasses', { classes, unrecorded, ...(disk && { disk }) }).toString('base64');
     const headers = {
       ...this.#headers,
       ...(companion && { 'limpet-companion': companion }),
       ...(declared && { 'limpet-classes-bin': declared }),
     };
-    ({ workerId: this.workerId } = await this.nodes.call('Register', request, tries, headers));
+    try {
+      ({ workerId: this.workerId } = await this.nodes.call('Register', request, tries, headers));
+    } catch (error) {
+      // Nodes of release 0.3.0 refuse an unknown option with this code, and can't name the option.
+      if (!disk || !hasCode(error, 'INVALID_ARGUMENT')) throw error;
+      throw new ClusterError(`a worker with a Folder was refused: ${messageOf(error)}`, (error as ClusterError).status);
+    }
     this.#companion?.setWorker(this.workerId, this.nodes.address);
   }
 

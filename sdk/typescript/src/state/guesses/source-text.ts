@@ -47,3 +47,13 @@ export function codeOf(fn: unknown): string {
 export function usesThis(getter: unknown): boolean {
   return getter !== undefined && /\bthis\b/.test(codeOf(getter));
 }
+
+/** A minifier keeps the name of the option, but not the name Folder. Without one, the option can have any value. */
+const folderOptions = /\bsticky["']?\s*:\s*["'`](?:SOFT|HARD)["'`]|\bFolder\)?\s*\(\s*\{[^{}]*\bsticky\b/;
+
+/** mayDeclareFolder reports whether the source text of a class or of a base class has the options of a Folder. */
+export function mayDeclareFolder(type: unknown): boolean {
+  if (typeof type !== 'function') return false;
+  const hasWord = Function.prototype.toString.call(type).includes('sticky'); // codeOf is slow
+  return (hasWord && folderOptions.test(codeOf(type))) || mayDeclareFolder(Object.getPrototypeOf(type));
+}

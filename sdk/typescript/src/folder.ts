@@ -1,0 +1,161 @@
+import type { Log } from './base/log.js';
+import { checkOptions, invalid, type Rule, toMilliseconds } from './base/options.js';
+import type { Definition } from './definition.js';
+import { NonRetryableError, reasonOf } from './errors.js';
+import type { LockedFolder } from './scope.js';
+import { mayDeclareFolder } from './state/guesses/source-text.js';
+import { type Binding, construct, type Stateful } from './stateful.js';
+
+// A worker must register the options of a folder before it has an instance, but JavaScript shows a field only by running the
+// constructor. So findFolder runs the constructor once without a key, and `new Folder` stops it. Only classes whose source
+// text has the option `sticky` get this trial run, because the constructors of other classes can have side effects.
+
+export type FolderOptions =
+  | {
+      /** 'SOFT' is for files that can be made again. If no worker of their disk can take the key, it gets a new folder. */
+      sticky: 'SOFT';
+      /** How long a call waits for a worker of the disk before that, up to '24h'. The default is '40s'. */
+      wait?: string | undefined;
+    }
+  | {
+      /** 'HARD' is for files that exist only there. Calls wait for the disk until their `startTimeout`. */
+      sticky: 'HARD';
+      wait?: undefined;
+    };
+
+/** FolderPolicy has the checked options of a class's folder. */
+export interface FolderPolicy {
+  readonly hard: boolean;
+  readonly waitMs: number;
+}
+
+/** The default outlasts a drain, so that a restart of the worker loses nothing. */
+const defaultWait = '40s';
+
+const rules = {
+  sticky: { allowed: "'SOFT' or 'HARD'", accepts: (value) => value === 'SOFT' || value === 'HARD' },
+  wait: {
+    allowed: "a duration from 0s to 24h, such as '40s'",
+    accepts: (value) => toMilliseconds(value) <= toMilliseconds('24h'),
+  },
+} satisfies Record<string, Rule>;
+
+type Place = Pick<LockedFolder, 'path' | 'isNew'>;
+
+/** Set while the library runs a constructor. It gets the arguments of each `new Folder`. */
+let findPlace: ((options: FolderOptions) => Place) | undefined;
+
+/**
+ * Folder is a directory for each key, on the worker's `disk`. Declare it as the first field of a Stored class, and write its
+ * options in that place: `folder = new Folder({ sticky: 'SOFT' })`. To read them, a worker runs the class's constructor once
+ * at its start, up to this field.
+ *
+ * The directory has the files that the key's previous instance left there. Otherwise, it is empty, and `isNew` is true. A
+ * failed call rolls back `state`, but not files. If the first `load` of a folder fails, the folder is discarded.
+ */
+export class Folder {
+  readonly #place: Place;
+
+  constructor(options: FolderOptions) {
+    if (!findPlace) {
+      throw new NonRetryableError(
+        "a Folder must be a field of a Stored class, as in `folder = new Folder({ sticky: 'SOFT' })`, and can't be static",
+      );
+    }
+    this.#place = findPlace(options);
+  }
+
+  /** The absolute path of the directory. Only this instance uses it, until its `close` has returned. */
+  get path(): string {
+    return this.#place.path;
+  }
+
+  /** True if the directory was empty and new when this instance got it. It stays true until the next `load`. */
+  get isNew(): boolean {
+    return this.#place.isNew;
+  }
+}
+
+function readOptions(where: string, options: FolderOptions): FolderPolicy {
+  checkOptions(where, options, rules);
+  const { sticky, wait } = options;
+  if (sticky === undefined) throw invalid(where, 'sticky', sticky, rules.sticky.allowed);
+  if (sticky === 'SOFT') return { hard: false, waitMs: toMilliseconds(wait ?? defaultWait) };
+  if (wait === undefined) return { hard: true, waitMs: 0 };
+  throw invalid(where, 'wait', wait, "absent with sticky: 'HARD', whose calls wait until their startTimeout");
+}
+
+function constructWith(find: typeof findPlace, { type }: Definition, binding: Binding): Stateful {
+  findPlace = find;
+  try {
+    return construct(type, binding);
+  } finally {
+    findPlace = undefined;
+  }
+}
+
+/** findFolder returns the options of a class's folder, if it has one. It throws a TypeError if they are wrong. */
+export function findFolder(definition: Definition, log: Pick<Log, 'warn'>): FolderPolicy | undefined {
+  const { type, title, stateType } = definition;
+  if (!mayDeclareFolder(type)) return undefined;
+  const found: FolderOptions[] = [];
+  const stop = (options: FolderOptions) => {
+    found.push(options);
+    throw new Error('the worker has read the options of the Folder, and needs no instance yet');
+  };
+  try {
+    constructWith(stop, definition, { key: '', fence: 0, task: undefined, dropText() {} });
+  } catch (error) {
+    const advice = 'if the class has a Folder, make it the first field';
+    if (found.length === 0) log.warn(`the constructor of ${title} fails without a key; ${advice}: ${reasonOf(error)}`);
+  }
+  if (found.length === 0) return undefined;
+  if (stateType) return readOptions(`the Folder of ${title}`, found[0] as FolderOptions);
+  throw new TypeError(`${title} has a Folder, but stores nothing: extend Stored instead of Stateful`);
+}
+
+const folderGetters = new WeakSet<object>();
+
+/** isFolderField reports whether a field has the folder of its instance. It calls no getter. */
+export function isFolderField(instance: object, name: string | symbol): boolean {
+  return folderGetters.has(Object.getOwnPropertyDescriptor(instance, name)?.get as object);
+}
+
+/** constructWithFolder is like construct. The place and the policy are undefined if findFolder has found no folder. */
+export function constructWithFolder(
+  definition: Definition,
+  binding: Binding,
+  place: Place | undefined,
+  policy: FolderPolicy | undefined,
+): Stateful {
+  const { title } = definition;
+  let count = 0;
+  const find = (options: FolderOptions) => {
+    if (!place || !policy) {
+      throw new NonRetryableError(
+        `the worker hasn't found the Folder of ${title} at its start: make it the first field, and write its options ` +
+          "in that place, as in `folder = new Folder({ sticky: 'SOFT' })`",
+      );
+    }
+    if (++count > 1) throw new NonRetryableError(`${title} has two folders, but the limit is one: use subdirectories`);
+    const { hard, waitMs } = readOptions(`the Folder of ${title}`, options);
+    if (hard === policy.hard && waitMs === policy.waitMs) return { path: place.path, isNew: place.isNew };
+    throw new NonRetryableError(`the Folder of ${title} must have the same options for all keys`);
+  };
+  const instance = constructWith(find, definition, binding);
+  if (count > 0) protectField(title, instance);
+  return instance;
+}
+
+/** protectField makes the field read-only, and hides it from the search for references to the state. */
+function protectField(title: string, instance: Stateful): void {
+  for (const [name, { value }] of Object.entries(Object.getOwnPropertyDescriptors(instance))) {
+    if (!(value instanceof Folder)) continue;
+    const get = () => value;
+    const set = () => {
+      throw new NonRetryableError(`the Folder ${title}.${name} can't be replaced: the worker chooses its path`);
+    };
+    folderGetters.add(get);
+    Object.defineProperty(instance, name, { get, set, enumerable: false, configurable: false });
+  }
+}

@@ -1,0 +1,399 @@
+// The declaration of a folder, its life around load and close, and the companion's lines. The contract has the ordinary cases.
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { createServer, type Socket } from 'node:net';
+import { tmpdir } from 'node:os';
+import { join, resolve } from 'node:path';
+import { createInterface } from 'node:readline';
+import { type TestContext, test } from 'node:test';
+import { App, Folder, type FolderOptions, NonRetryableError, Stateful, Stored } from 'limpet';
+import { FakeCluster } from 'limpet/testing';
+import { keepAlive } from '../dist/base/waiting.js';
+import { Target } from '../dist/cluster/target.js';
+import { workerClassOf } from '../dist/cluster/workflows.js';
+import { define } from '../dist/declare.js';
+import { findFolder } from '../dist/folder.js';
+import { Instances } from '../dist/instances/instances.js';
+import { Link } from '../dist/wire/link.js';
+import { captureWarnings, type Loose } from './scripted.mjs';
+import { Gate, settle } from './support.mjs';
+
+const settings = {
+  token: 'token',
+  addresses: ['127.0.0.1:1'],
+  url: '',
+  tls: undefined,
+  namespace: '',
+  isUnderAgent: false,
+  logLevel: undefined,
+  hasHealthServer: false,
+};
+const silent = { debug() {}, info() {}, warn() {}, error() {} };
+
+class Base extends Stored<object> {
+  look() {}
+}
+
+function policyOf(type: Loose, warn: (message: string) => void = assert.fail) {
+  return findFolder(define(type, type.prototype instanceof Stored ? ({ state: {} } as Loose) : {}), { warn });
+}
+
+function setVariable(t: TestContext, name: string, value: string) {
+  const { env } = process;
+  process.env = { ...env, [name]: value };
+  t.after(() => Object.assign(process, { env }));
+}
+
+test('the options of a folder are checked', () => {
+  const read = (sticky: unknown, more = {}) =>
+    policyOf(
+      class Thing extends Base {
+        folder = new Folder({ sticky, ...more } as FolderOptions);
+      },
+    );
+  assert.deepEqual(read('SOFT'), { hard: false, waitMs: 40_000 });
+  assert.deepEqual(read('SOFT', { wait: '0s' }), { hard: false, waitMs: 0 });
+  assert.deepEqual(read('HARD'), { hard: true, waitMs: 0 });
+  for (const sticky of [undefined, 'soft']) assert.throws(() => read(sticky), /Thing: sticky is .*'SOFT' or 'HARD'/);
+  for (const wait of ['24h1s', 40, '']) assert.throws(() => read('SOFT', { wait }), /wait is .* from 0s to 24h/);
+  assert.throws(() => read('HARD', { wait: '0s' }), /wait is '0s': must be absent/);
+  assert.throws(() => read('SOFT', { size: 1 }), /unknown option size/);
+  assert.throws(() => new Folder({ sticky: 'SOFT' }), /must be a field/);
+  class Plain extends Stateful {
+    folder = new Folder({ sticky: 'SOFT' });
+    look() {}
+  }
+  assert.throws(() => policyOf(Plain), /stores nothing/);
+});
+
+test('only a class with a folder is constructed without a key, and only up to that field', () => {
+  const ran: string[] = [];
+  const Minified = Folder;
+  class Parent extends Base {
+    before = ran.push('before');
+    readonly #folder = new Minified({ wait: '1m', sticky: 'SOFT' });
+    after = ran.push(this.#folder.path);
+  }
+  class Child extends Parent {}
+  class Other extends Base {
+    // new Folder({ sticky: 'SOFT' })
+    toast = ran.push(JSON.stringify({ sticky: true }));
+  }
+  assert.equal(policyOf(Other), undefined);
+  assert.deepEqual(workerClassOf('c', define(Child, { state: {}, keep: '1h' }), policyOf(Child))?.folder, {
+    hard: false,
+    waitMs: 60_000,
+    keepMs: 3_600_000,
+  });
+  assert.deepEqual(ran, ['before']);
+});
+
+test('a folder that the worker has not registered fails the load', async (t) => {
+  const warnings = captureWarnings(t);
+  const options = { sticky: 'SOFT' } as const;
+  class Hidden extends Base {
+    folder = new Folder(options);
+  }
+  class Late extends Base {
+    copy = { ...this.state };
+    folder = new Folder({ sticky: 'SOFT' });
+  }
+  class Twice extends Base {
+    first = new Folder({ sticky: 'SOFT' });
+    second = new Folder({ sticky: 'SOFT' });
+  }
+  class Changing extends Base {
+    folder = new Folder({ sticky: 'SOFT', wait: this.key ? '1s' : '2s' });
+  }
+  const app = new App();
+  const cluster = new FakeCluster(app);
+  for (const [type, problem] of [
+    [Hidden, /write its options in that place/],
+    [Late, /make it the first field/],
+    [Twice, /two folders/],
+    [Changing, /same options/],
+  ] as const) {
+    await assert.rejects(app.stateful<Base>(type, { state: {} }).key('k').look(), problem);
+  }
+  assert.match(warnings.join(), /constructor of Late fails without a key/);
+  await cluster.stop();
+});
+
+class Workspace extends Stored<{ items: string[] }> {
+  folder = new Folder({ sticky: 'HARD' });
+  root = this.folder.path;
+  where() {
+    return this.root;
+  }
+  replace() {
+    this.folder = Object(1);
+  }
+}
+
+test('only a worker with a folder needs a disk', (t) => {
+  setVariable(t, 'LIMPET_DISK', '');
+  const app = Object.assign(new App(), { target: new Target({ settings }) });
+  app.stateful(Base, { state: {} });
+  app.worker('w');
+  app.stateful(Workspace, { state: { items: [] } });
+  assert.throws(() => app.worker('w'), /Workspace has a Folder.*LIMPET_DISK/);
+  for (const disk of ['', 5, 'a\0']) assert.throws(() => app.worker('w', { disk } as Loose), /path of a directory/);
+  app.worker('w', { disk: 'work' });
+  process.env.LIMPET_DISK = 'work';
+  app.worker('w');
+});
+
+test('the fake keeps a folder in an import, and deletes it at expiry and at its stop', async () => {
+  const app = new App();
+  const workspaces = app.stateful(Workspace, { state: { items: [] }, keep: '1h' });
+  const cluster = new FakeCluster(app);
+  const path = await workspaces.key('k').where();
+  await cluster.setState(workspaces, 'k', { items: ['a'] });
+  cluster.killWorker();
+  assert.equal(await workspaces.key('k').where(), path);
+  await assert.rejects(workspaces.key('k').replace(), /can't be replaced/);
+  await cluster.advance('2h');
+  const next = await workspaces.key('k').where();
+  assert.deepEqual([existsSync(path), existsSync(next)], [false, true]);
+  await cluster.stop();
+  assert.equal(existsSync(next), false);
+});
+
+test('a folder is no field that can refer to the state', async () => {
+  const empty: string[] = [];
+  class Cart extends Stored<{ items: string[] }> {
+    folder = new Folder({ sticky: 'SOFT' });
+    reset(count: number) {
+      this.state.items = empty;
+      return count;
+    }
+    add(item: string) {
+      this.state.items.push(item);
+    }
+  }
+  const app = new App();
+  const carts = app.stateful(Cart, { state: { items: [] } });
+  const cluster = new FakeCluster(app);
+  for (const key of ['a', 'b']) {
+    await carts.key(key).reset(1);
+    await carts.key(key).add(key);
+  }
+  assert.deepEqual([await carts.readState('b'), empty, cluster.errors], [{ items: ['b'] }, [], []]);
+  await cluster.stop();
+});
+
+/** scriptedWorker has the outcome of each event: a function to call, which can return false for "stale". */
+function scriptedWorker(script: Record<string, () => unknown>) {
+  const events: string[] = [];
+  const logged: string[] = [];
+  const reach = async (event: string) => {
+    events.push(event);
+    const action = script[event];
+    delete script[event];
+    return (await action?.()) !== false;
+  };
+  class Thing extends Stored<object> {
+    folder = new Folder({ sticky: 'HARD' });
+    override load() {
+      return reach('load');
+    }
+    override save() {}
+    override close() {
+      return reach('close');
+    }
+    work() {
+      return reach('work');
+    }
+    peek() {
+      return reach('peek');
+    }
+  }
+  const definition = define(Thing, { state: {}, methods: { peek: { shared: true } } });
+  const log = { warn() {}, error: (message: string) => logged.push(message) };
+  const instances = new Instances(definition, log, async (keys) => [...keys]);
+  let lose = () => {};
+  const taskWith = (fence: number, controller = new AbortController()): Loose => ({
+    key: 'k',
+    fence,
+    runId: 'run',
+    signal: controller.signal,
+    interrupt: (reason: Error) => controller.abort(reason),
+    store: { version: '', cursor: 'c.0', attach: async () => {} },
+    folders: {
+      cancelAttempt: () => controller.abort(new Error('stale')),
+      async open(opened: number, onLost: () => void) {
+        const close = () => events.push('unlock');
+        const folder = { path: '/disk/k', isNew: true, isLost: false, markLoaded: () => reach('mark'), close };
+        lose = () => {
+          folder.isLost = true;
+          onLost();
+        };
+        return (await reach(`open ${opened}`)) ? folder : undefined;
+      },
+    },
+  });
+  const call = (name: string, fence = 1, controller = new AbortController()) =>
+    instances
+      .call(definition.methods.find((method) => method.name === name) ?? assert.fail(), {}, taskWith(fence, controller))
+      .catch((error: Error) => error);
+  return { events, logged, instances, call, free: () => instances.free(taskWith(1), false), lose: () => lose() };
+}
+
+test('a load that ends early unlocks its folder', async () => {
+  const fail = (error: Error) => () => Promise.reject(error);
+  const all = ['load', 'mark', 'close', 'unlock'];
+  for (const method of ['work', 'peek']) {
+    for (const [script, expected, problem] of [
+      [{ 'open 1': () => false }, [], /^Error: stale/],
+      [{ 'open 1': fail(new Error('full')) }, [], /^Error: can't use the folder of Thing 'k': full/],
+      [{ 'open 1': fail(new NonRetryableError('older')) }, [], /^NonRetryableError: .*older/],
+      [{ load: fail(new Error('no')), close: fail(new Error('no')) }, ['load', 'close', 'unlock'], /load of/],
+      [{ mark: () => false }, all, /^Error: stale/],
+      [{ mark: fail(new Error('full')) }, all, /^Error: .*full/],
+    ] as const) {
+      const { events, instances, call } = scriptedWorker({ ...script });
+      assert.match(String(await call(method)), problem);
+      assert.deepEqual([events, instances.size], [['open 1', ...expected], 0]);
+    }
+  }
+});
+
+test('no method runs before the mark, and a deletion opens the folder again without an error', async () => {
+  const marked = new Gate();
+  const { events, logged, instances, call } = scriptedWorker({ mark: () => marked.opened });
+  const calls = Promise.all([call('work'), call('peek')]);
+  await settle();
+  assert.deepEqual(events.splice(0), ['open 1', 'load', 'mark']);
+  marked.open();
+  await calls;
+  assert.deepEqual(events.splice(0).sort(), ['peek', 'work']);
+  await call('peek', 2);
+  await instances.closeLeftoverFolders();
+  assert.deepEqual(events, ['close', 'unlock', 'open 2', 'load', 'mark', 'peek', 'close', 'unlock']);
+  assert.deepEqual(logged, []);
+});
+
+for (const method of ['work', 'peek']) {
+  test(`the abandoned method ${method} keeps the lock`, async (t) => {
+    t.mock.timers.enable({ apis: ['setTimeout', 'setInterval', 'Date'] });
+    const [ended, controller] = [new Gate(), new AbortController()];
+    const { events, call, free } = scriptedWorker({ [method]: () => ended.opened });
+    void call(method, 1, controller);
+    await settle();
+    controller.abort();
+    void free();
+    for (let second = 0; second < 30; second++) {
+      await settle();
+      t.mock.timers.tick(1000);
+    }
+    assert.deepEqual(events.slice(-2), [method, 'close']);
+    ended.open();
+    await settle();
+    assert.equal(events.at(-1), 'unlock');
+  });
+}
+
+test('a lost lock interrupts the running code, and closes the instance', async () => {
+  for (const running of ['nothing', 'load', 'work', 'peek']) {
+    const controller = new AbortController();
+    const { events, instances, call, lose } = scriptedWorker({ [running]: () => once(controller.signal, 'abort') });
+    const calling = call(running === 'peek' ? 'peek' : 'work', 1, controller);
+    await settle();
+    lose();
+    assert.equal((await calling) instanceof Error, running !== 'nothing');
+    await settle();
+    assert.deepEqual([events.slice(-2), instances.size], [['close', 'unlock'], 0]);
+  }
+});
+
+/** startLink starts a link with a disk. Its companion is a program with the given text. */
+function startLink(t: TestContext, program: (directory: string) => string): [Link, string] {
+  const directory = mkdtempSync(join(tmpdir(), 'limpet-'));
+  writeFileSync(join(directory, 'limpet'), program(directory), { mode: 0o755 });
+  setVariable(t, 'LIMPET_BIN', join(directory, 'limpet'));
+  const link = new Link(settings, silent);
+  link.start(false, { path: '/disk', workerName: 'w', classes: [{ space: 's', hard: true }], isOnlyJob: true });
+  t.after(() => link.close().then(() => rmSync(directory, { recursive: true })));
+  return [link, directory];
+}
+
+for (const [script, problem] of [
+  ['exit 3', /folders need `limpet companion`, but .* status 3/],
+  [`echo '{"name": "n", "resume": "r"}'; read first; read stop`, /too old for folders/],
+  [`echo '{"name": "n", "disk_error": "permission denied"}'`, /the disk \/disk: permission denied/],
+] as const) {
+  test(`a worker without the ID of its disk says why: ${script}`, async (t) => {
+    const [link] = startLink(t, () => `#!/bin/sh\n${script}\n`);
+    await assert.rejects(keepAlive(link.diskId()), problem);
+  });
+}
+
+test('the next companion gets the locks and the unanswered lines', async (t) => {
+  // The test plays each companion through a socket, and ends the process by closing it.
+  const [link, directory] = startLink(
+    t,
+    (place) => `#!${process.execPath}
+      const socket = require('node:net').connect(${JSON.stringify(resolve(place, 'socket'))});
+      process.stdin.pipe(socket).on('close', () => process.exit()).pipe(process.stdout);`,
+  );
+  const server = createServer().listen(join(directory, 'socket'));
+  t.after(() => server.close());
+  const accept = async () => {
+    const [socket] = (await once(server, 'connection')) as [Socket];
+    const lines = createInterface(socket)[Symbol.asyncIterator]();
+    const read = async () => JSON.parse((await lines.next()).value);
+    return { read, write: (line: object) => socket.write(`${JSON.stringify(line)}\n`), end: () => socket.end() };
+  };
+  const lost = new Gate();
+  const beginOpen = async (key: string, { signal } = new AbortController()) => {
+    const opening = link.folders.open('s', { key, fence: 7 }, signal, lost.open);
+    return [opening, (await companion.read()).open] as const;
+  };
+
+  let companion = await accept();
+  const first = await companion.read();
+  assert.deepEqual(first.disk, { path: '/disk', worker_name: 'w', classes: [{ space: 's', hard: true }] });
+  companion.write({ name: 'n', disk: 'd1' });
+  assert.deepEqual([await link.diskId(), first.disk_only], ['d1', true]);
+  for (const [answer, outcome] of [
+    [{ is_stale: true }, undefined],
+    [{ error: 'full' }, 'Error'],
+    [{ error: 'older', is_final: true }, 'NonRetryableError'],
+    [undefined, 'AbortError'],
+  ] as const) {
+    const controller = new AbortController();
+    const [opening, { id }] = await beginOpen('failing', controller);
+    if (answer) companion.write({ answer: { id, ...answer } });
+    else controller.abort();
+    assert.equal(await opening.catch((error) => error.name), outcome);
+    assert.deepEqual(await companion.read(), { close: id });
+  }
+  const [opening, fresh] = await beginOpen('new');
+  companion.write({ answer: { id: fresh.id, path: '/disk/new', is_new: true } });
+  const folder = (await opening) ?? assert.fail();
+  const marking = folder.markLoaded();
+  assert.deepEqual(await companion.read(), { loaded: fresh.id });
+  const [waiting, locked] = await beginOpen('locked');
+  companion.end();
+
+  companion = await accept();
+  assert.deepEqual((await companion.read()).folders, [{ ...fresh, path: '/disk/new' }]);
+  assert.deepEqual([await companion.read(), await companion.read()], [{ loaded: fresh.id }, { open: locked }]);
+  companion.write({ answer: { id: fresh.id } });
+  companion.write({ answer: { id: locked.id, path: '/disk/locked' } });
+  companion.write({ lost: fresh.id });
+  await lost.opened;
+  assert.deepEqual([await marking, folder.isLost, folder.isNew, (await waiting)?.isNew], [true, true, true, false]);
+  companion.end();
+
+  companion = await accept();
+  assert.deepEqual((await companion.read()).folders, [{ ...locked, path: '/disk/locked' }]);
+  await link.close(); // takes effect when no folder is open
+  folder.close();
+  (await waiting)?.close();
+  for (const line of [{ close: fresh.id }, { close: locked.id }, { stop: true }]) {
+    assert.deepEqual(await companion.read(), line);
+  }
+  companion.end();
+});
