@@ -3,6 +3,7 @@
 // The Python and TypeScript libraries start a companion as a child process of each worker. It reports the end of its parent
 // to the cluster, and answers pings in gossip, so that the nodes also notice when both processes die together. It carries no
 // calls. Python's companion detaches itself, so that the worker has no child; its "parent" is still the worker.
+// If a class has a folder, the companion also has the worker's disk and the locks of its folders; folders.go has those lines.
 //
 // The library and the companion exchange lines of JSON over standard input and output:
 //
@@ -47,6 +48,8 @@ const (
 	connectPatience = 5 * time.Second
 	// goodbyeTimeout limits how long a frozen node can delay the stop of a worker.
 	goodbyeTimeout = 200 * time.Millisecond
+	// closeFoldersTimeout limits the wait for the last changes of folders. The exit releases the remaining locks.
+	closeFoldersTimeout = 500 * time.Millisecond
 )
 
 // Run serves the library at the other end of in and out, until the worker has stopped or its process has ended. It publishes
@@ -86,11 +89,15 @@ func run(ctx context.Context, in *json.Decoder, library *output, version string,
 	}
 	defer set.Close()
 	latest := state.text()
-	library.send(message{Name: state.identity.Name(), Resume: latest})
+	hello := message{Name: state.identity.Name(), Resume: latest}
 	w := &worker{nodes: set}
+	if cfg.Disk != nil {
+		hello.Disk, hello.DiskError = w.serveFolders(ctx, &cfg, library)
+	}
+	library.send(hello)
 	w.apply(cfg.update)
 	gossip := member.Resume(ctx, member.Config{
-		Nodes: set, Token: cfg.Token, Version: version, Logger: log, Identity: &state.identity, Bind: state.addr,
+		Nodes: set, Token: cfg.Token, Version: version, Logger: log, Identity: &state.identity, Bind: state.addr, Disabled: cfg.IsDiskOnly,
 		OnContact: w.warnIfOnlyWorkerConnects(log),
 		OnUpdate: func(addr string, cluster *limpetv1.GetNodesResponse) {
 			if text := (resumeState{state.identity, addr, cluster}).text(); text != latest {
@@ -100,19 +107,28 @@ func run(ctx context.Context, in *json.Decoder, library *output, version string,
 		},
 	}, state.cluster)
 
-	switch w.waitForEnd(readUpdates(in), hasEnded) {
-	case workerStopped:
+	end := w.waitForEnd(readUpdates(in), hasEnded)
+	if end == abandoned {
+		// A living library starts another companion with this name and these folders. So this one says no goodbye, and doesn't
+		// close the folders, which would discard those in their first load.
+		gossip.CloseNow()
+		return nil
+	}
+	closed, giveUp := w.folders.closeAll(), time.After(closeFoldersTimeout)
+	if end == workerStopped {
 		goodbye, done := context.WithTimeout(ctx, goodbyeTimeout)
 		defer done()
 		go func() { gossip.LeaveNow(); done() }()
 		<-goodbye.Done()
-	case parentEnded:
+	} else {
 		go gossip.CloseNow()
-		if w.id != "" {
-			reportExit(ctx, set, cfg.Token, &limpetv1.ReportExitRequest{WorkerId: w.id, Incarnation: cfg.Incarnation})
+		if w.currentID() != "" && !cfg.IsDiskOnly {
+			reportExit(ctx, set, cfg.Token, &limpetv1.ReportExitRequest{WorkerId: w.currentID(), Incarnation: cfg.Incarnation})
 		}
-	case abandoned:
-		gossip.CloseNow() // without a goodbye, because a living library starts another companion with this name
+	}
+	select {
+	case <-closed:
+	case <-giveUp:
 	}
 	return nil
 }
@@ -128,19 +144,44 @@ const (
 
 // worker is the worker in the parent process.
 type worker struct {
-	id    string // empty until the first registration
+	id    atomic.Value // a string after the first registration
 	nodes *nodes.Set
 	// registeredAt is the time of the first registration, or nil. The goroutine of gossip reads it.
 	registeredAt atomic.Pointer[time.Time]
+	// folders and isRegistered are nil unless a class has a folder. The first registration closes isRegistered.
+	folders      *folderServer
+	isRegistered chan struct{}
+}
+
+func (w *worker) currentID() string {
+	id, _ := w.id.Load().(string)
+	return id
+}
+
+// serveFolders opens the worker's disk. It returns the disk's ID, or else the text of an error.
+func (w *worker) serveFolders(ctx context.Context, cfg *config, library *output) (id, problem string) {
+	headers := []string{"authorization", "bearer " + cfg.Token, limpetv1.HeaderIncarnation, cfg.Incarnation}
+	w.isRegistered = make(chan struct{})
+	w.folders = newFolderServer(ctx, cfg, member.FolderCalls{Nodes: w.nodes, Headers: headers, WorkerID: w.currentID}, w.isRegistered, library)
+	disk, err := w.folders.openDisk()
+	if err != nil {
+		return "", err.Error()
+	}
+	return disk.ID(), ""
 }
 
 func (w *worker) apply(u update) {
-	if u.Worker != "" {
-		w.id = u.Worker
-		w.registeredAt.CompareAndSwap(nil, new(time.Now()))
-	}
 	if u.Node != "" {
 		w.nodes.SetAddrs(append(w.nodes.Addrs(), withPort(u.Node)))
+	}
+	if u.Worker != "" {
+		w.id.Store(u.Worker)
+		if w.registeredAt.CompareAndSwap(nil, new(time.Now())) && w.isRegistered != nil {
+			close(w.isRegistered)
+		}
+	}
+	if w.folders != nil {
+		w.folders.apply(u)
 	}
 }
 

@@ -83,8 +83,8 @@ func TestOnlyTheProcessProvesTheEndOfTheParent(t *testing.T) {
 			}
 			w, began := &worker{}, time.Now()
 			got := w.waitForEnd(updates, func() bool { return time.Since(began) >= c.parentLife })
-			if got != c.want || time.Since(began) != c.takes || w.id != "second" {
-				t.Errorf("%s: got ending %d of %q after %v, want %d after %v", c.name, got, w.id, time.Since(began), c.want, c.takes)
+			if got != c.want || time.Since(began) != c.takes || w.currentID() != "second" {
+				t.Errorf("%s: got ending %d of %q after %v, want %d after %v", c.name, got, w.currentID(), time.Since(began), c.want, c.takes)
 			}
 		})
 	}

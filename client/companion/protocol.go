@@ -23,6 +23,32 @@ type config struct {
 	TLS         *tlsSettings `json:"tls"` // nil for plain text
 	Incarnation string       `json:"incarnation"`
 	Resume      string       `json:"resume"`
+
+	Disk *diskSettings `json:"disk"` // nil unless a class has a folder
+	// IsDiskOnly turns off gossip and the report of the exit, because an agent does both, or the user wants neither.
+	IsDiskOnly bool `json:"disk_only"`
+	// Folders contains the folders that the previous companion had locked.
+	Folders []folderRequest `json:"folders"`
+}
+
+type diskSettings struct {
+	Path       string        `json:"path"`
+	WorkerName string        `json:"worker_name"`
+	Classes    []folderClass `json:"classes"`
+}
+
+type folderClass struct {
+	Space  string `json:"space"`
+	IsHard bool   `json:"hard"`
+}
+
+// folderRequest names the folder of an instance. Path is set only in [config.Folders].
+type folderRequest struct {
+	ID    int64  `json:"id"`
+	Space string `json:"space"`
+	Key   string `json:"key"`
+	Fence int64  `json:"fence"`
+	Path  string `json:"path"`
 }
 
 // tlsSettings describes the worker's connections. CA, Cert and Key are absolute paths. All fields are optional.
@@ -42,6 +68,10 @@ type update struct {
 	// Node is the address at which the worker has registered. The library may have found it over HTTP.
 	Node string `json:"node"`
 	Stop bool   `json:"stop"`
+
+	Open   *folderRequest `json:"open"`
+	Loaded *int64         `json:"loaded"`
+	Close  *int64         `json:"close"`
 }
 
 // readUpdates returns a channel that is closed at the end of the input, or at a malformed line.
@@ -67,6 +97,22 @@ type message struct {
 	Warning string `json:"warning,omitempty"`
 	// IsDetached reports that the process which the library has started is ending, and that the companion goes on.
 	IsDetached bool `json:"detached,omitempty"`
+
+	Disk      string  `json:"disk,omitempty"`
+	DiskError string  `json:"disk_error,omitempty"`
+	Answer    *answer `json:"answer,omitempty"`
+	Lost      *int64  `json:"lost,omitempty"`
+	Info      string  `json:"info,omitempty"`
+}
+
+// answer is the result of a line open or loaded.
+type answer struct {
+	ID      int64  `json:"id"`
+	Path    string `json:"path,omitempty"`
+	IsNew   *bool  `json:"is_new,omitempty"`
+	Error   string `json:"error,omitempty"`
+	IsFinal *bool  `json:"is_final,omitempty"`
+	IsStale bool   `json:"is_stale,omitempty"`
 }
 
 // output sends messages to the library. As a handler of a logger, it sends the warnings. The library drops repeated ones.
@@ -91,7 +137,11 @@ func (o *output) Handle(_ context.Context, r slog.Record) error {
 		text += "; " + a.String()
 		return true
 	})
-	o.send(message{Warning: text})
+	if r.Level < slog.LevelWarn {
+		o.send(message{Info: text})
+	} else {
+		o.send(message{Warning: text})
+	}
 	return nil
 }
 
@@ -100,6 +150,12 @@ func (o *output) WithAttrs([]slog.Attr) slog.Handler { return o }
 
 // WithGroup implements slog.Handler.
 func (o *output) WithGroup(string) slog.Handler { return o }
+
+// infoOutput is a handler that also sends the records of the level info.
+type infoOutput struct{ *output }
+
+// Enabled implements slog.Handler.
+func (infoOutput) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelInfo }
 
 // resumeState lets a new companion replace a dead one in gossip, without a call to a node.
 type resumeState struct {
