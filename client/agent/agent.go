@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -161,10 +162,16 @@ func (a *Agent) environment() []string {
 		inherited = a.dev.Env
 	}
 	var out []string
+	executable := a.cfg.Executable
 	for _, e := range inherited {
-		if name, _, _ := strings.Cut(e, "="); !ours[name] {
+		if name, value, _ := strings.Cut(e, "="); name == "LIMPET_BIN" {
+			executable = cmp.Or(value, executable)
+		} else if !ours[name] {
 			out = append(out, e)
 		}
+	}
+	if executable != "" {
+		out = append(out, "LIMPET_BIN="+executable)
 	}
 	return append(out, a.addedEnv...)
 }

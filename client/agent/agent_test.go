@@ -160,7 +160,8 @@ func TestAProgramThatFailsIsStartedAgain(t *testing.T) {
 
 func TestEnvironmentOfProgram(t *testing.T) {
 	cfg, out := testConfig(t, "env")
-	cfg.Identity = "gpu-1"
+	cfg.Identity, cfg.Executable = "gpu-1", "/opt/limpet"
+	t.Setenv("LIMPET_BIN", "")
 	t.Setenv("HATCHET_CLIENT_HOST_PORT", "somewhere:else")
 	t.Setenv("LIMPET_TLS", "true")
 	t.Setenv("no_proxy", "")
@@ -173,7 +174,6 @@ func TestEnvironmentOfProgram(t *testing.T) {
 		name, value, _ := strings.Cut(strings.TrimSpace(line), "=")
 		got[name] = value
 	}
-	delete(got, "LIMPET_BIN") // `make test` sets it for tests with real nodes
 	grpc, web := got["LIMPET_ADDR"], got["HATCHET_CLIENT_API_URL"]
 	if !strings.HasPrefix(grpc, "127.0.0.1:") || !strings.HasPrefix(web, "http://127.0.0.1:") || web == "http://"+grpc {
 		t.Errorf("the program received the gRPC address %q and the HTTP address %q, want two different addresses on 127.0.0.1", grpc, web)
@@ -181,10 +181,18 @@ func TestEnvironmentOfProgram(t *testing.T) {
 	want := map[string]string{
 		"HATCHET_CLIENT_HOST_PORT": grpc, "HATCHET_CLIENT_TLS_STRATEGY": "none", "HATCHET_CLIENT_TOKEN": "the-token", "HATCHET_CLIENT_SERVER_URL": web, "HATCHET_CLIENT_API_URL": web,
 		"LIMPET_ADDR": grpc, "LIMPET_TOKEN": "the-token", "LIMPET_TLS": "false", "LIMPET_IDENTITY": "gpu-1", "LIMPET_AGENT": "1", testActionVariable: "env",
-		"no_proxy": "internal.example,127.0.0.1", "NO_PROXY": "internal.example,127.0.0.1",
+		"no_proxy": "internal.example,127.0.0.1", "NO_PROXY": "internal.example,127.0.0.1", "LIMPET_BIN": "/opt/limpet",
 	}
 	if !maps.Equal(got, want) {
 		t.Errorf("the program received the variables %v, want %v", got, want)
+	}
+}
+
+func TestProgramKeepsItsOwnChoiceOfTheExecutable(t *testing.T) {
+	t.Setenv("LIMPET_BIN", "/chosen")
+	env := (&Agent{cfg: Config{Executable: "/opt/limpet"}}).environment()
+	if !slices.Contains(env, "LIMPET_BIN=/chosen") || slices.Contains(env, "LIMPET_BIN=/opt/limpet") {
+		t.Error("the agent has replaced LIMPET_BIN")
 	}
 }
 

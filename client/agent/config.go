@@ -41,6 +41,9 @@ const (
 type Config struct {
 	// Command contains the program and its arguments.
 	Command []string
+	// Executable is the path of the program limpet, or empty. The program gets it as LIMPET_BIN, unless that variable is set,
+	// because a Python or TypeScript worker with folders starts `limpet companion`.
+	Executable string
 	// Addrs contains the host:port of one or more nodes. The agent finds the other nodes through them.
 	Addrs []string
 	// Token is the API token for the agent and the program.

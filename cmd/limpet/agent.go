@@ -49,6 +49,7 @@ executed. It is 0 if the program ended because the agent received SIGTERM or SIG
 				return &exitError{code: exitUsage, err: fmt.Errorf("--log-level is %q: must be %s", level, agentLogLevels)}
 			}
 			cfg.Command, cfg.State, cfg.Restart, cfg.Version = args, agent.State(state), agent.Restart(restart), version()
+			cfg.Executable = executablePath()
 			cfg.Logger = slog.New(slog.NewTextHandler(c.io.err, &slog.HandlerOptions{Level: least}))
 			cfg.Stdin, cfg.Stdout, cfg.Stderr = os.Stdin, c.io.out, c.io.err
 			signals := make(chan os.Signal, 2)
@@ -124,6 +125,12 @@ func agentDir() string {
 		}
 	}
 	return chosen
+}
+
+// executablePath returns the path of this program, or "" if the system doesn't report it.
+func executablePath() string {
+	path, _ := os.Executable()
+	return path
 }
 
 // newCompanion returns the command that the Python and TypeScript libraries start beside each worker.

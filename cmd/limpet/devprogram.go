@@ -97,7 +97,7 @@ func (d *devCommand) startProgram(ctx context.Context, token string) (stop func(
 	filtering, stopFilter := context.WithCancel(context.WithoutCancel(ctx))
 	cfg := reload.Config{
 		Agent: agent.Config{
-			Command: d.program.command, Addrs: addrs, Token: token, TLS: secure, DataDir: d.cluster.Dir, Version: version(),
+			Command: d.program.command, Addrs: addrs, Token: token, TLS: secure, DataDir: d.cluster.Dir, Version: version(), Executable: executablePath(),
 			DrainTimeout: d.program.drainTimeout, StopTimeout: agent.DefaultStopTimeout, Stdin: d.io.in, Stdout: d.io.out, Stderr: d.io.err,
 		},
 		Env:   programEnvironment(os.Environ(), devenv.Read(d.cluster.Path("env"))),
@@ -128,7 +128,7 @@ func describeUnservedClasses(problems []*limpetv1.WorkflowProblem) (texts []stri
 }
 
 // programEnvironment returns the inherited variables, with the settings of other clusters replaced by the variables in cluster.
-// The agent then sets the token and the addresses.
+// The agent then sets the token and the addresses. An inherited LIMPET_DISK stays, because several clusters can share a disk.
 func programEnvironment(inherited []string, cluster map[string]string) []string {
 	env := slices.DeleteFunc(slices.Clone(inherited), func(entry string) bool {
 		name, _, _ := strings.Cut(strings.ToUpper(entry), "=")
@@ -136,7 +136,10 @@ func programEnvironment(inherited []string, cluster map[string]string) []string 
 	})
 	env = slices.Insert(env, 0, "PYTHONUNBUFFERED=1") // for output to a pipe; of two values, the later one counts
 	for name, value := range cluster {
-		if !strings.HasPrefix(name, "HATCHET_CLIENT_TLS_") { // the program connects to its agent without TLS
+		hasOwnDisk := name == "LIMPET_DISK" && slices.ContainsFunc(inherited, func(entry string) bool {
+			return strings.HasPrefix(entry, "LIMPET_DISK=") && entry != "LIMPET_DISK="
+		})
+		if !hasOwnDisk && !strings.HasPrefix(name, "HATCHET_CLIENT_TLS_") { // the program connects to its agent without TLS
 			env = append(env, name+"="+value)
 		}
 	}

@@ -136,10 +136,11 @@ func (d *Cluster) Env(token string) []string {
 
 // WriteEnv writes the token, the addresses and the variables of SDKs to files, where commands and shells find them.
 func (d *Cluster) WriteEnv(token string) error {
-	for _, f := range [][2]string{ // programs that wait for the file env also need the other files
+	disk := "LIMPET_DISK=" + shell.Quote(d.Path("disk")) // the first worker with a folder creates it
+	for _, f := range [][2]string{                       // programs that wait for the file env also need the other files
 		{"token", token},
 		{"addr", strings.TrimPrefix(d.HostPort(), "ipv4:")},
-		{"env", strings.Join(append(d.Env(token), "LIMPET_URL="+d.URL()), "\n")}, // the URL is for calls with curl
+		{"env", strings.Join(append(d.Env(token), "LIMPET_URL="+d.URL(), disk), "\n")}, // the URL is for calls with curl
 	} {
 		if err := files.WriteAtomically(d.Path(f[0]), []byte(f[1]+"\n")); err != nil {
 			return fmt.Errorf("write %s: %w", f[0], err)

@@ -28,7 +28,7 @@ func variableName(setting string) string {
 // otherVariables matches the environment variables with the prefix LIMPET_ that are no settings: variables of client
 // commands and of tools, and variables that Kubernetes adds for each service.
 var otherVariables = regexp.MustCompile(
-	`^LIMPET_(ADDR|URL|TOKEN|TLS|TLS_(CA|SERVER_NAME|CLIENT_CERT|CLIENT_KEY)|AGENT|IDENTITY|BIN|BUG|PROGRAM|VERSION|DEV_TLS|(LAB|TEST)(_.*)?|(.*_)?(PORT|SERVICE)(_.*)?)$`)
+	`^LIMPET_(ADDR|URL|TOKEN|TLS|TLS_(CA|SERVER_NAME|CLIENT_CERT|CLIENT_KEY)|AGENT|IDENTITY|DISK|BIN|BUG|PROGRAM|VERSION|DEV_TLS|(LAB|TEST)(_.*)?|(.*_)?(PORT|SERVICE)(_.*)?)$`)
 
 // checkVariableNames warns about each environment variable that has the prefix of a setting, but an unknown name. environ contains
 // texts of the form NAME=VALUE.
