@@ -42,6 +42,8 @@ operation "list" reads the list "name", optionally with start and limit, and ret
 
 A stored class with "guarded" in its name also has the method ring. It is like run, and has the option timer_only unless
 the variable WITHOUT_OPTIONS is set.
+
+A stored class with "folder" in its name has a SOFT folder.
 """
 
 import contextlib
@@ -112,6 +114,11 @@ def step(do, text="", call=None, steps=()):
     retry-after N   asks for a retry in N seconds        unordered           calls "add once" with unordered "tags"
     include NAME    executes the steps in KEY.NAME-steps, if it exists, and removes that file
     charge          appends "id=CALL_ID" to KEY.events, and awaits a call with this ID as its idempotency key
+
+    A class with a folder has three more steps:
+
+    write NAME      creates an empty file in the folder  path                appends the folder's path to "values"
+    files           appends "new" if the folder is new, or else "kept", and then the sorted names of its files
 
     TypeScript's blobs are alternately a Buffer and a Uint8Array. TypeScript and Go invert a blob in place.
 

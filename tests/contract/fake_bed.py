@@ -73,7 +73,7 @@ class FakeBed:
         return self._probe
 
     def shared_worker(self, language, prefix=""):
-        assert prefix + language in self._classes
+        self.worker(language, prefix + language)
         return self._worker
 
     def worker(self, language, cls, *, drain_seconds=None, command=None):

@@ -532,6 +532,25 @@ def add_live_methods(base, version):
     return LiveProbe
 
 
+def add_folder(base):
+    class FolderProbe(base):
+        folder = limpet.Folder(sticky="SOFT")
+
+        async def _do(self, do, text, call, result):
+            match do:
+                case "write":
+                    (self.folder.path / text).touch()
+                case "path":
+                    result.setdefault("values", []).append(str(self.folder.path))
+                case "files":
+                    names = sorted(os.listdir(self.folder.path))
+                    result.setdefault("values", []).extend(["new" if self.folder.is_new else "kept", *names])
+                case _:
+                    await super()._do(do, text, call, result)
+
+    return FolderProbe
+
+
 def add_ring(base):
     class GuardedProbe(base):
         @limpet.method(timer_only="WITHOUT_OPTIONS" not in os.environ)
@@ -556,6 +575,8 @@ def declare(name):
         base = add_live_methods(base, options["version"])
     if "guarded" in name:
         base = add_ring(base)
+    if "folder" in name:
+        base = add_folder(base)
     return app.stateful(name=name, **options)(type(name, (base,), {}))
 
 

@@ -1,6 +1,6 @@
 // The probe of the TypeScript library. tests/contract/driver.py describes its modes and steps.
 import { once } from 'node:events';
-import { appendFileSync, existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { appendFileSync, existsSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -144,6 +144,12 @@ async function execute(instance, own, { do: action, text, call, steps = [] }, re
       return put((await useQueue(key, text, () => executeAll(steps))).values);
     case 'list':
       return useList(instance, text, put, async () => put((await executeAll(steps)).values));
+    case 'write':
+      return writeFileSync(join(instance.folder.path, text), '');
+    case 'path':
+      return put([instance.folder.path]);
+    case 'files':
+      return put([instance.folder.isNew ? 'new' : 'kept', ...readdirSync(instance.folder.path).sort()]);
     default:
       return own[action](text, call, result);
   }
@@ -481,6 +487,12 @@ function guardedClass(Base, options) {
   return [Guarded, { ...options, methods: { ...options.methods, ring: { timerOnly: !process.env.WITHOUT_OPTIONS } } }];
 }
 
+function withFolder(Base) {
+  return class extends Base {
+    folder = new limpet.Folder({ sticky: 'SOFT' });
+  };
+}
+
 function declare(name) {
   if (classes.has(name)) return classes.get(name);
   const [type, options] =
@@ -492,6 +504,7 @@ function declare(name) {
   // Callers know all methods, except with the last release, which has neither these options nor Stored.
   const hasLiveMethods = mode === 'caller' ? limpet.Stored : isLive(name);
   const declared = hasLiveMethods ? liveClass(type, options) : [type, options];
+  if (name.includes('folder')) declared[0] = withFolder(declared[0]);
   classes.set(name, app.stateful(...(name.includes('guarded') ? guardedClass(...declared) : declared)));
   return classes.get(name);
 }
