@@ -123,6 +123,7 @@ type class struct {
 	hasSave     bool
 	stateType   reflect.Type // nil unless the class is stored
 	lists       []listField
+	folder      *folderField // nil unless the class has a [Folder]
 	methods     []*methodSettings
 	problems    []error
 }
@@ -138,10 +139,11 @@ func NewClass[T Stateful](c *Client, name string, newInstance func() T, options 
 		client: c, name: name, options: options, newInstance: func() Stateful { return newInstance() },
 		hasSave: t.Implements(reflect.TypeFor[Saver]()), stateType: stateTypeOf(t),
 	}
-	var listProblem error
+	var listProblem, folderProblem error
 	cls.lists, listProblem = findListFields(t, cls.stateType != nil)
+	cls.folder, folderProblem = findFolderField(t, cls.stateType != nil)
 	cls.problems = []error{
-		checkName("the name", name), checkHooks(t, cls.stateType != nil), cls.checkStorage(), listProblem,
+		checkName("the name", name), checkHooks(t, cls.stateType != nil), cls.checkStorage(), listProblem, folderProblem,
 		checkOption("MaxKeys", options.MaxKeys, 1, maxKeysOfClass),
 		checkOption("Idle", options.Idle, time.Second, maxIdleOfClass),
 		checkOption("Age", options.Age, time.Second, maxAgeOfClass),
@@ -176,7 +178,9 @@ func (c *class) checkStorage() error {
 // workerOptions returns the options that the worker declares when it registers, or nil if the class has none.
 func (c *class) workerOptions() *limpetv1.WorkerClass {
 	o := c.options
-	declared := &limpetv1.WorkerClass{Version: int32(o.Version), NeverEvicts: o.NeverEvict, KeepsUntilIdle: o.OnStop == KeepUntilIdle}
+	declared := &limpetv1.WorkerClass{
+		Version: int32(o.Version), NeverEvicts: o.NeverEvict, KeepsUntilIdle: o.OnStop == KeepUntilIdle, Folder: c.folderOptions(),
+	}
 	for _, m := range c.methods {
 		if m.isShared {
 			declared.SharedMethods = append(declared.SharedMethods, m.task.GetReadableId())
@@ -202,7 +206,7 @@ func (c *class) configureFreeWorkflow(free *workflow) {
 	o := c.workerOptions()
 	free.newFeatures = usedFeatures(map[string]bool{
 		"Unrecorded": c.options.Unrecorded, "NeverEvict": o.GetNeverEvicts(), "OnStop": o.GetKeepsUntilIdle(), "Version": o.GetVersion() != 0,
-		"WithShared": len(o.GetSharedMethods()) > 0, "WithAtMostOnce": len(o.GetAtMostOnceMethods()) > 0,
+		"WithShared": len(o.GetSharedMethods()) > 0, "WithAtMostOnce": len(o.GetAtMostOnceMethods()) > 0, "Folder": c.folder != nil,
 	})
 }
 
@@ -461,6 +465,9 @@ func (w *Worker) declareClasses(ctx context.Context, r *compat.WorkerRegisterReq
 			r.SlotConfig[limpetv1.SharedSlotType] = limpetv1.SharedSlots
 		}
 	}
+	if w.disk != nil {
+		declared.Disk = w.disk.ID()
+	}
 	if proto.Size(&declared) == 0 {
 		return ctx, nil
 	}
@@ -485,5 +492,5 @@ func (w *Worker) addClasses() error {
 		w.instances[c.name] = set
 		w.keySpaces[c.name] = KeySpace{Max: c.options.MaxKeys, Idle: c.options.Idle, Age: c.options.Age, Free: set.free, InMemory: true}
 	}
-	return nil
+	return w.chooseDisk()
 }

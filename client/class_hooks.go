@@ -40,6 +40,9 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, sta
 	}
 	began := time.Now()
 	fence, err := s.fenceForLoad(task, e.key, fence)
+	if err == nil {
+		err = s.openFolder(task, e, fence)
+	}
 	if err != nil {
 		task.times.addSince(loadPart, began)
 		return err
@@ -49,6 +52,7 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, sta
 		instance := s.class.newInstance()
 		instance.instance().Key, instance.instance().Fence = e.key, fence
 		e.instance, e.fence, e.state = instance, fence, state
+		s.bindFolder(e)
 		if err := s.attachState(e); err != nil {
 			return err
 		}
@@ -60,6 +64,9 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, sta
 	})
 	if err == nil && state != nil {
 		err = s.checkStateAfterLoad(e)
+	}
+	if err == nil {
+		err = s.markFolderLoaded(task, e)
 	}
 	task.times.addSince(loadPart, began)
 	e.needsRescue.Store(err == nil)
@@ -178,13 +185,14 @@ func (s *instanceSet) close(e *instanceEntry) {
 	}
 }
 
-// removeInstance removes the instance of an entry, and calls its Close method.
+// removeInstance removes the instance of an entry, calls its Close method, and then releases its folder.
 func (s *instanceSet) removeInstance(e *instanceEntry) {
+	defer e.folder.release()
 	closer, ok := e.instance.(io.Closer)
 	if e.state != nil {
 		defer s.logStrayChange(e.key, e.state, "a hook or a goroutine")
 	}
-	e.instance, e.latestCall, e.state = nil, nil, nil
+	e.instance, e.latestCall, e.state, e.folder = nil, nil, nil, nil
 	e.needsRescue.Store(false)
 	if !ok {
 		return

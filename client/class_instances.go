@@ -38,7 +38,8 @@ const (
 //  1. Cancel the key's attempts with a lower fence, and take the key's lock.
 //  2. Compare the fences. An attempt with a lower fence than the instance fails. An instance with a lower fence is closed.
 //  3. Save earlier changes that this method could lose, or follow the stored version (class_commit.go).
-//  4. Load an instance if there is none (class_hooks.go). The load may need a new fence (class_fences.go).
+//  4. Load an instance if there is none (class_hooks.go). The load may need a new fence (class_fences.go), and a
+//     folder (class_folder.go).
 //  5. Run the method. Then a stored class commits or rolls back, and a method with [WithSave] saves.
 //
 // A free run takes the lock, saves the instance, and closes it. class_stale.go and class_stop.go handle the instances that get
@@ -98,6 +99,8 @@ type instanceEntry struct {
 	// commit has ended its report. The lock protects both.
 	state    *keystate.State
 	reported <-chan struct{}
+	// folder is set while the instance of a class with a folder exists. It is protected like instance.
+	folder *heldFolder
 	// hasWarnedSize is true if the instance has logged that its state is almost full. The lock protects it.
 	hasWarnedSize bool
 	// calls counts the calls of a stored class's instance, without shared calls. The lock protects it.
@@ -203,7 +206,7 @@ func (s *instanceSet) prepareInstance(task *taskContext, e *instanceEntry, key *
 			return err
 		}
 	}
-	e.gate.open(loadedInstance{e.instance, e.fence, e.state})
+	e.gate.open(loadedInstance{e.instance, e.fence, e.state, e.folder})
 	return context.Cause(task) // if Load has outlasted the attempt, the next attempt can use the instance
 }
 
@@ -312,6 +315,9 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 		reason := reasonHigherFence
 		if e.instance != nil && e.fence == key.Fence {
 			reason, err = "Save has failed", s.save(task, e) // a saved instance has no changes to report
+		}
+		if e.folder != nil && e.fence < key.Fence && key.Reason == "released" {
+			e.hasChanges.Store(false) // a deletion has raised the fence, so nothing is left to save
 		}
 		willRetry := err != nil && !isFinalMethodError(err) && task.RetryCount() < cleanupRetries
 		if willRetry {

@@ -47,6 +47,7 @@ type loadedInstance struct {
 	instance Stateful
 	fence    int64
 	state    *keystate.State
+	folder   *heldFolder
 }
 
 // sharedCall is one execution of a shared method.
@@ -104,8 +105,11 @@ func (s *instanceSet) callShared(ctx Context, method func(Context, Stateful) (ca
 // runOrAbandon calls a shared method, and waits for its return, but at most for abandonAfter beyond the end of its context.
 func (s *instanceSet) runOrAbandon(task *taskContext, instance Stateful, method func(Context, Stateful) (callOutput, error)) (none callOutput, _ error) {
 	out, err, returned := none, errors.New("the method has called runtime.Goexit"), make(chan struct{})
+	folder := task.scope.shared.folder
+	folder.retain()
 	go func() {
 		defer close(returned)
+		defer folder.release()
 		out, err = runInScope(task, instance, method)
 	}()
 	select {

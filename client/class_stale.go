@@ -104,7 +104,11 @@ func (s *instanceSet) beginAttempt(task *taskContext, key string, fence int64) (
 // sweepRegularly closes the instances that should have got a free run by now, if their keys have left. It returns when ctx
 // ends.
 func (s *instanceSet) sweepRegularly(ctx context.Context) {
-	repeatUntilDone(ctx, sweepInterval, func() { s.sweep(ctx, cmp.Or(s.class.options.Idle, defaultKeyIdle)) })
+	interval, unusedFor := sweepInterval, cmp.Or(s.class.options.Idle, defaultKeyIdle)
+	if s.class.folder != nil {
+		interval, unusedFor = folderSweepInterval, time.Second // the free run of a deleted key gets a head start
+	}
+	repeatUntilDone(ctx, interval, func() { s.sweep(ctx, unusedFor) })
 }
 
 // sweep asks the cluster about the instances that have had no call for unusedFor, and closes those whose keys have left.
@@ -118,7 +122,7 @@ func (s *instanceSet) sweep(ctx context.Context, unusedFor time.Duration) {
 	for keys := range slices.Chunk(append(s.unusedKeys(unusedFor), s.renewals.list(s.class.name)...), maxKeysPerSweepCall) {
 		stale, err := s.findStaleKeys(ctx, keys)
 		if err != nil {
-			if ctx.Err() == nil {
+			if ctx.Err() == nil && s.class.folder == nil { // the sweeps of folders are too frequent for the log
 				s.log.Warn("limpet: failed to check which keys have left this worker", "error", err)
 			}
 			return

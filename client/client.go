@@ -55,6 +55,7 @@ type config struct {
 	ignoresTLSVariables bool
 	interceptors        []Interceptor
 	propagator          Propagator
+	devDisk             string // the disk of the `limpet dev` that the client has found, or empty
 }
 
 // Option configures a [Client].
@@ -137,6 +138,7 @@ func (c *Client) Close() error {
 
 func (c *config) setDefaultsAndCheck() error {
 	getenv := c.chooseEnvironment()
+	c.devDisk = getenv("LIMPET_DISK")
 	c.token = strings.TrimSpace(firstNonEmpty(c.token, getenv("LIMPET_TOKEN"), getenv("HATCHET_CLIENT_TOKEN")))
 	if c.token == "" {
 		return errors.New("limpet: the token is missing: use WithToken, or set LIMPET_TOKEN; to create a token, use `limpet token create`")

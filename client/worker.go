@@ -24,6 +24,7 @@ import (
 	"github.com/limpet-dev/limpet/client/internal/member"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/workerdisk"
 )
 
 const (
@@ -54,6 +55,9 @@ type Worker struct {
 	noGossip         bool
 	drainTimeout     time.Duration
 	incarnation      string
+	// diskPath is empty, and disk is nil, unless a class has a folder. Run opens the disk.
+	diskPath string
+	disk     *workerdisk.Disk
 
 	// isReloadDue is nil except in a fake cluster; see [member.ReloadsKey].
 	isReloadDue func(instance any, callNumber int) bool
@@ -214,7 +218,7 @@ func (w *Worker) Stop() { w.stopOnce.Do(func() { close(w.stopping) }) }
 // the drain timeout, cancels the remaining tasks, and leaves the cluster. Run returns nil after that, or
 // [ErrUnsavedKeys] if it has dropped an instance of a [Class] with changes that were not saved.
 //
-// Run returns an error if the cluster rejects a workflow or the worker, or [ErrFenced] if a newer
+// Run returns an error if its disk is unusable or the cluster rejects a workflow or the worker, or [ErrFenced] if a newer
 // process with the same identity has replaced this one. A worker can run only once.
 func (w *Worker) Run(ctx context.Context) error {
 	w.mu.Lock()
@@ -227,6 +231,9 @@ func (w *Worker) Run(ctx context.Context) error {
 	defer w.stopReporting()
 	// The worker continues after the end of ctx, until it is drained.
 	w.isReloadDue, _ = ctx.Value(member.ReloadsKey{}).(func(any, int) bool)
+	if err := w.openDisk(ctx); err != nil {
+		return err
+	}
 	workerCtx, end := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer end(nil)
 	setUp, cancel := context.WithCancel(ctx)
@@ -245,7 +252,7 @@ func (w *Worker) Run(ctx context.Context) error {
 		if setUp.Err() != nil {
 			return nil // stopped before the worker was registered
 		}
-		return err
+		return w.explainRefusedFolder(err)
 	}
 	w.log.Info("worker registered", "id", w.ID(), "slots", w.slots, "gossip", w.member.Name() != "")
 	var loops sync.WaitGroup
@@ -260,6 +267,9 @@ func (w *Worker) Run(ctx context.Context) error {
 	}
 	for _, set := range w.instances {
 		loops.Go(func() { set.sweepRegularly(workerCtx) })
+	}
+	if w.disk != nil {
+		loops.Go(func() { w.cleanDisk(workerCtx) })
 	}
 	var err error
 	isRejected := false

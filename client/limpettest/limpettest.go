@@ -23,15 +23,21 @@
 // client, and so do [limpet.ReadList], [limpet.Client.DeleteKey], [limpet.Client.Watch] and [limpet.Client.CreateTicket]. It has
 // no port for browsers: use [AsUser] instead. If an instance has no hooks and no fields of its own except lists, its state is
 // decoded again from the stored JSON before every second call.
+//
+// A class with a [limpet.Folder] gets its folders on a temporary disk, even if the worker has [limpet.WithDisk]. They outlast
+// releases, restarts and kills, and are removed with their key, or at the end of the test.
 package limpettest
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
+	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
@@ -42,6 +48,7 @@ import (
 
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/client/internal/member"
+	"github.com/limpet-dev/limpet/internal/workerdisk"
 )
 
 // Cluster is a fake cluster with one worker. Call its methods from the goroutine of the test.
@@ -54,6 +61,8 @@ type Cluster struct {
 	workers sync.WaitGroup
 	options []limpet.WorkerOption
 	stop    context.CancelFunc
+	// diskPath exists only after a worker with folders has started.
+	diskPath string
 }
 
 // New returns a cluster that ends with the test. The worker's remaining instances are then closed without Save. By default,
@@ -61,7 +70,7 @@ type Cluster struct {
 func New(tb testing.TB, opts ...limpet.Option) *Cluster {
 	tb.Helper()
 	const bufferBytes, emptyObject = 1 << 20, "e30" // {} in Base64, for the three parts of a token
-	c := &Cluster{tb: tb, node: newNode(), stopped: make(chan error, 1)}
+	c := &Cluster{tb: tb, node: newNode(), stopped: make(chan error, 1), diskPath: filepath.Join(os.TempDir(), "limpettest-"+rand.Text())}
 	listener := bufconn.Listen(bufferBytes)
 	output := &testOutput{to: tb.Output()}
 	var err error
@@ -84,6 +93,7 @@ func New(tb testing.TB, opts ...limpet.Option) *Cluster {
 		_ = c.client.Close()
 		server.Stop()
 		output.close()
+		_ = workerdisk.RemoveTree(c.diskPath) // a method that is still running can create files
 		c.checkStepKill()
 	})
 	return c
@@ -131,11 +141,12 @@ func (c *Cluster) StartWorker(opts ...limpet.WorkerOption) {
 func (c *Cluster) runWorker(ctx context.Context) error {
 	for {
 		//nolint:contextcheck // The tasks of a worker get their contexts from Run.
-		worker, err := limpet.NewWorker(c.client, "test", append(slices.Clone(c.options), limpet.WithoutGossip())...)
+		worker, err := limpet.NewWorker(c.client, "test", append(slices.Clone(c.options), limpet.WithoutGossip(), limpet.WithDisk(c.diskPath))...)
 		if err != nil {
 			return err
 		}
-		err = worker.Run(context.WithValue(ctx, member.ReloadsKey{}, isReloadDue))
+		err = worker.Run(context.WithValue(context.WithValue(ctx, member.ReloadsKey{}, isReloadDue), member.DiskKey{}, c.node.openDisk))
+		c.node.releaseLocks()
 		if !errors.Is(err, member.ErrKilledByTest) || ctx.Err() != nil || c.node.read(func() bool { return c.node.isShutDown }) {
 			return err
 		}

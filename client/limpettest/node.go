@@ -17,6 +17,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/taskerror"
+	"github.com/limpet-dev/limpet/internal/workerdisk"
 )
 
 const (
@@ -45,6 +46,10 @@ type node struct {
 	stored       map[keyName]*storedKey
 	eventLogs    map[keyName]*eventLog
 	now          time.Time // the clock of timers, of the pauses between attempts, and of Keep
+
+	folderOptions  map[string]*limpetv1.FolderOptions // by space
+	deletedFolders map[string]bool                    // the IDs of the folders that the worker must remove
+	disk           *workerdisk.Disk                   // of the latest worker; nil unless a class has a folder
 
 	process                 int // number of the worker's latest registration
 	isListening, isDraining bool
@@ -104,6 +109,7 @@ func newNode() *node {
 		runs: map[string]*run{}, children: map[childName]*run{}, fences: map[keyName]int64{},
 		warmFences: map[keyName]int64{}, classOptions: map[string]*limpetv1.ClassOptions{},
 		stored: map[keyName]*storedKey{}, eventLogs: map[keyName]*eventLog{}, now: time.Now().Round(0),
+		deletedFolders: map[string]bool{},
 	}
 }
 

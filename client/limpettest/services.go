@@ -164,8 +164,9 @@ func (s dispatcherService) Register(ctx context.Context, request *compat.WorkerR
 	if err := proto.Unmarshal([]byte(strings.Join(metadata.ValueFromIncomingContext(ctx, limpetv1.HeaderClasses), "")), &declared); err != nil {
 		return nil, err
 	}
-	keyLimits := map[string]int{}
+	keyLimits, folderOptions := map[string]int{}, map[string]*limpetv1.FolderOptions{}
 	for _, class := range declared.GetClasses() {
+		folderOptions[class.GetSpace()] = class.GetFolder()
 		for word := range strings.FieldsSeq(request.GetLabels()[limpetv1.StickyKeyPrefix+class.GetSpace()].GetStrValue()) {
 			if number, isLimit := strings.CutPrefix(word, "max="); isLimit && class.GetNeverEvicts() {
 				keyLimits[class.GetSpace()], _ = strconv.Atoi(number) // the worker has formatted it
@@ -174,7 +175,7 @@ func (s dispatcherService) Register(ctx context.Context, request *compat.WorkerR
 	}
 	res := &compat.WorkerRegisterResponse{}
 	s.update(func() {
-		s.keyLimits = keyLimits
+		s.keyLimits, s.folderOptions = keyLimits, folderOptions
 		s.process++
 		s.isLost, s.isDraining, s.unsavedKeys = s.isShutDown, false, 0
 		res.WorkerId = strconv.Itoa(s.process)
@@ -213,7 +214,8 @@ func (s dispatcherService) Unsubscribe(context.Context, *compat.WorkerUnsubscrib
 	return &compat.WorkerUnsubscribeResponse{}, nil
 }
 
-func (s dispatcherService) SendStepActionEvent(_ context.Context, e *compat.StepActionEvent) (*compat.ActionEventResponse, error) {
+func (s dispatcherService) SendStepActionEvent(ctx context.Context, e *compat.StepActionEvent) (*compat.ActionEventResponse, error) {
+	s.removeDeletedFolders(ctx) // a free run may have closed the instance of a deleted key
 	s.update(func() {
 		switch r := s.runs[e.GetTaskRunExternalId()]; {
 		case !r.isExecuting(e.GetRetryCount()), e.GetEventType() == compat.StepActionEventType_STEP_EVENT_TYPE_STARTED:
@@ -375,7 +377,7 @@ func (s memberService) GetState(_ context.Context, request *limpetv1.GetStateReq
 	return res, nil
 }
 
-func (s operatorService) DeleteStoredKeys(_ context.Context, request *limpetv1.DeleteStoredKeysRequest) (*limpetv1.DeleteStoredKeysResponse, error) {
+func (s operatorService) DeleteStoredKeys(ctx context.Context, request *limpetv1.DeleteStoredKeysRequest) (*limpetv1.DeleteStoredKeysResponse, error) {
 	res := &limpetv1.DeleteStoredKeysResponse{}
 	s.update(func() {
 		for _, key := range request.GetKeys() {
@@ -385,6 +387,7 @@ func (s operatorService) DeleteStoredKeys(_ context.Context, request *limpetv1.D
 			}
 		}
 	})
+	s.removeDeletedFolders(ctx)
 	return res, nil
 }
 

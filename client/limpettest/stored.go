@@ -69,6 +69,7 @@ func (c *Cluster) awaitOwnRuns() {
 	if err := c.node.await(c.tb.Context(), func() bool { return !slices.ContainsFunc(c.node.unfinished, isOwn) }); err != nil {
 		c.tb.Fatal(err)
 	}
+	c.node.removeDeletedFolders(c.tb.Context())
 }
 
 // Timers returns the timers of a key, the earliest first.
@@ -83,7 +84,7 @@ func (c *Cluster) Timers(class, key string) (timers []Timer) {
 }
 
 // SetState replaces the state of a key and removes its lists, timers and events, like `limpet key import`. state is a struct, a map, or an
-// object in a [json.RawMessage]. It needn't fit the class, so a test can show how new code meets old state.
+// object in a [json.RawMessage]. It needn't fit the class, so a test can show how new code meets old state. The key keeps its folder.
 func (c *Cluster) SetState(class, key string, state any) {
 	c.tb.Helper()
 	fields, err := statejson.Encode(reflect.ValueOf(state))
@@ -92,14 +93,16 @@ func (c *Cluster) SetState(class, key string, state any) {
 		c.tb.Fatalf("limpettest: %v", err)
 	}
 	c.node.update(func() {
+		next.folder = c.node.storedKey(keyName{class, key}).folder
 		c.node.replace(keyName{class, key}, next)
 		c.node.eventLog(keyName{class, key}).replace(true)
 	})
 }
 
-// DeleteState deletes the state, lists, timers and events of a key, like `limpet key delete`. The key then leaves the worker.
+// DeleteState deletes the state, lists, timers, events and folder of a key, like `limpet key delete`. The key then leaves the worker.
 func (c *Cluster) DeleteState(class, key string) {
 	c.node.update(func() { c.node.deleteKey(keyName{class, key}) })
+	c.node.removeDeletedFolders(c.tb.Context())
 }
 
 type storedKey struct {
@@ -107,6 +110,7 @@ type storedKey struct {
 	fields  statejson.Fields
 	lists   storedLists
 	timers  []*keyTimer
+	folder  string    // the ID, or empty
 	expires time.Time // zero if the key is kept for ever
 }
 
@@ -130,7 +134,7 @@ func (t *keyTimer) pause(now time.Time, failed *run) {
 	}
 }
 
-func (k *storedKey) hasData() bool { return k.version != "" || len(k.timers) > 0 }
+func (k *storedKey) hasData() bool { return k.version != "" || len(k.timers) > 0 || k.folder != "" }
 
 func (k *storedKey) stateFields() (fields []*limpetv1.StateField) {
 	for _, name := range slices.Sorted(maps.Keys(k.fields)) {
@@ -179,13 +183,14 @@ func (n *node) commit(r *run, output string, c *limpetv1.Commit) {
 		n.end(r)
 		n.replace(r.key, &next)
 		return
-	case c.GetBaseVersion() != old.version:
+	case c.GetBaseVersion() != old.version, n.hasLostFolder(r):
 		n.reassign(r)
 		return
 	case c.GetDestroy():
 		old = &storedKey{}
 	}
 	next := &storedKey{version: cmp.Or(c.GetVersion(), old.version), fields: statejson.Fields{}, lists: storedLists{}, timers: n.changeTimers(old.timers, r, c)}
+	next.folder = old.folder
 	maps.Copy(next.fields, old.fields)
 	maps.Copy(next.lists, old.lists)
 	for _, change := range c.GetChanges() {
@@ -201,6 +206,9 @@ func (n *node) commit(r *run, output string, c *limpetv1.Commit) {
 	if err := next.checkLimits(r.key.key); err != nil {
 		n.fail(r, taskerror.Mark(taskerror.StateLimit, err.Error(), ""), true)
 		return
+	}
+	if c.GetDestroy() {
+		n.deleteFolder(r.key)
 	}
 	n.eventLog(r.key).commit(c, next.hasData(), n.now)
 	r.output = &output
@@ -245,6 +253,7 @@ func (n *node) replace(key keyName, next *storedKey) {
 }
 
 func (n *node) deleteKey(key keyName) {
+	n.deleteFolder(key)
 	n.replace(key, &storedKey{})
 	n.eventLog(key).replace(false)
 	n.release(key, "released")

@@ -34,6 +34,8 @@ const (
 	pollInterval = 3 * time.Second
 	// sweepInterval is the time between checks of all folders.
 	sweepInterval = 10 * time.Minute
+	// failedSweepInterval keeps a sweep that fails each time from loading the disk and the cluster.
+	failedSweepInterval = time.Minute
 	// lowSpaceInterval is the time between searches for folders to delete, while the disk stays nearly full.
 	lowSpaceInterval = 30 * time.Second
 	// checkTimeout limits a call to the cluster, during which a sweep can hold locks.
@@ -61,9 +63,11 @@ func (d *Disk) Run(ctx context.Context) {
 	for !d.isKilled.Load() {
 		home, err := d.removeDeletedFolders(ctx)
 		if err == nil && !time.Now().Before(nextSweep) {
-			if err = d.checkAllFolders(ctx, home); err == nil {
-				nextSweep = time.Now().Add(sweepInterval)
+			interval := sweepInterval
+			if err = d.checkAllFolders(ctx, home); err != nil {
+				interval = failedSweepInterval
 			}
+			nextSweep = time.Now().Add(interval)
 		}
 		if err == nil && !time.Now().Before(nextSpaceSearch) && d.isNearlyFull() {
 			err = d.freeSpace(ctx, home)
@@ -356,26 +360,27 @@ func (d *Disk) emptyTrash(ctx context.Context, home string, retriesFailures bool
 	for _, entry := range entries {
 		path := filepath.Join(trash, entry.Name())
 		if ctx.Err() == nil && (retriesFailures || !d.isReported(path)) {
-			d.reportFailure(path, d.change(func() error { return removeTree(trash, entry.Name()) }))
+			d.reportFailure(path, d.change(func() error { return RemoveTree(path) }))
 		}
 	}
 }
 
-// removeTree deletes the entry name of the directory parent, and follows no link. It also deletes the contents of read-only
+// RemoveTree is like [os.RemoveAll], and follows no link either. It also deletes the contents of read-only
 // directories, such as Go's module cache. A process that is still running could replace a directory with a link, so
 // [os.Root] confines the changes of modes.
-func removeTree(parent, name string) error {
+func RemoveTree(path string) error {
+	if os.RemoveAll(path) == nil {
+		return nil
+	}
+	parent, name := filepath.Dir(path), filepath.Base(path)
 	root, err := os.OpenRoot(parent)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = root.Close() }()
-	if root.RemoveAll(name) == nil {
-		return nil
-	}
-	_ = filepath.WalkDir(filepath.Join(parent, name), func(path string, entry fs.DirEntry, err error) error {
-		if err == nil && entry.IsDir() {
-			_ = root.Chmod(path[len(parent)+1:], 0o700)
+	_ = filepath.WalkDir(path, func(inner string, entry fs.DirEntry, walkErr error) error {
+		if relative, err := filepath.Rel(parent, inner); err == nil && walkErr == nil && entry.IsDir() {
+			_ = root.Chmod(relative, 0o700)
 		}
 		return nil // RemoveAll reports what remains
 	})

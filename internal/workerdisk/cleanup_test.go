@@ -367,3 +367,26 @@ func TestRunSweepsAtTheFirstAnswerAndThenRegularly(t *testing.T) {
 		wantNoKeys(t, w.path)
 	})
 }
+
+func TestFailedSweepIsRepeatedAfterAMinute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster()
+		w := c.start(t, t.TempDir())
+		path := w.use(soft, "k", "", "1")
+		c.forget(soft, "k")
+		calls := 0
+		c.before = func(string) error {
+			if calls++; calls == 2 {
+				return errDown
+			}
+			return nil
+		}
+		w.run()
+		pass(failedSweepInterval - pollInterval)
+		early := w.log.count(path)
+		pass(pollInterval)
+		if early != 0 || w.log.count(path) != 1 {
+			t.Errorf("got %d early lines, and the log %s", early, &w.log.text)
+		}
+	})
+}
