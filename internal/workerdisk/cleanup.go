@@ -220,7 +220,7 @@ func (d *Disk) checkAllFolders(ctx context.Context, home string) error {
 	var batch []localFolder
 	err := d.findFolders(ctx, home, func(f localFolder) (err error) {
 		switch {
-		case f.isUsable():
+		case f.isUsable(), f.IsComplete && d.isHard(f.record):
 			if batch = append(batch, f); len(batch) == checkBatch {
 				err, batch = d.setAsideOutdated(ctx, home, batch), nil
 			}
@@ -234,10 +234,8 @@ func (d *Disk) checkAllFolders(ctx context.Context, home string) error {
 				}
 				return r.isDamaged && isGone
 			})
-		case f.isGone() || (!d.isHard(f.record) && time.Since(f.SetAsideAt) >= setAsideLifetime):
-			f.removeIf(ctx, func(r record) bool { return r.isSetAside() && (f.isGone() || !d.isHard(r)) })
-		case d.isHard(f.record):
-			f.dir.reportUnknownHardFolder(f.record)
+		case time.Since(f.SetAsideAt) >= setAsideLifetime:
+			f.removeIf(ctx, func(r record) bool { return r.isSetAside() && !d.isHard(r) })
 		}
 		return err
 	})
@@ -248,7 +246,7 @@ func (d *Disk) checkAllFolders(ctx context.Context, home string) error {
 	return err
 }
 
-// setAsideOutdated asks the cluster about usable folders. It sets the outdated SOFT ones aside, and logs the HARD ones.
+// setAsideOutdated asks the cluster about complete folders. It sets the outdated SOFT ones aside, and logs the HARD ones.
 // It asks a second time with the locks, because an instance may have been about to report its new folder.
 func (d *Disk) setAsideOutdated(ctx context.Context, home string, folders []localFolder) error {
 	suspects, err := d.findOutdated(ctx, home, folders)
@@ -263,6 +261,10 @@ func (d *Disk) setAsideOutdated(ctx context.Context, home string, folders []loca
 		}
 	}()
 	for _, f := range suspects {
+		if f.isSetAside() {
+			locked = append(locked, f)
+			continue
+		}
 		if locks[f.dir] == nil {
 			lock, err := f.dir.tryLock(ctx)
 			if err != nil {
@@ -283,7 +285,8 @@ func (d *Disk) setAsideOutdated(ctx context.Context, home string, folders []loca
 		case f.isGone():
 			d.reportFailure(f.path(), f.dir.moveToTrash(f.ID))
 		case d.isHard(f.record):
-			f.dir.reportUnknownHardFolder(f.record)
+			d.warnOnce(f.path(), "a HARD folder is no longer its key's folder, but the cluster doesn't report it as deleted; "+
+				"remove it if you don't need its files", "class", f.Class, "key", f.Key)
 		default:
 			d.reportFailure(f.path(), f.dir.setAside(f.record))
 		}
@@ -394,11 +397,6 @@ func (d *Disk) reportOtherHomes(home string) {
 			d.warnOnce(filepath.Join(d.path, entry.Name()), "the disk has folders of another cluster or tenant, which this worker never uses or deletes")
 		}
 	}
-}
-
-func (k keyDir) reportUnknownHardFolder(r record) {
-	k.disk.warnOnce(k.folderPath(r.ID), "a HARD folder is no longer its key's folder; it stays until the cluster reports its deletion, or you remove it",
-		"class", r.Class, "key", r.Key)
 }
 
 // reportFailure logs an error of the disk. It ignores nil, and the errors that other processes on the disk cause by their usual work.

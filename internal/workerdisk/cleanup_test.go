@@ -57,10 +57,22 @@ func TestDeletedFolderIsRemovedWhileTheKeyHasANewOne(t *testing.T) {
 		writeText(t, f.Path, "new")
 		w.sweep()
 		wantTexts(t, w.path, "new")
-		if len(c.deleted) > 0 {
-			t.Errorf("got unconfirmed folders %v", c.deleted)
+		if len(c.deleted) > 0 || w.log.count("level=WARN") > 0 {
+			t.Errorf("got unconfirmed folders %v, and the log %s", c.deleted, &w.log.text)
 		}
 	})
+}
+
+func TestHardFolderThatIsSetAsideIsNamedWhileTheKeyIsInUse(t *testing.T) {
+	w := newCluster().start(t, t.TempDir())
+	path := w.use(hard, "k", "", "old")
+	w.cluster.forget(hard, "k")
+	w.open(hard, "k")
+	w.sweep()
+	w.sweep()
+	if w.log.count("level=WARN") != 1 || w.log.count(path) != 2 {
+		t.Errorf("got the log %s", &w.log.text)
+	}
 }
 
 func TestUnknownDeletedIDsAreOnlyConfirmed(t *testing.T) {

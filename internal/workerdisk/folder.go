@@ -246,6 +246,13 @@ func (f *Folder) create(others []record) error {
 // Loaded reports that the first load of a new folder has returned, and makes the folder the key's folder in the cluster.
 // For a kept folder, it does nothing. After an error, which can be [ErrStale], no method may run. A repeated call is safe.
 func (f *Folder) Loaded(ctx context.Context) error {
+	// A complete HARD folder stays until a person removes it. So if the key was deleted or has left during the load, the folder
+	// must not become complete. A failure of this call is left to the next one.
+	if f.IsNew && f.dir.disk.cfg.Classes[f.key.GetSpace()] {
+		if _, err := f.dir.disk.getFolder(ctx, f.key); errors.Is(err, ErrStale) {
+			return err
+		}
+	}
 	id, isKnown, err := f.markComplete()
 	if isKnown || err != nil {
 		return err

@@ -348,12 +348,25 @@ func TestFolderThatTheClusterNeverKnewIsNotUsedWithAnotherFence(t *testing.T) {
 		w := newCluster().start(t, t.TempDir())
 		f := w.open(space, "k")
 		writeText(t, f.Path, "1")
+		w.cluster.before = failing("CREATE")
+		wantError(t, f.Loaded(t.Context()), errDown)
+		w.cluster.before = nil
 		w.cluster.bind(space, "k")
 		wantError(t, f.Loaded(t.Context()), ErrStale)
 		f.Close()
 		w.use(space, "k", "", "2")
 		wantTexts(t, w.path, "1", "2")
 	})
+}
+
+func TestHardFolderIsDiscardedIfItsKeyLeavesDuringTheFirstLoad(t *testing.T) {
+	w := newCluster().start(t, t.TempDir())
+	f := w.open(hard, "k")
+	w.cluster.bind(hard, "k")
+	wantError(t, f.Loaded(t.Context()), ErrStale)
+	f.Close()
+	w.sweep()
+	wantNoKeys(t, w.path)
 }
 
 func TestStaleCallerSetsNothingAside(t *testing.T) {

@@ -216,12 +216,11 @@ func (k keyDir) setAside(r record) error {
 	if err := k.write(r, true); err != nil {
 		return err
 	}
+	text := "set aside an outdated SOFT folder, which is deleted after three days"
 	if r.IsHard {
-		k.reportUnknownHardFolder(r)
-	} else {
-		k.disk.cfg.Logger.Info("set aside an outdated SOFT folder, which is deleted after three days",
-			"class", r.Class, "key", r.Key, "path", k.folderPath(r.ID))
+		text = "set aside an outdated HARD folder" // its key may have been deleted, so only a sweep warns
 	}
+	k.disk.cfg.Logger.Info(text, "class", r.Class, "key", r.Key, "path", k.folderPath(r.ID))
 	return nil
 }
 
