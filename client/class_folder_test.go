@@ -147,7 +147,10 @@ func TestFolderOutlivesItsInstance(t *testing.T) {
 		"release": func(c *limpettest.Cluster) error { return c.Release("workspace", "a") },
 		"drain":   (*limpettest.Cluster).RestartWorker,
 		"kill":    func(c *limpettest.Cluster) error { c.KillWorker(); return nil },
-		"import":  func(c *limpettest.Cluster) error { c.SetState("workspace", "a", map[string]int{"Calls": 3}); return nil },
+		"import": func(c *limpettest.Cluster) error {
+			c.SetState("workspace", "a", map[string]int{"Calls": 3})
+			return nil
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var path string

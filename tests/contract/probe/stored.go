@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -30,6 +31,30 @@ type storedProbe struct {
 
 	client  *limpet.Client
 	version *int
+	folder  func() limpet.Folder // nil unless the class has a folder
+}
+
+type folderProbe struct {
+	storedProbe
+
+	Folder limpet.Folder `sticky:"SOFT"`
+}
+
+func (p *storedProbe) useFolder(s step, out *storedResult) error {
+	folder := p.folder()
+	switch s.Do {
+	case "write":
+		return os.WriteFile(filepath.Join(folder.Path(), s.Text), nil, 0o600)
+	case "path":
+		out.Values = append(out.Values, folder.Path())
+		return nil
+	}
+	out.Values = append(out.Values, map[bool]string{true: "new", false: "kept"}[folder.IsNew()])
+	entries, err := os.ReadDir(folder.Path())
+	for _, entry := range entries {
+		out.Values = append(out.Values, entry.Name())
+	}
+	return err
 }
 
 var constantLines = slices.Grow([]string{"start"}, 10) //nolint:gochecknoglobals // keys share it on purpose
@@ -177,6 +202,8 @@ func (p *storedProbe) do(ctx limpet.Context, state *storedState, s step, out *st
 		return p.CancelTimer(ctx, s.Text)
 	case "list":
 		return p.useList(ctx, state, s, out)
+	case "write", "path", "files":
+		return p.useFolder(s, out)
 	case "destroy":
 		return p.Destroy(ctx)
 	case "publish":
@@ -216,6 +243,16 @@ func declareStored(c *limpet.Client, name string) limpet.AnyClass {
 	options, version := liveOptions(name, limpet.ClassOptions{
 		Unrecorded: strings.Contains(name, "unrecorded"), Keep: 30 * day, Idle: 2 * time.Hour, Age: 3 * day,
 	})
+	if strings.Contains(name, "folder") {
+		class := limpet.NewClass(c, qualify(name), func() *folderProbe {
+			p := &folderProbe{storedProbe: storedProbe{client: c, version: version}}
+			p.folder = func() limpet.Folder { return p.Folder }
+			return p
+		}, options)
+		addLiveMethods(class, (*folderProbe).run, (*folderProbe).peek)
+		limpet.NewMethod(class, "run", (*folderProbe).run)
+		return class
+	}
 	class := limpet.NewClass(c, qualify(name), func() *storedProbe { return &storedProbe{client: c, version: version} }, options)
 	addLiveMethods(class, (*storedProbe).run, (*storedProbe).peek)
 	limpet.NewMethod(class, "run", (*storedProbe).run)
