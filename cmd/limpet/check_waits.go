@@ -40,6 +40,8 @@ func explainWaitReason(reason string) string {
 		return "all slots are in use on the worker that has the key or the run; give the workers more slots"
 	case cause.WorkersAtMax:
 		return "the workers have no room for another key; add workers, or raise max_keys"
+	case cause.HardDiskGone:
+		return "no worker with the disk of the key's folder can take the key; start one, or see `limpet disk list`"
 	case cause.CallsInLine:
 		return "earlier calls of the same key have not ended; shorten the method, or spread the calls over more keys"
 	case limpetv1.ReasonKeyOnDisk:

@@ -222,6 +222,9 @@ func describeKeyRoom(r *limpetv1.KeyRoom) string {
 		limit = "no limit"
 	}
 	text := fmt.Sprintf("%d in memory (%d idle), %s, %d waiting for a worker", r.GetKeys(), r.GetIdle(), limit, r.GetWaiting())
+	if r.GetWaitingForDisk() > 0 {
+		text += fmt.Sprintf(" (%d for their disk)", r.GetWaitingForDisk())
+	}
 	if r.GetAway() > 0 {
 		text += fmt.Sprintf(", %d whose worker is away", r.GetAway())
 	}

@@ -113,7 +113,8 @@ func newReleaseKey(c *client) *cobra.Command {
 
 Calls and runs of the key that have started finish first. Then the worker saves the key, unless the worker is lost: a class runs
 its hook save, and a key space of workflows runs its free workflow, if it has one. Other calls and runs of the key wait until
-then, and start cold. A stored class keeps its state, its lists and its timers.
+then, and start cold. A stored class keeps its state, its lists and its timers. A key with a folder returns to a
+worker of its disk.
 
 For idempotency keys, use "limpet run release-key".`,
 		Example: "  limpet key release chat/17 --reason 'the user has logged out'",

@@ -26,7 +26,7 @@ begins with one line. A long list continues in the lines after it.
 The lines of a key have its data after one of its commits, but the keys are read one page after the other, and calls continue
 meanwhile. If a list is cleared while it is being read, the command reads its key again. It fails after ten tries, or if the
 key has more than 64 MiB.
-The output isn't encrypted, and lacks the steps of failing timers.
+The output isn't encrypted, and lacks the steps of failing timers. It also lacks folders, and so the keys that have only a folder.
 If the export is interrupted, its last line is incomplete, so no import accepts it.`,
 		Example: "  limpet key export chat > chat.jsonl\n  limpet key export chat/user-",
 		RunE:    func(cmd *cobra.Command, args []string) error { return c.exportKeys(cmd.Context(), args[0]) },
@@ -38,6 +38,8 @@ type keyExport struct {
 	storedReader
 
 	keys int
+	// folderKeys counts the keys that are left out, because they have only a folder.
+	folderKeys int
 	// timersWithSteps counts the timers whose steps are missing, and exampleTimer describes one.
 	timersWithSteps int
 	exampleTimer    string
@@ -75,11 +77,14 @@ func (c *client) exportKeys(ctx context.Context, selection string) error {
 		return fmt.Errorf("the export is incomplete; discard its output, and repeat the command: %w", err)
 	case err != nil:
 		return err
-	case e.keys == 0:
+	case e.keys+e.folderKeys == 0:
 		return c.printNote("%s", noStoredKeysText(selection))
 	case e.timersWithSteps > 0:
 		c.warn(fmt.Sprintf("%d timer(s), such as %s, have stored steps, which the export doesn't contain; after an import, these steps run again, "+
 			"also those that run at most once", e.timersWithSteps, e.exampleTimer))
+	}
+	if e.folderKeys > 0 {
+		return c.printNote("exported %d key(s), and left out %d key(s) that have only a folder", e.keys, e.folderKeys)
 	}
 	return c.printNote("exported %d key(s)", e.keys)
 }
@@ -102,6 +107,10 @@ func (e *keyExport) exportKey(ctx context.Context, k *limpetv1.StoredKeyInfo) er
 // writeKey writes all lines of a key. It holds them back until the key is complete, unless they need too much memory.
 func (e *keyExport) writeKey(ctx context.Context, k *limpetv1.StoredKeyInfo) error {
 	const maxHeldBytes = 64 << 20
+	if k.GetVersion() == "" && len(k.GetLists())+len(k.GetTimers()) == 0 { // an import would refuse its empty line
+		e.folderKeys++
+		return nil
+	}
 	first, err := storedjson.FormatLine(k)
 	if err != nil {
 		return err

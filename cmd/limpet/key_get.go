@@ -28,9 +28,10 @@ func newGetKey(c *client) *cobra.Command {
 	var items itemPage
 	cmd := c.addWatchFlag(&cobra.Command{
 		Use: "get SPACE/KEY", Short: "Show a key: its worker or why it left, its stored data, and its waiting and latest calls", Args: cobra.ExactArgs(1),
-		Long: `Show a key of a class: its worker, or when and why it left memory, its state, lists and timers, and its unfinished and latest
-calls. SPACE is the class. Each finished call shows how long it waited, and its times in load, in the method and in save. The
-state, the lists and the timers need a token of the role client or operate. -o wide adds details, such as the key's fence.
+		Long: `Show a key of a class: its worker, or when and why it left memory, its state, lists and timers, the disk of its folder, and its
+unfinished and latest calls. SPACE is the class. Each finished call shows how long it waited, and its times in load, in the
+method and in save. The state, the lists and the timers need a token of the role client or operate. -o wide adds details, such
+as the key's fence.
 
 For a sticky key of a workflow, the command shows its worker and its runs.
 
@@ -147,7 +148,7 @@ func (p *keyPage) usage() *limpetv1.GetStickyKeyResponse {
 func (p *keyPage) facts() map[string]any {
 	facts := messageToMap(p.usage())
 	described := messageToMap(p.DescribeKeyResponse)
-	for _, name := range []string{"left", "methods", "is_stored_class", "hides_stored", "events", "latest_events", "watchers", "lacks_watchers", "near_limits"} {
+	for _, name := range []string{"left", "methods", "is_stored_class", "hides_stored", "events", "latest_events", "watchers", "lacks_watchers", "near_limits", "folder"} {
 		facts[name] = described[name]
 	}
 	facts["finished_runs"] = messageToMap(&limpetv1.ListRunsResponse{Runs: p.finished})["runs"]

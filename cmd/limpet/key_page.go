@@ -45,6 +45,7 @@ func (c *client) showKeyPage(p *keyPage) error {
 
 // showClassFields prints the lines that only the key of a class has.
 func (c *client) showClassFields(p *keyPage) {
+	c.showKeyFolder(p.GetFolder())
 	c.printField("methods", strings.Join(p.GetMethods(), ", "))
 	if p.GetEvents() > 0 {
 		c.printField("events", fmt.Sprint(p.GetEvents(), " kept for watchers"))

@@ -52,8 +52,8 @@ var listCases = []listCase{
 
 func TestEveryListCommandHasACase(t *testing.T) {
 	t.Parallel()
-	// The first two call no node, and the audit grows with each restore.
-	others := []string{"limpet context list", "limpet lab list", "limpet audit list"}
+	// The first two call no node, the audit grows with each restore, and disks have a test of their own.
+	others := []string{"limpet context list", "limpet lab list", "limpet audit list", "limpet disk list"}
 	for _, group := range newRoot(stdio{}).Commands() {
 		for _, cmd := range group.Commands() {
 			isCase := func(c listCase) bool { return strings.HasPrefix("limpet "+c.line, cmd.CommandPath()) }

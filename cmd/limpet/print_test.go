@@ -125,7 +125,7 @@ func commandLinesOf(cmd *cobra.Command) (out [][]string) {
 func nodeCommands() (out [][]string) {
 	for _, group := range newRoot(stdio{strings.NewReader(""), &bytes.Buffer{}, &bytes.Buffer{}}).Commands() {
 		switch group.Name() {
-		case "run", "workflow", "worker", "pin", "key", "cluster", "audit", "token", "check":
+		case "run", "workflow", "worker", "pin", "key", "cluster", "audit", "token", "check", "disk":
 			out = append(out, commandLinesOf(group)...)
 		}
 	}

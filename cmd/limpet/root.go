@@ -50,7 +50,7 @@ func newCommandTree(io stdio) (*cobra.Command, *client) {
 		}
 	}
 	add("node", newDev(io), newServer(io), newAgent(c), newCompanion(io))
-	add("work", newCall(c), newRun(c), newWorkflow(c), newSchedule(c), newEvent(c), newFilter(c), newWebhook(c), newRateLimit(c), newTopic(c), newWorker(c), newPin(c), newClass(c), newKey(c), newStep(c), newExplain(c), newPlan(c))
+	add("work", newCall(c), newRun(c), newWorkflow(c), newSchedule(c), newEvent(c), newFilter(c), newWebhook(c), newRateLimit(c), newTopic(c), newWorker(c), newPin(c), newClass(c), newKey(c), newStep(c), newDisk(c), newExplain(c), newPlan(c))
 	add("tools", newCluster(c), newClusterSettings(c), newSnapshot(c), newRecover(c), newCheck(c), newAudit(c), newDebug(c))
 	add("access", newTenant(c), newToken(c), newTLS(c), newKeygen(io))
 	add("local", newContext(c), newConfig(io), newBench(c), newLab(c), newVersion(c))

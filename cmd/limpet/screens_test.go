@@ -103,7 +103,7 @@ func TestEachPlaceOnTheScreenHasItsOwnValue(t *testing.T) {
 			fmt.Fprintf(&got, "$ limpet %s -o %s   # if all is %t\n%s%s(%d)\n\n", strings.Join(line, " "), format, truth, out, errs, code)
 		}
 		root := newRoot(stdio{strings.NewReader(""), &bytes.Buffer{}, &bytes.Buffer{}})
-		for _, group := range []string{"run", "workflow", "schedule", "filter", "webhook", "rate-limit", "topic", "worker", "pin", "key", "explain", "plan", "cluster", "check", "audit", "tenant", "token", "events", "class"} {
+		for _, group := range []string{"run", "workflow", "schedule", "filter", "webhook", "rate-limit", "topic", "worker", "pin", "key", "explain", "plan", "cluster", "check", "audit", "tenant", "token", "events", "class", "disk"} {
 			cmd, _, err := root.Find([]string{group})
 			if err != nil {
 				t.Fatal(err)

@@ -111,6 +111,10 @@ func (c *client) showWorker(res *limpetv1.GetWorkerResponse) error {
 	}
 	c.printField("slots", formatSlots(w))
 	c.printField("keys", formatKeySpaces(w))
+	if d := res.GetDisk(); d != nil {
+		c.printField("disk", describeDisk(d))
+		c.printField("folders", countKeysOfDisk(d))
+	}
 	c.printField("version", formatClassVersions(w))
 	c.printField("actions", strings.Join(w.GetActions(), ", "))
 	c.printField("labels", strings.Join(w.GetLabels(), ", "))

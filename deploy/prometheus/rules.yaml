@@ -195,6 +195,14 @@ groups:
         annotations:
           summary: "{{ $value }} task runs of {{ $labels.workflow }} wait for a worker that is gone"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetpinnedworkerlost
+      - alert: LimpetWorkerDiskLost
+        # A restart or a deploy leaves a disk without a worker for a short time.
+        expr: max by (job) (limpet_hard_keys_on_lost_disks) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} keys have their HARD folder on a disk without a worker"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetworkerdisklost
       - alert: LimpetNobodyCanTakeIt
         expr: max by (job, workflow, reason) (limpet_queue_depth{reason=~"NO_WORKER_.*|AFFINITY_UNMET|SLOT_COST_TOO_BIG|PIN_AFFINITY_CONFLICT"}) > 0
         for: 3m

@@ -37,7 +37,10 @@ type Room struct {
 	Keys, Idle, Waiting int
 	// Away and AwayIdle are the parts of Keys and Idle whose worker is away; see [IsAway].
 	Away, AwayIdle int
-	// Needed counts the waiting keys, and the keys that can't be evicted from the workers that can get new keys.
+	// WaitingForDisk is the part of Waiting that can go only to a worker of the disk that has the key's folder.
+	WaitingForDisk int
+	// Needed counts the waiting keys, and the keys that can't be evicted from the workers that can get new keys. A further worker
+	// doesn't help the keys that wait for a disk, so they count only if the class has no worker: the first one may have their disk.
 	Needed int
 }
 
@@ -49,6 +52,7 @@ func (r *Room) Add(other Room) {
 	r.Keys += other.Keys
 	r.Idle += other.Idle
 	r.Waiting += other.Waiting
+	r.WaitingForDisk += other.WaitingForDisk
 	r.Away += other.Away
 	r.AwayIdle += other.AwayIdle
 	r.Needed += other.Needed
@@ -68,6 +72,9 @@ func RoomOf(v state.View, tenant state.TenantID, class string) Room {
 	for _, id := range keysWithRuns(v, tenant, class) {
 		if _, isBound := v.Binding(id); !isBound {
 			room.Waiting++
+			if waitsForDisk(v, id) {
+				room.WaitingForDisk++
+			}
 		}
 	}
 	room.Needed = room.Waiting
@@ -94,7 +101,20 @@ func RoomOf(v state.View, tenant state.TenantID, class string) Room {
 	if room.IsUnlimited {
 		room.Max = 0
 	}
+	if room.Workers > 0 {
+		room.Needed -= room.WaitingForDisk
+	}
 	return room
+}
+
+// waitsForDisk reports whether a key without a worker is held up by the disk of its folder. A short wait at a disk with a worker
+// doesn't count, because each eviction causes one.
+func waitsForDisk(v state.View, id state.KeyID) bool {
+	r := v.OldestKeyRun(id, state.KeyReady)
+	if r == nil || r.NeededDisk() == "" {
+		return false
+	}
+	return !v.DiskHasWorker(id.Tenant(), r.NeededDisk()) || v.Wall()-max(r.CreatedWall, r.ReplayedWall) >= int64(minBacklogAge)
 }
 
 // A key is listed only if its oldest unfinished call is at least minBacklogAge old.
@@ -142,18 +162,24 @@ type Advice struct{ Code, Text string }
 
 // Advise returns the advice for a class, based on its current room and its calls in the last minute.
 func Advise(v state.View, tenant state.TenantID, c state.Class, room Room, stats *Stats) Advice {
-	recent := stats.Total.LastMinute
+	recent, forAnyWorker := stats.Total.LastMinute, room.Waiting-room.WaitingForDisk
 	switch full, withQueue := countWorkersWithoutSlot(v, tenant, c); {
 	case room.Workers == 0 && room.Waiting == 0:
 		return Advice{"NO_WORKER", "No worker accepts new keys of this class. Start one."}
+	case room.Workers == 0 && room.WaitingForDisk > 0:
+		return Advice{"NO_WORKER", fmt.Sprintf("No worker accepts new keys of this class, and %s. Start the workers of the disks that have their folders; "+
+			"see `limpet disk list`.", count(room.Waiting, "key waits", "keys wait"))}
 	case room.Workers == 0:
 		return Advice{"NO_WORKER", fmt.Sprintf("No worker accepts new keys of this class, and %s. Start one.", count(room.Waiting, "key waits", "keys wait"))}
-	case !room.IsUnlimited && room.Waiting > 0 && room.Needed > room.Max:
-		missing := min(room.Waiting, room.Needed-room.Max)
+	case !room.IsUnlimited && forAnyWorker > 0 && room.Needed > room.Max:
+		missing := min(forAnyWorker, room.Needed-room.Max)
 		workers := (missing*room.Workers + room.Max - 1) / room.Max
 		return Advice{"NO_ROOM", fmt.Sprintf("Add %s, or raise max_keys. The workers have room for %s, and %s for room, because the keys in memory have calls, or are never evicted.",
 			count(workers, "worker", "workers"), count(room.Max, "key", "keys"), count(missing, "key waits", "keys wait"))}
-	case full > 0 && room.Waiting > 0, full == room.Workers && withQueue > 0:
+	case room.WaitingForDisk > 0 && (forAnyWorker == 0 || full == 0):
+		return Advice{"NO_DISK", fmt.Sprintf("%s. A worker with another disk doesn't help: start a worker for each lost disk in `limpet disk list`, "+
+			"or raise max_keys and slots.", count(room.WaitingForDisk, "key waits for the disk of its folder", "keys wait for the disks of their folders"))}
+	case full > 0 && forAnyWorker > 0, full == room.Workers && withQueue > 0:
 		return Advice{"NO_SLOTS", fmt.Sprintf("Add a worker, or raise slots. All slots are in use on %d of %s, and further calls wait. A new worker gets only new keys.",
 			full, count(room.Workers, "worker", "workers"))}
 	case withQueue > 0:

@@ -136,7 +136,7 @@ func delayOfKey(v state.View, b *state.Binding) *cause.Reason {
 }
 
 func delayFacts(why cause.Reason) []*limpetv1.ExplainedFact {
-	if why.Code == cause.OwnCallUnfinished {
+	if why.Code == cause.OwnCallUnfinished || why.Code == cause.FolderLocked {
 		return facts("waits", say.Reason(why))
 	}
 	return facts("warning", say.Reason(why))

@@ -138,7 +138,7 @@ func (Explainer) Worker(v state.View, w *state.Worker) *limpetv1.Explanation {
 	if len(e.GetReasons()) > 0 {
 		e.Primary = e.GetReasons()[0].GetCode()
 	}
-	e.Waiting, e.Facts = waitingGroupsOf(v, w), keysOfWorkerFacts(v, w)
+	e.Waiting, e.Facts = waitingGroupsOf(v, w), append(keysOfWorkerFacts(v, w), diskOfWorkerFacts(v, w)...)
 	return e
 }
 
@@ -377,6 +377,8 @@ func placementSummary(v state.View, t *state.TaskRun, pin *state.Pin, p *limpetv
 		return "the worker that the run is pinned to was full or paused, so only this task ran here"
 	case scheduler.ReasonParent:
 		return "a task on this worker started the run, and such runs stay on the same worker if it has room"
+	case scheduler.ReasonDisk:
+		return "the disk of this worker has the folder of the key"
 	case scheduler.ReasonLabels:
 		return fmt.Sprintf("this worker had the best score for the preferred labels of the task: %d", p.GetLabelScore())
 	case scheduler.ReasonLeastLoaded:

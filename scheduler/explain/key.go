@@ -37,6 +37,7 @@ func (x Explainer) Key(v state.View, id state.KeyID) *limpetv1.Explanation {
 	} else {
 		e.Facts = facts("worker", "none yet; the worker that gets its next "+kind.taskNoun()+" holds the key")
 	}
+	e.Facts = append(e.Facts, folderFacts(v, id)...)
 	switch {
 	case !v.KeyHasRuns(id):
 	case kind != noClass:

@@ -90,8 +90,13 @@ type destination struct {
 func findDestination(v state.View, w *state.Worker, t *state.TaskRun) (out destination) {
 	var best verdict
 	r := v.MustRun(t.Run)
+	folder := folderOfRun(v, r)
 	for x := range newTenantWorkers(v, t.Tenant).compareWorkers(t) {
 		if x.worker.ID == w.ID || !x.worker.IsServing() || !fsm.CanRun(v, x.worker, t) {
+			continue
+		}
+		if folder != nil && x.worker.Disk != folder.Disk {
+			out.canRunLater = out.canRunLater || !folder.IsHard
 			continue
 		}
 		out.canRunLater = true
@@ -141,6 +146,9 @@ func predictDrain(v state.View, w *state.Worker, r *state.Run, known map[string]
 		return end(outcomeFinishes, "its remaining tasks are already on this worker and finish there")
 	}
 	cohort := v.CohortOf(next)
+	if f := folderOfRun(v, r); f != nil {
+		cohort += fmt.Sprintf(" %s %t", f.Disk, f.IsHard)
+	}
 	to, ok := known[cohort]
 	if !ok {
 		to = findDestination(v, w, next)
@@ -299,6 +307,9 @@ func describePlannedCalls(v state.View, plan *limpetv1.PlanDrainResponse, deadli
 			x.Why = "the worker is closing the instance of the key"
 		default:
 			describePlannedCall(v, x, v.MustTaskRun(r.Tasks[0]), deadline)
+			if f := folderOfRun(v, r); f != nil {
+				describeCallWithoutDisk(x, f)
+			}
 		}
 		if x.GetMayBeInterrupted() {
 			plan.MayBeInterrupted++
@@ -342,7 +353,7 @@ func planKeys(v state.View, w *state.Worker) (out []*limpetv1.PlannedKeys) {
 		kind := kinds[c.Space]
 		x.IsClass = kind != noClass
 		if isSavedOnClose := kind == memoryClass && x.GetSaved(); kind == storedClass || isSavedOnClose {
-			x.Why = kind.savingText()
+			x.Why = kind.savingText() + foldersInDrainText(v, w, c.Space)
 		}
 		if w.Class(c.Space).KeepsUntilIdle {
 			x.Why = "their class keeps them until they are idle, or until shortly before the deadline; " + x.GetWhy()

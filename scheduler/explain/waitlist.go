@@ -72,7 +72,7 @@ func newGroupKey(code cause.Code, detail string) waitGroupKey {
 // waitGroup contains the number of task runs that wait for one reason, and some of them as examples.
 type waitGroup struct {
 	waitGroupKey
-	rank           int // urgency of the reason, from say.Urgency.Rank; 0 is the most urgent
+	urgency        say.Urgency
 	taskRunCount   int
 	countIsMinimum bool
 	longestWait    time.Duration
@@ -138,7 +138,7 @@ func (l *waitlist) groupFor(of waitGroupKey) *waitGroup {
 	if g, ok := l.groupsByReason[of]; ok {
 		return g
 	}
-	g := &waitGroup{waitGroupKey: of, rank: say.UrgencyOf(of.code).Rank()}
+	g := &waitGroup{waitGroupKey: of, urgency: say.UrgencyOf(of.code)}
 	l.groupsByReason[of], l.groups = g, append(l.groups, g)
 	return g
 }
@@ -185,7 +185,11 @@ func (l *waitlist) addUnpinnedTaskRuns() {
 			groupByAction[action] = of
 			compared++
 		}
+		isFirst := l.groupsByReason[of] == nil
 		g := l.countInGroup(of, l.view.CountCohortQueue(h.Cohort, t).All)
+		if of.code == cause.HardDiskGone && (isFirst || g.urgency != say.Blocked) {
+			g.urgency = urgencyOfDiskWait(l.view, t)
+		}
 		g.longestWait = max(g.longestWait, l.view.Now().Sub(l.view.OldestInCohort(h.Cohort)))
 		for w := range l.view.Waiters(h.Cohort) {
 			if !l.addExample(g, w) {
@@ -385,7 +389,7 @@ func (l *waitlist) response(limit int) *limpetv1.ListWaitingResponse {
 	out := &limpetv1.ListWaitingResponse{}
 	slices.SortFunc(l.groups, func(a, b *waitGroup) int {
 		return cmp.Or(
-			cmp.Compare(a.rank, b.rank), cmp.Compare(a.sortKey(), b.sortKey()),
+			cmp.Compare(a.urgency.Rank(), b.urgency.Rank()), cmp.Compare(a.sortKey(), b.sortKey()),
 			cmp.Compare(b.taskRunCount, a.taskRunCount), // the largest first
 			cmp.Compare(a.code, b.code), cmp.Compare(a.detail, b.detail),
 		)
@@ -417,7 +421,7 @@ func (l *waitlist) response(limit int) *limpetv1.ListWaitingResponse {
 // groupMessage describes a group. For a group of calls, it also names their class or method, and one of their keys.
 func (l *waitlist) groupMessage(g *waitGroup) *limpetv1.WaitingGroup {
 	out := &limpetv1.WaitingGroup{
-		Code: string(g.code), Class: string(say.UrgencyOf(g.code)), Detail: g.detail, Count: int64(g.taskRunCount), AtLeast: g.countIsMinimum, OldestMs: g.longestWait.Milliseconds(),
+		Code: string(g.code), Class: string(g.urgency), Detail: g.detail, Count: int64(g.taskRunCount), AtLeast: g.countIsMinimum, OldestMs: g.longestWait.Milliseconds(),
 		Label: g.label,
 	}
 	if len(g.tasks) == 0 || !l.view.IsCall(g.tasks[0]) {

@@ -206,7 +206,7 @@ func failingKeys(keys classstats.TopKeys) (out []*limpetv1.RankedKey) {
 func keyRoom(class string, r classstats.Room) *limpetv1.KeyRoom {
 	return &limpetv1.KeyRoom{
 		Space: class, Keys: int64(r.Keys - r.Away), Idle: int64(r.Idle - r.AwayIdle), Away: int64(r.Away),
-		Max: int64(r.Max), IsUnlimited: r.IsUnlimited, Waiting: int64(r.Waiting), Needed: int64(r.Needed),
+		Max: int64(r.Max), IsUnlimited: r.IsUnlimited, Waiting: int64(r.Waiting), Needed: int64(r.Needed), WaitingForDisk: int64(r.WaitingForDisk),
 	}
 }
 

@@ -122,7 +122,7 @@ func checkImportedClasses(v state.View, tenant state.TenantID, keys []*limpetv1.
 	return warnings, nil
 }
 
-// DeleteStoredKeys deletes the state, the lists and the timers of keys.
+// DeleteStoredKeys deletes the state, the lists, the timers and the folders of keys.
 func (s *Service) DeleteStoredKeys(ctx context.Context, r *limpetv1.DeleteStoredKeysRequest) (*limpetv1.DeleteStoredKeysResponse, error) {
 	tenant, err := call.Tenant(ctx)
 	if err != nil {

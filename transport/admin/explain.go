@@ -171,7 +171,7 @@ func (s *Service) explainKey(ctx context.Context, v state.View, tenant state.Ten
 	}
 	timers := failingTimerFacts(ctx, v, id)
 	switch {
-	case v.HasStickyKey(id), len(timers) > 0:
+	case v.HasStickyKey(id), len(timers) > 0, keyFolderInfo(v, id) != nil:
 	case v.Classes(tenant).Has(id.Space()):
 		command := shell.Fill("limpet key get {}", func(string) string { return name })
 		return nil, notFoundError("id", name, "the key is not in memory, and no call waits for it", "see `"+command+"`")

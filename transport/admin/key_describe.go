@@ -47,7 +47,7 @@ func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyReques
 	}
 	found, isClass := all.Find(id.Space())
 	found.Methods = slices.DeleteFunc(found.Methods, func(m state.Method) bool { return m.Version.TimerOnly }) // screens offer to call the others
-	out := &limpetv1.DescribeKeyResponse{Methods: found.MethodNames(), IsStoredClass: found.IsStored}
+	out := &limpetv1.DescribeKeyResponse{Methods: found.MethodNames(), IsStoredClass: found.IsStored, Folder: keyFolderInfo(v, id)}
 	if id != asked {
 		out.ExactName = id.Name()
 	}

@@ -20,7 +20,7 @@ func (s *Service) workerInfo(v state.View, w *state.Worker, labels *labelChecker
 		Id: string(w.ID), Name: w.Name, Lease: w.Lease.State.String(), Mode: w.StatusMode().String(), Epoch: w.Lease.Epoch,
 		Node: string(w.Lease.Node), Session: string(w.Lease.Session), LeaseSeconds: v.Now().Sub(w.Lease.Since).Seconds(),
 		Reason: say.Lease(w.StatusReason()), Actions: w.Actions, Sdk: w.SDK, Identity: w.Identity, Generation: w.Generation, Member: w.Member, Drained: w.Drained,
-		Status: string(w.Status()), Companion: w.HasCompanion,
+		Status: string(w.Status()), Companion: w.HasCompanion, Disk: w.Disk,
 	}
 	if w.HasCompanion && w.Lease.State != state.LeaseLost && s.cfg.IsInGossip != nil {
 		out.IsCompanionUnseen = !s.cfg.IsInGossip(w.Member)

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -247,6 +248,7 @@ func TestEveryFieldOfAListIsTested(t *testing.T) {
 			"ListStickyKeys": {"space", "worker", "state", "prefix", "limit", "cursor"}, "ListRuns": {"sticky_key"}, // see TestStickyKeysByFilterAndPage
 		}
 		tested["ListClasses"] = []string{}                                 // see TestAClassShowsTheTimesOfItsCallsAndItsNotableKeys
+		tested["ListDisks"] = []string{"prefix", "limit"}                  // see TestDisksAreListedAndForgotten
 		tested["ListRuns"] = append(tested["ListRuns"], "by_end", "group") // see TestFailuresAreGrouped
 		tested["ListLogs"] = []string{"sticky_key"}                        // see TestLogOfAKeyHasTheLinesOfAllItsRuns
 		for field := range strings.FieldsSeq("status workflow limit worker metadata id_prefix since_seconds parent cursor sticky_key since_ms until_ms by_end error group") {
@@ -408,9 +410,12 @@ func TestEveryAnswerIsTheSameAfterASnapshot(t *testing.T) {
 		s.call("ReleaseStickyKey", "name=chat/2")
 		keys.say("chat/2")
 		putChat(t, keys.client.Conn, &limpetv1.ClassOptions{})
+		must(t)(keys.client.Dispatcher.Register(withFolder(t.Context(), "disk-a", hardFolder()), &compat.WorkerRegisterRequest{
+			WorkerName: "coder", Labels: map[string]*compat.WorkerLabels{"limpet.key.chat": {StrValue: new("state=memory")}},
+		}))
 		parent := string(s.Parent)
 		queries := map[string][]string{
-			"ListClasses": {""}, "GetClass": {"name=chat"},
+			"ListDisks": {""}, "ListClasses": {""}, "GetClass": {"name=chat"},
 			"GetClusterStatus": {""}, "GetOverview": {""}, "GetCaller": {""}, "ListWaiting": {""}, "ListFailures": {""}, "GetRunStats": {"span=day"},
 			"GetWorker": {"worker=gpu-0", "worker=cpu-5"}, "PlanDrain": {"worker=gpu-0", "worker=talker"},
 			"ListStickyKeys": {""}, "GetStickyKey": {"name=chat/1", "name=chat/2"}, "DescribeKey": {"name=chat/1", "name=chat/2", "name=chat/3"},

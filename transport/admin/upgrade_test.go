@@ -101,6 +101,7 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			{feature.StoredLists, errorOf(a.UploadListPart(ctx, &limpetv1.UploadListPartRequest{Part: &limpetv1.ListPart{
 				Space: "chat", Key: "17", Part: &limpetv1.UploadPart{Id: tokenID, Number: 1},
 			}}))},
+			{feature.Folders, errorOf(a.ForgetDisk(ctx, &limpetv1.ForgetDiskRequest{Disk: "disk"}))},
 
 			// The handler requires the feature.
 			{feature.StoredClasses, putClass(&limpetv1.ClassOptions{Stored: true})},

@@ -135,7 +135,7 @@ func withoutActions(why cause.Reason) cause.Reason {
 	return why
 }
 
-// waitDetail returns the name of the event, limit, worker, action or sticky key that a reason is about, or an empty string.
+// waitDetail returns the name of the event, limit, worker, disk, action or sticky key that a reason is about, or an empty string.
 func waitDetail(why cause.Reason) string {
 	arg := func(i int) string {
 		if i < len(why.Args) {
@@ -157,7 +157,7 @@ func waitDetail(why cause.Reason) string {
 			}
 		}
 		return strings.Join(parts, ", ")
-	case strings.HasPrefix(name, "PIN_"):
+	case strings.HasPrefix(name, "PIN_"), name == cause.HardDiskGone.Name():
 		return arg(1)
 	case why.Code == cause.KeyClosing, why.Code == cause.KeyWorkerAway, why.Code == cause.KeyLineFull, why.Code == cause.KeyOnDisk,
 		name == cause.WorkersAtMax.Name(), why.Code == cause.WorkersOutdated:

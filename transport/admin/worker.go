@@ -92,7 +92,9 @@ func (s *Service) GetWorker(ctx context.Context, r *limpetv1.GetWorkerRequest) (
 	}
 	v := s.view()
 	pins := listPins(v, pinFilter{tenant: tenant, worker: w.ID}, pinPosition{}, maxListedDrainBlockers)
-	return &limpetv1.GetWorkerResponse{Worker: s.workerInfo(v, w, &labelChecker{}), Drain: drainInfo(v, w), Pins: pins.GetPins(), MorePins: pins.GetMore()}, nil
+	return &limpetv1.GetWorkerResponse{
+		Worker: s.workerInfo(v, w, &labelChecker{}), Drain: drainInfo(v, w), Pins: pins.GetPins(), MorePins: pins.GetMore(), Disk: diskInfo(v, tenant, w.Disk),
+	}, nil
 }
 
 // SetMode pauses, drains or resumes a worker. Draining a worker that is already draining can only set an earlier

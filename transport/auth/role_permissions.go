@@ -243,6 +243,8 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Admin/ImportStoredKeys":   {operate, Sized},
 	"/limpet.v1.Admin/ForgetStep":         {operate, Expensive},
 	"/limpet.v1.Admin/DeleteStoredKeys":   {operate, Sized},
+	"/limpet.v1.Admin/ListDisks":          {inspect, Expensive},
+	"/limpet.v1.Admin/ForgetDisk":         {operate, Cheap},
 	"/limpet.v1.Admin/CallMethod":         {operate, Expensive}, // a program's calls would displace the whole audit log
 	"/limpet.v1.Admin/ListAudit":          {operate, Expensive},
 	"/limpet.v1.Admin/GetCaller":          {AnyToken, Cheap},

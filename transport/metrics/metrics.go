@@ -206,7 +206,7 @@ const otherReason = "OTHER"
 
 // AssignmentReasons lists the scheduler's reasons for the choice of a worker.
 func AssignmentReasons() []string {
-	return []string{"PINNED", "PIN_MOVED", "OVERFLOW", "PARENT_WORKER", "LABEL_WEIGHT", "LEAST_LOADED", otherReason}
+	return []string{"PINNED", "PIN_MOVED", "OVERFLOW", "PARENT_WORKER", "FOLDER_DISK", "LABEL_WEIGHT", "LEAST_LOADED", otherReason}
 }
 
 // AssignmentSent counts an assignment that was sent to its worker. reason is the scheduler's reason for the choice of

@@ -148,7 +148,7 @@ func TestSeriesStartAtZero(t *testing.T) {
 		"limpet_pinned_runs":               {nil, false},
 		"limpet_lease_changes_total":       {nil, false},
 		"limpet_invariant_breaches_total":  {[]string{"I10", "I13", "I2", "I4", "I7"}, false},
-		"limpet_assignments_total":         {[]string{"LABEL_WEIGHT", "LEAST_LOADED", "OTHER", "OVERFLOW", "PARENT_WORKER", "PINNED", "PIN_MOVED"}, false},
+		"limpet_assignments_total":         {[]string{"FOLDER_DISK", "LABEL_WEIGHT", "LEAST_LOADED", "OTHER", "OVERFLOW", "PARENT_WORKER", "PINNED", "PIN_MOVED"}, false},
 		"limpet_webhook_refusals_total":    {slices.Sorted(slices.Values(WebhookReasons())), false},
 		"limpet_event_starts_total":        {[]string{"FILTERED", "FILTER_BROKEN", "KEY_TAKEN", "NO_KEY", "NO_MATCH", "NO_SCOPE", "NO_STICKY_KEY", "NO_WORKER", "OTHER_SCOPE", "STARTED", "UNSERVED", "WITHHELD"}, false},
 		"limpet_calls_total":               {[]string{"OK " + testStream, "OK " + testMethod}, false},
@@ -159,6 +159,9 @@ func TestSeriesStartAtZero(t *testing.T) {
 		"limpet_sticky_key_starts_total":        {[]string{"other away", "other cold", "other warm"}, false},
 		"limpet_sticky_key_ends_total":          {nil, false},
 		"limpet_sticky_key_free_failures_total": {[]string{"other"}, false},
+
+		"limpet_folder_loads_total":     {[]string{"other kept", "other new"}, false},
+		"limpet_folders_given_up_total": {[]string{"other missing", "other moved"}, false},
 
 		"limpet_class_keys":                  {[]string{"other busy", "other idle", "other waiting"}, false},
 		"limpet_class_keys_needed":           {[]string{"other"}, false},

@@ -77,6 +77,8 @@ type workloadStats struct {
 	keys       map[string]int             // bound sticky keys by the label of their space
 	rooms      map[string]classstats.Room // by the label of their class
 	lateness   map[string]time.Duration   // of timers, by the label of their class
+	// hardKeysOnLostDisks is the number of keys whose calls can't run until a worker starts with their disk.
+	hardKeysOnLostDisks int
 	// idleSlots is the number of free slots on active workers. waitingForPin is the number of task runs that wait for a slot
 	// on the worker to which their run is pinned HARD.
 	idleSlots, waitingForPin map[slotKey]int
@@ -107,6 +109,7 @@ func collectWorkloadStats(v state.View, tenant state.TenantID, due []*classstats
 	c.queueDueTimers(due, v.Wall())
 	c.countSlots(v)
 	c.countKeys(v)
+	c.countKeysOnLostDisks(v)
 	c.countRooms(v, due)
 	c.countLateness(due)
 	few := max(minReadsPerLine, maxObjectReads/max(1, v.Counts().Workers))

@@ -111,6 +111,7 @@ func (m *Metrics) CountStateChanges(ctx context.Context, node interface{ View() 
 	for checks := 0; ; checks++ {
 		if checks%checksPerMethodSearch == 0 {
 			m.methods.addServedMethods(node.View())
+			m.keys.addClassesWithFolders(node.View())
 		}
 		m.stateObserver.update(node.View(), time.Now(), log)
 		select {

@@ -30,11 +30,14 @@ type spaceCounters struct {
 	starts       [state.KeyAway + 1]prometheus.Counter
 	ends         [state.KeyLost + 1]prometheus.Counter
 	freeFailures prometheus.Counter
+	label        string
+	folders      *folderCounters // nil until a class has a folder; guarded by keyCounters.mu
 }
 
 // keyCounters counts the starts and ends of sticky keys by space. It is safe for concurrent use.
 type keyCounters struct {
 	starts, ends, freeFailures *prometheus.CounterVec
+	folderLoads, folderLosses  *prometheus.CounterVec
 	other                      *spaceCounters
 
 	mu             sync.Mutex
@@ -47,15 +50,18 @@ func (m *Metrics) newKeyCounters() *keyCounters {
 		starts:         m.newCounterVec("limpet_sticky_key_starts_total", "Assignments of task runs with a sticky key, by space and by the state of the key on the worker: cold, warm or away.", "space", "state"),
 		ends:           m.newCounterVec("limpet_sticky_key_ends_total", "Sticky keys that left their worker, by space and reason.", "space", "reason"),
 		freeFailures:   m.newCounterVec("limpet_sticky_key_free_failures_total", "Sticky keys whose free run could not start or did not complete, by space.", "space"),
+		folderLoads:    m.newCounterVec("limpet_folder_loads_total", "Instances that got a folder, by class and folder: kept with its files, or new and empty.", "class", "folder"),
+		folderLosses:   m.newCounterVec("limpet_folders_given_up_total", "SOFT folders that their key gave up, by class and reason: moved to another disk, or missing on its own.", "class", "reason"),
 		spaces:         map[tenantSpace]*spaceCounters{},
 		spacesOfTenant: map[state.TenantID]int{},
 	}
 	k.other = k.newSeries(otherLabel)
+	k.other.folders = k.newFolderSeries(otherLabel)
 	return k
 }
 
 func (k *keyCounters) newSeries(space string) *spaceCounters {
-	c := &spaceCounters{freeFailures: k.freeFailures.WithLabelValues(space)}
+	c := &spaceCounters{freeFailures: k.freeFailures.WithLabelValues(space), label: space}
 	for s := state.KeyCold; s <= state.KeyAway; s++ {
 		c.starts[s] = k.starts.WithLabelValues(space, s.String())
 	}
@@ -98,7 +104,7 @@ func (k *keyCounters) addBoundSpaces(v state.View) {
 	}
 }
 
-// CountKeyNews counts the news about sticky keys of one log entry. It ignores other news, and entries that the node
+// CountKeyNews counts the news about sticky keys and their folders of one log entry. It ignores other news, and entries that the node
 // applies again after its start or applies late.
 func (m *Metrics) CountKeyNews(at state.Stamp, news []fsm.News) {
 	if len(news) == 0 || !m.hasCaughtUp.Load() || time.Since(time.Unix(0, at.Wall)) > maxChangeAge {
@@ -107,6 +113,7 @@ func (m *Metrics) CountKeyNews(at state.Stamp, news []fsm.News) {
 	for i := range news {
 		n := &news[i]
 		if n.Kind != fsm.KeyTaskAssigned && n.Kind != fsm.KeyFreed {
+			m.keys.countFolderNews(n)
 			continue
 		}
 		c := m.keys.countersOf(tenantSpace{n.Key.Tenant(), n.Key.Space()})
@@ -151,4 +158,5 @@ func (p metricSink) addKeys(c *workloadStats) {
 		series = append(series, labeledValue{space, float64(n)})
 	}
 	p.addLabeledValues(prometheus.GaugeValue, "limpet_sticky_keys", "Sticky keys that workers hold, by space.", "space", series...)
+	p.addGauge("limpet_hard_keys_on_lost_disks", "Keys whose HARD folder is on a disk without a worker.", float64(c.hardKeysOnLostDisks))
 }

@@ -33,6 +33,27 @@ func expectSeries(t *testing.T, m *Metrics, name string, want map[string]float64
 	}
 }
 
+func TestOnlyClassesWithFoldersHaveTheirCounters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := startReplayingNode(t)
+		close(n.caughtUp)
+		synctest.Wait()
+		news := []fsm.News{keyStart("t", "chat", state.KeyCold)}
+		for i, kind := range []fsm.NewsKind{fsm.FolderKept, fsm.FolderCreated, fsm.FolderMoved, fsm.FolderMissing} {
+			for range i + 1 {
+				news = append(news, fsm.News{Kind: kind, Key: state.NewKeyID("t", "repo", "a")})
+			}
+		}
+		n.metrics.CountKeyNews(stampOfAge(0), news)
+		expectSeries(t, n.metrics, "limpet_folder_loads_total", map[string]float64{"repo kept": 1, "repo new": 2})
+		expectSeries(t, n.metrics, "limpet_folders_given_up_total", map[string]float64{"repo moved": 3, "repo missing": 4})
+		own, _ := gather(t, n.metrics)
+		if _, hasSeries := own["limpet_folder_loads_total"].series["chat kept"]; hasSeries {
+			t.Error("a class without a folder has a series")
+		}
+	})
+}
+
 func TestStartsAndEndsOfKeysAreCountedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startReplayingNode(t)

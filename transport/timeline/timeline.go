@@ -92,6 +92,9 @@ func (t *Timeline) RecordEntry(at state.Stamp, waited []time.Duration, news []fs
 		if (n.Kind == fsm.KeyTaskAssigned || n.Kind == fsm.KeyFreed) && !n.FreeFailed {
 			continue // such news comes with each task that has a key, and would displace the rare events
 		}
+		if n.Kind == fsm.FolderKept || n.Kind == fsm.FolderCreated || n.Kind == fsm.FolderMoved || n.Kind == fsm.FolderMissing {
+			continue // a lost disk can cause thousands, so only the metrics count them
+		}
 		t.addEvent(eventFromNews(n))
 		if n.FreeFailed && !old {
 			t.log.Warn("a sticky key left its worker without a completed free run",

@@ -181,6 +181,7 @@ func TestNewsOfStickyKeysDisplacesNoEvents(t *testing.T) {
 	line.RecordEntry(stamp(time.Now()), nil, []fsm.News{{Kind: fsm.LeaseLost, Worker: "w"}})
 	for range 2 * maxEvents {
 		line.RecordEntry(stamp(time.Now()), nil, []fsm.News{{Kind: fsm.KeyTaskAssigned, Worker: "w"}, {Kind: fsm.KeyFreed, Worker: "w"}})
+		line.RecordEntry(stamp(time.Now()), nil, []fsm.News{{Kind: fsm.FolderKept}, {Kind: fsm.FolderCreated}, {Kind: fsm.FolderMoved}, {Kind: fsm.FolderMissing}})
 	}
 	if got := eventTexts(line, Leases) + eventTexts(line, Pins); got != "LEASE_LOST w" {
 		t.Errorf("the events are %.80s", got)

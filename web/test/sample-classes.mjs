@@ -117,13 +117,16 @@ const published = (values) => ({
   watchers: '3', events: '41', latestEvents: values.map((x) => JSON.stringify(x)).map((value, n) => ({ index: String(41 - n), atMs: ago(39 + n * 60), value, bytes: String(value.length) })),
 });
 
+const disk = (more) => ({ id: '4f1c09be5d2a47c8a0e3b6917f52d8c4', status: 'live', workers: ['agents-1', 'agents-2'], workerCount: 2, hardKeys: '212', softKeys: '0', lastWorker: '', lostMs: '0', ...more });
+const lostDisk = () => disk({ status: 'lost', workers: [], workerCount: 0, lastWorker: 'agents-1', lostMs: ago(1900) });
+
 export function describeKey(name) {
   const known = classes.find((c) => name.startsWith(`${c.name}/`));
   const data = {
-    [busyKey]: { ...published([{ typing: 'ann' }, { line: 'It left the warehouse today.' }]), inUse: inMemory(name, openCalls()), stored: stored(conversation, [timer('digest', 'summarize', { failures: 3, retryUnixMs: ago(-16), runId: failedCall }), timer('goodbye', 'ask', { argument: '"Anything else?"' })]) },
-    [leftKey]: { left: { reason: 'evicted', text: 'it made room for another key', atMs: ago(2399), ...holder, freeRun: id(30), error: '' }, stored: stored(conversation, [], [list('messages')]) },
+    [busyKey]: { folder: { hard: false, waitMs: '40000', disk: disk() }, ...published([{ typing: 'ann' }, { line: 'It left the warehouse today.' }]), inUse: inMemory(name, openCalls()), stored: stored(conversation, [timer('digest', 'summarize', { failures: 3, retryUnixMs: ago(-16), runId: failedCall }), timer('goodbye', 'ask', { argument: '"Anything else?"' })]) },
+    [leftKey]: { folder: { hard: true, waitMs: '0', disk: lostDisk() }, left: { reason: 'evicted', text: 'it made room for another key', atMs: ago(2399), ...holder, freeRun: id(30), error: '' }, stored: stored(conversation, [], [list('messages')]) },
     [largeKey]: { stored: stored(largeState), nearLimits: [{ limit: 'bytes', used: '860000', max: '1048576', largestField: 'lines' }] },
-    [hostileKey]: { ...published([hostile]), inUse: inMemory(name, []), stored: stored({ [hostile]: hostile }, [timer(hostile, 'ask', { argument: JSON.stringify(hostile), problem: hostile })], [list(hostile)]) },
+    [hostileKey]: { folder: { hard: true, waitMs: '0', disk: { ...lostDisk(), lastWorker: hostile } }, ...published([hostile]), inUse: inMemory(name, []), stored: stored({ [hostile]: hostile }, [timer(hostile, 'ask', { argument: JSON.stringify(hostile), problem: hostile })], [list(hostile)]) },
   }[name];
   return { inUse: null, left: null, stored: null, hidesStored: false, nearLimits: [], latestEvents: [], methods: known?.methods ?? [], isStoredClass: Boolean(known?.stored), ...data };
 }

@@ -1317,8 +1317,10 @@ type WorkerInfo struct {
 	Companion bool `protobuf:"varint,25,opt,name=companion,proto3" json:"companion,omitempty"`
 	// True if the node that answers doesn't have this companion in its gossip. The companion may be unable to connect.
 	IsCompanionUnseen bool `protobuf:"varint,26,opt,name=is_companion_unseen,json=isCompanionUnseen,proto3" json:"is_companion_unseen,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// ID of the disk on which the worker keeps the folders of keys; empty if none of its classes has a folder.
+	Disk          string `protobuf:"bytes,27,opt,name=disk,proto3" json:"disk,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WorkerInfo) Reset() {
@@ -1533,6 +1535,13 @@ func (x *WorkerInfo) GetIsCompanionUnseen() bool {
 	return false
 }
 
+func (x *WorkerInfo) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
+}
+
 type GetWorkerRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID, unique prefix of an ID, or name.
@@ -1586,7 +1595,9 @@ type GetWorkerResponse struct {
 	// Runs that are pinned to the worker.
 	Pins []*PinInfo `protobuf:"bytes,3,rep,name=pins,proto3" json:"pins,omitempty"`
 	// True if more runs are pinned to the worker than pins contains.
-	MorePins      bool `protobuf:"varint,4,opt,name=more_pins,json=morePins,proto3" json:"more_pins,omitempty"`
+	MorePins bool `protobuf:"varint,4,opt,name=more_pins,json=morePins,proto3" json:"more_pins,omitempty"`
+	// Unset if the worker has no disk, or if the disk was forgotten.
+	Disk          *DiskInfo `protobuf:"bytes,5,opt,name=disk,proto3" json:"disk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1647,6 +1658,13 @@ func (x *GetWorkerResponse) GetMorePins() bool {
 		return x.MorePins
 	}
 	return false
+}
+
+func (x *GetWorkerResponse) GetDisk() *DiskInfo {
+	if x != nil {
+		return x.Disk
+	}
+	return nil
 }
 
 type SlotInfo struct {
@@ -7144,7 +7162,9 @@ type DescribeKeyResponse struct {
 	Watchers      int64 `protobuf:"varint,10,opt,name=watchers,proto3" json:"watchers,omitempty"`
 	LacksWatchers bool  `protobuf:"varint,11,opt,name=lacks_watchers,json=lacksWatchers,proto3" json:"lacks_watchers,omitempty"`
 	// Up to 10 of the events, the newest first. Empty if the caller's role must not read stored data.
-	LatestEvents  []*KeyEventInfo `protobuf:"bytes,12,rep,name=latest_events,json=latestEvents,proto3" json:"latest_events,omitempty"`
+	LatestEvents []*KeyEventInfo `protobuf:"bytes,12,rep,name=latest_events,json=latestEvents,proto3" json:"latest_events,omitempty"`
+	// Unset unless the first load of a folder has completed for the key.
+	Folder        *KeyFolderInfo `protobuf:"bytes,13,opt,name=folder,proto3" json:"folder,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7263,6 +7283,85 @@ func (x *DescribeKeyResponse) GetLatestEvents() []*KeyEventInfo {
 	return nil
 }
 
+func (x *DescribeKeyResponse) GetFolder() *KeyFolderInfo {
+	if x != nil {
+		return x.Folder
+	}
+	return nil
+}
+
+// KeyFolderInfo describes the folder of a key.
+type KeyFolderInfo struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ID in the folder's record on its disk.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// True for HARD, and false for SOFT.
+	Hard bool `protobuf:"varint,2,opt,name=hard,proto3" json:"hard,omitempty"`
+	// For SOFT: how long a call waits for a worker of the disk.
+	WaitMs        int64     `protobuf:"varint,3,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
+	Disk          *DiskInfo `protobuf:"bytes,4,opt,name=disk,proto3" json:"disk,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyFolderInfo) Reset() {
+	*x = KeyFolderInfo{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyFolderInfo) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyFolderInfo) ProtoMessage() {}
+
+func (x *KeyFolderInfo) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyFolderInfo.ProtoReflect.Descriptor instead.
+func (*KeyFolderInfo) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
+}
+
+func (x *KeyFolderInfo) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *KeyFolderInfo) GetHard() bool {
+	if x != nil {
+		return x.Hard
+	}
+	return false
+}
+
+func (x *KeyFolderInfo) GetWaitMs() int64 {
+	if x != nil {
+		return x.WaitMs
+	}
+	return 0
+}
+
+func (x *KeyFolderInfo) GetDisk() *DiskInfo {
+	if x != nil {
+		return x.Disk
+	}
+	return nil
+}
+
 // KeyDeparture says when and why a key has left its last worker.
 type KeyDeparture struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -7286,7 +7385,7 @@ type KeyDeparture struct {
 
 func (x *KeyDeparture) Reset() {
 	*x = KeyDeparture{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7298,7 +7397,7 @@ func (x *KeyDeparture) String() string {
 func (*KeyDeparture) ProtoMessage() {}
 
 func (x *KeyDeparture) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7311,7 +7410,7 @@ func (x *KeyDeparture) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyDeparture.ProtoReflect.Descriptor instead.
 func (*KeyDeparture) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *KeyDeparture) GetReason() string {
@@ -7376,7 +7475,7 @@ type CallMethodRequest struct {
 
 func (x *CallMethodRequest) Reset() {
 	*x = CallMethodRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7388,7 +7487,7 @@ func (x *CallMethodRequest) String() string {
 func (*CallMethodRequest) ProtoMessage() {}
 
 func (x *CallMethodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7401,7 +7500,7 @@ func (x *CallMethodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallMethodRequest.ProtoReflect.Descriptor instead.
 func (*CallMethodRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *CallMethodRequest) GetName() string {
@@ -7434,7 +7533,7 @@ type CallMethodResponse struct {
 
 func (x *CallMethodResponse) Reset() {
 	*x = CallMethodResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7446,7 +7545,7 @@ func (x *CallMethodResponse) String() string {
 func (*CallMethodResponse) ProtoMessage() {}
 
 func (x *CallMethodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7459,7 +7558,7 @@ func (x *CallMethodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallMethodResponse.ProtoReflect.Descriptor instead.
 func (*CallMethodResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *CallMethodResponse) GetRunId() string {
@@ -7481,7 +7580,7 @@ type ReleaseStickyKeyRequest struct {
 
 func (x *ReleaseStickyKeyRequest) Reset() {
 	*x = ReleaseStickyKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7493,7 +7592,7 @@ func (x *ReleaseStickyKeyRequest) String() string {
 func (*ReleaseStickyKeyRequest) ProtoMessage() {}
 
 func (x *ReleaseStickyKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7506,7 +7605,7 @@ func (x *ReleaseStickyKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseStickyKeyRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseStickyKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ReleaseStickyKeyRequest) GetName() string {
@@ -7537,7 +7636,7 @@ type ReleaseStickyKeyResponse struct {
 
 func (x *ReleaseStickyKeyResponse) Reset() {
 	*x = ReleaseStickyKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7549,7 +7648,7 @@ func (x *ReleaseStickyKeyResponse) String() string {
 func (*ReleaseStickyKeyResponse) ProtoMessage() {}
 
 func (x *ReleaseStickyKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7562,7 +7661,7 @@ func (x *ReleaseStickyKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseStickyKeyResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseStickyKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ReleaseStickyKeyResponse) GetKey() *StickyKeyInfo {
@@ -7600,7 +7699,7 @@ type ImportStoredKeysRequest struct {
 
 func (x *ImportStoredKeysRequest) Reset() {
 	*x = ImportStoredKeysRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7612,7 +7711,7 @@ func (x *ImportStoredKeysRequest) String() string {
 func (*ImportStoredKeysRequest) ProtoMessage() {}
 
 func (x *ImportStoredKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7625,7 +7724,7 @@ func (x *ImportStoredKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportStoredKeysRequest.ProtoReflect.Descriptor instead.
 func (*ImportStoredKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ImportStoredKeysRequest) GetKeys() []*ImportedKey {
@@ -7657,7 +7756,7 @@ type ImportStoredKeysResponse struct {
 
 func (x *ImportStoredKeysResponse) Reset() {
 	*x = ImportStoredKeysResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7669,7 +7768,7 @@ func (x *ImportStoredKeysResponse) String() string {
 func (*ImportStoredKeysResponse) ProtoMessage() {}
 
 func (x *ImportStoredKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7682,7 +7781,7 @@ func (x *ImportStoredKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportStoredKeysResponse.ProtoReflect.Descriptor instead.
 func (*ImportStoredKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 type UploadListPartRequest struct {
@@ -7697,7 +7796,7 @@ type UploadListPartRequest struct {
 
 func (x *UploadListPartRequest) Reset() {
 	*x = UploadListPartRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7709,7 +7808,7 @@ func (x *UploadListPartRequest) String() string {
 func (*UploadListPartRequest) ProtoMessage() {}
 
 func (x *UploadListPartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7722,7 +7821,7 @@ func (x *UploadListPartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadListPartRequest.ProtoReflect.Descriptor instead.
 func (*UploadListPartRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *UploadListPartRequest) GetPart() *ListPart {
@@ -7747,7 +7846,7 @@ type UploadListPartResponse struct {
 
 func (x *UploadListPartResponse) Reset() {
 	*x = UploadListPartResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7759,7 +7858,7 @@ func (x *UploadListPartResponse) String() string {
 func (*UploadListPartResponse) ProtoMessage() {}
 
 func (x *UploadListPartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7772,7 +7871,7 @@ func (x *UploadListPartResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadListPartResponse.ProtoReflect.Descriptor instead.
 func (*UploadListPartResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 type DeleteStoredKeysRequest struct {
@@ -7789,7 +7888,7 @@ type DeleteStoredKeysRequest struct {
 
 func (x *DeleteStoredKeysRequest) Reset() {
 	*x = DeleteStoredKeysRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7801,7 +7900,7 @@ func (x *DeleteStoredKeysRequest) String() string {
 func (*DeleteStoredKeysRequest) ProtoMessage() {}
 
 func (x *DeleteStoredKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7814,7 +7913,7 @@ func (x *DeleteStoredKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeysRequest.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *DeleteStoredKeysRequest) GetSpace() string {
@@ -7848,7 +7947,7 @@ type DeleteStoredKeysResponse struct {
 
 func (x *DeleteStoredKeysResponse) Reset() {
 	*x = DeleteStoredKeysResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7860,7 +7959,7 @@ func (x *DeleteStoredKeysResponse) String() string {
 func (*DeleteStoredKeysResponse) ProtoMessage() {}
 
 func (x *DeleteStoredKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7873,7 +7972,7 @@ func (x *DeleteStoredKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeysResponse.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DeleteStoredKeysResponse) GetDeleted() []string {
@@ -7881,6 +7980,318 @@ func (x *DeleteStoredKeysResponse) GetDeleted() []string {
 		return x.Deleted
 	}
 	return nil
+}
+
+type ListDisksRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Return only disks whose ID begins with this text.
+	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// Maximum number of disks, ordered by ID; 0 for 50.
+	Limit         int32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListDisksRequest) Reset() {
+	*x = ListDisksRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListDisksRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListDisksRequest) ProtoMessage() {}
+
+func (x *ListDisksRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListDisksRequest.ProtoReflect.Descriptor instead.
+func (*ListDisksRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
+}
+
+func (x *ListDisksRequest) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *ListDisksRequest) GetLimit() int32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+type ListDisksResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A disk without workers, keys and deleted folders is left out.
+	Disks []*DiskInfo `protobuf:"bytes,1,rep,name=disks,proto3" json:"disks,omitempty"`
+	// True if there are more matching disks.
+	More          bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListDisksResponse) Reset() {
+	*x = ListDisksResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListDisksResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListDisksResponse) ProtoMessage() {}
+
+func (x *ListDisksResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListDisksResponse.ProtoReflect.Descriptor instead.
+func (*ListDisksResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
+}
+
+func (x *ListDisksResponse) GetDisks() []*DiskInfo {
+	if x != nil {
+		return x.Disks
+	}
+	return nil
+}
+
+func (x *ListDisksResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+// DiskInfo describes a directory in which workers keep the folders of keys.
+type DiskInfo struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// live if one of its workers has a lease, otherwise lost.
+	Status string `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"`
+	// Names of up to 20 of these workers, and their total number.
+	Workers     []string `protobuf:"bytes,3,rep,name=workers,proto3" json:"workers,omitempty"`
+	WorkerCount int32    `protobuf:"varint,4,opt,name=worker_count,json=workerCount,proto3" json:"worker_count,omitempty"`
+	// Numbers of the keys that have their folder on the disk, including parked keys.
+	HardKeys int64 `protobuf:"varint,5,opt,name=hard_keys,json=hardKeys,proto3" json:"hard_keys,omitempty"`
+	SoftKeys int64 `protobuf:"varint,6,opt,name=soft_keys,json=softKeys,proto3" json:"soft_keys,omitempty"`
+	// Number of folders of deleted keys that a worker of the disk has yet to remove.
+	DeletedFolders int64 `protobuf:"varint,7,opt,name=deleted_folders,json=deletedFolders,proto3" json:"deleted_folders,omitempty"`
+	// For a lost disk: the name of its last worker, and the time at which that worker lost its lease.
+	LastWorker    string `protobuf:"bytes,8,opt,name=last_worker,json=lastWorker,proto3" json:"last_worker,omitempty"`
+	LostMs        int64  `protobuf:"varint,9,opt,name=lost_ms,json=lostMs,proto3" json:"lost_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiskInfo) Reset() {
+	*x = DiskInfo{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiskInfo) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiskInfo) ProtoMessage() {}
+
+func (x *DiskInfo) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiskInfo.ProtoReflect.Descriptor instead.
+func (*DiskInfo) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
+}
+
+func (x *DiskInfo) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *DiskInfo) GetStatus() string {
+	if x != nil {
+		return x.Status
+	}
+	return ""
+}
+
+func (x *DiskInfo) GetWorkers() []string {
+	if x != nil {
+		return x.Workers
+	}
+	return nil
+}
+
+func (x *DiskInfo) GetWorkerCount() int32 {
+	if x != nil {
+		return x.WorkerCount
+	}
+	return 0
+}
+
+func (x *DiskInfo) GetHardKeys() int64 {
+	if x != nil {
+		return x.HardKeys
+	}
+	return 0
+}
+
+func (x *DiskInfo) GetSoftKeys() int64 {
+	if x != nil {
+		return x.SoftKeys
+	}
+	return 0
+}
+
+func (x *DiskInfo) GetDeletedFolders() int64 {
+	if x != nil {
+		return x.DeletedFolders
+	}
+	return 0
+}
+
+func (x *DiskInfo) GetLastWorker() string {
+	if x != nil {
+		return x.LastWorker
+	}
+	return ""
+}
+
+func (x *DiskInfo) GetLostMs() int64 {
+	if x != nil {
+		return x.LostMs
+	}
+	return 0
+}
+
+type ForgetDiskRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The whole ID of the disk.
+	Disk string `protobuf:"bytes,1,opt,name=disk,proto3" json:"disk,omitempty"`
+	// Class and key, written like chat/17, to give up only this key's folder. Empty for the whole disk.
+	Key           string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForgetDiskRequest) Reset() {
+	*x = ForgetDiskRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForgetDiskRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForgetDiskRequest) ProtoMessage() {}
+
+func (x *ForgetDiskRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForgetDiskRequest.ProtoReflect.Descriptor instead.
+func (*ForgetDiskRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
+}
+
+func (x *ForgetDiskRequest) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
+}
+
+func (x *ForgetDiskRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+type ForgetDiskResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForgetDiskResponse) Reset() {
+	*x = ForgetDiskResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForgetDiskResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForgetDiskResponse) ProtoMessage() {}
+
+func (x *ForgetDiskResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForgetDiskResponse.ProtoReflect.Descriptor instead.
+func (*ForgetDiskResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 type ListFiltersRequest struct {
@@ -7897,7 +8308,7 @@ type ListFiltersRequest struct {
 
 func (x *ListFiltersRequest) Reset() {
 	*x = ListFiltersRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7909,7 +8320,7 @@ func (x *ListFiltersRequest) String() string {
 func (*ListFiltersRequest) ProtoMessage() {}
 
 func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7922,7 +8333,7 @@ func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersRequest.ProtoReflect.Descriptor instead.
 func (*ListFiltersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ListFiltersRequest) GetWorkflow() string {
@@ -7957,7 +8368,7 @@ type ListFiltersResponse struct {
 
 func (x *ListFiltersResponse) Reset() {
 	*x = ListFiltersResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7969,7 +8380,7 @@ func (x *ListFiltersResponse) String() string {
 func (*ListFiltersResponse) ProtoMessage() {}
 
 func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7982,7 +8393,7 @@ func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersResponse.ProtoReflect.Descriptor instead.
 func (*ListFiltersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ListFiltersResponse) GetFilters() []*FilterInfo {
@@ -8018,7 +8429,7 @@ type FilterInfo struct {
 
 func (x *FilterInfo) Reset() {
 	*x = FilterInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8030,7 +8441,7 @@ func (x *FilterInfo) String() string {
 func (*FilterInfo) ProtoMessage() {}
 
 func (x *FilterInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8043,7 +8454,7 @@ func (x *FilterInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilterInfo.ProtoReflect.Descriptor instead.
 func (*FilterInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *FilterInfo) GetId() string {
@@ -8101,7 +8512,7 @@ type CreateFilterRequest struct {
 
 func (x *CreateFilterRequest) Reset() {
 	*x = CreateFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8113,7 +8524,7 @@ func (x *CreateFilterRequest) String() string {
 func (*CreateFilterRequest) ProtoMessage() {}
 
 func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8126,7 +8537,7 @@ func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterRequest.ProtoReflect.Descriptor instead.
 func (*CreateFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *CreateFilterRequest) GetWorkflow() string {
@@ -8166,7 +8577,7 @@ type CreateFilterResponse struct {
 
 func (x *CreateFilterResponse) Reset() {
 	*x = CreateFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8178,7 +8589,7 @@ func (x *CreateFilterResponse) String() string {
 func (*CreateFilterResponse) ProtoMessage() {}
 
 func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8191,7 +8602,7 @@ func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterResponse.ProtoReflect.Descriptor instead.
 func (*CreateFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *CreateFilterResponse) GetFilter() *FilterInfo {
@@ -8211,7 +8622,7 @@ type DeleteFilterRequest struct {
 
 func (x *DeleteFilterRequest) Reset() {
 	*x = DeleteFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8223,7 +8634,7 @@ func (x *DeleteFilterRequest) String() string {
 func (*DeleteFilterRequest) ProtoMessage() {}
 
 func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8236,7 +8647,7 @@ func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterRequest.ProtoReflect.Descriptor instead.
 func (*DeleteFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *DeleteFilterRequest) GetFilter() string {
@@ -8256,7 +8667,7 @@ type DeleteFilterResponse struct {
 
 func (x *DeleteFilterResponse) Reset() {
 	*x = DeleteFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8268,7 +8679,7 @@ func (x *DeleteFilterResponse) String() string {
 func (*DeleteFilterResponse) ProtoMessage() {}
 
 func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8281,7 +8692,7 @@ func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterResponse.ProtoReflect.Descriptor instead.
 func (*DeleteFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *DeleteFilterResponse) GetFilter() *FilterInfo {
@@ -8301,7 +8712,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8313,7 +8724,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8326,7 +8737,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ListWebhooksRequest) GetLimit() int32 {
@@ -8347,7 +8758,7 @@ type ListWebhooksResponse struct {
 
 func (x *ListWebhooksResponse) Reset() {
 	*x = ListWebhooksResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8359,7 +8770,7 @@ func (x *ListWebhooksResponse) String() string {
 func (*ListWebhooksResponse) ProtoMessage() {}
 
 func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8372,7 +8783,7 @@ func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksResponse.ProtoReflect.Descriptor instead.
 func (*ListWebhooksResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ListWebhooksResponse) GetWebhooks() []*WebhookInfo {
@@ -8412,7 +8823,7 @@ type WebhookInfo struct {
 
 func (x *WebhookInfo) Reset() {
 	*x = WebhookInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8424,7 +8835,7 @@ func (x *WebhookInfo) String() string {
 func (*WebhookInfo) ProtoMessage() {}
 
 func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8437,7 +8848,7 @@ func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookInfo.ProtoReflect.Descriptor instead.
 func (*WebhookInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *WebhookInfo) GetName() string {
@@ -8520,7 +8931,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8532,7 +8943,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8545,7 +8956,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -8641,7 +9052,7 @@ type CreateWebhookResponse struct {
 
 func (x *CreateWebhookResponse) Reset() {
 	*x = CreateWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8653,7 +9064,7 @@ func (x *CreateWebhookResponse) String() string {
 func (*CreateWebhookResponse) ProtoMessage() {}
 
 func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8666,7 +9077,7 @@ func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookResponse.ProtoReflect.Descriptor instead.
 func (*CreateWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *CreateWebhookResponse) GetWebhook() *WebhookInfo {
@@ -8685,7 +9096,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8697,7 +9108,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8710,7 +9121,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -8730,7 +9141,7 @@ type DeleteWebhookResponse struct {
 
 func (x *DeleteWebhookResponse) Reset() {
 	*x = DeleteWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8742,7 +9153,7 @@ func (x *DeleteWebhookResponse) String() string {
 func (*DeleteWebhookResponse) ProtoMessage() {}
 
 func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8755,7 +9166,7 @@ func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookResponse.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *DeleteWebhookResponse) GetWebhook() *WebhookInfo {
@@ -8779,7 +9190,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8791,7 +9202,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8804,7 +9215,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *ListSchedulesRequest) GetKind() string {
@@ -8839,7 +9250,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8851,7 +9262,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8864,7 +9275,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*ScheduleInfo {
@@ -8912,7 +9323,7 @@ type ScheduleInfo struct {
 
 func (x *ScheduleInfo) Reset() {
 	*x = ScheduleInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8924,7 +9335,7 @@ func (x *ScheduleInfo) String() string {
 func (*ScheduleInfo) ProtoMessage() {}
 
 func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8937,7 +9348,7 @@ func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleInfo.ProtoReflect.Descriptor instead.
 func (*ScheduleInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *ScheduleInfo) GetId() string {
@@ -9042,7 +9453,7 @@ type CreateScheduleRequest struct {
 
 func (x *CreateScheduleRequest) Reset() {
 	*x = CreateScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9054,7 +9465,7 @@ func (x *CreateScheduleRequest) String() string {
 func (*CreateScheduleRequest) ProtoMessage() {}
 
 func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9067,7 +9478,7 @@ func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleRequest.ProtoReflect.Descriptor instead.
 func (*CreateScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *CreateScheduleRequest) GetWorkflow() string {
@@ -9128,7 +9539,7 @@ type CreateScheduleResponse struct {
 
 func (x *CreateScheduleResponse) Reset() {
 	*x = CreateScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9140,7 +9551,7 @@ func (x *CreateScheduleResponse) String() string {
 func (*CreateScheduleResponse) ProtoMessage() {}
 
 func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9153,7 +9564,7 @@ func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleResponse.ProtoReflect.Descriptor instead.
 func (*CreateScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *CreateScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -9175,7 +9586,7 @@ type SetScheduleRequest struct {
 
 func (x *SetScheduleRequest) Reset() {
 	*x = SetScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9187,7 +9598,7 @@ func (x *SetScheduleRequest) String() string {
 func (*SetScheduleRequest) ProtoMessage() {}
 
 func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9200,7 +9611,7 @@ func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleRequest.ProtoReflect.Descriptor instead.
 func (*SetScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *SetScheduleRequest) GetSchedule() string {
@@ -9233,7 +9644,7 @@ type SetScheduleResponse struct {
 
 func (x *SetScheduleResponse) Reset() {
 	*x = SetScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9245,7 +9656,7 @@ func (x *SetScheduleResponse) String() string {
 func (*SetScheduleResponse) ProtoMessage() {}
 
 func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9258,7 +9669,7 @@ func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleResponse.ProtoReflect.Descriptor instead.
 func (*SetScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *SetScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -9278,7 +9689,7 @@ type DeleteScheduleRequest struct {
 
 func (x *DeleteScheduleRequest) Reset() {
 	*x = DeleteScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9290,7 +9701,7 @@ func (x *DeleteScheduleRequest) String() string {
 func (*DeleteScheduleRequest) ProtoMessage() {}
 
 func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9303,7 +9714,7 @@ func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *DeleteScheduleRequest) GetSchedule() string {
@@ -9323,7 +9734,7 @@ type DeleteScheduleResponse struct {
 
 func (x *DeleteScheduleResponse) Reset() {
 	*x = DeleteScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9335,7 +9746,7 @@ func (x *DeleteScheduleResponse) String() string {
 func (*DeleteScheduleResponse) ProtoMessage() {}
 
 func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9348,7 +9759,7 @@ func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *DeleteScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -9370,7 +9781,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9382,7 +9793,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9395,7 +9806,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ListTopicsRequest) GetSearch() string {
@@ -9423,7 +9834,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9435,7 +9846,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9448,7 +9859,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*TopicInfo {
@@ -9483,7 +9894,7 @@ type TopicInfo struct {
 
 func (x *TopicInfo) Reset() {
 	*x = TopicInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9495,7 +9906,7 @@ func (x *TopicInfo) String() string {
 func (*TopicInfo) ProtoMessage() {}
 
 func (x *TopicInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9508,7 +9919,7 @@ func (x *TopicInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicInfo.ProtoReflect.Descriptor instead.
 func (*TopicInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *TopicInfo) GetNamespace() string {
@@ -9563,7 +9974,7 @@ type DeleteTopicRequest struct {
 
 func (x *DeleteTopicRequest) Reset() {
 	*x = DeleteTopicRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9575,7 +9986,7 @@ func (x *DeleteTopicRequest) String() string {
 func (*DeleteTopicRequest) ProtoMessage() {}
 
 func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9588,7 +9999,7 @@ func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTopicRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *DeleteTopicRequest) GetNamespace() string {
@@ -9615,7 +10026,7 @@ type DeleteTopicResponse struct {
 
 func (x *DeleteTopicResponse) Reset() {
 	*x = DeleteTopicResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9627,7 +10038,7 @@ func (x *DeleteTopicResponse) String() string {
 func (*DeleteTopicResponse) ProtoMessage() {}
 
 func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9640,7 +10051,7 @@ func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTopicResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *DeleteTopicResponse) GetTopic() *TopicInfo {
@@ -9662,7 +10073,7 @@ type ListRateLimitsRequest struct {
 
 func (x *ListRateLimitsRequest) Reset() {
 	*x = ListRateLimitsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9674,7 +10085,7 @@ func (x *ListRateLimitsRequest) String() string {
 func (*ListRateLimitsRequest) ProtoMessage() {}
 
 func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9687,7 +10098,7 @@ func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsRequest.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *ListRateLimitsRequest) GetSearch() string {
@@ -9715,7 +10126,7 @@ type ListRateLimitsResponse struct {
 
 func (x *ListRateLimitsResponse) Reset() {
 	*x = ListRateLimitsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9727,7 +10138,7 @@ func (x *ListRateLimitsResponse) String() string {
 func (*ListRateLimitsResponse) ProtoMessage() {}
 
 func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9740,7 +10151,7 @@ func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsResponse.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *ListRateLimitsResponse) GetRateLimits() []*RateLimitInfo {
@@ -9779,7 +10190,7 @@ type RateLimitInfo struct {
 
 func (x *RateLimitInfo) Reset() {
 	*x = RateLimitInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9791,7 +10202,7 @@ func (x *RateLimitInfo) String() string {
 func (*RateLimitInfo) ProtoMessage() {}
 
 func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9804,7 +10215,7 @@ func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimitInfo.ProtoReflect.Descriptor instead.
 func (*RateLimitInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *RateLimitInfo) GetKey() string {
@@ -9875,7 +10286,7 @@ type PutRateLimitRequest struct {
 
 func (x *PutRateLimitRequest) Reset() {
 	*x = PutRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9887,7 +10298,7 @@ func (x *PutRateLimitRequest) String() string {
 func (*PutRateLimitRequest) ProtoMessage() {}
 
 func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9900,7 +10311,7 @@ func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PutRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *PutRateLimitRequest) GetKey() string {
@@ -9933,7 +10344,7 @@ type PutRateLimitResponse struct {
 
 func (x *PutRateLimitResponse) Reset() {
 	*x = PutRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9945,7 +10356,7 @@ func (x *PutRateLimitResponse) String() string {
 func (*PutRateLimitResponse) ProtoMessage() {}
 
 func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9958,7 +10369,7 @@ func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PutRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *PutRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -9977,7 +10388,7 @@ type DeleteRateLimitRequest struct {
 
 func (x *DeleteRateLimitRequest) Reset() {
 	*x = DeleteRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9989,7 +10400,7 @@ func (x *DeleteRateLimitRequest) String() string {
 func (*DeleteRateLimitRequest) ProtoMessage() {}
 
 func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10002,7 +10413,7 @@ func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *DeleteRateLimitRequest) GetKey() string {
@@ -10022,7 +10433,7 @@ type DeleteRateLimitResponse struct {
 
 func (x *DeleteRateLimitResponse) Reset() {
 	*x = DeleteRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10034,7 +10445,7 @@ func (x *DeleteRateLimitResponse) String() string {
 func (*DeleteRateLimitResponse) ProtoMessage() {}
 
 func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10047,7 +10458,7 @@ func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *DeleteRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -10068,7 +10479,7 @@ type PauseRateLimitRequest struct {
 
 func (x *PauseRateLimitRequest) Reset() {
 	*x = PauseRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10080,7 +10491,7 @@ func (x *PauseRateLimitRequest) String() string {
 func (*PauseRateLimitRequest) ProtoMessage() {}
 
 func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10093,7 +10504,7 @@ func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *PauseRateLimitRequest) GetKey() string {
@@ -10119,7 +10530,7 @@ type PauseRateLimitResponse struct {
 
 func (x *PauseRateLimitResponse) Reset() {
 	*x = PauseRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[130]
+	mi := &file_limpet_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10131,7 +10542,7 @@ func (x *PauseRateLimitResponse) String() string {
 func (*PauseRateLimitResponse) ProtoMessage() {}
 
 func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[130]
+	mi := &file_limpet_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10144,7 +10555,7 @@ func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *PauseRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -10164,7 +10575,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[131]
+	mi := &file_limpet_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10176,7 +10587,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[131]
+	mi := &file_limpet_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10189,7 +10600,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *ListAuditRequest) GetLimit() int32 {
@@ -10208,7 +10619,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[132]
+	mi := &file_limpet_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10220,7 +10631,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[132]
+	mi := &file_limpet_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10233,7 +10644,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *ListAuditResponse) GetActs() []*AuditInfo {
@@ -10264,7 +10675,7 @@ type AuditInfo struct {
 
 func (x *AuditInfo) Reset() {
 	*x = AuditInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[133]
+	mi := &file_limpet_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10276,7 +10687,7 @@ func (x *AuditInfo) String() string {
 func (*AuditInfo) ProtoMessage() {}
 
 func (x *AuditInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[133]
+	mi := &file_limpet_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10289,7 +10700,7 @@ func (x *AuditInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditInfo.ProtoReflect.Descriptor instead.
 func (*AuditInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *AuditInfo) GetSeq() uint64 {
@@ -10365,7 +10776,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[134]
+	mi := &file_limpet_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10377,7 +10788,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[134]
+	mi := &file_limpet_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10390,7 +10801,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -10439,7 +10850,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[135]
+	mi := &file_limpet_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10451,7 +10862,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[135]
+	mi := &file_limpet_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10464,7 +10875,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -10498,7 +10909,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[136]
+	mi := &file_limpet_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10510,7 +10921,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[136]
+	mi := &file_limpet_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10523,7 +10934,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *RevokeTokenRequest) GetToken() string {
@@ -10575,7 +10986,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[137]
+	mi := &file_limpet_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10587,7 +10998,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[137]
+	mi := &file_limpet_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10600,7 +11011,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *RevokeTokenResponse) GetId() string {
@@ -10634,7 +11045,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[138]
+	mi := &file_limpet_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10646,7 +11057,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[138]
+	mi := &file_limpet_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10659,7 +11070,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *ListTokensRequest) GetTenant() string {
@@ -10678,7 +11089,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[139]
+	mi := &file_limpet_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10690,7 +11101,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[139]
+	mi := &file_limpet_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10703,7 +11114,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenInfo {
@@ -10735,7 +11146,7 @@ type TokenInfo struct {
 
 func (x *TokenInfo) Reset() {
 	*x = TokenInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[140]
+	mi := &file_limpet_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10747,7 +11158,7 @@ func (x *TokenInfo) String() string {
 func (*TokenInfo) ProtoMessage() {}
 
 func (x *TokenInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[140]
+	mi := &file_limpet_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10760,7 +11171,7 @@ func (x *TokenInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenInfo.ProtoReflect.Descriptor instead.
 func (*TokenInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *TokenInfo) GetId() string {
@@ -10841,7 +11252,7 @@ type GetCallerRequest struct {
 
 func (x *GetCallerRequest) Reset() {
 	*x = GetCallerRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[141]
+	mi := &file_limpet_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10853,7 +11264,7 @@ func (x *GetCallerRequest) String() string {
 func (*GetCallerRequest) ProtoMessage() {}
 
 func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[141]
+	mi := &file_limpet_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10866,7 +11277,7 @@ func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerRequest.ProtoReflect.Descriptor instead.
 func (*GetCallerRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 type GetCallerResponse struct {
@@ -10881,7 +11292,7 @@ type GetCallerResponse struct {
 
 func (x *GetCallerResponse) Reset() {
 	*x = GetCallerResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[142]
+	mi := &file_limpet_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10893,7 +11304,7 @@ func (x *GetCallerResponse) String() string {
 func (*GetCallerResponse) ProtoMessage() {}
 
 func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[142]
+	mi := &file_limpet_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10906,7 +11317,7 @@ func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerResponse.ProtoReflect.Descriptor instead.
 func (*GetCallerResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *GetCallerResponse) GetToken() *TokenInfo {
@@ -10938,7 +11349,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[143]
+	mi := &file_limpet_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10950,7 +11361,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[143]
+	mi := &file_limpet_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10963,7 +11374,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 type ListTenantsResponse struct {
@@ -10976,7 +11387,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[144]
+	mi := &file_limpet_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10988,7 +11399,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[144]
+	mi := &file_limpet_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11001,7 +11412,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *ListTenantsResponse) GetTenants() []*TenantInfo {
@@ -11042,7 +11453,7 @@ type TenantInfo struct {
 
 func (x *TenantInfo) Reset() {
 	*x = TenantInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[145]
+	mi := &file_limpet_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11054,7 +11465,7 @@ func (x *TenantInfo) String() string {
 func (*TenantInfo) ProtoMessage() {}
 
 func (x *TenantInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[145]
+	mi := &file_limpet_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11067,7 +11478,7 @@ func (x *TenantInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantInfo.ProtoReflect.Descriptor instead.
 func (*TenantInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *TenantInfo) GetId() string {
@@ -11178,7 +11589,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[146]
+	mi := &file_limpet_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11190,7 +11601,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[146]
+	mi := &file_limpet_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11203,7 +11614,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -11229,7 +11640,7 @@ type CreateTenantResponse struct {
 
 func (x *CreateTenantResponse) Reset() {
 	*x = CreateTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[147]
+	mi := &file_limpet_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11241,7 +11652,7 @@ func (x *CreateTenantResponse) String() string {
 func (*CreateTenantResponse) ProtoMessage() {}
 
 func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[147]
+	mi := &file_limpet_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11254,7 +11665,7 @@ func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantResponse.ProtoReflect.Descriptor instead.
 func (*CreateTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *CreateTenantResponse) GetTenant() *TenantInfo {
@@ -11278,7 +11689,7 @@ type SetTenantRequest struct {
 
 func (x *SetTenantRequest) Reset() {
 	*x = SetTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[148]
+	mi := &file_limpet_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11290,7 +11701,7 @@ func (x *SetTenantRequest) String() string {
 func (*SetTenantRequest) ProtoMessage() {}
 
 func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[148]
+	mi := &file_limpet_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11303,7 +11714,7 @@ func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantRequest.ProtoReflect.Descriptor instead.
 func (*SetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *SetTenantRequest) GetTenant() string {
@@ -11336,7 +11747,7 @@ type SetTenantResponse struct {
 
 func (x *SetTenantResponse) Reset() {
 	*x = SetTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[149]
+	mi := &file_limpet_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11348,7 +11759,7 @@ func (x *SetTenantResponse) String() string {
 func (*SetTenantResponse) ProtoMessage() {}
 
 func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[149]
+	mi := &file_limpet_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11361,7 +11772,7 @@ func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantResponse.ProtoReflect.Descriptor instead.
 func (*SetTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *SetTenantResponse) GetTenant() *TenantInfo {
@@ -11383,7 +11794,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[150]
+	mi := &file_limpet_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11395,7 +11806,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[150]
+	mi := &file_limpet_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11408,7 +11819,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *DeleteTenantRequest) GetTenant() string {
@@ -11435,7 +11846,7 @@ type DeleteTenantResponse struct {
 
 func (x *DeleteTenantResponse) Reset() {
 	*x = DeleteTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[151]
+	mi := &file_limpet_v1_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11447,7 +11858,7 @@ func (x *DeleteTenantResponse) String() string {
 func (*DeleteTenantResponse) ProtoMessage() {}
 
 func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[151]
+	mi := &file_limpet_v1_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11460,7 +11871,7 @@ func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *DeleteTenantResponse) GetTenant() *TenantInfo {
@@ -11478,7 +11889,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[152]
+	mi := &file_limpet_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11490,7 +11901,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[152]
+	mi := &file_limpet_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11503,7 +11914,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{158}
 }
 
 type SaveSnapshotResponse struct {
@@ -11517,7 +11928,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[153]
+	mi := &file_limpet_v1_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11529,7 +11940,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[153]
+	mi := &file_limpet_v1_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11542,7 +11953,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *SaveSnapshotResponse) GetPiece() []byte {
@@ -11574,7 +11985,7 @@ type SnapshotInfo struct {
 
 func (x *SnapshotInfo) Reset() {
 	*x = SnapshotInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[154]
+	mi := &file_limpet_v1_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11586,7 +11997,7 @@ func (x *SnapshotInfo) String() string {
 func (*SnapshotInfo) ProtoMessage() {}
 
 func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[154]
+	mi := &file_limpet_v1_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11599,7 +12010,7 @@ func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotInfo.ProtoReflect.Descriptor instead.
 func (*SnapshotInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *SnapshotInfo) GetLevel() int32 {
@@ -11653,7 +12064,7 @@ type UploadSnapshotRequest struct {
 
 func (x *UploadSnapshotRequest) Reset() {
 	*x = UploadSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[155]
+	mi := &file_limpet_v1_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11665,7 +12076,7 @@ func (x *UploadSnapshotRequest) String() string {
 func (*UploadSnapshotRequest) ProtoMessage() {}
 
 func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[155]
+	mi := &file_limpet_v1_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11678,7 +12089,7 @@ func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *UploadSnapshotRequest) GetPiece() []byte {
@@ -11697,7 +12108,7 @@ type UploadSnapshotResponse struct {
 
 func (x *UploadSnapshotResponse) Reset() {
 	*x = UploadSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[156]
+	mi := &file_limpet_v1_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11709,7 +12120,7 @@ func (x *UploadSnapshotResponse) String() string {
 func (*UploadSnapshotResponse) ProtoMessage() {}
 
 func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[156]
+	mi := &file_limpet_v1_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11722,7 +12133,7 @@ func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{156}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *UploadSnapshotResponse) GetInfo() *SnapshotInfo {
@@ -11746,7 +12157,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[157]
+	mi := &file_limpet_v1_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11758,7 +12169,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[157]
+	mi := &file_limpet_v1_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11771,7 +12182,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{157}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *RestoreSnapshotRequest) GetSha256() []byte {
@@ -11810,7 +12221,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[158]
+	mi := &file_limpet_v1_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11822,7 +12233,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[158]
+	mi := &file_limpet_v1_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11835,7 +12246,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{158}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *RestoreSnapshotResponse) GetLiveRuns() int64 {
@@ -11983,7 +12394,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x13ListWorkersResponse\x12/\n" +
 	"\aworkers\x18\x01 \x03(\v2\x15.limpet.v1.WorkerInfoR\aworkers\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\xdb\x05\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\xef\x05\n" +
 	"\n" +
 	"WorkerInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -12015,14 +12426,16 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"key_spaces\x18\x17 \x03(\v2\x19.limpet.v1.WorkerKeySpaceR\tkeySpaces\x12\x1a\n" +
 	"\bwarnings\x18\x18 \x03(\tR\bwarnings\x12\x1c\n" +
 	"\tcompanion\x18\x19 \x01(\bR\tcompanion\x12.\n" +
-	"\x13is_companion_unseen\x18\x1a \x01(\bR\x11isCompanionUnseen\"*\n" +
+	"\x13is_companion_unseen\x18\x1a \x01(\bR\x11isCompanionUnseen\x12\x12\n" +
+	"\x04disk\x18\x1b \x01(\tR\x04disk\"*\n" +
 	"\x10GetWorkerRequest\x12\x16\n" +
-	"\x06worker\x18\x01 \x01(\tR\x06worker\"\xb3\x01\n" +
+	"\x06worker\x18\x01 \x01(\tR\x06worker\"\xdc\x01\n" +
 	"\x11GetWorkerResponse\x12-\n" +
 	"\x06worker\x18\x01 \x01(\v2\x15.limpet.v1.WorkerInfoR\x06worker\x12*\n" +
 	"\x05drain\x18\x02 \x01(\v2\x14.limpet.v1.DrainInfoR\x05drain\x12&\n" +
 	"\x04pins\x18\x03 \x03(\v2\x12.limpet.v1.PinInfoR\x04pins\x12\x1b\n" +
-	"\tmore_pins\x18\x04 \x01(\bR\bmorePins\"H\n" +
+	"\tmore_pins\x18\x04 \x01(\bR\bmorePins\x12'\n" +
+	"\x04disk\x18\x05 \x01(\v2\x13.limpet.v1.DiskInfoR\x04disk\"H\n" +
 	"\bSlotInfo\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x12\n" +
 	"\x04used\x18\x02 \x01(\x05R\x04used\x12\x14\n" +
@@ -12498,7 +12911,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\rfree_workflow\x18\x04 \x01(\tR\ffreeWorkflow\x12\x1b\n" +
 	"\tnot_saved\x18\x05 \x01(\tR\bnotSaved\"(\n" +
 	"\x12DescribeKeyRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x82\x04\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xb4\x04\n" +
 	"\x13DescribeKeyResponse\x126\n" +
 	"\x06in_use\x18\x01 \x01(\v2\x1f.limpet.v1.GetStickyKeyResponseR\x05inUse\x12+\n" +
 	"\x04left\x18\x02 \x01(\v2\x17.limpet.v1.KeyDepartureR\x04left\x120\n" +
@@ -12514,7 +12927,13 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\bwatchers\x18\n" +
 	" \x01(\x03R\bwatchers\x12%\n" +
 	"\x0elacks_watchers\x18\v \x01(\bR\rlacksWatchers\x12<\n" +
-	"\rlatest_events\x18\f \x03(\v2\x17.limpet.v1.KeyEventInfoR\flatestEvents\"\xb9\x01\n" +
+	"\rlatest_events\x18\f \x03(\v2\x17.limpet.v1.KeyEventInfoR\flatestEvents\x120\n" +
+	"\x06folder\x18\r \x01(\v2\x18.limpet.v1.KeyFolderInfoR\x06folder\"u\n" +
+	"\rKeyFolderInfo\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04hard\x18\x02 \x01(\bR\x04hard\x12\x17\n" +
+	"\await_ms\x18\x03 \x01(\x03R\x06waitMs\x12'\n" +
+	"\x04disk\x18\x04 \x01(\v2\x13.limpet.v1.DiskInfoR\x04disk\"\xb9\x01\n" +
 	"\fKeyDeparture\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x13\n" +
@@ -12551,7 +12970,28 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x04keys\x18\x02 \x03(\tR\x04keys\x12\x1c\n" +
 	"\toperation\x18\x03 \x01(\tR\toperation\"4\n" +
 	"\x18DeleteStoredKeysResponse\x12\x18\n" +
-	"\adeleted\x18\x01 \x03(\tR\adeleted\"\\\n" +
+	"\adeleted\x18\x01 \x03(\tR\adeleted\"@\n" +
+	"\x10ListDisksRequest\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x14\n" +
+	"\x05limit\x18\x02 \x01(\x05R\x05limit\"R\n" +
+	"\x11ListDisksResponse\x12)\n" +
+	"\x05disks\x18\x01 \x03(\v2\x13.limpet.v1.DiskInfoR\x05disks\x12\x12\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\"\x8c\x02\n" +
+	"\bDiskInfo\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
+	"\x06status\x18\x02 \x01(\tR\x06status\x12\x18\n" +
+	"\aworkers\x18\x03 \x03(\tR\aworkers\x12!\n" +
+	"\fworker_count\x18\x04 \x01(\x05R\vworkerCount\x12\x1b\n" +
+	"\thard_keys\x18\x05 \x01(\x03R\bhardKeys\x12\x1b\n" +
+	"\tsoft_keys\x18\x06 \x01(\x03R\bsoftKeys\x12'\n" +
+	"\x0fdeleted_folders\x18\a \x01(\x03R\x0edeletedFolders\x12\x1f\n" +
+	"\vlast_worker\x18\b \x01(\tR\n" +
+	"lastWorker\x12\x17\n" +
+	"\alost_ms\x18\t \x01(\x03R\x06lostMs\"9\n" +
+	"\x11ForgetDiskRequest\x12\x12\n" +
+	"\x04disk\x18\x01 \x01(\tR\x04disk\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\"\x14\n" +
+	"\x12ForgetDiskResponse\"\\\n" +
 	"\x12ListFiltersRequest\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x14\n" +
 	"\x05scope\x18\x02 \x01(\tR\x05scope\x12\x14\n" +
@@ -12841,7 +13281,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\aworkers\x18\x03 \x01(\x03R\aworkers\x12\x10\n" +
 	"\x03seq\x18\x04 \x01(\x04R\x03seq\x12\x1f\n" +
 	"\vstored_keys\x18\x05 \x01(\x03R\n" +
-	"storedKeys2\xcd/\n" +
+	"storedKeys2\xe00\n" +
 	"\x05Admin\x12[\n" +
 	"\x10GetClusterStatus\x12\".limpet.v1.GetClusterStatusRequest\x1a#.limpet.v1.GetClusterStatusResponse\x12I\n" +
 	"\n" +
@@ -12895,7 +13335,10 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x10ImportStoredKeys\x12\".limpet.v1.ImportStoredKeysRequest\x1a#.limpet.v1.ImportStoredKeysResponse\x12C\n" +
 	"\bReadList\x12\x1a.limpet.v1.ReadListRequest\x1a\x1b.limpet.v1.ReadListResponse\x12U\n" +
 	"\x0eUploadListPart\x12 .limpet.v1.UploadListPartRequest\x1a!.limpet.v1.UploadListPartResponse\x12[\n" +
-	"\x10DeleteStoredKeys\x12\".limpet.v1.DeleteStoredKeysRequest\x1a#.limpet.v1.DeleteStoredKeysResponse\x12<\n" +
+	"\x10DeleteStoredKeys\x12\".limpet.v1.DeleteStoredKeysRequest\x1a#.limpet.v1.DeleteStoredKeysResponse\x12F\n" +
+	"\tListDisks\x12\x1b.limpet.v1.ListDisksRequest\x1a\x1c.limpet.v1.ListDisksResponse\x12I\n" +
+	"\n" +
+	"ForgetDisk\x12\x1c.limpet.v1.ForgetDiskRequest\x1a\x1d.limpet.v1.ForgetDiskResponse\x12<\n" +
 	"\aExplain\x12\x19.limpet.v1.ExplainRequest\x1a\x16.limpet.v1.Explanation\x12L\n" +
 	"\vListWaiting\x12\x1d.limpet.v1.ListWaitingRequest\x1a\x1e.limpet.v1.ListWaitingResponse\x12F\n" +
 	"\tPlanDrain\x12\x1b.limpet.v1.PlanDrainRequest\x1a\x1c.limpet.v1.PlanDrainResponse\x12@\n" +
@@ -12943,7 +13386,7 @@ func file_limpet_v1_admin_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_admin_proto_rawDescData
 }
 
-var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 159)
+var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 165)
 var file_limpet_v1_admin_proto_goTypes = []any{
 	(*GetClusterStatusRequest)(nil),    // 0: limpet.v1.GetClusterStatusRequest
 	(*GetClusterStatusResponse)(nil),   // 1: limpet.v1.GetClusterStatusResponse
@@ -13028,362 +13471,376 @@ var file_limpet_v1_admin_proto_goTypes = []any{
 	(*GetStickyKeyResponse)(nil),       // 80: limpet.v1.GetStickyKeyResponse
 	(*DescribeKeyRequest)(nil),         // 81: limpet.v1.DescribeKeyRequest
 	(*DescribeKeyResponse)(nil),        // 82: limpet.v1.DescribeKeyResponse
-	(*KeyDeparture)(nil),               // 83: limpet.v1.KeyDeparture
-	(*CallMethodRequest)(nil),          // 84: limpet.v1.CallMethodRequest
-	(*CallMethodResponse)(nil),         // 85: limpet.v1.CallMethodResponse
-	(*ReleaseStickyKeyRequest)(nil),    // 86: limpet.v1.ReleaseStickyKeyRequest
-	(*ReleaseStickyKeyResponse)(nil),   // 87: limpet.v1.ReleaseStickyKeyResponse
-	(*ImportStoredKeysRequest)(nil),    // 88: limpet.v1.ImportStoredKeysRequest
-	(*ImportStoredKeysResponse)(nil),   // 89: limpet.v1.ImportStoredKeysResponse
-	(*UploadListPartRequest)(nil),      // 90: limpet.v1.UploadListPartRequest
-	(*UploadListPartResponse)(nil),     // 91: limpet.v1.UploadListPartResponse
-	(*DeleteStoredKeysRequest)(nil),    // 92: limpet.v1.DeleteStoredKeysRequest
-	(*DeleteStoredKeysResponse)(nil),   // 93: limpet.v1.DeleteStoredKeysResponse
-	(*ListFiltersRequest)(nil),         // 94: limpet.v1.ListFiltersRequest
-	(*ListFiltersResponse)(nil),        // 95: limpet.v1.ListFiltersResponse
-	(*FilterInfo)(nil),                 // 96: limpet.v1.FilterInfo
-	(*CreateFilterRequest)(nil),        // 97: limpet.v1.CreateFilterRequest
-	(*CreateFilterResponse)(nil),       // 98: limpet.v1.CreateFilterResponse
-	(*DeleteFilterRequest)(nil),        // 99: limpet.v1.DeleteFilterRequest
-	(*DeleteFilterResponse)(nil),       // 100: limpet.v1.DeleteFilterResponse
-	(*ListWebhooksRequest)(nil),        // 101: limpet.v1.ListWebhooksRequest
-	(*ListWebhooksResponse)(nil),       // 102: limpet.v1.ListWebhooksResponse
-	(*WebhookInfo)(nil),                // 103: limpet.v1.WebhookInfo
-	(*CreateWebhookRequest)(nil),       // 104: limpet.v1.CreateWebhookRequest
-	(*CreateWebhookResponse)(nil),      // 105: limpet.v1.CreateWebhookResponse
-	(*DeleteWebhookRequest)(nil),       // 106: limpet.v1.DeleteWebhookRequest
-	(*DeleteWebhookResponse)(nil),      // 107: limpet.v1.DeleteWebhookResponse
-	(*ListSchedulesRequest)(nil),       // 108: limpet.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 109: limpet.v1.ListSchedulesResponse
-	(*ScheduleInfo)(nil),               // 110: limpet.v1.ScheduleInfo
-	(*CreateScheduleRequest)(nil),      // 111: limpet.v1.CreateScheduleRequest
-	(*CreateScheduleResponse)(nil),     // 112: limpet.v1.CreateScheduleResponse
-	(*SetScheduleRequest)(nil),         // 113: limpet.v1.SetScheduleRequest
-	(*SetScheduleResponse)(nil),        // 114: limpet.v1.SetScheduleResponse
-	(*DeleteScheduleRequest)(nil),      // 115: limpet.v1.DeleteScheduleRequest
-	(*DeleteScheduleResponse)(nil),     // 116: limpet.v1.DeleteScheduleResponse
-	(*ListTopicsRequest)(nil),          // 117: limpet.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),         // 118: limpet.v1.ListTopicsResponse
-	(*TopicInfo)(nil),                  // 119: limpet.v1.TopicInfo
-	(*DeleteTopicRequest)(nil),         // 120: limpet.v1.DeleteTopicRequest
-	(*DeleteTopicResponse)(nil),        // 121: limpet.v1.DeleteTopicResponse
-	(*ListRateLimitsRequest)(nil),      // 122: limpet.v1.ListRateLimitsRequest
-	(*ListRateLimitsResponse)(nil),     // 123: limpet.v1.ListRateLimitsResponse
-	(*RateLimitInfo)(nil),              // 124: limpet.v1.RateLimitInfo
-	(*PutRateLimitRequest)(nil),        // 125: limpet.v1.PutRateLimitRequest
-	(*PutRateLimitResponse)(nil),       // 126: limpet.v1.PutRateLimitResponse
-	(*DeleteRateLimitRequest)(nil),     // 127: limpet.v1.DeleteRateLimitRequest
-	(*DeleteRateLimitResponse)(nil),    // 128: limpet.v1.DeleteRateLimitResponse
-	(*PauseRateLimitRequest)(nil),      // 129: limpet.v1.PauseRateLimitRequest
-	(*PauseRateLimitResponse)(nil),     // 130: limpet.v1.PauseRateLimitResponse
-	(*ListAuditRequest)(nil),           // 131: limpet.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 132: limpet.v1.ListAuditResponse
-	(*AuditInfo)(nil),                  // 133: limpet.v1.AuditInfo
-	(*CreateTokenRequest)(nil),         // 134: limpet.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),        // 135: limpet.v1.CreateTokenResponse
-	(*RevokeTokenRequest)(nil),         // 136: limpet.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),        // 137: limpet.v1.RevokeTokenResponse
-	(*ListTokensRequest)(nil),          // 138: limpet.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),         // 139: limpet.v1.ListTokensResponse
-	(*TokenInfo)(nil),                  // 140: limpet.v1.TokenInfo
-	(*GetCallerRequest)(nil),           // 141: limpet.v1.GetCallerRequest
-	(*GetCallerResponse)(nil),          // 142: limpet.v1.GetCallerResponse
-	(*ListTenantsRequest)(nil),         // 143: limpet.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),        // 144: limpet.v1.ListTenantsResponse
-	(*TenantInfo)(nil),                 // 145: limpet.v1.TenantInfo
-	(*CreateTenantRequest)(nil),        // 146: limpet.v1.CreateTenantRequest
-	(*CreateTenantResponse)(nil),       // 147: limpet.v1.CreateTenantResponse
-	(*SetTenantRequest)(nil),           // 148: limpet.v1.SetTenantRequest
-	(*SetTenantResponse)(nil),          // 149: limpet.v1.SetTenantResponse
-	(*DeleteTenantRequest)(nil),        // 150: limpet.v1.DeleteTenantRequest
-	(*DeleteTenantResponse)(nil),       // 151: limpet.v1.DeleteTenantResponse
-	(*SaveSnapshotRequest)(nil),        // 152: limpet.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 153: limpet.v1.SaveSnapshotResponse
-	(*SnapshotInfo)(nil),               // 154: limpet.v1.SnapshotInfo
-	(*UploadSnapshotRequest)(nil),      // 155: limpet.v1.UploadSnapshotRequest
-	(*UploadSnapshotResponse)(nil),     // 156: limpet.v1.UploadSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 157: limpet.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 158: limpet.v1.RestoreSnapshotResponse
-	(*KeyLimitUse)(nil),                // 159: limpet.v1.KeyLimitUse
-	(*DrainInfo)(nil),                  // 160: limpet.v1.DrainInfo
-	(WorkerMode)(0),                    // 161: limpet.v1.WorkerMode
-	(DrainKeys)(0),                     // 162: limpet.v1.DrainKeys
-	(*RefusalCount)(nil),               // 163: limpet.v1.RefusalCount
-	(*RunPoint)(nil),                   // 164: limpet.v1.RunPoint
-	(*CallTimes)(nil),                  // 165: limpet.v1.CallTimes
-	(*StoredKeyInfo)(nil),              // 166: limpet.v1.StoredKeyInfo
-	(*KeyEventInfo)(nil),               // 167: limpet.v1.KeyEventInfo
-	(*ImportedKey)(nil),                // 168: limpet.v1.ImportedKey
-	(*ListPart)(nil),                   // 169: limpet.v1.ListPart
-	(*TenantLimits)(nil),               // 170: limpet.v1.TenantLimits
-	(*ListSettingsRequest)(nil),        // 171: limpet.v1.ListSettingsRequest
-	(*ChangeSettingsRequest)(nil),      // 172: limpet.v1.ChangeSettingsRequest
-	(*GetOverviewRequest)(nil),         // 173: limpet.v1.GetOverviewRequest
-	(*ListEventsRequest)(nil),          // 174: limpet.v1.ListEventsRequest
-	(*ListLogsRequest)(nil),            // 175: limpet.v1.ListLogsRequest
-	(*ListClassesRequest)(nil),         // 176: limpet.v1.ListClassesRequest
-	(*GetClassRequest)(nil),            // 177: limpet.v1.GetClassRequest
-	(*ReadListRequest)(nil),            // 178: limpet.v1.ReadListRequest
-	(*ExplainRequest)(nil),             // 179: limpet.v1.ExplainRequest
-	(*ListWaitingRequest)(nil),         // 180: limpet.v1.ListWaitingRequest
-	(*PlanDrainRequest)(nil),           // 181: limpet.v1.PlanDrainRequest
-	(*PlanRunRequest)(nil),             // 182: limpet.v1.PlanRunRequest
-	(*ListSettingsResponse)(nil),       // 183: limpet.v1.ListSettingsResponse
-	(*ChangeSettingsResponse)(nil),     // 184: limpet.v1.ChangeSettingsResponse
-	(*GetOverviewResponse)(nil),        // 185: limpet.v1.GetOverviewResponse
-	(*ListEventsResponse)(nil),         // 186: limpet.v1.ListEventsResponse
-	(*ListLogsResponse)(nil),           // 187: limpet.v1.ListLogsResponse
-	(*ListClassesResponse)(nil),        // 188: limpet.v1.ListClassesResponse
-	(*GetClassResponse)(nil),           // 189: limpet.v1.GetClassResponse
-	(*ReadListResponse)(nil),           // 190: limpet.v1.ReadListResponse
-	(*Explanation)(nil),                // 191: limpet.v1.Explanation
-	(*ListWaitingResponse)(nil),        // 192: limpet.v1.ListWaitingResponse
-	(*PlanDrainResponse)(nil),          // 193: limpet.v1.PlanDrainResponse
-	(*PlanRunResponse)(nil),            // 194: limpet.v1.PlanRunResponse
+	(*KeyFolderInfo)(nil),              // 83: limpet.v1.KeyFolderInfo
+	(*KeyDeparture)(nil),               // 84: limpet.v1.KeyDeparture
+	(*CallMethodRequest)(nil),          // 85: limpet.v1.CallMethodRequest
+	(*CallMethodResponse)(nil),         // 86: limpet.v1.CallMethodResponse
+	(*ReleaseStickyKeyRequest)(nil),    // 87: limpet.v1.ReleaseStickyKeyRequest
+	(*ReleaseStickyKeyResponse)(nil),   // 88: limpet.v1.ReleaseStickyKeyResponse
+	(*ImportStoredKeysRequest)(nil),    // 89: limpet.v1.ImportStoredKeysRequest
+	(*ImportStoredKeysResponse)(nil),   // 90: limpet.v1.ImportStoredKeysResponse
+	(*UploadListPartRequest)(nil),      // 91: limpet.v1.UploadListPartRequest
+	(*UploadListPartResponse)(nil),     // 92: limpet.v1.UploadListPartResponse
+	(*DeleteStoredKeysRequest)(nil),    // 93: limpet.v1.DeleteStoredKeysRequest
+	(*DeleteStoredKeysResponse)(nil),   // 94: limpet.v1.DeleteStoredKeysResponse
+	(*ListDisksRequest)(nil),           // 95: limpet.v1.ListDisksRequest
+	(*ListDisksResponse)(nil),          // 96: limpet.v1.ListDisksResponse
+	(*DiskInfo)(nil),                   // 97: limpet.v1.DiskInfo
+	(*ForgetDiskRequest)(nil),          // 98: limpet.v1.ForgetDiskRequest
+	(*ForgetDiskResponse)(nil),         // 99: limpet.v1.ForgetDiskResponse
+	(*ListFiltersRequest)(nil),         // 100: limpet.v1.ListFiltersRequest
+	(*ListFiltersResponse)(nil),        // 101: limpet.v1.ListFiltersResponse
+	(*FilterInfo)(nil),                 // 102: limpet.v1.FilterInfo
+	(*CreateFilterRequest)(nil),        // 103: limpet.v1.CreateFilterRequest
+	(*CreateFilterResponse)(nil),       // 104: limpet.v1.CreateFilterResponse
+	(*DeleteFilterRequest)(nil),        // 105: limpet.v1.DeleteFilterRequest
+	(*DeleteFilterResponse)(nil),       // 106: limpet.v1.DeleteFilterResponse
+	(*ListWebhooksRequest)(nil),        // 107: limpet.v1.ListWebhooksRequest
+	(*ListWebhooksResponse)(nil),       // 108: limpet.v1.ListWebhooksResponse
+	(*WebhookInfo)(nil),                // 109: limpet.v1.WebhookInfo
+	(*CreateWebhookRequest)(nil),       // 110: limpet.v1.CreateWebhookRequest
+	(*CreateWebhookResponse)(nil),      // 111: limpet.v1.CreateWebhookResponse
+	(*DeleteWebhookRequest)(nil),       // 112: limpet.v1.DeleteWebhookRequest
+	(*DeleteWebhookResponse)(nil),      // 113: limpet.v1.DeleteWebhookResponse
+	(*ListSchedulesRequest)(nil),       // 114: limpet.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 115: limpet.v1.ListSchedulesResponse
+	(*ScheduleInfo)(nil),               // 116: limpet.v1.ScheduleInfo
+	(*CreateScheduleRequest)(nil),      // 117: limpet.v1.CreateScheduleRequest
+	(*CreateScheduleResponse)(nil),     // 118: limpet.v1.CreateScheduleResponse
+	(*SetScheduleRequest)(nil),         // 119: limpet.v1.SetScheduleRequest
+	(*SetScheduleResponse)(nil),        // 120: limpet.v1.SetScheduleResponse
+	(*DeleteScheduleRequest)(nil),      // 121: limpet.v1.DeleteScheduleRequest
+	(*DeleteScheduleResponse)(nil),     // 122: limpet.v1.DeleteScheduleResponse
+	(*ListTopicsRequest)(nil),          // 123: limpet.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),         // 124: limpet.v1.ListTopicsResponse
+	(*TopicInfo)(nil),                  // 125: limpet.v1.TopicInfo
+	(*DeleteTopicRequest)(nil),         // 126: limpet.v1.DeleteTopicRequest
+	(*DeleteTopicResponse)(nil),        // 127: limpet.v1.DeleteTopicResponse
+	(*ListRateLimitsRequest)(nil),      // 128: limpet.v1.ListRateLimitsRequest
+	(*ListRateLimitsResponse)(nil),     // 129: limpet.v1.ListRateLimitsResponse
+	(*RateLimitInfo)(nil),              // 130: limpet.v1.RateLimitInfo
+	(*PutRateLimitRequest)(nil),        // 131: limpet.v1.PutRateLimitRequest
+	(*PutRateLimitResponse)(nil),       // 132: limpet.v1.PutRateLimitResponse
+	(*DeleteRateLimitRequest)(nil),     // 133: limpet.v1.DeleteRateLimitRequest
+	(*DeleteRateLimitResponse)(nil),    // 134: limpet.v1.DeleteRateLimitResponse
+	(*PauseRateLimitRequest)(nil),      // 135: limpet.v1.PauseRateLimitRequest
+	(*PauseRateLimitResponse)(nil),     // 136: limpet.v1.PauseRateLimitResponse
+	(*ListAuditRequest)(nil),           // 137: limpet.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 138: limpet.v1.ListAuditResponse
+	(*AuditInfo)(nil),                  // 139: limpet.v1.AuditInfo
+	(*CreateTokenRequest)(nil),         // 140: limpet.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),        // 141: limpet.v1.CreateTokenResponse
+	(*RevokeTokenRequest)(nil),         // 142: limpet.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),        // 143: limpet.v1.RevokeTokenResponse
+	(*ListTokensRequest)(nil),          // 144: limpet.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),         // 145: limpet.v1.ListTokensResponse
+	(*TokenInfo)(nil),                  // 146: limpet.v1.TokenInfo
+	(*GetCallerRequest)(nil),           // 147: limpet.v1.GetCallerRequest
+	(*GetCallerResponse)(nil),          // 148: limpet.v1.GetCallerResponse
+	(*ListTenantsRequest)(nil),         // 149: limpet.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),        // 150: limpet.v1.ListTenantsResponse
+	(*TenantInfo)(nil),                 // 151: limpet.v1.TenantInfo
+	(*CreateTenantRequest)(nil),        // 152: limpet.v1.CreateTenantRequest
+	(*CreateTenantResponse)(nil),       // 153: limpet.v1.CreateTenantResponse
+	(*SetTenantRequest)(nil),           // 154: limpet.v1.SetTenantRequest
+	(*SetTenantResponse)(nil),          // 155: limpet.v1.SetTenantResponse
+	(*DeleteTenantRequest)(nil),        // 156: limpet.v1.DeleteTenantRequest
+	(*DeleteTenantResponse)(nil),       // 157: limpet.v1.DeleteTenantResponse
+	(*SaveSnapshotRequest)(nil),        // 158: limpet.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 159: limpet.v1.SaveSnapshotResponse
+	(*SnapshotInfo)(nil),               // 160: limpet.v1.SnapshotInfo
+	(*UploadSnapshotRequest)(nil),      // 161: limpet.v1.UploadSnapshotRequest
+	(*UploadSnapshotResponse)(nil),     // 162: limpet.v1.UploadSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 163: limpet.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 164: limpet.v1.RestoreSnapshotResponse
+	(*KeyLimitUse)(nil),                // 165: limpet.v1.KeyLimitUse
+	(*DrainInfo)(nil),                  // 166: limpet.v1.DrainInfo
+	(WorkerMode)(0),                    // 167: limpet.v1.WorkerMode
+	(DrainKeys)(0),                     // 168: limpet.v1.DrainKeys
+	(*RefusalCount)(nil),               // 169: limpet.v1.RefusalCount
+	(*RunPoint)(nil),                   // 170: limpet.v1.RunPoint
+	(*CallTimes)(nil),                  // 171: limpet.v1.CallTimes
+	(*StoredKeyInfo)(nil),              // 172: limpet.v1.StoredKeyInfo
+	(*KeyEventInfo)(nil),               // 173: limpet.v1.KeyEventInfo
+	(*ImportedKey)(nil),                // 174: limpet.v1.ImportedKey
+	(*ListPart)(nil),                   // 175: limpet.v1.ListPart
+	(*TenantLimits)(nil),               // 176: limpet.v1.TenantLimits
+	(*ListSettingsRequest)(nil),        // 177: limpet.v1.ListSettingsRequest
+	(*ChangeSettingsRequest)(nil),      // 178: limpet.v1.ChangeSettingsRequest
+	(*GetOverviewRequest)(nil),         // 179: limpet.v1.GetOverviewRequest
+	(*ListEventsRequest)(nil),          // 180: limpet.v1.ListEventsRequest
+	(*ListLogsRequest)(nil),            // 181: limpet.v1.ListLogsRequest
+	(*ListClassesRequest)(nil),         // 182: limpet.v1.ListClassesRequest
+	(*GetClassRequest)(nil),            // 183: limpet.v1.GetClassRequest
+	(*ReadListRequest)(nil),            // 184: limpet.v1.ReadListRequest
+	(*ExplainRequest)(nil),             // 185: limpet.v1.ExplainRequest
+	(*ListWaitingRequest)(nil),         // 186: limpet.v1.ListWaitingRequest
+	(*PlanDrainRequest)(nil),           // 187: limpet.v1.PlanDrainRequest
+	(*PlanRunRequest)(nil),             // 188: limpet.v1.PlanRunRequest
+	(*ListSettingsResponse)(nil),       // 189: limpet.v1.ListSettingsResponse
+	(*ChangeSettingsResponse)(nil),     // 190: limpet.v1.ChangeSettingsResponse
+	(*GetOverviewResponse)(nil),        // 191: limpet.v1.GetOverviewResponse
+	(*ListEventsResponse)(nil),         // 192: limpet.v1.ListEventsResponse
+	(*ListLogsResponse)(nil),           // 193: limpet.v1.ListLogsResponse
+	(*ListClassesResponse)(nil),        // 194: limpet.v1.ListClassesResponse
+	(*GetClassResponse)(nil),           // 195: limpet.v1.GetClassResponse
+	(*ReadListResponse)(nil),           // 196: limpet.v1.ReadListResponse
+	(*Explanation)(nil),                // 197: limpet.v1.Explanation
+	(*ListWaitingResponse)(nil),        // 198: limpet.v1.ListWaitingResponse
+	(*PlanDrainResponse)(nil),          // 199: limpet.v1.PlanDrainResponse
+	(*PlanRunResponse)(nil),            // 200: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
 	3,   // 1: limpet.v1.GetClusterStatusResponse.limits:type_name -> limpet.v1.LimitUse
 	2,   // 2: limpet.v1.GetClusterStatusResponse.problems:type_name -> limpet.v1.WorkflowProblem
-	159, // 3: limpet.v1.GetClusterStatusResponse.fullest_keys:type_name -> limpet.v1.KeyLimitUse
+	165, // 3: limpet.v1.GetClusterStatusResponse.fullest_keys:type_name -> limpet.v1.KeyLimitUse
 	5,   // 4: limpet.v1.NodeInfo.storage:type_name -> limpet.v1.NodeStorage
 	14,  // 5: limpet.v1.ListWorkersResponse.workers:type_name -> limpet.v1.WorkerInfo
 	17,  // 6: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
 	78,  // 7: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
 	14,  // 8: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
-	160, // 9: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
+	166, // 9: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	69,  // 10: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
-	161, // 11: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
-	162, // 12: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
-	160, // 13: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
-	22,  // 14: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
-	26,  // 15: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
-	24,  // 16: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
-	25,  // 17: limpet.v1.WorkflowInfo.history:type_name -> limpet.v1.WorkflowVersion
-	23,  // 18: limpet.v1.WorkflowInfo.sticky_key:type_name -> limpet.v1.WorkflowKey
-	22,  // 19: limpet.v1.PauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	22,  // 20: limpet.v1.UnpauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	22,  // 21: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	22,  // 22: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	37,  // 23: limpet.v1.ListFailuresResponse.groups:type_name -> limpet.v1.FailureGroup
-	163, // 24: limpet.v1.ListFailuresResponse.refusals:type_name -> limpet.v1.RefusalCount
-	164, // 25: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
-	164, // 26: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
-	35,  // 27: limpet.v1.RetryRunsRequest.filter:type_name -> limpet.v1.ListRunsRequest
-	43,  // 28: limpet.v1.RetryRunsResponse.workflows:type_name -> limpet.v1.WorkflowRuns
-	44,  // 29: limpet.v1.RetryRunsResponse.skipped:type_name -> limpet.v1.RetryNote
-	44,  // 30: limpet.v1.RetryRunsResponse.notes:type_name -> limpet.v1.RetryNote
-	46,  // 31: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
-	47,  // 32: limpet.v1.RunInfo.call:type_name -> limpet.v1.CallInfo
-	165, // 33: limpet.v1.CallInfo.times:type_name -> limpet.v1.CallTimes
-	46,  // 34: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
-	69,  // 35: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
-	50,  // 36: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
-	60,  // 37: limpet.v1.GetRunResponse.steps:type_name -> limpet.v1.StepInfo
-	51,  // 38: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
-	46,  // 39: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
-	60,  // 40: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
-	69,  // 41: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
-	76,  // 42: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
-	77,  // 43: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
-	78,  // 44: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
-	76,  // 45: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	46,  // 46: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
-	80,  // 47: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
-	83,  // 48: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
-	166, // 49: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	159, // 50: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
-	167, // 51: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
-	76,  // 52: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	168, // 53: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
-	169, // 54: limpet.v1.UploadListPartRequest.part:type_name -> limpet.v1.ListPart
-	96,  // 55: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
-	96,  // 56: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	96,  // 57: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	103, // 58: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
-	103, // 59: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	103, // 60: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	110, // 61: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
-	110, // 62: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	110, // 63: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	110, // 64: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	119, // 65: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
-	119, // 66: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
-	124, // 67: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
-	124, // 68: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	124, // 69: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	124, // 70: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	133, // 71: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
-	140, // 72: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
-	140, // 73: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
-	145, // 74: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
-	170, // 75: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
-	170, // 76: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	145, // 77: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	170, // 78: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	145, // 79: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	145, // 80: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	154, // 81: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	154, // 82: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	0,   // 83: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
-	6,   // 84: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
-	8,   // 85: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
-	10,  // 86: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
-	171, // 87: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
-	172, // 88: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
-	173, // 89: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
-	174, // 90: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
-	12,  // 91: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
-	15,  // 92: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
-	18,  // 93: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
-	20,  // 94: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
-	31,  // 95: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
-	33,  // 96: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
-	27,  // 97: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
-	29,  // 98: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
-	35,  // 99: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
-	35,  // 100: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
-	35,  // 101: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
-	39,  // 102: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
-	48,  // 103: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
-	48,  // 104: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
-	175, // 105: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
-	52,  // 106: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
-	54,  // 107: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
-	56,  // 108: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
-	41,  // 109: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
-	58,  // 110: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
-	61,  // 111: limpet.v1.Admin.ForgetStep:input_type -> limpet.v1.ForgetStepRequest
-	63,  // 112: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
-	65,  // 113: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
-	67,  // 114: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
-	70,  // 115: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
-	72,  // 116: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
-	74,  // 117: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
-	79,  // 118: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
-	86,  // 119: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
-	81,  // 120: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
-	84,  // 121: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
-	176, // 122: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
-	177, // 123: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
-	88,  // 124: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
-	178, // 125: limpet.v1.Admin.ReadList:input_type -> limpet.v1.ReadListRequest
-	90,  // 126: limpet.v1.Admin.UploadListPart:input_type -> limpet.v1.UploadListPartRequest
-	92,  // 127: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
-	179, // 128: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
-	180, // 129: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
-	181, // 130: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
-	182, // 131: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
-	108, // 132: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
-	111, // 133: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
-	113, // 134: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
-	115, // 135: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
-	94,  // 136: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
-	97,  // 137: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
-	99,  // 138: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
-	101, // 139: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
-	104, // 140: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
-	106, // 141: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
-	122, // 142: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
-	125, // 143: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
-	127, // 144: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
-	129, // 145: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
-	117, // 146: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
-	120, // 147: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
-	131, // 148: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
-	134, // 149: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
-	136, // 150: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
-	143, // 151: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
-	146, // 152: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
-	148, // 153: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
-	150, // 154: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
-	138, // 155: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
-	141, // 156: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
-	152, // 157: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
-	155, // 158: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
-	157, // 159: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
-	1,   // 160: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
-	7,   // 161: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
-	9,   // 162: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
-	11,  // 163: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
-	183, // 164: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
-	184, // 165: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
-	185, // 166: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
-	186, // 167: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
-	13,  // 168: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
-	16,  // 169: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
-	19,  // 170: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
-	21,  // 171: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
-	32,  // 172: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
-	34,  // 173: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
-	28,  // 174: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
-	30,  // 175: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
-	45,  // 176: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
-	36,  // 177: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
-	38,  // 178: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
-	40,  // 179: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
-	49,  // 180: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
-	49,  // 181: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
-	187, // 182: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
-	53,  // 183: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
-	55,  // 184: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
-	57,  // 185: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
-	42,  // 186: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
-	59,  // 187: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
-	62,  // 188: limpet.v1.Admin.ForgetStep:output_type -> limpet.v1.ForgetStepResponse
-	64,  // 189: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
-	66,  // 190: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
-	68,  // 191: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
-	71,  // 192: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
-	73,  // 193: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
-	75,  // 194: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
-	80,  // 195: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
-	87,  // 196: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
-	82,  // 197: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
-	85,  // 198: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
-	188, // 199: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
-	189, // 200: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
-	89,  // 201: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
-	190, // 202: limpet.v1.Admin.ReadList:output_type -> limpet.v1.ReadListResponse
-	91,  // 203: limpet.v1.Admin.UploadListPart:output_type -> limpet.v1.UploadListPartResponse
-	93,  // 204: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
-	191, // 205: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
-	192, // 206: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
-	193, // 207: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
-	194, // 208: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
-	109, // 209: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
-	112, // 210: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
-	114, // 211: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
-	116, // 212: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
-	95,  // 213: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
-	98,  // 214: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
-	100, // 215: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
-	102, // 216: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
-	105, // 217: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
-	107, // 218: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
-	123, // 219: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
-	126, // 220: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
-	128, // 221: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
-	130, // 222: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
-	118, // 223: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
-	121, // 224: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
-	132, // 225: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
-	135, // 226: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
-	137, // 227: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
-	144, // 228: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
-	147, // 229: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
-	149, // 230: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
-	151, // 231: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
-	139, // 232: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
-	142, // 233: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
-	153, // 234: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
-	156, // 235: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
-	158, // 236: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
-	160, // [160:237] is the sub-list for method output_type
-	83,  // [83:160] is the sub-list for method input_type
-	83,  // [83:83] is the sub-list for extension type_name
-	83,  // [83:83] is the sub-list for extension extendee
-	0,   // [0:83] is the sub-list for field type_name
+	97,  // 11: limpet.v1.GetWorkerResponse.disk:type_name -> limpet.v1.DiskInfo
+	167, // 12: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
+	168, // 13: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
+	166, // 14: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
+	22,  // 15: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
+	26,  // 16: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
+	24,  // 17: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
+	25,  // 18: limpet.v1.WorkflowInfo.history:type_name -> limpet.v1.WorkflowVersion
+	23,  // 19: limpet.v1.WorkflowInfo.sticky_key:type_name -> limpet.v1.WorkflowKey
+	22,  // 20: limpet.v1.PauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	22,  // 21: limpet.v1.UnpauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	22,  // 22: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	22,  // 23: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	37,  // 24: limpet.v1.ListFailuresResponse.groups:type_name -> limpet.v1.FailureGroup
+	169, // 25: limpet.v1.ListFailuresResponse.refusals:type_name -> limpet.v1.RefusalCount
+	170, // 26: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
+	170, // 27: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
+	35,  // 28: limpet.v1.RetryRunsRequest.filter:type_name -> limpet.v1.ListRunsRequest
+	43,  // 29: limpet.v1.RetryRunsResponse.workflows:type_name -> limpet.v1.WorkflowRuns
+	44,  // 30: limpet.v1.RetryRunsResponse.skipped:type_name -> limpet.v1.RetryNote
+	44,  // 31: limpet.v1.RetryRunsResponse.notes:type_name -> limpet.v1.RetryNote
+	46,  // 32: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
+	47,  // 33: limpet.v1.RunInfo.call:type_name -> limpet.v1.CallInfo
+	171, // 34: limpet.v1.CallInfo.times:type_name -> limpet.v1.CallTimes
+	46,  // 35: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
+	69,  // 36: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
+	50,  // 37: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
+	60,  // 38: limpet.v1.GetRunResponse.steps:type_name -> limpet.v1.StepInfo
+	51,  // 39: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
+	46,  // 40: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
+	60,  // 41: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
+	69,  // 42: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
+	76,  // 43: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
+	77,  // 44: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
+	78,  // 45: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
+	76,  // 46: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	46,  // 47: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
+	80,  // 48: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
+	84,  // 49: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
+	172, // 50: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	165, // 51: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
+	173, // 52: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
+	83,  // 53: limpet.v1.DescribeKeyResponse.folder:type_name -> limpet.v1.KeyFolderInfo
+	97,  // 54: limpet.v1.KeyFolderInfo.disk:type_name -> limpet.v1.DiskInfo
+	76,  // 55: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	174, // 56: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
+	175, // 57: limpet.v1.UploadListPartRequest.part:type_name -> limpet.v1.ListPart
+	97,  // 58: limpet.v1.ListDisksResponse.disks:type_name -> limpet.v1.DiskInfo
+	102, // 59: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
+	102, // 60: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	102, // 61: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	109, // 62: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
+	109, // 63: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	109, // 64: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	116, // 65: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
+	116, // 66: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	116, // 67: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	116, // 68: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	125, // 69: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
+	125, // 70: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
+	130, // 71: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
+	130, // 72: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	130, // 73: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	130, // 74: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	139, // 75: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
+	146, // 76: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
+	146, // 77: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
+	151, // 78: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
+	176, // 79: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
+	176, // 80: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	151, // 81: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	176, // 82: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	151, // 83: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	151, // 84: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	160, // 85: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	160, // 86: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	0,   // 87: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
+	6,   // 88: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
+	8,   // 89: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
+	10,  // 90: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
+	177, // 91: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
+	178, // 92: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
+	179, // 93: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
+	180, // 94: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
+	12,  // 95: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
+	15,  // 96: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
+	18,  // 97: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
+	20,  // 98: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
+	31,  // 99: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
+	33,  // 100: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
+	27,  // 101: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
+	29,  // 102: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
+	35,  // 103: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
+	35,  // 104: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
+	35,  // 105: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
+	39,  // 106: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
+	48,  // 107: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
+	48,  // 108: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
+	181, // 109: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
+	52,  // 110: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
+	54,  // 111: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
+	56,  // 112: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
+	41,  // 113: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
+	58,  // 114: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
+	61,  // 115: limpet.v1.Admin.ForgetStep:input_type -> limpet.v1.ForgetStepRequest
+	63,  // 116: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
+	65,  // 117: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
+	67,  // 118: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
+	70,  // 119: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
+	72,  // 120: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
+	74,  // 121: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
+	79,  // 122: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
+	87,  // 123: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
+	81,  // 124: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
+	85,  // 125: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
+	182, // 126: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
+	183, // 127: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
+	89,  // 128: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
+	184, // 129: limpet.v1.Admin.ReadList:input_type -> limpet.v1.ReadListRequest
+	91,  // 130: limpet.v1.Admin.UploadListPart:input_type -> limpet.v1.UploadListPartRequest
+	93,  // 131: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
+	95,  // 132: limpet.v1.Admin.ListDisks:input_type -> limpet.v1.ListDisksRequest
+	98,  // 133: limpet.v1.Admin.ForgetDisk:input_type -> limpet.v1.ForgetDiskRequest
+	185, // 134: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
+	186, // 135: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
+	187, // 136: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
+	188, // 137: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
+	114, // 138: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
+	117, // 139: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
+	119, // 140: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
+	121, // 141: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
+	100, // 142: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
+	103, // 143: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
+	105, // 144: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
+	107, // 145: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
+	110, // 146: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
+	112, // 147: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
+	128, // 148: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
+	131, // 149: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
+	133, // 150: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
+	135, // 151: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
+	123, // 152: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
+	126, // 153: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
+	137, // 154: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
+	140, // 155: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
+	142, // 156: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
+	149, // 157: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
+	152, // 158: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
+	154, // 159: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
+	156, // 160: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
+	144, // 161: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
+	147, // 162: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
+	158, // 163: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
+	161, // 164: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
+	163, // 165: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
+	1,   // 166: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
+	7,   // 167: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
+	9,   // 168: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
+	11,  // 169: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
+	189, // 170: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
+	190, // 171: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
+	191, // 172: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
+	192, // 173: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
+	13,  // 174: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
+	16,  // 175: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
+	19,  // 176: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
+	21,  // 177: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
+	32,  // 178: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
+	34,  // 179: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
+	28,  // 180: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
+	30,  // 181: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
+	45,  // 182: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
+	36,  // 183: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
+	38,  // 184: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
+	40,  // 185: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
+	49,  // 186: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
+	49,  // 187: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
+	193, // 188: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
+	53,  // 189: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
+	55,  // 190: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
+	57,  // 191: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
+	42,  // 192: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
+	59,  // 193: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
+	62,  // 194: limpet.v1.Admin.ForgetStep:output_type -> limpet.v1.ForgetStepResponse
+	64,  // 195: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
+	66,  // 196: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
+	68,  // 197: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
+	71,  // 198: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
+	73,  // 199: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
+	75,  // 200: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
+	80,  // 201: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
+	88,  // 202: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
+	82,  // 203: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
+	86,  // 204: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
+	194, // 205: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
+	195, // 206: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
+	90,  // 207: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
+	196, // 208: limpet.v1.Admin.ReadList:output_type -> limpet.v1.ReadListResponse
+	92,  // 209: limpet.v1.Admin.UploadListPart:output_type -> limpet.v1.UploadListPartResponse
+	94,  // 210: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
+	96,  // 211: limpet.v1.Admin.ListDisks:output_type -> limpet.v1.ListDisksResponse
+	99,  // 212: limpet.v1.Admin.ForgetDisk:output_type -> limpet.v1.ForgetDiskResponse
+	197, // 213: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
+	198, // 214: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
+	199, // 215: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
+	200, // 216: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
+	115, // 217: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
+	118, // 218: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
+	120, // 219: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
+	122, // 220: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
+	101, // 221: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
+	104, // 222: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
+	106, // 223: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
+	108, // 224: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
+	111, // 225: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
+	113, // 226: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
+	129, // 227: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
+	132, // 228: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
+	134, // 229: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
+	136, // 230: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
+	124, // 231: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
+	127, // 232: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
+	138, // 233: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
+	141, // 234: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
+	143, // 235: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
+	150, // 236: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
+	153, // 237: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
+	155, // 238: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
+	157, // 239: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
+	145, // 240: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
+	148, // 241: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
+	159, // 242: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
+	162, // 243: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
+	164, // 244: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
+	166, // [166:245] is the sub-list for method output_type
+	87,  // [87:166] is the sub-list for method input_type
+	87,  // [87:87] is the sub-list for extension type_name
+	87,  // [87:87] is the sub-list for extension extendee
+	0,   // [0:87] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_admin_proto_init() }
@@ -13399,14 +13856,14 @@ func file_limpet_v1_admin_proto_init() {
 	file_limpet_v1_settings_proto_init()
 	file_limpet_v1_stored_proto_init()
 	file_limpet_v1_admin_proto_msgTypes[31].OneofWrappers = []any{}
-	file_limpet_v1_admin_proto_msgTypes[113].OneofWrappers = []any{}
+	file_limpet_v1_admin_proto_msgTypes[119].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_admin_proto_rawDesc), len(file_limpet_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   159,
+			NumMessages:   165,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -67,6 +67,8 @@ const (
 	Admin_ReadList_FullMethodName           = "/limpet.v1.Admin/ReadList"
 	Admin_UploadListPart_FullMethodName     = "/limpet.v1.Admin/UploadListPart"
 	Admin_DeleteStoredKeys_FullMethodName   = "/limpet.v1.Admin/DeleteStoredKeys"
+	Admin_ListDisks_FullMethodName          = "/limpet.v1.Admin/ListDisks"
+	Admin_ForgetDisk_FullMethodName         = "/limpet.v1.Admin/ForgetDisk"
 	Admin_Explain_FullMethodName            = "/limpet.v1.Admin/Explain"
 	Admin_ListWaiting_FullMethodName        = "/limpet.v1.Admin/ListWaiting"
 	Admin_PlanDrain_FullMethodName          = "/limpet.v1.Admin/PlanDrain"
@@ -184,8 +186,12 @@ type AdminClient interface {
 	// Stores a part of the long lists of a key, for a later call of ImportStoredKeys. Until then, no reader sees the items. An
 	// upload is deleted ten minutes after its latest part. A repeated call is safe.
 	UploadListPart(ctx context.Context, in *UploadListPartRequest, opts ...grpc.CallOption) (*UploadListPartResponse, error)
-	// Deletes the state, the lists and the timers of keys of a stored class.
+	// Deletes the state, the lists, the timers and the folders of keys of a stored class.
 	DeleteStoredKeys(ctx context.Context, in *DeleteStoredKeysRequest, opts ...grpc.CallOption) (*DeleteStoredKeysResponse, error)
+	// Returns the disks on which workers keep the folders of keys.
+	ListDisks(ctx context.Context, in *ListDisksRequest, opts ...grpc.CallOption) (*ListDisksResponse, error)
+	// Gives up all folders of a disk without workers, or the folder of one key. It deletes no files.
+	ForgetDisk(ctx context.Context, in *ForgetDiskRequest, opts ...grpc.CallOption) (*ForgetDiskResponse, error)
 	// Explains the state of a task run, run, pin, worker, node or sticky key, and suggests what to do about it.
 	Explain(ctx context.Context, in *ExplainRequest, opts ...grpc.CallOption) (*Explanation, error)
 	// Returns the waiting task runs, grouped by the reason why they wait.
@@ -699,6 +705,26 @@ func (c *adminClient) DeleteStoredKeys(ctx context.Context, in *DeleteStoredKeys
 	return out, nil
 }
 
+func (c *adminClient) ListDisks(ctx context.Context, in *ListDisksRequest, opts ...grpc.CallOption) (*ListDisksResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListDisksResponse)
+	err := c.cc.Invoke(ctx, Admin_ListDisks_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) ForgetDisk(ctx context.Context, in *ForgetDiskRequest, opts ...grpc.CallOption) (*ForgetDiskResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ForgetDiskResponse)
+	err := c.cc.Invoke(ctx, Admin_ForgetDisk_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) Explain(ctx context.Context, in *ExplainRequest, opts ...grpc.CallOption) (*Explanation, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Explanation)
@@ -1114,8 +1140,12 @@ type AdminServer interface {
 	// Stores a part of the long lists of a key, for a later call of ImportStoredKeys. Until then, no reader sees the items. An
 	// upload is deleted ten minutes after its latest part. A repeated call is safe.
 	UploadListPart(context.Context, *UploadListPartRequest) (*UploadListPartResponse, error)
-	// Deletes the state, the lists and the timers of keys of a stored class.
+	// Deletes the state, the lists, the timers and the folders of keys of a stored class.
 	DeleteStoredKeys(context.Context, *DeleteStoredKeysRequest) (*DeleteStoredKeysResponse, error)
+	// Returns the disks on which workers keep the folders of keys.
+	ListDisks(context.Context, *ListDisksRequest) (*ListDisksResponse, error)
+	// Gives up all folders of a disk without workers, or the folder of one key. It deletes no files.
+	ForgetDisk(context.Context, *ForgetDiskRequest) (*ForgetDiskResponse, error)
 	// Explains the state of a task run, run, pin, worker, node or sticky key, and suggests what to do about it.
 	Explain(context.Context, *ExplainRequest) (*Explanation, error)
 	// Returns the waiting task runs, grouped by the reason why they wait.
@@ -1313,6 +1343,12 @@ func (UnimplementedAdminServer) UploadListPart(context.Context, *UploadListPartR
 }
 func (UnimplementedAdminServer) DeleteStoredKeys(context.Context, *DeleteStoredKeysRequest) (*DeleteStoredKeysResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteStoredKeys not implemented")
+}
+func (UnimplementedAdminServer) ListDisks(context.Context, *ListDisksRequest) (*ListDisksResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListDisks not implemented")
+}
+func (UnimplementedAdminServer) ForgetDisk(context.Context, *ForgetDiskRequest) (*ForgetDiskResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ForgetDisk not implemented")
 }
 func (UnimplementedAdminServer) Explain(context.Context, *ExplainRequest) (*Explanation, error) {
 	return nil, status.Error(codes.Unimplemented, "method Explain not implemented")
@@ -2241,6 +2277,42 @@ func _Admin_DeleteStoredKeys_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_ListDisks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListDisksRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ListDisks(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ListDisks_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ListDisks(ctx, req.(*ListDisksRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_ForgetDisk_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ForgetDiskRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ForgetDisk(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ForgetDisk_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ForgetDisk(ctx, req.(*ForgetDiskRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_Explain_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ExplainRequest)
 	if err := dec(in); err != nil {
@@ -2985,6 +3057,14 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DeleteStoredKeys",
 			Handler:    _Admin_DeleteStoredKeys_Handler,
+		},
+		{
+			MethodName: "ListDisks",
+			Handler:    _Admin_ListDisks_Handler,
+		},
+		{
+			MethodName: "ForgetDisk",
+			Handler:    _Admin_ForgetDisk_Handler,
 		},
 		{
 			MethodName: "Explain",

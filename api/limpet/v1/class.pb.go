@@ -270,12 +270,15 @@ type KeyRoom struct {
 	// Number of keys that have calls, but no worker.
 	Waiting int64 `protobuf:"varint,6,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	// Number of the waiting keys, and of the keys at these workers that can't make room for them: keys with calls, and idle
-	// keys that are never evicted. If it exceeds max, the class needs more workers.
+	// keys that are never evicted. If it exceeds max, the class needs more workers. While the class has a worker, keys that wait
+	// for the disk of their folder don't count.
 	Needed int64 `protobuf:"varint,7,opt,name=needed,proto3" json:"needed,omitempty"`
 	// Number of keys whose worker is lost, has stopped or has drained. They don't count as in memory.
-	Away          int64 `protobuf:"varint,8,opt,name=away,proto3" json:"away,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Away int64 `protobuf:"varint,8,opt,name=away,proto3" json:"away,omitempty"`
+	// Number of the waiting keys that can go only to a worker of the disk that has their folder.
+	WaitingForDisk int64 `protobuf:"varint,9,opt,name=waiting_for_disk,json=waitingForDisk,proto3" json:"waiting_for_disk,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *KeyRoom) Reset() {
@@ -360,6 +363,13 @@ func (x *KeyRoom) GetNeeded() int64 {
 func (x *KeyRoom) GetAway() int64 {
 	if x != nil {
 		return x.Away
+	}
+	return 0
+}
+
+func (x *KeyRoom) GetWaitingForDisk() int64 {
+	if x != nil {
+		return x.WaitingForDisk
 	}
 	return 0
 }
@@ -754,7 +764,7 @@ func (x *GetClassResponse) GetFailingWithoutRefused() []*RankedKey {
 // CapacityAdvice says whether more workers would shorten the waits of a class.
 type CapacityAdvice struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// NO_WORKER, NO_ROOM, NO_SLOTS, EVICTING or ENOUGH.
+	// NO_WORKER, NO_ROOM, NO_SLOTS, NO_DISK, EVICTING or ENOUGH.
 	Code string `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
 	// One or two sentences, with the figures.
 	Text          string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
@@ -1352,7 +1362,7 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\fstored_bytes\x18\b \x01(\x03R\vstoredBytes\x12*\n" +
 	"\x05calls\x18\t \x01(\v2\x14.limpet.v1.CallStatsR\x05calls\x12)\n" +
 	"\x10unfinished_calls\x18\n" +
-	" \x01(\x03R\x0funfinishedCalls\"\xc2\x01\n" +
+	" \x01(\x03R\x0funfinishedCalls\"\xec\x01\n" +
 	"\aKeyRoom\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x12\n" +
 	"\x04keys\x18\x02 \x01(\x03R\x04keys\x12\x12\n" +
@@ -1361,7 +1371,8 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\fis_unlimited\x18\x05 \x01(\bR\visUnlimited\x12\x18\n" +
 	"\awaiting\x18\x06 \x01(\x03R\awaiting\x12\x16\n" +
 	"\x06needed\x18\a \x01(\x03R\x06needed\x12\x12\n" +
-	"\x04away\x18\b \x01(\x03R\x04away\"\xbc\x02\n" +
+	"\x04away\x18\b \x01(\x03R\x04away\x12(\n" +
+	"\x10waiting_for_disk\x18\t \x01(\x03R\x0ewaitingForDisk\"\xbc\x02\n" +
 	"\tCallStats\x12\x14\n" +
 	"\x05calls\x18\x01 \x01(\x03R\x05calls\x12\x16\n" +
 	"\x06failed\x18\x02 \x01(\x03R\x06failed\x12\x1c\n" +

@@ -1075,7 +1075,7 @@ type Placement struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Worker     string                 `protobuf:"bytes,1,opt,name=worker,proto3" json:"worker,omitempty"`
 	WorkerName string                 `protobuf:"bytes,2,opt,name=worker_name,json=workerName,proto3" json:"worker_name,omitempty"`
-	// PINNED, PIN_MOVED, OVERFLOW, PARENT_WORKER, LABEL_WEIGHT or LEAST_LOADED.
+	// PINNED, PIN_MOVED, OVERFLOW, PARENT_WORKER, FOLDER_DISK, LABEL_WEIGHT or LEAST_LOADED.
 	Code string `protobuf:"bytes,3,opt,name=code,proto3" json:"code,omitempty"`
 	// Explanation in one sentence, for example "the run is pinned HARD to gpu-2 since its first task, step1".
 	Summary string `protobuf:"bytes,4,opt,name=summary,proto3" json:"summary,omitempty"`

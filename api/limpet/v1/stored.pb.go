@@ -875,7 +875,7 @@ type StoredKeyInfo struct {
 	// The name of the class, with its namespace.
 	Space string `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
 	Key   string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	// Empty if the key has only timers.
+	// Empty if the key has only timers or a folder.
 	Version string `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
 	// Ordered by name. A list without values has no fields and no arguments of timers.
 	Fields []*StateField `protobuf:"bytes,4,rep,name=fields,proto3" json:"fields,omitempty"`

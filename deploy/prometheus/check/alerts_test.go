@@ -152,6 +152,8 @@ func TestAlertsFireWhenTheyShould(t *testing.T) {
 		"one node is short of memory":   {limit("node", "memory-bytes", "10x20", "96x20"), []string{"LimpetLimitNear", "LimpetLimitCritical"}},
 		"two nodes have many clients":   {limit("node", "max-connections", "85x20", "90x20"), []string{"LimpetLimitNear", "LimpetLimitNear"}},
 		"stored keys near their limit":  {limit("cluster", "stored-bytes", "85x20", "85x20"), []string{"LimpetLimitNear"}},
+		"HARD keys on a lost disk":      {`limpet_hard_keys_on_lost_disks{job="limpet",instance="a"} 3x20`, []string{"LimpetWorkerDiskLost"}},
+		"a disk's worker restarts":      {`limpet_hard_keys_on_lost_disks{job="limpet",instance="a"} 0x17 3x3`, nil},
 		"timers keep failing":           {`limpet_stored_timers_failing{job="limpet",instance="a"} 2x20`, []string{"LimpetTimersFail"}},
 		"a timer fails for a moment":    {`limpet_stored_timers_failing{job="limpet",instance="a"} 0x17 1 1 1`, nil},
 		"the disk has room":             {disk("20", "100"), nil},

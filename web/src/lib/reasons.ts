@@ -26,6 +26,7 @@ const labels: Record<string, string> = {
   KEY_CLOSING: 'Key closing',
   KEY_WORKER_AWAY: 'Worker of key away',
   NO_ROOM_FOR_KEY: 'No room for key',
+  WAITING_FOR_DISK: 'Waiting for disk of folder',
   NEWER_VERSION_AWAITED: 'Waiting for newest version',
   BEHIND_IN_QUEUE: 'Behind other tasks',
   NO_WORKER_REGISTERED: 'No worker registered',

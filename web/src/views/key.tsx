@@ -6,8 +6,9 @@ import { cli } from '../lib/cli';
 import { count, duration, num, stamp } from '../lib/format';
 import { useSeldom } from '../lib/live';
 import { href } from '../lib/route';
-import type { DescribeKeyResponse, GetStickyKeyResponse, KeyDeparture, StickyKeyInfo } from '../lib/types';
+import type { DescribeKeyResponse, GetStickyKeyResponse, KeyDeparture, KeyFolderInfo, StickyKeyInfo } from '../lib/types';
 import { ask } from '../ui/dialog';
+import { DiskId, DiskWorkers } from '../ui/disk';
 import { KeyHolder } from '../ui/key';
 import { Ago, Card, Empty, Facts, Head, Lasting, Pending } from '../ui/parts';
 import { Status } from '../ui/status';
@@ -51,7 +52,7 @@ export function Key({ name }: { name: string }) {
         {!isUnknown && <a href={href(['keys', name])} onClick={showLog}>Log</a>}
       </>}>
         {inUse && k?.worker && !k.closingReason && may('operate') && <button type="button" onClick={() => release(name, inUse, data)}>Release…</button>}
-        {hasData && may('operate') && <button type="button" onClick={() => remove(name)}>Delete…</button>}
+        {hasData && may('operate') && <button type="button" onClick={() => remove(name, data.folder)}>Delete…</button>}
       </Head>
       {error && <Pending error={error} />}
       {data.nearLimits.map((use) => <NearLimit key={use.limit} use={use} />)}
@@ -65,6 +66,7 @@ export function Key({ name }: { name: string }) {
         {isClass && (
           <div class="stack beside">
             {methods.length > 0 && may('operate') && <CallForm name={name} methods={methods} />}
+            {data.folder && <Folder folder={data.folder} name={name} />}
             {(hasData || data.isStoredClass) && <StoredState stored={stored} isHidden={data.hidesStored} />}
             {stored && stored.timers.length > 0 && <Timers timers={stored.timers} />}
             {(hasData || data.isStoredClass) && <KeyEvents data={data} />}
@@ -113,6 +115,20 @@ function Holder({ k, inUse, isClass, at }: { k: StickyKeyInfo; inUse: GetStickyK
   );
 }
 
+function Folder({ folder: { hard, waitMs, disk }, name }: { folder: KeyFolderInfo; name: string }) {
+  if (!disk) return null;
+  return (
+    <Card title="Folder">
+      <Facts rows={[
+        ['Sticky', hard ? 'HARD: calls run only on a worker of its disk' : `SOFT: calls wait up to ${duration(num(waitMs))} for a worker of its disk`],
+        ['Disk', <DiskId id={disk.id} />],
+        ['Disk’s workers', <DiskWorkers disk={disk} />],
+      ]} />
+      {hard && !disk.workerCount && <p class="muted">Start a worker with this disk. If its files are gone for good, <code>{cli('disk forget', [disk.id], { key: name })}</code> accepts an empty folder.</p>}
+    </Card>
+  );
+}
+
 function Departure({ left, isClass }: { left: KeyDeparture; isClass: boolean }) {
   const atMs = num(left.atMs);
   return (
@@ -125,9 +141,9 @@ function Departure({ left, isClass }: { left: KeyDeparture; isClass: boolean }) 
   );
 }
 
-function release(name: string, { freeWorkflow, notSaved }: GetStickyKeyResponse, { methods, isStoredClass }: DescribeKeyResponse): void {
+function release(name: string, { freeWorkflow, notSaved }: GetStickyKeyResponse, { methods, isStoredClass, folder }: DescribeKeyResponse): void {
   const text = methods.length
-    ? `${notSaved ? `The instance can’t be saved, because ${notSaved}.` : 'Running calls finish first. Then the instance is saved and leaves memory.'} ${isStoredClass ? 'The stored state stays. ' : ''}The next call loads the key on any worker.`
+    ? `${notSaved ? `The instance can’t be saved, because ${notSaved}.` : 'Running calls finish first. Then the instance is saved and leaves memory.'} ${isStoredClass ? 'The stored state stays. ' : ''}The next call loads the key on ${folder ? 'a worker of its disk' : 'any worker'}.`
     : `${notSaved ? `Nothing saves the state of the key, because ${notSaved}.` : `Started runs finish first. Then ${freeWorkflow} saves the state.`} The next run starts cold, on any worker.`;
   ask({
     title: 'Release the key from its worker?', text, act: 'Release', danger: Boolean(notSaved), fields: [{ name: 'reason', label: 'Reason' }],
@@ -138,11 +154,11 @@ function release(name: string, { freeWorkflow, notSaved }: GetStickyKeyResponse,
   });
 }
 
-function remove(name: string): void {
+function remove(name: string, folder?: KeyFolderInfo | null): void {
   const [space, key] = splitKey(name);
   ask({
     title: 'Delete the stored data of the key?', act: 'Delete', danger: true,
-    text: <p>The state, the lists and the timers of <b class="key">{name}</b> are deleted. This can’t be undone. The instance is closed, and a running call starts again. Finished calls and their log stay in the history.</p>,
+    text: <p>The state, the lists and the timers of <b class="key">{name}</b> are deleted{folder && <>, and so are <b>all files in its folder</b></>}. This can’t be undone. The instance is closed, and a running call starts again. Finished calls and their log stay in the history.</p>,
     run: async () => ((await call('DeleteStoredKeys', { space, keys: [key] })).deleted.length ? 'Key deleted.' : 'The key had no stored data.'),
   });
 }

@@ -31,7 +31,7 @@ export function Overview() {
       {(error || stats.error) && <Pending error={error || stats.error} />}
       <Figures o={o} stats={stats} />
       <StorageProblems o={o} />
-      {o.keyRoom.filter((room) => num(room.waiting) > 0 && !room.isUnlimited && num(room.needed) > num(room.max)).slice(0, 3).map((room) => <NoRoom key={room.space} room={room} />)}
+      {o.keyRoom.filter((room) => countWaitingForRoom(room) > 0 && !room.isUnlimited && num(room.needed) > num(room.max)).slice(0, 3).map((room) => <NoRoom key={room.space} room={room} />)}
       {num(o.slotsTotal) === 0 && <Card><NoWorkers /></Card>}
       {stats.total ? <RunCharts stats={stats} /> : !stats.error && <Pending />}
       <div class="grid two">
@@ -78,12 +78,16 @@ function StorageProblems({ o }: { o: GetOverviewResponse }) {
   return <>{problems.map(([title, details]) => <p key={title} class="notice"><Icon name="alert" /><span><b>{title}</b> {details.charAt(0).toUpperCase() + details.slice(1)}</span></p>)}</>;
 }
 
+/** Leaves out the keys that wait for their disk, because another worker wouldn't help them. Without any worker, all keys count. */
+const countWaitingForRoom = (room: KeyRoom): number => num(room.waiting) - (num(room.max) ? num(room.waitingForDisk) : 0);
+
 function NoRoom({ room }: { room: KeyRoom }) {
+  const waiting = countWaitingForRoom(room);
   return (
     <p class="notice">
       <Icon name="alert" />
       <span>
-        <b>{plural(num(room.waiting), 'key')} of <a href={href(['classes', room.space])}>{room.space}</a> {num(room.waiting) === 1 ? 'waits' : 'wait'} for room.</b>{' '}
+        <b>{plural(waiting, 'key')} of <a href={href(['classes', room.space])}>{room.space}</a> {waiting === 1 ? 'waits' : 'wait'} for room.</b>{' '}
         {num(room.max) ? `Its workers have room for ${plural(num(room.max), 'key')}, and the class needs ${count(room.needed)}. Add a worker, or raise max_keys.` : 'No worker can take new keys. Start a worker.'}
       </span>
     </p>

@@ -176,6 +176,9 @@ func KeyRoom(r *limpetv1.KeyRoom) string {
 	if r.GetWaiting() > 0 {
 		text += fmt.Sprintf(", %d waiting", r.GetWaiting())
 	}
+	if r.GetWaitingForDisk() > 0 {
+		text += fmt.Sprintf(" (%d for their disk)", r.GetWaitingForDisk())
+	}
 	return text
 }
 

@@ -313,6 +313,8 @@ export interface WorkerInfo {
   companion: boolean;
   /** True if the node that answers doesn't have this companion in its gossip. The companion may be unable to connect. */
   isCompanionUnseen: boolean;
+  /** ID of the disk on which the worker keeps the folders of keys; empty if none of its classes has a folder. */
+  disk: string;
 }
 
 export interface GetWorkerRequest {
@@ -332,6 +334,8 @@ export interface GetWorkerResponse {
   pins: PinInfo[];
   /** True if more runs are pinned to the worker than pins contains. */
   morePins: boolean;
+  /** Unset if the worker has no disk, or if the disk was forgotten. */
+  disk?: DiskInfo | undefined;
 }
 
 export interface SlotInfo {
@@ -1286,6 +1290,19 @@ export interface DescribeKeyResponse {
   lacksWatchers: boolean;
   /** Up to 10 of the events, the newest first. Empty if the caller's role must not read stored data. */
   latestEvents: KeyEventInfo[];
+  /** Unset unless the first load of a folder has completed for the key. */
+  folder?: KeyFolderInfo | undefined;
+}
+
+/** KeyFolderInfo describes the folder of a key. */
+export interface KeyFolderInfo {
+  /** The ID in the folder's record on its disk. */
+  id: string;
+  /** True for HARD, and false for SOFT. */
+  hard: boolean;
+  /** For SOFT: how long a call waits for a worker of the disk. */
+  waitMs: string;
+  disk?: DiskInfo | undefined;
 }
 
 /** KeyDeparture says when and why a key has left its last worker. */
@@ -1374,6 +1391,48 @@ export interface DeleteStoredKeysRequest {
 export interface DeleteStoredKeysResponse {
   /** The keys that had stored data. */
   deleted: string[];
+}
+
+export interface ListDisksRequest {
+  /** Return only disks whose ID begins with this text. */
+  prefix: string;
+  /** Maximum number of disks, ordered by ID; 0 for 50. */
+  limit: number;
+}
+
+export interface ListDisksResponse {
+  /** A disk without workers, keys and deleted folders is left out. */
+  disks: DiskInfo[];
+  /** True if there are more matching disks. */
+  more: boolean;
+}
+
+/** DiskInfo describes a directory in which workers keep the folders of keys. */
+export interface DiskInfo {
+  id: string;
+  /** live if one of its workers has a lease, otherwise lost. */
+  status: string;
+  /** Names of up to 20 of these workers, and their total number. */
+  workers: string[];
+  workerCount: number;
+  /** Numbers of the keys that have their folder on the disk, including parked keys. */
+  hardKeys: string;
+  softKeys: string;
+  /** Number of folders of deleted keys that a worker of the disk has yet to remove. */
+  deletedFolders: string;
+  /** For a lost disk: the name of its last worker, and the time at which that worker lost its lease. */
+  lastWorker: string;
+  lostMs: string;
+}
+
+export interface ForgetDiskRequest {
+  /** The whole ID of the disk. */
+  disk: string;
+  /** Class and key, written like chat/17, to give up only this key's folder. Empty for the whole disk. */
+  key: string;
+}
+
+export interface ForgetDiskResponse {
 }
 
 export interface ListFiltersRequest {
@@ -1974,8 +2033,12 @@ export interface Admin {
    * upload is deleted ten minutes after its latest part. A repeated call is safe.
    */
   UploadListPart(request: UploadListPartRequest): Promise<UploadListPartResponse>;
-  /** Deletes the state, the lists and the timers of keys of a stored class. */
+  /** Deletes the state, the lists, the timers and the folders of keys of a stored class. */
   DeleteStoredKeys(request: DeleteStoredKeysRequest): Promise<DeleteStoredKeysResponse>;
+  /** Returns the disks on which workers keep the folders of keys. */
+  ListDisks(request: ListDisksRequest): Promise<ListDisksResponse>;
+  /** Gives up all folders of a disk without workers, or the folder of one key. It deletes no files. */
+  ForgetDisk(request: ForgetDiskRequest): Promise<ForgetDiskResponse>;
   /** Explains the state of a task run, run, pin, worker, node or sticky key, and suggests what to do about it. */
   Explain(request: ExplainRequest): Promise<Explanation>;
   /** Returns the waiting task runs, grouped by the reason why they wait. */

@@ -59,11 +59,14 @@ export interface KeyRoom {
   waiting: string;
   /**
    * Number of the waiting keys, and of the keys at these workers that can't make room for them: keys with calls, and idle
-   * keys that are never evicted. If it exceeds max, the class needs more workers.
+   * keys that are never evicted. If it exceeds max, the class needs more workers. While the class has a worker, keys that wait
+   * for the disk of their folder don't count.
    */
   needed: string;
   /** Number of keys whose worker is lost, has stopped or has drained. They don't count as in memory. */
   away: string;
+  /** Number of the waiting keys that can go only to a worker of the disk that has their folder. */
+  waitingForDisk: string;
 }
 
 /** CallStats describes the calls that have ended within a window of time. */
@@ -139,7 +142,7 @@ export interface GetClassResponse {
 
 /** CapacityAdvice says whether more workers would shorten the waits of a class. */
 export interface CapacityAdvice {
-  /** NO_WORKER, NO_ROOM, NO_SLOTS, EVICTING or ENOUGH. */
+  /** NO_WORKER, NO_ROOM, NO_SLOTS, NO_DISK, EVICTING or ENOUGH. */
   code: string;
   /** One or two sentences, with the figures. */
   text: string;

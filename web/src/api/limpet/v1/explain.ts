@@ -211,7 +211,7 @@ export interface ReasonSpan {
 export interface Placement {
   worker: string;
   workerName: string;
-  /** PINNED, PIN_MOVED, OVERFLOW, PARENT_WORKER, LABEL_WEIGHT or LEAST_LOADED. */
+  /** PINNED, PIN_MOVED, OVERFLOW, PARENT_WORKER, FOLDER_DISK, LABEL_WEIGHT or LEAST_LOADED. */
   code: string;
   /** Explanation in one sentence, for example "the run is pinned HARD to gpu-2 since its first task, step1". */
   summary: string;

@@ -175,7 +175,7 @@ export interface StoredKeyInfo {
   /** The name of the class, with its namespace. */
   space: string;
   key: string;
-  /** Empty if the key has only timers. */
+  /** Empty if the key has only timers or a folder. */
   version: string;
   /** Ordered by name. A list without values has no fields and no arguments of timers. */
   fields: StateField[];
