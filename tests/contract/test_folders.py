@@ -8,8 +8,6 @@ from driver import WAIT_SECONDS, step, wait_until
 PREFIX = "storedlivefolder"
 FILES = step("files")
 
-pytestmark = pytest.mark.languages("python", "typescript")
-
 
 @pytest.fixture
 def worker(bed, language):
