@@ -8,6 +8,8 @@ import (
 	"io"
 	"math"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"time"
@@ -19,6 +21,7 @@ import (
 const (
 	cartClass   = "cart"
 	secretClass = "secret" // its calls are not recorded
+	filesClass  = "files"
 	// heldMethod is paused, so the call of its timer stays unfinished.
 	heldMethod = "held"
 	// sharedKey gets calls in all rounds.
@@ -47,6 +50,12 @@ type cart struct {
 	Log limpet.StoredList[string] `json:"log"`
 }
 
+type files struct {
+	limpet.Stored[cartState]
+
+	Folder limpet.Folder `sticky:"HARD"`
+}
+
 // classes has the methods of the recording's classes.
 type classes struct {
 	all []limpet.AnyClass
@@ -55,6 +64,7 @@ type classes struct {
 	add, ring, held, hold, pay *limpet.Method[string, int]
 	stall, owe                 *limpet.Method[string, int]
 	countRings, clear, whisper *limpet.Method[string, int]
+	write                      *limpet.Method[string, int]
 }
 
 func newClasses(sdk *limpet.Client) (c classes) {
@@ -116,7 +126,12 @@ func newClasses(sdk *limpet.Client) (c classes) {
 		x.State.Lines = append(x.State.Lines, line)
 		return len(x.State.Lines), nil
 	})
-	c.all = []limpet.AnyClass{chats, carts, secrets}
+
+	folders := limpet.NewClass(sdk, filesClass, func() *files { return &files{} }, limpet.ClassOptions{Idle: 24 * time.Hour})
+	c.write = limpet.NewMethod(folders, "write", func(x *files, _ limpet.Context, text string) (int, error) {
+		return 0, os.WriteFile(filepath.Join(x.Folder.Path(), "text"), []byte(text), 0o600)
+	})
+	c.all = []limpet.AnyClass{chats, carts, secrets, folders}
 	return c
 }
 
@@ -169,6 +184,15 @@ func (w *work) callCarts(ctx context.Context, n int, text string) error {
 		return errors.New("the method pay has completed")
 	}
 	return errors.Join(clearErr, holdErr, whisperErr)
+}
+
+// writeFiles loads the folder of one key twice, and deletes another key with a folder.
+func (w *work) writeFiles(ctx context.Context, n int, text string) error {
+	kept, deleted := "kept-"+strconv.Itoa(n), "deleted-"+strconv.Itoa(n)
+	_, firstErr := w.write.Call(ctx, kept, text, limpet.WithRunRelease())
+	_, secondErr := w.write.Call(ctx, kept, text)
+	_, otherErr := w.write.Call(ctx, deleted, text)
+	return errors.Join(firstErr, secondErr, otherErr, w.command("key", "delete", filesClass+"/"+deleted, "--yes")(ctx))
 }
 
 // failTimer leaves a timer that pauses, with the error of one step and the call of another.

@@ -111,9 +111,11 @@ func checkRareFields(t *testing.T, path string) {
 	for task := range s.TaskRuns() {
 		hasSteps = hasSteps || s.CountMethodSteps(task.ID) == 2
 	}
+	kept, _ := keys.Get(state.NewKeyID(tenant.ID, filesClass, "kept-4"))
 	for field, isSet := range map[string]bool{
 		"DurableLog.IsOfMethod":         hasSteps,
 		"DurableStep.ErrorKind":         len(failed.Steps) == 1 && failed.Steps[0].ErrorKind == state.StepUnstorable && failed.Steps[0].Turn == 1,
+		"StoredKey.Folder":              s.FolderOf(kept) != nil && tenant.FolderHome != "",
 		"KeyTimer.Calls":                len(failed.Calls) == 1,
 		"Lease.IsRestored":              isRestored,
 		"WorkerClass.Unrecorded":        isUnrecorded,
