@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -409,5 +410,21 @@ func TestPortForBrowsersIsReachable(t *testing.T) {
 	open := get[*networkingv1.NetworkPolicy](t, all, "NetworkPolicy/limpet").Spec.Ingress[0].Ports
 	if last := ports[len(ports)-1]; last.Port != 8889 || !slices.ContainsFunc(open, func(p networkingv1.NetworkPolicyPort) bool { return *p.Port == last.TargetPort }) {
 		t.Errorf("the service has the ports %v, and the network policy %v", ports, open)
+	}
+}
+
+func TestManualGivesEachWorkerAVolume(t *testing.T) {
+	page, err := os.ReadFile("../../docs/cluster/kubernetes.md")
+	_, rest, _ := strings.Cut(string(page), "```yaml\n")
+	document, _, _ := strings.Cut(rest, "```")
+	all := objects{}
+	if err := errors.Join(err, all.add(document)); err != nil {
+		t.Fatal(err)
+	}
+	set := get[*appsv1.StatefulSet](t, all, "StatefulSet/coder").Spec
+	worker := set.Template.Spec.Containers[0]
+	mount, disk := worker.VolumeMounts[0], worker.Env[0]
+	if mount.Name != set.VolumeClaimTemplates[0].Name || disk.Name != "LIMPET_DISK" || disk.Value != mount.MountPath {
+		t.Errorf("the variable %v is not the path of the pod's own volume %v", disk, mount)
 	}
 }

@@ -93,6 +93,9 @@ var pythonPrograms = []pythonProgram{
 		echo '{"class":"chat","key":"17","state":{"lines":["old"]}}' | limpet key import
 		for text in new newer; do limpet call chat/17 say $text; done
 		limpet key export chat | grep -F '"lines":[]'`},
+	{page: "docs/classes/folders.md", want: "?? notes.txt", use: `
+		limpet call workspace/ada/shop write_notes hello
+		test "$(cat "$(find "$LIMPET_DISK" -mindepth 3 -maxdepth 3 -name '*.json' -exec grep -lF '"key":"ada/shop"' {} + | sed 's/.json$//')/notes.txt")" = hello`},
 	{page: "docs/classes/steps.md", want: "paid ", use: `limpet call support/ann refund lamp`},
 	{page: "docs/classes/live-sessions.md", want: "{'step': 1} stopped True", use: `
 		python -c 'if True:

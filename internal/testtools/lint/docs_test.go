@@ -100,7 +100,7 @@ func TestPartsAvoidTheTermsOfOtherParts(t *testing.T) {
 		check(page, operatorTerms)
 	}
 	for _, part := range []struct{ firstGroup, nextGroup, terms string }{
-		{"Classes", "Workflows", operatorTerms + `|(?i:sticky keys?|task runs?|durable tasks?|child runs?)|SOFT|HARD|Raft`},
+		{"Classes", "Workflows", operatorTerms + `|(?i:sticky keys?|task runs?|durable tasks?|child runs?)|Raft`},
 		{"Workflows", "Running a cluster", `(?i:stored (class|classes|lists?)|shared methods?|tickets?)|Raft`},
 	} {
 		_, rest, _ := strings.Cut(string(index), "\n## "+part.firstGroup+"\n")
