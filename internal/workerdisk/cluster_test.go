@@ -51,7 +51,7 @@ func newCluster() *cluster {
 	return &cluster{home: firstHome, fences: map[keyName]int64{}, folders: map[keyName]storedFolder{}}
 }
 
-// bind gives a key a new fence, as when it gets a worker.
+// bind raises the fence of a key, as an assignment to a worker does.
 func (c *cluster) bind(space, key string) int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
