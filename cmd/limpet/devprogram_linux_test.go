@@ -149,8 +149,11 @@ func (p *devProject) awaitExit(pid string) {
 
 func TestDevHandsStateOverToNewCode(t *testing.T) {
 	t.Parallel()
-	p := startDevProject(t, `mktemp -p "$GOTMPDIR" > build; `+workerScript("a"))
+	p := startDevProject(t, `mktemp -p "$GOTMPDIR" > build; test -x "$LIMPET_BIN" && echo "$LIMPET_DISK" > disk; `+workerScript("a"))
 	p.out.await(t, "version 1 serves")
+	if got, want := p.read("disk"), filepath.Join(p.dir, devcluster.DefaultDir, "disk"); got != want {
+		t.Errorf("the program got the disk %q, want %q and an executable LIMPET_BIN", got, want)
+	}
 	p.wantAnswer(p.call(), "a:1")
 
 	// Files are saved during a call, and again during the hand-over.
@@ -190,6 +193,14 @@ func TestDevHandsStateOverToNewCode(t *testing.T) {
 
 // stubbornScript starts a child that ignores SIGTERM, and prints "started".
 const stubbornScript = `sh -c 'trap "" TERM; echo $$ > pid; echo started; exec sleep 600' & wait`
+
+func TestDevKeepsTheDiskOfTheUser(t *testing.T) {
+	for inherited, want := range map[string]string{"LIMPET_DISK=/own": "LIMPET_DISK=/own", "LIMPET_DISK=": "LIMPET_DISK=/dev-disk"} {
+		if env := programEnvironment([]string{inherited}, map[string]string{"LIMPET_DISK": "/dev-disk"}); env[len(env)-1] != want {
+			t.Errorf("got the variables %q, want %s at the end", env, want)
+		}
+	}
+}
 
 func TestKilledDevLeavesNoProgram(t *testing.T) {
 	t.Parallel()

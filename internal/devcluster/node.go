@@ -18,6 +18,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
+	"github.com/limpet-dev/limpet/internal/workerdisk"
 )
 
 // Start starts all nodes, and waits until they have formed a cluster. The caller must have called [Cluster.Prepare],
@@ -289,7 +290,7 @@ func (d *Cluster) Stop() {
 
 // Remove removes the cluster's directory.
 func (d *Cluster) Remove() error {
-	if err := os.RemoveAll(d.Dir); err != nil {
+	if err := workerdisk.RemoveTree(d.Dir); err != nil { // the folders of keys can have read-only directories
 		return fmt.Errorf("remove the data of the cluster: %w", err)
 	}
 	return nil

@@ -60,7 +60,7 @@ var layers = []layer{
 	{dir: "examples", allowedDirs: []string{"api", "client"}, deniedLibs: []string{raftLib}},
 	{dir: "internal", allowedDirs: []string{"api"}, deniedLibs: []string{raftLib, metricsLib}},
 	// This package runs the program limpet and uses its API.
-	{dir: "internal/devcluster", allowedDirs: []string{"api", "internal/devenv", "internal/files", "internal/textfile", "internal/tlsfiles", "internal/shell"}, deniedLibs: []string{raftLib, memberlistLib}},
+	{dir: "internal/devcluster", allowedDirs: []string{"api", "internal/devenv", "internal/files", "internal/textfile", "internal/tlsfiles", "internal/shell", "internal/workerdisk"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "internal/invariant"},
 	{dir: testTools, allowedDirs: []string{"api"}, deniedLibs: []string{raftLib, metricsLib}},
 	{dir: testTools + "/memvalues", allowedDirs: []string{"fsm"}, deniedLibs: []string{raftLib, metricsLib}},
