@@ -76,6 +76,8 @@ func All() []Checker {
 		{"I41", "No key is evicted from a worker whose class never evicts.", KeptKeys},
 		{"I42", "A key has exactly the events of its completed calls, in order, and the cursor of a state neither skips nor repeats an event.", KeyEvents},
 		{"I43", "Once a step of a method has returned, all later attempts get its outcome and don't run its function; only the current attempt stores steps.", MethodSteps},
+		{"I44", "A folder has the files of its key's previous instance, or is new and empty, and one instance has it at a time.", FolderFiles},
+		{"I45", "A key keeps its folder until it is deleted or forgotten, or a SOFT key has waited for its disk in vain.", KeptFolders},
 		{"fit", "A task goes only to a worker that may take it.", Eligibility},
 		{"reads", "A run that somebody was told of is found by every later read, at any node.", Reads},
 	}

@@ -455,7 +455,8 @@ type Event struct {
 	Data *KeyData      `json:"data,omitempty"`
 	Wall time.Duration `json:"wall,omitempty"`
 
-	Class *ClassOptions `json:"class,omitempty"`
+	Class  *ClassOptions `json:"class,omitempty"`
+	Folder *Folder       `json:"folder,omitempty"`
 }
 
 // History is a list of events in the order in which they were recorded.
