@@ -4,11 +4,13 @@ import "github.com/limpet-dev/limpet/faults/history"
 
 // Bindings checks invariant I28: a sticky key is bound to one worker at a time, and only this worker holds its tasks. The
 // exception is a task of a SOFT run that is told that it is away. Each task receives the key, the state and the fence of
-// its assignment. A free run receives its key and the latest fence of this key.
+// its assignment. A free run receives its key and the latest fence of this key. A deletion can raise the fence after the free
+// run was created, but that counts only if a task gets the new fence.
 func Bindings(h history.History) []Violation {
 	f := violationList{invariant: "I28"}
 	assigned, fences := map[attempt]history.Event{}, map[string]int64{}
 	isRenewed := map[int64]bool{} // a task that is sent after a renewal can have the new fence
+	isFreeing := map[string]bool{}
 	followBindings(h, func(k *bindingTracker, e history.Event) {
 		switch e.Kind {
 		case history.KeyBound:
@@ -24,7 +26,11 @@ func Bindings(h history.History) []Violation {
 			}
 			assigned[attemptOf(e)] = e
 		case history.FenceRenewed:
-			fences[e.Key], isRenewed[e.Fence] = max(fences[e.Key], e.Fence), true
+			if isRenewed[e.Fence] = true; !isFreeing[e.Key] {
+				fences[e.Key] = max(fences[e.Key], e.Fence)
+			}
+		case history.FreeRunCreated, history.KeyOpened, history.KeyUnbound:
+			isFreeing[e.Key] = e.Kind == history.FreeRunCreated
 		case history.TaskBegin:
 			a, ok := assigned[attemptOf(e)]
 			hasWrongFence := a.Fence != e.Fence && !isRenewed[e.Fence]

@@ -18,7 +18,10 @@ func WarmKeys(h history.History) []Violation {
 		case e.Kind == history.KeyBound:
 			bindings[e.Key] = &binding{}
 		case e.Kind == history.FenceRenewed && bindings[e.Key] != nil:
-			bindings[e.Key].renewedAt = e.Index
+			b := bindings[e.Key]
+			if b.renewedAt = e.Index; b.acceptedAt == e.Index { // for example, the completed call has destroyed the key's folder
+				b.acceptedAt = 0
+			}
 		case e.Kind == history.Report && e.Op == history.OpCompleted && ofAttempt[attemptOf(e)] != nil:
 			ofAttempt[attemptOf(e)].isLoaded = true
 		case e.Kind == history.Ended && e.Status == history.Completed:

@@ -17,7 +17,7 @@ const (
 )
 
 // OutdatedProcess is the Mode of a KeyUnbound event if the process that had the key has ended, and the worker's new process
-// has an older version of the class than another worker.
+// has an older version of the class than another worker, or lacks the disk of the key's folder.
 const OutdatedProcess = "outdated process"
 
 // Values of Mode in a KeyUnbound event if the worker has drained for a restart that keeps its keys.

@@ -253,8 +253,9 @@ func idleTimeAfterReturn(v state.View, b *state.Binding) state.Instant {
 }
 
 // workerForNewKey returns a worker that could get the unbound key of a task run, at once or after the eviction of an idle
-// key. It returns "" if there is none. No eviction is due while a key is closing, or while a busy worker has room.
-func workerForNewKey(v state.View, t *state.TaskRun) state.WorkerID {
+// key. It returns "" if there is none. No eviction is due while a key is closing, or while a busy worker has room. It ignores
+// the workers that could get the key only after a longer wait for its disk than diskWait.
+func workerForNewKey(v state.View, t *state.TaskRun, diskWait time.Duration) state.WorkerID {
 	keys, idle, mayWait := map[state.WorkerID]int{}, map[state.WorkerID]bool{}, false
 	for b := range v.Bindings(tenant, "") {
 		keys[b.Worker]++
@@ -264,6 +265,9 @@ func workerForNewKey(v state.View, t *state.TaskRun) state.WorkerID {
 	var evicting state.WorkerID
 	for w := range v.Workers() {
 		if w.Tenant != t.Tenant || w.Lease.State != state.LeaseLive || w.Mode != state.ModeActive || w.Drained || !fsm.CanRunAll(v, w, t) || isOutdated(v, w) {
+			continue
+		}
+		if wait, canGet := requiredDiskWait(v, v.MustRun(t.Run), w); !canGet || wait > diskWait {
 			continue
 		}
 		class, _ := classOf(w)

@@ -148,7 +148,7 @@ func (w *world) callRepeatedly(host, key string) {
 	for range 3 {
 		spec := &limpetv1.RunSpec{Workflow: flow, CallerKey: "call/" + once, CallerKeyTtl: int64(callerKeyTTL)}
 		run := w.startCall(w.ctx, host, spec, classInput{Key: key, Once: once})
-		if first != "" && run != "" && run != first {
+		if first != "" && run != "" && run != first && !w.plan.restoresBackup() {
 			w.fail("a repeated call with the idempotency key %s was answered with the runs %s and %s", once, first, run)
 		}
 		if run != "" {
@@ -243,7 +243,7 @@ func (b *execution) runClassCode(f workflow) {
 		key = own
 	case f.name == relayMethod, f.name == peekMethod && w.chance(0.2):
 		waits = waits && key != own
-	case f.name == classFreeFlow && !w.plan.isOverloaded() && w.chance(0.2): // its wait for room would delay the probes
+	case f.name == classFreeFlow && !w.plan.hasProbes() && w.chance(0.2): // its wait for room would delay the probes
 		freed, _ := b.freedKey()
 		waits = waits && freed != keySpace+"/"+key
 	default:

@@ -22,6 +22,8 @@ type execution struct {
 	assignment *compat.AssignedAction
 	commit     *limpetv1.Commit // set when a method of the stored class has returned
 	cursor     string           // belongs to the state that a method of the stored class sees
+	// folderError is set if a method of the stored class has not got its folder.
+	folderError error
 }
 
 func (b *execution) event(kind history.Kind) history.Event {
@@ -103,7 +105,7 @@ func (b *execution) acknowledgeInterruption() {
 func (b *execution) drawDuration(s task) time.Duration {
 	w := b.world
 	switch {
-	case w.plan.isOverloaded():
+	case w.plan.hasProbes():
 		return w.drawDurationBetween(maxOverloadTask/2, maxOverloadTask)
 	case s.timeout != 0:
 		return w.drawDurationBetween(s.timeout/4, 3*s.timeout)

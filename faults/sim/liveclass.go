@@ -111,19 +111,28 @@ func (in *workerProcess) labels() []*limpetv1.Label {
 
 // classes returns the classes that the process declares.
 func (in *workerProcess) classes() []*limpetv1.WorkerClass {
-	c := in.class
-	if c == nil {
+	if in.class == nil && in.disk == nil {
 		return nil
 	}
-	return []*limpetv1.WorkerClass{{Space: keySpace, Version: c.Version, NeverEvicts: c.NeverEvicts, KeepsUntilIdle: c.KeepsUntilIdle}}
+	declared := &limpetv1.WorkerClass{Space: keySpace}
+	if c := in.class; c != nil {
+		declared.Version, declared.NeverEvicts, declared.KeepsUntilIdle = c.Version, c.NeverEvicts, c.KeepsUntilIdle
+	}
+	switch in.plan.Folder {
+	case history.Soft:
+		declared.Folder = &limpetv1.FolderOptions{WaitMs: folderWait.Milliseconds()}
+	case history.Hard:
+		declared.Folder = &limpetv1.FolderOptions{Hard: true}
+	}
+	return []*limpetv1.WorkerClass{declared}
 }
 
 // withClasses adds the header with the classes of the process to the context of a registration.
 func (in *workerProcess) withClasses(ctx context.Context) context.Context {
-	if in.class == nil {
+	if in.classes() == nil {
 		return ctx
 	}
-	encoded, err := proto.Marshal(&limpetv1.WorkerClasses{Classes: in.classes()})
+	encoded, err := proto.Marshal(&limpetv1.WorkerClasses{Classes: in.classes(), Disk: in.diskID()})
 	if err != nil {
 		in.world.fail("%v", err)
 	}
@@ -193,6 +202,11 @@ func (b *execution) callSharedMethod() (e history.Event) {
 	w := b.world
 	f, s := taskOf(b.action)
 	key, version := b.keyAndVersion()
+	release, ok := b.useFolder()
+	if !ok {
+		return e
+	}
+	defer release()
 	b.mu.Lock()
 	seen, isKnown := b.versions[version]
 	b.mu.Unlock()

@@ -46,10 +46,13 @@ func (d *entryDiff) recordClass(old, w *state.Worker) {
 }
 
 // hasOutdatedProcess reports whether a new process has replaced the process that had a binding, and is outdated before or after
-// the log entry.
+// the log entry, or lacks the disk of the key's folder.
 func (d *entryDiff) hasOutdatedProcess(b *state.Binding) bool {
 	w, ok := d.view.Worker(b.Worker)
-	return ok && w.Process != b.Process && (isOutdated(d.view, w) || isOutdated(d.before, w))
+	return ok && w.Process != b.Process && slices.ContainsFunc([]state.View{d.before, d.view}, func(v state.View) bool {
+		f := v.ResidentFolder(b.ID)
+		return isOutdated(v, w) || (f != nil && f.Disk != w.Disk)
+	})
 }
 
 // recordLastHandOver is called when a key begins to close because of a drain. A class that keeps its keys until they are idle

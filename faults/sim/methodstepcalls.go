@@ -36,7 +36,7 @@ func (t *stepTaker) loadSteps(onlyChecks bool) error {
 	r := &limpetv1.LoadStepsRequest{TaskRunId: t.key.task, Attempt: t.key.number, Proof: t.assignment.GetJobRunId(), OnlyCheck: onlyChecks}
 	var answer *limpetv1.LoadStepsResponse
 	err := t.repeatUntilAnswered(func() (isStale bool, err error) {
-		answer, err = sendAttemptRequest(t.execution, r, limpetv1.MemberClient.LoadSteps, (*class.Service).LoadSteps)
+		answer, err = sendAttemptRequest(t.workerProcess, r, limpetv1.MemberClient.LoadSteps, (*class.Service).LoadSteps)
 		return answer.GetIsStale(), err
 	})
 	if err != nil || onlyChecks {
@@ -62,7 +62,7 @@ func (t *stepTaker) putStep(x *limpetv1.MethodStep) (earlier *limpetv1.MethodSte
 // requestPut sends one request with a copy of x, which the node may change.
 func (t *stepTaker) requestPut(x *limpetv1.MethodStep) (*limpetv1.PutStepResponse, error) {
 	r := &limpetv1.PutStepRequest{TaskRunId: t.key.task, Attempt: t.key.number, Proof: t.assignment.GetJobRunId(), Step: proto.CloneOf(x)}
-	return sendAttemptRequest(t.execution, r, limpetv1.MemberClient.PutStep, (*class.Service).PutStep)
+	return sendAttemptRequest(t.workerProcess, r, limpetv1.MemberClient.PutStep, (*class.Service).PutStep)
 }
 
 // repeatUntilAnswered calls send until a node answers, or the attempt is cancelled. It sends the first request in any case.
@@ -92,12 +92,12 @@ func (t *stepTaker) repeatUntilAnswered(send func() (isStale bool, err error)) e
 
 // sendAttemptRequest sends one request: with overGRPC if the worker has an SDK, and otherwise with atNode. Errors have gRPC codes.
 func sendAttemptRequest[Request, Answer any](
-	t *execution, r Request,
+	t *workerProcess, r Request,
 	overGRPC func(limpetv1.MemberClient, context.Context, Request, ...grpc.CallOption) (*Answer, error),
 	atNode func(*class.Service, context.Context, Request) (*Answer, error),
 ) (answer *Answer, err error) {
 	w := t.world
-	ctx, cancel := context.WithTimeout(t.workerProcess.ctx, stepRequestTimeout)
+	ctx, cancel := context.WithTimeout(t.ctx, stepRequestTimeout)
 	defer cancel()
 	if t.sdk != nil {
 		return overGRPC(limpetv1.NewMemberClient(t.sdk.channel()), ctx, r)

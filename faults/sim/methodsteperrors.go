@@ -35,7 +35,7 @@ func (t *stepTaker) reportUnusedSteps(counts map[string]int32) {
 		}
 	}
 	if len(r.GetSteps()) > 0 { // a library ignores a failed report
-		_, _ = sendAttemptRequest(t.execution, r, limpetv1.MemberClient.ReportUnusedSteps, (*class.Service).ReportUnusedSteps)
+		_, _ = sendAttemptRequest(t.workerProcess, r, limpetv1.MemberClient.ReportUnusedSteps, (*class.Service).ReportUnusedSteps)
 	}
 }
 

@@ -27,7 +27,7 @@ func NamedPlans() []Named {
 	for i, worker := range slices.Repeat([]string{"w2", "w3", "w1"}, 3) {
 		deploys = append(deploys, Step{At: time.Duration(3+2*i) * s, For: 100 * time.Millisecond, Operation: WorkerCrash, Targets: []string{worker}})
 	}
-	return slices.Concat(diskPlans(), rareCasePlans(), overloadPlans(), []Named{
+	return slices.Concat(diskPlans(), rareCasePlans(), overloadPlans(), folderPlans(), []Named{
 		{"leader-isolated-with-its-workers", []Step{
 			{At: 4 * s, For: 6 * s, Operation: IsolateLeader},
 			{At: 4 * s, For: 6 * s, Operation: WorkerCut, Targets: []string{"w1", "n2", "n3"}},
@@ -321,7 +321,7 @@ func diskPlans() []Named {
 // timings of Raft. The cluster has three nodes, or five if a step names n5. If a step is UseBranches, the first two
 // workers use SDKs. If a step uses a class, there are three workers, which serve the class. If a drain keeps keys,
 // there are three workers with identities and a free workflow. If methods take steps, there are no other calls.
-// The same applies in an overload, and if nodes are upgraded; they then begin at the last level with values in memory.
+// The same applies with folders, whose strategy is the step's target, in an overload, and if nodes are upgraded; they then begin at the last level with values in memory.
 // If a step UseLiveClass has an Amount, it is the idle time of all keys, and the workers have no other limit for keys.
 func (n Named) Plan(seed uint64) *Plan {
 	p := newPlanWithoutClasses(seed)
@@ -357,6 +357,16 @@ func (n Named) Plan(seed uint64) *Plan {
 		if s.Operation == UseStoredClass {
 			p.useOnlyThreeWorkers()
 			p.StoreClass()
+		}
+		if s.Operation == UseFolders || s.Operation == ProbeLostDisk || s.Operation == ProbeFullDisk { // UseFolders follows the step that uses the class
+			p.Steps, p.Length, p.SDKClients = slices.Clone(n.Steps), s.At+s.For+time.Second, nil
+			if s.Operation == UseFolders {
+				p.Workers[0].Keys, p.Workers[0].Slots, p.Workers[1].Slots = "", 4, 4 // w1 has many folders when it freezes, and w2 waits for them
+				p.ServeClass()
+			} else {
+				p.prepareDiskProbe(s.Operation)
+			}
+			p.DeclareFolder(s.Targets[0])
 		}
 		if s.Operation == UseLiveClass {
 			p.useOnlyThreeWorkers()

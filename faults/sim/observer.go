@@ -60,6 +60,8 @@ type observer struct {
 	lastSeen       lastSeen
 	newest         latestState
 	parkedRows     memvalues.Store // the rows of the parked keys in newest
+	parkedLog      []parkedWrites  // the changes of parkedRows
+	restore        *plannedRestore // nil unless the restore of a backup is ahead
 	lease          cluster.LeaseConfig
 	// unchecked contains the nodes that restored a snapshot which was not checked yet. fail reports errors in a state.
 	unchecked map[string]bool
@@ -144,8 +146,9 @@ func (t *observer) recordStart(node string) {
 }
 
 // recordRestore records that a node has restored its state from a snapshot.
-func (t *observer) recordRestore(node string) {
+func (t *observer) recordRestore(node string, v state.View) {
 	t.mu.Lock()
+	t.followRestore(v)
 	t.unchecked[node] = true
 	t.mu.Unlock()
 	t.rec.Add(history.Event{Kind: history.Restored, Node: node})
@@ -238,7 +241,8 @@ type lastSeen struct {
 	steps       map[string]seenStep               // steps of durable tasks, by task run and position
 	rateUnitsAt map[state.TaskRunID]state.Instant // times at which task runs used units of rate limits that they have not returned
 
-	replacements map[string]bool // the imports and deletions of stored keys that have succeeded, by call
+	replacements map[string]state.Seq          // when imports and deletions of stored keys have succeeded, by call
+	diskWaits    map[state.KeyID]state.Instant // since when keys without a worker have waited for their disk
 }
 
 func newLastSeen() lastSeen {
@@ -246,7 +250,7 @@ func newLastSeen() lastSeen {
 		workers: map[state.WorkerID]*state.Worker{}, runs: map[state.RunID]*state.Run{},
 		tasks: map[state.TaskRunID]*state.TaskRun{}, pins: map[state.RunID]*state.Pin{}, schedules: map[state.ScheduleID]*state.Schedule{}, events: map[string]bool{},
 		rateUnitsAt: map[state.TaskRunID]state.Instant{}, durableLogs: map[state.TaskRunID]*state.DurableLog{}, steps: map[string]seenStep{},
-		bindings: map[state.KeyID]*state.Binding{}, replacements: map[string]bool{},
+		bindings: map[state.KeyID]*state.Binding{}, replacements: map[string]state.Seq{}, diskWaits: map[state.KeyID]state.Instant{},
 	}
 }
 
@@ -311,6 +315,7 @@ func (d *entryDiff) recordChanges() {
 			d.previous.runs[r.ID] = r
 		}
 	}
+	d.recordKeysLeavingDisks()
 	d.recordBindings()
 	d.recordFilters()
 	for _, x := range d.view.Schedules("") {

@@ -30,6 +30,8 @@ type waitingTask struct {
 	task    state.TaskRunID
 	attempt int32
 	pin     *state.Pin
+	// diskWait is how long the task run may wait for the disk of its key.
+	diskWait time.Duration
 }
 
 // recordOverdue searches the state every second until the scenario ends. It records deadlines that have passed without
@@ -66,13 +68,14 @@ func (w *world) recordOverdue() {
 		seen := map[waitingTask]time.Duration{}
 		for t, on := range assignableTasks(n.view) {
 			pin, _ := n.view.Pin(t.Run)
-			here := waitingTask{t.ID, t.Attempt, pin}
+			diskWait, _ := requiredDiskWait(n.view, n.view.MustRun(t.Run), n.view.MustWorker(on))
+			here := waitingTask{t.ID, t.Attempt, pin, diskWait}
 			since, ok := idle[here]
 			if !ok {
 				since = now
 			}
 			seen[here] = since
-			if limit := allowedWait(n.view, t, on); now-since > limit+overdueInterval {
+			if limit := max(diskWait, allowedWait(n.view, t, on)); now-since > limit+overdueInterval {
 				w.recorder.Add(history.Event{Kind: history.Overdue, Cause: "the assignment of a task run", TaskRun: string(t.ID), Run: string(t.Run), Worker: string(on), Since: since, Limit: limit})
 			}
 		}
@@ -207,7 +210,7 @@ func drainingWorkerFor(v state.View, t *state.TaskRun) state.WorkerID {
 	w := v.MustWorker(parent.Worker)
 	most := keyOptionsOf(v, w.ID).max
 	hasRoom := !r.UsesKey() || most == 0 || v.CountKeysOn(w.ID, keySpace) < most
-	if r.UsesKey() && isOutdated(v, w) {
+	if r.UsesKey() && (isOutdated(v, w) || !r.SuitsDisk(w)) {
 		return ""
 	}
 	if w.Mode != state.ModeDraining || w.Lease.State != state.LeaseLive || !hasRoom || !w.Fits(v.Task(t).Slots) || !fsm.CanRunAll(v, w, t) {
@@ -228,7 +231,7 @@ func assignableWorker(v state.View, t *state.TaskRun, alone bool) state.WorkerID
 	}
 	needsBinding := r.UsesKey() && !pinned
 	if needsBinding && (strategy == definition.StrategyHard || alone || t.Overflow) {
-		return workerForNewKey(v, t)
+		return cmp.Or(workerForNewKey(v, t, 0), workerForNewKey(v, t, folderWait))
 	}
 	var home *state.Worker
 	if pinned {

@@ -58,8 +58,11 @@ func (p *Plan) limitWorkers(resource string) {
 	p.ServeClass()
 }
 
-func (p *Plan) isOverloaded() bool {
-	return slices.ContainsFunc(p.Steps, func(s Step) bool { return s.Operation == Overload })
+// hasProbes reports whether the plan measures waits. All tasks are short then, and methods change nothing.
+func (p *Plan) hasProbes() bool {
+	return slices.ContainsFunc(p.Steps, func(s Step) bool {
+		return s.Operation == Overload || s.Operation == ProbeLostDisk || s.Operation == ProbeFullDisk
+	})
 }
 
 // overload keeps some keys busy for the given time, and fails the scenario if other work doesn't start soon.
@@ -184,7 +187,7 @@ func (d *entryDiff) wasPassed(t, call *state.TaskRun) bool {
 		if _, isPinned := v.Pin(t.Run); isPinned || !exists || !waiting.IsAssignable() || !isKnown || !w.IsServing() || w.Steps.Closed || !fsm.CanRunAll(v, w, waiting) {
 			return false
 		}
-		if r.UsesKey() && (isOutdated(v, w) || !v.HasRoomForKey(w, keySpace)) {
+		if r.UsesKey() && (isOutdated(v, w) || !v.HasRoomForKey(w, keySpace) || !v.MustRun(t.Run).SuitsDisk(w)) {
 			return false
 		}
 	}

@@ -35,20 +35,26 @@ func (n latestState) storedKey(id state.KeyID) *state.StoredKey {
 
 // canParkOrLoad reports whether a command can change the rows of parked keys.
 func canParkOrLoad(c fsm.Command) bool {
-	return c.GetParkKeys() != nil || c.GetLoadKeys() != nil || c.GetImportStoredKeys() != nil || c.GetDeleteStoredKeys() != nil
+	return c.GetParkKeys() != nil || c.GetLoadKeys() != nil || c.GetImportStoredKeys() != nil || c.GetDeleteStoredKeys() != nil || c.GetForgetDisk() != nil
 }
 
 // followParkedKeys updates the observer's rows, and returns the keys that are parked after the entry.
-func (d *entryDiff) followParkedKeys(before latestState) (parked []*state.StoredKey) {
+func (d *entryDiff) followParkedKeys(before latestState) []*state.StoredKey {
 	if !slices.ContainsFunc(d.entry.Commands, canParkOrLoad) {
 		return before.parked
 	}
-	rows := &d.observer.parkedRows
-	rows.Add(fsm.Fork(before.view).Apply(d.entry).ValueWrites)
-	for k, err := range (state.KeyReader{View: d.view, Rows: rows}).List("", "") {
+	t, writes := d.observer, fsm.Fork(before.view).Apply(d.entry).ValueWrites
+	t.parkedRows.Add(writes)
+	t.parkedLog = append(t.parkedLog, parkedWrites{d.view.Seq(), writes})
+	return t.listParkedKeys(d.view)
+}
+
+// listParkedKeys returns the keys that have rows, and aren't resident in v.
+func (t *observer) listParkedKeys(v state.View) (parked []*state.StoredKey) {
+	for k, err := range (state.KeyReader{View: v, Rows: &t.parkedRows}).List("", "") {
 		if err != nil {
-			d.observer.fail("entry %d: %v", d.index, err)
-		} else if resident, _ := d.view.StoredKey(k.ID); k != resident {
+			t.fail("entry %d: %v", t.lastIndex, err)
+		} else if resident, _ := v.StoredKey(k.ID); k != resident {
 			parked = append(parked, k)
 		}
 	}
@@ -72,6 +78,7 @@ func (d *entryDiff) checkParkedKeys(parked []*state.StoredKey) {
 func (d *entryDiff) applyAndRecordParking(m *fsm.Machine, c fsm.Command) fsm.Result {
 	before := m.View()
 	res := m.ApplyCommands([]fsm.Command{c}).Results[0]
+	d.recordForgottenDisk(before, c, res)
 	switch {
 	case !canParkOrLoad(c), fsm.WasApplied(before, c):
 	case res.Refusal != nil:

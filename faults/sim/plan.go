@@ -59,6 +59,9 @@ type WorkerPlan struct {
 	StoresClass bool
 	// Class contains the options of the first process if the stored class is a live class. Otherwise, it is nil.
 	Class *history.ClassOptions
+	// Folder is the strategy of the stored class's folder, or empty. If SharesVolume is set, the worker has the volume of the first worker.
+	Folder       string
+	SharesVolume bool
 	// SDK is the name of the published SDK that the program uses. If it is empty, the program uses no SDK.
 	SDK string
 }
@@ -70,7 +73,7 @@ func (w WorkerPlan) String() string {
 	for _, x := range []struct {
 		on   bool
 		word string
-	}{{w.Identity, "identity"}, {w.HasOldProgram, "old"}, {w.HasAgent, "agent"}, {w.LosesLocalData, "forgets"}, {w.StoresClass, "stores"}} {
+	}{{w.Identity, "identity"}, {w.HasOldProgram, "old"}, {w.HasAgent, "agent"}, {w.LosesLocalData, "forgets"}, {w.StoresClass, "stores"}, {w.Folder != "", w.Folder}, {w.SharesVolume, "shares"}} {
 		if x.on {
 			b.WriteString("+" + x.word)
 		}
@@ -139,6 +142,10 @@ const (
 	Overload        Operation = "overload"          // busy keys use up the resource Targets[0] for the time For; the workers need limitWorkers
 	ParkOften       Operation = "park-often"        // use further stored keys now and then, and park and load keys, for the time For
 	EraseOften      Operation = "erase-often"       // the setting erase-within is short for the time For
+	UseFolders      Operation = "use-folders"       // call and release keys, and forget disks, for the time For; the workers need DeclareFolder
+	ProbeLostDisk   Operation = "probe-lost-disk"   // measure how long SOFT keys wait for a lost disk; the workers need DeclareFolder
+	ProbeFullDisk   Operation = "probe-full-disk"   // like ProbeLostDisk, for keys whose disk has no room
+	Restore         Operation = "restore"           // create a backup, and restore it after the time For; only folders are checked afterwards
 	Backup          Operation = "backup"            // create a backup and read it
 )
 
@@ -177,6 +184,11 @@ const (
 	WorkerReplaced      Operation = "worker-replaced"       // freeze Targets[0] and start a second process with the same identity
 	WorkerCut           Operation = "worker-cut"            // cut Targets[0] from the nodes in Targets[1:]
 	WorkerLosesMessages Operation = "worker-loses-messages" // lose the messages to Targets[0], and then break its connection
+
+	KillDuringLoad Operation = "kill-during-load" // crash workers while they load a folder, and start them again
+	RollBackVolume Operation = "roll-back-volume" // copy the volume of Targets[0], and restart its workers with the copy after the time For
+	CloneVolume    Operation = "clone-volume"     // Targets[1] uses a copy of the volume of Targets[0] for the time For
+	LoseVolume     Operation = "lose-volume"      // restart the workers of the volume of Targets[0] with an empty one
 )
 
 // String returns the step as a line of the script.
@@ -237,6 +249,7 @@ func NewPlan(seed uint64) *Plan {
 	randomizer{rand.New(rand.NewPCG(seed, 13))}.addStoredLists(p) //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 14))}.addSlowDisks(p)   //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 30))}.addDamage(p)      //nolint:gosec // repeatable on purpose
+	randomizer{rand.New(rand.NewPCG(seed, 31))}.addFolders(p)     //nolint:gosec // repeatable on purpose
 	p.Sort()
 	return p
 }

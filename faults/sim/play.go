@@ -211,6 +211,10 @@ func (w *world) fault(s Step) (begin, end func()) {
 		return func() { w.damageTable(s); w.crashNode(s.Targets[0], false) }, func() { w.startNode(s.Targets[0]) }
 	case RemoveTable:
 		return func() { w.damageTable(s) }, nil
+	case KillDuringLoad, RollBackVolume, CloneVolume, LoseVolume:
+		return w.volumeFault(s)
+	case Restore:
+		return func() { w.restoreBackup(s.For) }, nil
 	case Restart:
 		return func() { w.stopNode(s.Targets[0]) }, func() { w.startNode(s.Targets[0]) }
 	case Upgrade:

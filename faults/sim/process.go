@@ -130,7 +130,7 @@ func (w *world) startNodeProcess(name string) error {
 	p.disk.onWriteEnd = func(l *raft.Log, isStored bool) { w.observer.recordWriteEnd(name, l, isStored) }
 	p.disk.minDelay = w.plan.DiskDelay
 	p.disk.crashSeed = w.plan.Seed + uint64(w.recorder.Since(time.Now()).Milliseconds())
-	sink := &hubSink{ready: make(chan struct{}), restored: func() { w.observer.recordRestore(name) }}
+	sink := &hubSink{ready: make(chan struct{}), restored: func() { w.observer.recordRestore(name, p.node.View()) }}
 	cfg := w.nodeConfig(p)
 	cfg.Sink = sink
 	cfg.ValuesFS = &faultyFiles{

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/limpet-dev/limpet/faults/check"
@@ -47,7 +48,12 @@ func Play(p *Plan, log io.Writer) *Outcome {
 	w := newWorld(p, log)
 	w.runPlan()
 	h := w.recorder.History()
-	o := &Outcome{History: h, Commands: w.observer.commands, VirtualDuration: time.Since(begin), Violations: check.Run(h)}
+	o := &Outcome{History: h, Commands: w.observer.commands, VirtualDuration: time.Since(begin)}
+	// A restore undoes acknowledged calls. Only the checkers of folders know that.
+	if i := slices.IndexFunc(h, func(e history.Event) bool { return e.Kind == history.ClusterRestored }); i >= 0 {
+		o.Violations, h = slices.Concat(check.FolderFiles(h), check.KeptFolders(h)), h[:i]
+	}
+	o.Violations = append(o.Violations, check.Run(h)...)
 	o.SentAhead, o.LostByLeader = w.observer.countSentAhead()
 	if o.Violations == nil {
 		o.Violations = check.Late(check.MaxDelayInSimulation)(h)
@@ -142,6 +148,7 @@ func (w *world) awaitRunsEnd() {
 		w.releaseHeldRuns()
 		w.removeStoredLimit()
 		w.endErasure()
+		w.forgetUnreachableFolders()
 		if why = w.unfinishedWork(); why == "" {
 			quiet++
 		} else {
@@ -188,6 +195,9 @@ func (w *world) shutDown() {
 			w.crashNode(name, true)
 		}
 		w.background.Wait()
+	}
+	if w.volumes != nil {
+		w.volumes.recordAndRemove()
 	}
 	time.Sleep(memberlistStopTime)
 }

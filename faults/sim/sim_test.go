@@ -232,6 +232,9 @@ func (c *eventCounts) count(out *sim.Outcome) {
 	for what, n := range liveCases(out.History) {
 		c.counts["live class: "+what] += n
 	}
+	for what, n := range folderCases(out.History) {
+		c.counts["folders: "+what] += n
+	}
 	for _, e := range out.History {
 		switch {
 		case e.Kind == history.FaultBegin:

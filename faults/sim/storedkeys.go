@@ -74,8 +74,8 @@ func (d *entryDiff) recordCompletedCall(before state.View, report *limpetv1.Repo
 
 // recordReplacedKey records the first success of an import or a deletion. A repeated request gets the same result.
 func (d *entryDiff) recordReplacedKey(call, key string, res fsm.Result) {
-	if res.Refusal == nil && !res.Ignored && !d.previous.replacements[call] {
-		d.previous.replacements[call] = true
+	if res.Refusal == nil && !res.Ignored && d.previous.replacements[call] == 0 {
+		d.previous.replacements[call] = d.view.Seq()
 		d.recordStored(history.Event{Kind: history.KeyReplaced, Key: keySpace + "/" + key, Call: call})
 	}
 }

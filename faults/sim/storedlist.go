@@ -129,7 +129,7 @@ func (b *execution) readLastItems(reader string, c stateCopy) bool {
 	}
 	w := b.world
 	n := 1 + w.randomIndex(min(c.stored.length, 20))
-	answer, err := sendAttemptRequest(b, &limpetv1.LoadItemsRequest{
+	answer, err := sendAttemptRequest(b.workerProcess, &limpetv1.LoadItemsRequest{
 		TaskRunId: b.key.task, Attempt: b.key.number, Proof: b.assignment.GetJobRunId(),
 		List: storedListName, Generation: c.stored.generation, Start: int64(c.stored.length - n), Limit: int32(n),
 	}, limpetv1.MemberClient.LoadItems, (*class.Service).LoadItems)

@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/workerdisk"
 )
 
 // This file executes the calls of the stored class with the protocol of the libraries. A worker doesn't learn whether its
@@ -161,7 +163,15 @@ func (b *execution) executeStoredCall(node string) {
 		b.acknowledgeInterruption()
 		return
 	}
+	if errors.Is(b.folderError, workerdisk.ErrStale) {
+		w.recorder.Add(b.event(history.TaskInterrupted))
+		return
+	}
 	w.recorder.Add(b.event(history.TaskEnd))
+	if errors.Is(b.folderError, workerdisk.ErrHardFolderLost) {
+		b.report(history.OpFailedWithoutRetry, node)
+		return
+	}
 	if b.commit == nil {
 		b.report(history.OpFailed, node)
 		return
@@ -198,6 +208,11 @@ func (b *execution) callStoredMethod(reported <-chan struct{}) (e history.Event)
 		x.close()
 		x.fence = fence
 	}
+	release, ok := b.useFolder()
+	if !ok {
+		return e
+	}
+	defer release()
 	e = b.event(history.MethodBegan)
 	if e.Detail = b.followVersion(x, key, version); e.Detail == "" || b.ctx.Err() != nil {
 		return e
@@ -212,7 +227,7 @@ func (b *execution) callStoredMethod(reported <-chan struct{}) (e history.Event)
 
 	e.Detail, e.Data = "", b.chooseChange(e)
 	w.replaceTimerWithSteps(key, e.Data)
-	took, isCalm := b.drawDuration(s), w.faultsEnded.Load() || w.plan.isOverloaded()
+	took, isCalm := b.drawDuration(s), w.faultsEnded.Load() || w.plan.hasProbes()
 	if took < 2*time.Second || isCalm { // the other calls may time out
 		took /= 4
 	}
@@ -266,7 +281,7 @@ func (w *world) chooseFateOfReport(isCalm bool) string {
 // call, and some only read. Two thirds publish events.
 func (b *execution) chooseChange(began history.Event) *history.KeyData {
 	w, isTimer := b.world, began.Mode == history.Timer
-	if w.plan.isOverloaded() && !isTimer { // the observer doesn't follow the data of its keys
+	if w.plan.hasProbes() && !isTimer { // the observer doesn't follow the data of its keys
 		return &history.KeyData{}
 	}
 	change := &history.KeyData{Destroys: w.chance(0.05), Keep: keepOf(strings.TrimPrefix(began.Key, keySpace+"/"))}
@@ -354,9 +369,13 @@ func (b *execution) input() classInput {
 
 // closeFreedInstance closes the instance of the key that a free run names.
 func (b *execution) closeFreedInstance() {
-	key, _ := b.freedKey()
-	if x := b.lockInstance(strings.TrimPrefix(key, keySpace+"/")); x != nil {
+	name, fence := b.freedKey()
+	key := strings.TrimPrefix(name, keySpace+"/")
+	if x := b.lockInstance(key); x != nil {
 		x.close()
 		x.unlock()
+	}
+	if b.disk != nil {
+		b.dropInstances(func(x *folderInstance) bool { return x.key == key && x.fence <= fence })
 	}
 }

@@ -55,6 +55,7 @@ type workerProcess struct {
 
 	generation string
 	class      *history.ClassOptions // nil unless the class is live
+	disk       *processDisk          // nil unless the class has a folder
 
 	mu         sync.Mutex
 	id         string
@@ -92,6 +93,9 @@ func (k *worker) start() {
 	in.instances, in.versions, in.class = map[string]*instance{}, map[string]stateCopy{}, k.classOfNextProcess()
 	in.ctx, in.kill = context.WithCancel(k.world.ctx)
 	k.current = in
+	if k.plan.Folder != "" {
+		in.openDisk()
+	}
 	if k.plan.SDK == "" {
 		k.world.background.Go(in.run)
 		return
@@ -113,6 +117,7 @@ func (k *worker) crash() {
 }
 
 func (in *workerProcess) stop() {
+	in.killDisk()
 	in.thaw()
 	if in.sdk != nil {
 		in.sdk.endpoint.Close()
@@ -260,7 +265,7 @@ func (in *workerProcess) register(node string) error {
 	defer cancel()
 	cmd := &limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: &limpetv1.RegisterWorker{
 		TenantId: in.tenant, WorkerId: in.world.uuid(), Name: in.host, Actions: in.plan.withStoredActions(actions(in.plan.HasOldProgram)), Sdk: "GO",
-		Slots: in.plan.slots(), Labels: in.labels(), Classes: in.classes(),
+		Slots: in.plan.slots(), Labels: in.labels(), Classes: in.classes(), Disk: in.diskID(),
 		Identity: in.identity, Incarnation: in.name, Generation: in.generation,
 	}}}
 	newestWorkflow, err := in.world.newestWorkflow(in.tenant, in.plan.HasOldProgram)

@@ -53,6 +53,9 @@ type world struct {
 	// usesStoredLists is true after the operation UseStoredLists.
 	usesStoredLists atomic.Bool
 	isClassStored   atomic.Bool // all methods of the stored class are registered
+	killsDuringLoad atomic.Bool
+
+	volumes *volumes // nil unless the class has a folder
 
 	approvers sync.Map // the ids of the task runs that have asked for an approval
 
@@ -82,6 +85,9 @@ func newWorld(p *Plan, log io.Writer) *world {
 			w.fail("%v", err)
 		}
 		w.key.Id = "key-0" // the first id, because the script adds more keys
+	}
+	if p.hasFolders() {
+		w.volumes = newVolumes(w)
 	}
 	return w
 }
