@@ -1,3 +1,4 @@
+//nolint:thelper // the functions that get t are the bodies of tests
 package limpet_test
 
 import (
@@ -424,7 +425,7 @@ func TestInvalidFoldersAreRejected(t *testing.T) {
 		}],
 		"exported": declareWithFolder[struct {
 			storesNothing
-			files limpet.Folder `sticky:"SOFT"` //nolint:unused // the library finds it
+			files limpet.Folder `sticky:"SOFT"`
 		}],
 	} {
 		_, err := limpet.NewWorker(c, "w", declare(c))

@@ -95,7 +95,7 @@ func run(ctx context.Context, in *json.Decoder, library *output, version string,
 		hello.Disk, hello.DiskError = w.serveFolders(ctx, &cfg, library)
 	}
 	library.send(hello)
-	w.apply(cfg.update)
+	w.apply(cfg.update) //nolint:contextcheck // folders use the context of their server
 	gossip := member.Resume(ctx, member.Config{
 		Nodes: set, Token: cfg.Token, Version: version, Logger: log, Identity: &state.identity, Bind: state.addr, Disabled: cfg.IsDiskOnly,
 		OnContact: w.warnIfOnlyWorkerConnects(log),
@@ -107,7 +107,7 @@ func run(ctx context.Context, in *json.Decoder, library *output, version string,
 		},
 	}, state.cluster)
 
-	end := w.waitForEnd(readUpdates(in), hasEnded)
+	end := w.waitForEnd(readUpdates(in), hasEnded) //nolint:contextcheck // folders use the context of their server
 	if end == abandoned {
 		// A living library starts another companion with this name and these folders. So this one says no goodbye, and doesn't
 		// close the folders, which would discard those in their first load.
@@ -163,7 +163,7 @@ func (w *worker) serveFolders(ctx context.Context, cfg *config, library *output)
 	headers := []string{"authorization", "bearer " + cfg.Token, limpetv1.HeaderIncarnation, cfg.Incarnation}
 	w.isRegistered = make(chan struct{})
 	w.folders = newFolderServer(ctx, cfg, member.FolderCalls{Nodes: w.nodes, Headers: headers, WorkerID: w.currentID}, w.isRegistered, library)
-	disk, err := w.folders.openDisk()
+	disk, err := w.folders.openDisk() //nolint:contextcheck // opening a disk has a time limit of its own
 	if err != nil {
 		return "", err.Error()
 	}

@@ -71,7 +71,7 @@ func newFolderServer(ctx context.Context, cfg *config, cluster workerdisk.Cluste
 	}
 	s.relocking.Add(len(cfg.Folders))
 	for _, request := range cfg.Folders {
-		s.serve(request.ID, func(ctx context.Context) *workerdisk.Folder {
+		s.serve(request.ID, func(ctx context.Context) *workerdisk.Folder { //nolint:contextcheck // it uses s.ctx
 			folder, err := s.relock(ctx, request)
 			s.relocking.Done()
 			if err != nil && ctx.Err() == nil {
@@ -117,7 +117,7 @@ func (s *folderServer) awaitStart(ctx context.Context) error {
 }
 
 func (s *folderServer) relock(ctx context.Context, request folderRequest) (*workerdisk.Folder, error) {
-	disk, err := s.openDisk()
+	disk, err := s.openDisk() //nolint:contextcheck // opening a disk has a time limit of its own
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +130,7 @@ func (s *folderServer) relock(ctx context.Context, request folderRequest) (*work
 func (s *folderServer) apply(u update) {
 	if request := u.Open; request != nil && s.open[request.ID].close == nil {
 		s.serve(request.ID, func(ctx context.Context) (folder *workerdisk.Folder) {
-			disk, err := s.openDisk()
+			disk, err := s.openDisk() //nolint:contextcheck // opening a disk has a time limit of its own
 			if err == nil {
 				err = s.awaitStart(ctx)
 			}
@@ -163,6 +163,7 @@ func (s *folderServer) serve(id int64, lock func(context.Context) *workerdisk.Fo
 	loaded := make(chan struct{}, 1)
 	s.open[id] = openFolder{cancel, loaded}
 	s.running.Go(func() {
+		defer cancel()
 		folder := lock(ctx)
 		if folder != nil {
 			defer folder.Close()

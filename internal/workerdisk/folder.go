@@ -99,7 +99,7 @@ func (f *Folder) takeLock(ctx context.Context) (err error) {
 	var isReported bool
 	nextReport := time.Now().Add(reportWaitAfter)
 	f.lock, err = waitForLock(ctx, func() (*fileLock, error) { return f.dir.tryLock(ctx) }, func() error {
-		if time.Now().Before(nextReport) || ctx.Err() != nil {
+		if time.Now().Before(nextReport) {
 			return nil
 		}
 		nextReport = time.Now().Add(reportWaitTimeout)

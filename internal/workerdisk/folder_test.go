@@ -1,3 +1,4 @@
+//nolint:thelper // the functions that get t are the bodies of tests
 package workerdisk
 
 import (
