@@ -76,7 +76,7 @@ func creationOf(key string) *limpetv1.FolderChange {
 	return &limpetv1.FolderChange{Operation: limpetv1.FolderChange_CREATE, FolderId: "f-" + key}
 }
 
-// createFolders gives each key the folder f-KEY and nothing else, and lets the key leave the worker.
+// createFolders stores only the folder f-KEY for each key, and lets the key leave the worker.
 func (w *diskWorker) createFolders(keys ...string) {
 	w.t.Helper()
 	for _, key := range keys {

@@ -428,6 +428,7 @@ test('the search opens classes and any key, and only operators can call, release
     return range.getBoundingClientRect().left;
   }));
   assert.ok(first < second, 'the key has reversed the warning behind it');
+  await dialog.getByText('All files in its folder').waitFor();
   await dialog.getByRole('button', { name: 'Delete' }).click();
   await page.getByText('Key deleted.').waitFor();
   assert.deepEqual(sent('DeleteStoredKeys'), [{ space: 'assistant', keys: [hostileKey.slice('assistant/'.length)] }]);
@@ -718,7 +719,7 @@ test('the overview names the problems of disks', async (t) => {
   await shown(page);
   assert.deepEqual(await page.locator('main .notice b').allTextContents(), [
     'Calls that add stored state fail, because a disk is nearly full.', 'The latest automatic backup has failed.',
-    'node-2 has damaged stored values, and fails to repair them.', 'node-3 fails to erase deleted state.',
+    'node-2 has damaged stored values, and fails to repair them.', "node-3 can't erase deleted state or free enough space.",
   ]);
   await page.screenshot({ path: `${out}/overview-disks-1440-light.png` });
   assert.deepEqual(faults, []);

@@ -5,8 +5,9 @@ import { Copy } from './copy';
 import { Ago } from './parts';
 import { Status } from './status';
 
+/** Shows the beginning of a disk's ID, which is enough for the command line. */
 export function DiskId({ id }: { id: string }) {
-  return <span class="row"><code class="key">{id}</code><Copy text={id} label="Copy disk ID" /></span>;
+  return <span class="nowrap"><code title={id}>{id.slice(0, 16)}</code><Copy text={id} label="Copy disk ID" /></span>;
 }
 
 /** Names the workers of a disk, or shows since when it has none. */

@@ -124,7 +124,7 @@ function Folder({ folder: { hard, waitMs, disk }, name }: { folder: KeyFolderInf
         ['Disk', <DiskId id={disk.id} />],
         ['Disk’s workers', <DiskWorkers disk={disk} />],
       ]} />
-      {hard && !disk.workerCount && <p class="muted">Start a worker with this disk. If its files are gone for good, <code>{cli('disk forget', [disk.id], { key: name })}</code> accepts an empty folder.</p>}
+      {hard && !disk.workerCount && <p class="muted">Start a worker with this disk. If its files are gone for good, <code class="key">{cli('disk forget', [disk.id], { key: name })}</code> accepts an empty folder.</p>}
     </Card>
   );
 }
@@ -158,7 +158,7 @@ function remove(name: string, folder?: KeyFolderInfo | null): void {
   const [space, key] = splitKey(name);
   ask({
     title: 'Delete the stored data of the key?', act: 'Delete', danger: true,
-    text: <p>The state, the lists and the timers of <b class="key">{name}</b> are deleted{folder && <>, and so are <b>all files in its folder</b></>}. This can’t be undone. The instance is closed, and a running call starts again. Finished calls and their log stay in the history.</p>,
+    text: <p>The state, the lists and the timers of <b class="key">{name}</b> are deleted. This can’t be undone. {folder && <b>All files in its folder are deleted too. </b>}The instance is closed, and a running call starts again. Finished calls and their log stay in the history.</p>,
     run: async () => ((await call('DeleteStoredKeys', { space, keys: [key] })).deleted.length ? 'Key deleted.' : 'The key had no stored data.'),
   });
 }
