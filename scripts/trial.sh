@@ -71,6 +71,13 @@ conversation) # examples/conversation with 200 killed workers and 20 leaders
 	scripts/install-sdks.sh examples/conversation
 	scripts/example-test.sh --conversation-trial "$@"
 	;;
+folders) # 200 git checkouts under faults, and cleaning up (4 min)
+	need limpet python git=git
+	scripts/install-sdks.sh --newest
+	# shellcheck source=../tests/sdk/driver/env.sh
+	. tests/sdk/driver/env.sh
+	PYTHONPATH=$PYTHONPATH:$cache/pytest "$python" -m pytest -v -p no:cacheprovider --basetemp "$cache/folders" tests/contract/folder_trial.py "$@"
+	;;
 dashboard-load) # the dashboard with 10,000 workers and 100,000 runs
 	need limpet typescript chromium
 	scripts/lint.sh web

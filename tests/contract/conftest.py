@@ -58,10 +58,10 @@ def pytest_collection_modifyitems(config, items):
 @pytest.fixture(scope="session")
 def new_bed(tmp_path_factory):
     @contextlib.contextmanager
-    def start(*, parks_soon=True, **options):
+    def start(*, parks_soon=True, park_after="100ms", **options):
         """Nodes of release 0.2.0 and earlier need parks_soon=False."""
         cluster = DevCluster(**options)
-        cluster._lab_flags = ["--lab-park-after=100ms"] if parks_soon else []
+        cluster._lab_flags = [f"--lab-park-after={park_after}"] if parks_soon else []
         with cluster, contextlib.ExitStack() as cleanup:
             yield Bed(cluster, tmp_path_factory.mktemp("store"), cleanup)
 
