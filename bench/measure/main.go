@@ -41,6 +41,7 @@ func measurements() []measurement {
 		{"peers", "calls beside Restate and NATS JetStream (35 min)", "peers", measurePeers},
 		{"sdks", "runs and calls with the Python and TypeScript SDKs (2 min)", "libraries", measureSDKs},
 		{"stored", "stored classes: calls, timers, large states (30 min, 45 GB)", "libraries", measureStored},
+		{"folders", "cold calls with a folder, and a start with 50,000 (2 min)", "libraries", measureFolders},
 		{"watchers", "5,000 watchers of 1,000 keys (1 min)", "", measureWatchers},
 		{"reload", "the time from a save to the new code in limpet dev (30 s)", "libraries", measureReload},
 		{"lost-workers", "the wait of a key whose worker is killed or frozen (35 min)", "libraries probes", measureLostWorkers},
@@ -66,6 +67,9 @@ func run(ctx context.Context, args []string) error {
 	}
 	if len(args) == 2 && args[0] == counterWorkerCommand {
 		return runCounterWorker(ctx, args[1])
+	}
+	if len(args) == 1 && args[0] == folderWorkerCommand {
+		return runFolderWorker(ctx)
 	}
 	installs := len(args) > 0 && args[0] == "-install"
 	if installs {
