@@ -5,7 +5,7 @@ package history
 const (
 	// FolderRequested records that a new instance of Key asks for its folder with Fence. Strategy is Hard or Soft.
 	FolderRequested Kind = "worker.folder-requested"
-	// FolderOpened records that the instance has got a folder, and what the folder contains.
+	// FolderOpened records that the instance has got a folder, and the lines in this folder.
 	FolderOpened Kind = "worker.folder-opened"
 	// FolderRefused records that the instance has got a final error instead.
 	FolderRefused Kind = "worker.folder-refused"
@@ -17,7 +17,7 @@ const (
 	FolderConfirmed Kind = "worker.folder-confirmed"
 	// FolderClosed records that the instance no longer uses its folder. Cause is Killed if its process has ended.
 	FolderClosed Kind = "worker.folder-closed"
-	// FolderHandled records what a worker has done. It only shows which cases a scenario has reached.
+	// FolderHandled records the action Cause of a worker. It only shows which cases a scenario has reached.
 	FolderHandled Kind = "worker.folder-handled"
 
 	// KeyLeftDisk records that Key has gone to Worker, although its folder is on another disk. Strategy is Hard or Soft.
@@ -44,7 +44,7 @@ const (
 	RemovalConfirmed = "folder of a deleted key is removed"
 )
 
-// OpForgetDisk gives up a disk, or the folder of one key.
+// OpForgetDisk forgets a disk, or the folder of one key.
 const OpForgetDisk = "forget-disk"
 
 // Folder describes a folder and its place.

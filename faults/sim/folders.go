@@ -15,7 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
-// This file gives the stored class of storedclass.go a folder, and contains what clients and operators do with it. folderworker.go has
+// This file adds a folder to the stored class of storedclass.go, with the calls of clients and operators. folderworker.go has
 // the workers, volumes.go their directories, and folderkeys.go observes the cluster.
 
 const (
@@ -62,7 +62,7 @@ func folderPlans() []Named {
 	}
 }
 
-// addFolders gives the class a folder in half of the scenarios with a stored class, and adds faults of volumes. Older builds would
+// addFolders declares a folder in half of the scenarios with a stored class, and adds faults of volumes. Older builds would
 // refuse the workers.
 func (d randomizer) addFolders(p *Plan) {
 	if !p.storesClass() || p.Seed < firstSeedWithFolders || p.OldLevel != 0 || d.chance(0.5) {
@@ -79,7 +79,7 @@ func (d randomizer) addFolders(p *Plan) {
 	}
 }
 
-// DeclareFolder gives the stored class a folder with the strategy [history.Soft] or [history.Hard]. The first two workers share a volume.
+// DeclareFolder declares a folder with the strategy [history.Soft] or [history.Hard]. The first two workers share a volume.
 func (p *Plan) DeclareFolder(strategy string) {
 	for i := range p.Workers {
 		p.Workers[i].Folder, p.Workers[i].SharesVolume = strategy, i == 1
@@ -127,7 +127,7 @@ func (w *world) proposeForgetDisk(host string, c *limpetv1.ForgetDisk) {
 	})
 }
 
-// forgetUnreachableFolders gives up the HARD folders of waiting keys whose disk has no worker that accepts keys. The timers of
+// forgetUnreachableFolders forgets the HARD folders of waiting keys whose disk has no worker that accepts keys. The timers of
 // these keys would fail for ever.
 func (w *world) forgetUnreachableFolders() {
 	v := w.observer.latest().view
@@ -139,7 +139,7 @@ func (w *world) forgetUnreachableFolders() {
 	}
 }
 
-// prepareDiskProbe gives the workers so many slots that calls start at once. For ProbeFullDisk, each worker has room for one key.
+// prepareDiskProbe sets enough slots for all calls. For ProbeFullDisk, each worker has room for one key.
 func (p *Plan) prepareDiskProbe(probe Operation) {
 	p.useOnlyThreeWorkers()
 	for i := range p.Workers {

@@ -161,7 +161,7 @@ func (in *workerProcess) closeStaleInstances() {
 	})
 }
 
-// useFolder gives a call the instance for its fence, and appends a line to the folder. If the class has no folder, it does nothing.
+// useFolder finds or loads the instance for the fence of a call, and appends a line to the folder. If the class has no folder, it does nothing.
 // If ok is true, the caller must call release when the method has ended. Otherwise, b.folderError is set.
 func (b *execution) useFolder() (release func(), ok bool) {
 	if b.disk == nil {
