@@ -364,10 +364,15 @@ func TestRunSweepsAtTheFirstAnswerAndThenRegularly(t *testing.T) {
 			}
 		}
 		c.forget(soft, "first")
-		c.before = failing("CHECK")
+		outageEnd := time.Now().Add(pollInterval)
+		c.before = func(string) error {
+			if time.Now().Before(outageEnd) {
+				return errDown
+			}
+			return nil
+		}
 		w.run()
 		wantSetAside(0)
-		c.before = nil
 		pass(pollInterval)
 		wantSetAside(1)
 		c.forget(soft, "second")
