@@ -18,6 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/client/agent"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/reload"
 	"github.com/limpet-dev/limpet/internal/agentdev"
+	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/devenv"
 )
 
@@ -27,8 +28,8 @@ program ends by itself, for example because of a syntax error, the next save sta
 
 Source files are .py, .ts, .mts, .cts, .tsx, .js, .mjs, .cjs, .jsx, .go, .rb, .sh, .env, go.mod, package.json, tsconfig.json and
 pyproject.toml. Hidden folders, virtual environments, node_modules, and the output of tools in vendor, dist and build are left
-out. So are files that a method creates. --watch replaces the current folder with other folders, files of any kind, or patterns.
-A pattern without a slash applies in all subfolders.`
+out. So are a worker's disk, and files that a method creates. --watch replaces the current folder with other folders, files of any
+kind, or patterns. A pattern without a slash applies in all subfolders.`
 
 // devProgram is the program that `limpet dev` runs beside the cluster.
 type devProgram struct {
@@ -128,7 +129,7 @@ func describeUnservedClasses(problems []*limpetv1.WorkflowProblem) (texts []stri
 }
 
 // programEnvironment returns the inherited variables, with the settings of other clusters replaced by the variables in cluster.
-// The agent then sets the token and the addresses. An inherited LIMPET_DISK stays, because several clusters can share a disk.
+// The agent then sets the token and the addresses. The user's own LIMPET_DISK stays, because several clusters can share a disk.
 func programEnvironment(inherited []string, cluster map[string]string) []string {
 	env := slices.DeleteFunc(slices.Clone(inherited), func(entry string) bool {
 		name, _, _ := strings.Cut(strings.ToUpper(entry), "=")
@@ -137,7 +138,8 @@ func programEnvironment(inherited []string, cluster map[string]string) []string 
 	env = slices.Insert(env, 0, "PYTHONUNBUFFERED=1") // for output to a pipe; of two values, the later one counts
 	for name, value := range cluster {
 		hasOwnDisk := name == "LIMPET_DISK" && slices.ContainsFunc(inherited, func(entry string) bool {
-			return strings.HasPrefix(entry, "LIMPET_DISK=") && entry != "LIMPET_DISK="
+			path, isDisk := strings.CutPrefix(entry, "LIMPET_DISK=")
+			return isDisk && path != "" && !devcluster.IsClusterDisk(path)
 		})
 		if !hasOwnDisk && !strings.HasPrefix(name, "HATCHET_CLIENT_TLS_") { // the program connects to its agent without TLS
 			env = append(env, name+"="+value)

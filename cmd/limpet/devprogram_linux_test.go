@@ -195,9 +195,18 @@ func TestDevHandsStateOverToNewCode(t *testing.T) {
 const stubbornScript = `sh -c 'trap "" TERM; echo $$ > pid; echo started; exec sleep 600' & wait`
 
 func TestDevKeepsTheDiskOfTheUser(t *testing.T) {
-	for inherited, want := range map[string]string{"LIMPET_DISK=/own": "LIMPET_DISK=/own", "LIMPET_DISK=": "LIMPET_DISK=/dev-disk"} {
-		if env := programEnvironment([]string{inherited}, map[string]string{"LIMPET_DISK": "/dev-disk"}); env[len(env)-1] != want {
-			t.Errorf("got the variables %q, want %s at the end", env, want)
+	other := t.TempDir()
+	if err := os.WriteFile(filepath.Join(other, "dev.json"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for inherited, want := range map[string]string{
+		"/own/disk": "/own/disk", "": "/dev-disk",
+		// The shell has read the file env of another cluster, whose directory can be deleted.
+		"/project/.limpet-dev/disk": "/dev-disk", filepath.Join(other, "disk"): "/dev-disk",
+	} {
+		env := programEnvironment([]string{"LIMPET_DISK=" + inherited}, map[string]string{"LIMPET_DISK": "/dev-disk"})
+		if env[len(env)-1] != "LIMPET_DISK="+want {
+			t.Errorf("got the variables %q, want the disk %s at the end", env, want)
 		}
 	}
 }

@@ -332,6 +332,14 @@ func Load(dir string) (*Cluster, error) {
 	return d, err
 }
 
+// IsClusterDisk reports whether path is in the directory of a development cluster, and so can be deleted with that cluster.
+// A shell keeps such a path in LIMPET_DISK after it has read the file env.
+func IsClusterDisk(path string) bool {
+	dir := filepath.Dir(path)
+	_, err := os.Stat(filepath.Join(dir, "dev.json"))
+	return filepath.Base(path) == "disk" && (err == nil || filepath.Base(dir) == DefaultDir)
+}
+
 func readDescription(dir string) (*Cluster, error) {
 	file := filepath.Join(dir, "dev.json")
 	raw, err := os.ReadFile(file)

@@ -62,8 +62,10 @@ func marksProject(name string) bool {
 	return slices.Contains([]string{"package.json", "tsconfig.json", "go.mod", "pyproject.toml", "setup.py", "Gemfile"}, name)
 }
 
-// marksEnvironment recognizes an environment of Python, which can have any name, by one of its entries.
-func marksEnvironment(name string) bool { return name == "pyvenv.cfg" || name == "conda-meta" }
+// marksForeignFiles recognizes an environment of Python or a worker's disk, which can have any name, by one of its entries.
+func marksForeignFiles(name string) bool {
+	return name == "pyvenv.cfg" || name == "conda-meta" || name == "disk-id"
+}
 
 // Files selects the files whose changes restart the program. Create it with [NewFiles].
 type Files struct {

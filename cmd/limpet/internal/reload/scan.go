@@ -82,7 +82,7 @@ func (s *scanner) readFolders(queue *[]folder, budget int, isWatched bool) {
 		switch {
 		case !isComplete:
 			s.leftOut[in.path] = isWatched
-		case in.path == "." || !hasEntry(entries, marksEnvironment):
+		case in.path == "." || !hasEntry(entries, marksForeignFiles):
 			s.addEntries(in, entries, isWatched)
 		}
 	}

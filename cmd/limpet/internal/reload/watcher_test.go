@@ -47,7 +47,7 @@ func wantChanges(t *testing.T, w *watcher, want string) {
 func TestOnlySelectedFilesCount(t *testing.T) {
 	const all = `chat.py .env lib/a.ts lib/p.yaml prompts/a.txt gen/b.go dist/worker.js worker app.db app.log state.json
 		.chat.py.swp .#chat.py chat.py~ #chat.py# chat.py___jb_tmp___ prompts/.a.txt .git/hook.py .venv/a.py env3/pyvenv.cfg env3/a.py
-		node_modules/a/a.js lib/__pycache__/a.py data/a.py`
+		node_modules/a/a.js lib/__pycache__/a.py data/a.py work/disk-id work/home/key/folder/a.py`
 	for _, c := range []struct{ watched, ignored, command, want string }{
 		{".", "", "python chat.py --db app.db", ".env chat.py gen/b.go lib/a.ts"},
 		{".", "gen/ *.ts .env", "python", "chat.py"},
