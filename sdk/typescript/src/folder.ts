@@ -8,7 +8,7 @@ import { type Binding, construct, type Stateful } from './stateful.js';
 
 // A worker must register the options of a folder before it has an instance, but JavaScript shows a field only by running the
 // constructor. So findFolder runs the constructor once without a key, and `new Folder` stops it. Only classes whose source
-// text has the option `sticky` get this trial run, because the constructors of other classes can have side effects.
+// text seems to have `new Folder` get this trial run, because the constructors of other classes can have side effects.
 
 export type FolderOptions =
   | {

@@ -15,6 +15,7 @@ import { workerClassOf } from '../dist/cluster/workflows.js';
 import { define } from '../dist/declare.js';
 import { findFolder } from '../dist/folder.js';
 import { Instances } from '../dist/instances/instances.js';
+import { mayDeclareFolder } from '../dist/state/guesses/source-text.js';
 import { Link } from '../dist/wire/link.js';
 import { captureWarnings, type Loose } from './scripted.mjs';
 import { Gate, settle } from './support.mjs';
@@ -87,6 +88,30 @@ test('only a class with a folder is constructed without a key, and only up to th
     keepMs: 3_600_000,
   });
   assert.deepEqual(ran, ['before']);
+});
+
+test('the option sticky of other functions causes no trial run, but each compiled form of a Folder does', () => {
+  const matches = (code: string) => mayDeclareFolder(new Function(`return class { field = ${code} }`)());
+  const others = [
+    "hatchet.workflow({ name: 'w', sticky: 'SOFT' })",
+    "child.run(input, { sticky: 'HARD' })",
+    "renew({ sticky: 'SOFT' })",
+    "new Client().run({ sticky: 'SOFT' })",
+    "new Workflow({ name: 'w', sticky: 'SOFT' })",
+    "new Workflow({ sticky: 'SOFT', name: 'w' })",
+    'mail.Folder({ sticky: true })',
+  ];
+  const folders = [
+    'new limpet_1.Folder({ sticky: policy })',
+    'new (_limpet().Folder)({ size: 1, sticky })',
+    'new e({sticky:"HARD"})',
+    'new(r(7).a)({"sticky":`SOFT`,"wait":"1m"})',
+    'new _module_0__/* .Folder */ .a({\n  sticky: "SOFT",\n})',
+    'new __module$5b$x["Folder"]({ sticky: "SOFT" })',
+    // biome-ignore lint/suspicious/noTemplateCurlyInString: it is source text
+    'new e({ wait: `${seconds}s`, sticky: "SOFT" })',
+  ];
+  assert.deepEqual([...others, ...folders].filter(matches), folders);
 });
 
 test('a folder that the worker has not registered fails the load', async (t) => {

@@ -48,12 +48,22 @@ export function usesThis(getter: unknown): boolean {
   return getter !== undefined && /\bthis\b/.test(codeOf(getter));
 }
 
-/** A minifier keeps the name of the option, but not the name Folder. Without one, the option can have any value. */
-const folderOptions = /\bsticky["']?\s*:\s*["'`](?:SOFT|HARD)["'`]|\bFolder\)?\s*\(\s*\{[^{}]*\bsticky\b/;
+/** `new`, a class as compilers and bundlers write it, and the start of an object. The group has the class. */
+const construction = /\bnew\b\s*((?:\((?:[^()]|\([^()]*\))*\)|[\w$]+)(?:\s*\.\s*[\w$]+|\[[^\]]*\])*)\s*\(\s*\{\s*/g;
+/** A minifier renames the class, but not its options. Workflows also have the option sticky, but beside others. */
+const onlyFolderOptions =
+  /^(?:["']?wait\b(?:[^{}]|\{[^{}]*\})*?)?["']?\bsticky["']?\s*:\s*["'`](?:SOFT|HARD)["'`]\s*(?:,\s*["']?wait\b|,?\s*\})/;
 
-/** mayDeclareFolder reports whether the source text of a class or of a base class has the options of a Folder. */
+function constructsFolder(code: string): boolean {
+  return [...code.matchAll(construction)].some(({ 0: start, 1: type = '', index }) => {
+    const options = code.slice(index + start.length);
+    return onlyFolderOptions.test(options) || (/\bFolder\W*$/.test(type) && /^[^{}]*\bsticky\b/.test(options));
+  });
+}
+
+/** mayDeclareFolder reports whether the source text of a class or of a base class seems to construct a Folder. */
 export function mayDeclareFolder(type: unknown): boolean {
   if (typeof type !== 'function') return false;
   const hasWord = Function.prototype.toString.call(type).includes('sticky'); // codeOf is slow
-  return (hasWord && folderOptions.test(codeOf(type))) || mayDeclareFolder(Object.getPrototypeOf(type));
+  return (hasWord && constructsFolder(codeOf(type))) || mayDeclareFolder(Object.getPrototypeOf(type));
 }
