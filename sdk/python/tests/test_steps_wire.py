@@ -134,7 +134,7 @@ async def test_attempt_is_checked_only_after_a_pause() -> None:
 
 @pytest.mark.parametrize(
     ("accepted", "events"),
-    [(0, "load0"), (1, "load0 a DONE"), (2, "load0 a DONE check"), (4, "load0 a DONE check b DONE STARTED")],
+    [(0, "load0"), (1, "load0 a DONE DONE"), (2, "load0 a DONE check"), (4, "load0 a DONE check b DONE STARTED")],
 )
 async def test_stale_attempt_is_cancelled_at_each_step(accepted: int, events: str) -> None:
     async with in_method(*[{}] * accepted, STALE) as node:
@@ -143,6 +143,7 @@ async def test_stale_attempt_is_cancelled_at_each_step(accepted: int, events: st
                 await node.step(name, at_most_once=name == "once")
         with pytest.raises(asyncio.CancelledError):
             await node.step("later")
+        await current_scope().steps.wait_for_writes(is_stopping=False)  # a refused result is sent once more
     assert " ".join(node.events) == events
 
 
