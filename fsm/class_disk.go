@@ -18,8 +18,8 @@ import (
 //
 // A SOFT key waits for its folder's Wait. The time counts from when the key first had ready runs and no worker. The age of its calls
 // would be wrong, because a busy key would then leave its files in each drain. If the disk has no worker, the time counts from the loss
-// of its last one, if that is earlier. A change of the disk's workers can therefore only delay the end, and needn't wake any key: the
-// deadline of the task runs computes the end again. After the wait, the key only prefers its disk.
+// of its last one, if that is earlier. The return of a worker can only delay the end, so it wakes no key: the deadline of the
+// task runs computes the end again. After the wait, the key only prefers its disk.
 
 // These constants are part of the log's meaning.
 const (
@@ -170,6 +170,19 @@ func (m *Machine) updateDisk(w *state.Worker) {
 		d.LostAt, d.LostWall = max(1, s.Now()), s.Wall()
 	}
 	s.SetDisk(&d)
+}
+
+// backdateDiskLoss is called when a worker has lost its lease after a silence. If it was its disk's last worker, the silence counts
+// towards the waits for the disk. Otherwise, the calls of a dead machine would wait for the end of the lease and then for their Wait.
+func (m *Machine) backdateDiskLoss(w *state.Worker, silence time.Duration) {
+	if old, ok := m.st.Disk(w.Tenant, w.Disk); ok && old.LostAt != 0 && silence > 0 {
+		d := *old
+		d.LostAt, d.LostWall = max(1, d.LostAt.Add(-silence)), d.LostWall-int64(silence)
+		m.st.SetDisk(&d)
+		for _, id := range m.st.KeysQueuedForDisk(d.Tenant, d.ID) { // they may have begun to wait during the silence
+			m.noteKey(id)
+		}
+	}
 }
 
 // prepareForNewDisk gives a tenant its home, and removes some unused disks. Workers on temporary volumes leave one behind at each

@@ -68,6 +68,22 @@ func TestSoftKeyLeavesItsDiskAfterItsWait(t *testing.T) {
 			trigger slow c.a sticky=c/1
 			start slow.a`+callOfFolder+"sleep 1m\nhand-over one\ncomplete slow.a\nfree c/1"),
 	})
+	movesAfterSilence := func(name, script string) deadlineCase {
+		c := moves(name, 25*s, script)
+		arrange := c.arrange
+		c.arrange = func(p *scenarioPlayer) time.Duration {
+			wait, w := arrange(p), p.worker("one")
+			p.apply(&limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{
+				WorkerId: string(w.ID), Epoch: w.Lease.Epoch, Session: string(w.Lease.Session), SilentMs: 15_000,
+			}}})
+			return wait
+		}
+		return c
+	}
+	checkDeadlines(t, []deadlineCase{
+		movesAfterSilence("from the start of a silence, if the worker has the call", callOfFolder+"sleep 15s"),
+		movesAfterSilence("from the start of a silence, if the call is queued", "pause one\nsleep 10s"+callOfFolder+"sleep 5s"),
+	})
 	playWithRestores(t, keyWithFolder("soft/40s"), []scenario{
 		{"later calls don't wait", "sleep 1s\nlose one\nsleep 40s" + callOfFolder + "? gets r.a => two ..."},
 		{"the reason names the disk", "sleep 1s\nlose one\nsleep 10s" + callOfFolder + "? why r.a => WAITING_FOR_DISK/SOFT(c/1, a, 30s, one, 10s)"},

@@ -184,6 +184,7 @@ func (m *Machine) loseLease(c *limpetv1.LoseLease) (Result, *Refusal) {
 		why.cause = cause.Unsubscribed
 	}
 	m.endLease(w, why)
+	m.backdateDiskLoss(w, time.Duration(c.GetSilentMs())*time.Millisecond)
 	return Result{IDs: []string{string(w.ID)}}, nil
 }
 

@@ -201,7 +201,7 @@ func (c *checker) checkLeases(
 			continue
 		}
 		lease.lossProposedAt = now
-		cmds = append(cmds, newLoseLeaseCommand(w, loss, reason))
+		cmds = append(cmds, newLoseLeaseCommand(w, loss, reason, now.Sub(c.silentSince(lease, heardAt))))
 	}
 	c.removeDeleted()
 	// Otherwise, repeated probes of unreachable processes could use all slots.
@@ -286,11 +286,15 @@ func (c *checker) recordProbe(r probeResult) {
 	r.lease.goneReason = r.reason
 }
 
-func newLoseLeaseCommand(w *state.Worker, loss cause.Lease, reason cause.Reason) fsm.Command {
-	return &limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{
+func newLoseLeaseCommand(w *state.Worker, loss cause.Lease, reason cause.Reason, silence time.Duration) fsm.Command {
+	c := &limpetv1.LoseLease{
 		WorkerId: string(w.ID), Epoch: w.Lease.Epoch, Session: string(w.Lease.Session),
 		Cause: limpetv1.LeaseCause(loss), Why: fsm.ReasonToProto(reason),
-	}}}
+	}
+	if w.Disk != "" {
+		c.SilentMs = silence.Milliseconds()
+	}
+	return &limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: c}}
 }
 
 func newSuspectSessionsCommand(node state.NodeID, code cause.Code, keepPrefix string) fsm.Command {

@@ -407,6 +407,16 @@ func TestIsAbsent(t *testing.T) {
 	}
 }
 
+func TestLossOfAWorkerWithADiskReportsItsSilence(t *testing.T) {
+	b := newSimulation()
+	b.attach("s")
+	b.worker.Disk = "a"
+	cmds, _ := b.checker.checkLeases(b.began.Add(ttl), slices.Values([]*state.Worker{&b.worker}), b)
+	if len(cmds) != 1 || cmds[0].GetLoseLease().GetSilentMs() != ttl.Milliseconds() {
+		t.Errorf("got %v, want a loss after %s of silence", cmds, ttl)
+	}
+}
+
 // A command can be lost together with its log entry. So the checker must propose it until it has taken effect.
 func TestCommandsAreProposedUntilTheyTakeEffect(t *testing.T) {
 	b := newSimulation()

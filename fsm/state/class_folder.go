@@ -110,6 +110,20 @@ func (r *Run) SuitsDisk(w *Worker) bool {
 	return disk == "" || disk == w.Disk
 }
 
+// KeysQueuedForDisk returns the keys whose runs are in a cohort that needs a disk. A key can occur several times.
+func (v View) KeysQueuedForDisk(t TenantID, disk string) (keys []KeyID) {
+	v.eachHead(func(head QueueHead) bool {
+		if first := v.MustRun(v.MustTaskRun(head.Task).Run); first.Tenant == t && first.NeededDisk() == disk {
+			v.eachWaiter(head.Cohort, func(waiter *TaskRun) bool {
+				keys = append(keys, v.MustRun(waiter.Run).Sticky.ID)
+				return true
+			})
+		}
+		return true
+	})
+	return keys
+}
+
 // Disk is a directory in which workers keep folders. Its record outlives the records of its workers.
 type Disk struct {
 	Tenant TenantID
@@ -122,7 +136,7 @@ type Disk struct {
 	DeletedFolders int
 	// LastWorker is the name of the worker that has come or gone last.
 	LastWorker string
-	// LostAt and LostWall are when the last worker lost its lease. They are 0 while a worker has a lease.
+	// LostAt and LostWall are when the cluster last heard from a worker of the disk. They are 0 while a worker has a lease.
 	LostAt   Instant
 	LostWall int64
 }

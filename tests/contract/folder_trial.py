@@ -34,8 +34,7 @@ Key = tuple[type[Checkout], str]
 Report = Callable[[str], None]
 
 NODES = ("node-1", "node-2", "node-3")
-LEASE_SECONDS = 15
-SHORT_WAIT_SECONDS = 5
+SHORT_WAIT_SECONDS = 16  # the cluster needs up to 15 s to notice a frozen machine
 
 
 def new_keys(cls: type[Checkout], count: int) -> list[Key]:
@@ -268,7 +267,7 @@ def test_soft_keys_leave_a_lost_machine_and_hard_keys_wait(trial: Trial, report:
         assert (visit.path, visit.in_file) == (first_folders[key], visit.in_state)
     assert not any(path.is_relative_to(lost.disk) for path in trial.visit_all(soft).values())
     assert trial.count_keys_cloned_again() == len(soft)
-    assert first <= SHORT_WAIT_SECONDS + 1 + (LEASE_SECONDS if fault == "frozen" else 0)
+    assert first <= SHORT_WAIT_SECONDS + 1
     assert later <= 1
 
 

@@ -5603,7 +5603,9 @@ type LoseLease struct {
 	Reason string     `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	Cause  LeaseCause `protobuf:"varint,5,opt,name=cause,proto3,enum=limpet.v1.LeaseCause" json:"cause,omitempty"`
 	// Since level 5.
-	Why           *Why `protobuf:"bytes,6,opt,name=why,proto3" json:"why,omitempty"`
+	Why *Why `protobuf:"bytes,6,opt,name=why,proto3" json:"why,omitempty"`
+	// For a worker with a disk: the time since the cluster last heard from it. Since level 10.
+	SilentMs      int64 `protobuf:"varint,7,opt,name=silent_ms,json=silentMs,proto3" json:"silent_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5678,6 +5680,13 @@ func (x *LoseLease) GetWhy() *Why {
 		return x.Why
 	}
 	return nil
+}
+
+func (x *LoseLease) GetSilentMs() int64 {
+	if x != nil {
+		return x.SilentMs
+	}
+	return 0
 }
 
 // RemoveWorker unsubscribes a worker whose process is shutting down. Its lease ends when it has finished its tasks.
@@ -11662,14 +11671,15 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1f\n" +
 	"\vkeep_prefix\x18\x03 \x01(\tR\n" +
 	"keepPrefix\x12 \n" +
-	"\x03why\x18\x04 \x01(\v2\x0e.limpet.v1.WhyR\x03why\"\xbf\x01\n" +
+	"\x03why\x18\x04 \x01(\v2\x0e.limpet.v1.WhyR\x03why\"\xdc\x01\n" +
 	"\tLoseLease\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x03R\x05epoch\x12\x18\n" +
 	"\asession\x18\x03 \x01(\tR\asession\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12+\n" +
 	"\x05cause\x18\x05 \x01(\x0e2\x15.limpet.v1.LeaseCauseR\x05cause\x12 \n" +
-	"\x03why\x18\x06 \x01(\v2\x0e.limpet.v1.WhyR\x03why\"\x80\x01\n" +
+	"\x03why\x18\x06 \x01(\v2\x0e.limpet.v1.WhyR\x03why\x12\x1b\n" +
+	"\tsilent_ms\x18\a \x01(\x03R\bsilentMs\"\x80\x01\n" +
 	"\fRemoveWorker\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12 \n" +

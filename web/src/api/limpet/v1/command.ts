@@ -993,7 +993,11 @@ export interface LoseLease {
   reason: string;
   cause: LeaseCause;
   /** Since level 5. */
-  why?: Why | undefined;
+  why?:
+    | Why
+    | undefined;
+  /** For a worker with a disk: the time since the cluster last heard from it. Since level 10. */
+  silentMs: string;
 }
 
 /** RemoveWorker unsubscribes a worker whose process is shutting down. Its lease ends when it has finished its tasks. */
