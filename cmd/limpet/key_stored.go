@@ -216,6 +216,7 @@ func newDeleteKeys(c *client) *cobra.Command {
 		Use: "delete CLASS/KEY...", Short: "Delete the state, the lists, the timers and the folders of keys of stored classes",
 		Long: `Delete the state, the lists and the timers of keys of stored classes. The keys leave their workers, and their next calls find the
 default state. A call that is running starts again. If a key has a folder, a worker of its disk deletes the files, also for HARD.
+Earlier folders of the key stay: SOFT ones for three days, and HARD ones until you remove them.
 
 With --all, the command counts the keys first, and deletes only those. Backups and the history of calls still contain the
 data. A running node erases it from its other files within the setting erase-within.`,
@@ -229,7 +230,7 @@ data. A running node erases it from its other files within the setting erase-wit
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keys, what, err := c.selectStoredKeys(cmd.Context(), args, selection)
 			if err == nil && len(keys) > 0 {
-				err = c.confirm(yes, "delete the state, the lists, the timers and any folders of "+input.Line(what))
+				err = c.confirm(yes, "delete the state, the lists, the timers and any current folder of "+input.Line(what))
 			}
 			if err != nil {
 				return err

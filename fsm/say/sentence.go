@@ -60,7 +60,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.SoftDiskBusy:           {text: softDiskText + diskBusyText},
 	cause.DiskWorkerRejects:      {text: "worker {1q} {*}"},
 	cause.WorkerLacksDisk:        {text: "doesn't have disk {1}, which has the key's folder"},
-	cause.FolderLocked:           {text: "the key's folder is still in use by {1}; if that process is frozen or cut off, stop it"},
+	cause.FolderLocked:           {text: "the key's folder is still in use by {1}; if that process is frozen or cut off, kill it, if necessary with kill -9"},
 	cause.ClassWithoutFolder:     {"is a class for which this worker has declared no folder", "register the worker with the folder and a disk"},
 	cause.FolderOperationUnknown: {"is not an operation on a folder", "use KEEP, DROP, CREATE or WAIT"},
 	cause.FolderNotCurrent:       {"is not the folder of the key {1q}", "read the key's folder again"},

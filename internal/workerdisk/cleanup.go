@@ -285,8 +285,8 @@ func (d *Disk) setAsideOutdated(ctx context.Context, home string, folders []loca
 		case f.isGone():
 			d.reportFailure(f.path(), f.dir.moveToTrash(f.ID))
 		case d.isHard(f.record):
-			d.warnOnce(f.path(), "a HARD folder is no longer its key's folder, but the cluster doesn't report it as deleted; "+
-				"remove it if you don't need its files", "class", f.Class, "key", f.Key)
+			d.warnOnce(f.path(), "the cluster doesn't know this HARD folder as its key's folder on this disk; it stays, "+
+				"because it may be the only copy of its files", "class", f.Class, "key", f.Key)
 		default:
 			d.reportFailure(f.path(), f.dir.setAside(f.record))
 		}

@@ -31,6 +31,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -116,6 +117,9 @@ func Open(path string, cfg Config) (*Disk, error) {
 	absolute, err := filepath.Abs(path)
 	if err != nil {
 		return nil, fmt.Errorf("open the disk %q: %w", path, err)
+	}
+	if slices.Contains(strings.Split(absolute, string(filepath.Separator)), "~") {
+		return nil, fmt.Errorf("the path of the disk is %q: must not contain ~, which only a shell expands; write the whole path", path)
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)

@@ -206,9 +206,9 @@ func (f *Folder) refuse(current *limpetv1.GetFolderResponse, records []record) e
 			}
 		}
 	}
-	return fmt.Errorf("%w: on the disk %s, it %s. If this volume is a clone, delete its file %s and restart its workers, because a clone "+
-		"needs its own ID. To continue with a new, empty folder, run `limpet disk forget %s --key %s`",
-		ErrHardFolderLost, d.id, found, filepath.Join(d.path, idFileName), current.GetDisk(), shell.Quote(f.key.GetSpace()+"/"+f.key.GetKey()))
+	return fmt.Errorf("%w: on the disk %s, it %s. If a volume with the newer files exists, run the disk's workers on that volume, and on no copy "+
+		"of it. To continue with a new, empty folder instead, run `limpet disk forget %s --key %s`",
+		ErrHardFolderLost, d.id, found, current.GetDisk(), shell.Quote(f.key.GetSpace()+"/"+f.key.GetKey()))
 }
 
 // create retires the key's other folders, and makes an empty one. The new folder needs no sync, because a crash discards it.

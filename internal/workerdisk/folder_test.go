@@ -60,7 +60,7 @@ func TestBadDiskIsRefused(t *testing.T) {
 			t.Errorf("ID %q: got error %v, want the name of the file", id, err)
 		}
 	}
-	for _, path := range []string{"", idFile} {
+	for _, path := range []string{"", idFile, filepath.Join(root, "~", "work")} {
 		if _, err := Open(path, Config{}); err == nil {
 			t.Errorf("path %q: got no error", path)
 		}

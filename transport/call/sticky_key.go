@@ -16,7 +16,7 @@ import (
 func ParseKeyName(field string, tenant state.TenantID, name string) (state.KeyID, error) {
 	space, key, ok := strings.Cut(name, "/")
 	if !ok || space == "" || definition.CheckStickyKey(key) != nil {
-		return "", input.Invalid(field, name, "must be a space, a slash and a key of 1 to "+strconv.Itoa(definition.MaxStickyKeyBytes)+" bytes", "for example chat/17")
+		return "", input.Invalid(field, name, "must be a class or a space of sticky keys, a slash, and a key of 1 to "+strconv.Itoa(definition.MaxStickyKeyBytes)+" bytes", "for example chat/17")
 	}
 	if why := definition.CheckKeySpace(space); why != nil {
 		return "", refusal.New(fsm.CodeInvalid, field, space, *why)

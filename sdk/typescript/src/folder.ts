@@ -131,6 +131,7 @@ export function constructWithFolder(
   const { title } = definition;
   let count = 0;
   const find = (options: FolderOptions) => {
+    const { hard, waitMs } = readOptions(`the Folder of ${title}`, options ?? {});
     if (!place || !policy) {
       throw new NonRetryableError(
         `the worker hasn't found the Folder of ${title} at its start: make it the first field, and write its options ` +
@@ -138,7 +139,6 @@ export function constructWithFolder(
       );
     }
     if (++count > 1) throw new NonRetryableError(`${title} has two folders, but the limit is one: use subdirectories`);
-    const { hard, waitMs } = readOptions(`the Folder of ${title}`, options);
     if (hard === policy.hard && waitMs === policy.waitMs) return { path: place.path, isNew: place.isNew };
     throw new NonRetryableError(`the Folder of ${title} must have the same options for all keys`);
   };

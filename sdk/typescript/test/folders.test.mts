@@ -128,6 +128,9 @@ test('a folder that the worker has not registered fails the load', async (t) => 
     first = new Folder({ sticky: 'SOFT' });
     second = new Folder({ sticky: 'SOFT' });
   }
+  class Unset extends Base {
+    folder = new Folder({} as { sticky: 'SOFT' });
+  }
   class Changing extends Base {
     folder = new Folder({ sticky: 'SOFT', wait: this.key ? '1s' : '2s' });
   }
@@ -136,6 +139,7 @@ test('a folder that the worker has not registered fails the load', async (t) => 
   for (const [type, problem] of [
     [Hidden, /write its options in that place/],
     [Late, /make it the first field/],
+    [Unset, /sticky.*'SOFT' or 'HARD'/],
     [Twice, /two folders/],
     [Changing, /same options/],
   ] as const) {
