@@ -19,7 +19,8 @@ import (
 // A SOFT key waits for its folder's Wait. The time counts from when the key first had ready runs and no worker. The age of its calls
 // would be wrong, because a busy key would then leave its files in each drain. If the disk has no worker, the time counts from the loss
 // of its last one, if that is earlier. The return of a worker can only delay the end, so it wakes no key: the deadline of the
-// task runs computes the end again. After the wait, the key only prefers its disk.
+// task runs computes the end again. After the wait, the key only prefers its disk. While no run of the key wants a worker, as
+// during the pause of a method, the time doesn't count.
 
 // These constants are part of the log's meaning.
 const (
@@ -52,7 +53,7 @@ func (m *Machine) directRunsToDisk(id state.KeyID) {
 // planDiskWait returns the wait for the folder f of the key whose oldest ready run is given.
 func planDiskWait(s state.View, oldest *state.Run, f *state.KeyFolder) *state.DiskWait {
 	wait := &state.DiskWait{Disk: f.Disk, Since: s.Now()}
-	if earlier := oldest.Sticky.Disk; earlier != nil {
+	if earlier := oldest.Sticky.Disk; earlier != nil && (f.IsHard || hasWaitedForDisk(s, oldest.Sticky.ID)) {
 		wait.Since = earlier.Since
 	}
 	if f.IsHard {
@@ -68,6 +69,38 @@ func planDiskWait(s state.View, oldest *state.Run, f *state.KeyFolder) *state.Di
 		wait.IsOver = true
 	}
 	return wait
+}
+
+// hasWaitedForDisk reports whether a task run of a key has wanted a worker of the key's disk before now, and still does.
+func hasWaitedForDisk(s state.View, id state.KeyID) bool {
+	hasWaited := func(task state.TaskRunID) bool {
+		t := s.MustTaskRun(task)
+		return t.WantsWorker() && t.QueuedAt < s.Now()
+	}
+	for r := range s.KeyRuns(id, state.KeyReady) {
+		if r.Sticky.Disk != nil && slices.ContainsFunc(r.Tasks, hasWaited) {
+			return true
+		}
+	}
+	return false
+}
+
+// noteKeyIfWaitMayRestart is called when a task run of the run r is queued, for example after a pause.
+func (m *Machine) noteKeyIfWaitMayRestart(r *state.Run) {
+	if r.Sticky == nil || r.Sticky.Disk == nil {
+		return
+	}
+	if wait := r.Sticky.Disk; !wait.IsHard() && wait.Since < m.st.Now() {
+		m.noteKey(r.Sticky.ID)
+	}
+}
+
+// limitToDiskWait returns the earlier of deadline and the end of a queued task run's wait for a disk.
+func limitToDiskWait(s state.View, t *state.TaskRun, deadline state.Instant) state.Instant {
+	if wait := diskWaitOf(s, t); wait != nil && wait.Until != 0 {
+		return min(deadline, wait.Until)
+	}
+	return deadline
 }
 
 // setDiskWait stores a run with a wait, which can be nil, and moves the deadlines of its task runs.

@@ -63,7 +63,7 @@ func TestSoftKeyLeavesItsDiskAfterItsWait(t *testing.T) {
 		moves("from the call, if the loss is later", 33*s, "pause one"+callOfFolder+"sleep 7s\nlose one"),
 		moves("from the call, if a worker has returned", 35*s, "lose one\nsleep 30s"+callOfFolder+"sleep 5s\npause one\nattach one"),
 		moves("from the loss, if the call was running", 40*s, callOfFolder+"start r.a\nsleep 1m\nlose one"),
-		moves("from the first call, although it has ended", 30*s, "pause one\ntrigger gone c.a sticky=c/1\nsleep 10s"+callOfFolder+"cancel gone"),
+		moves("from the first call, although it has ended", 30*s, "pause one\ntrigger gone c.a sticky=c/1\nsleep 9s"+callOfFolder+"sleep 1s\ncancel gone"),
 		moves("from the end of a drain, although the call is older", 40*s, `
 			trigger slow c.a sticky=c/1
 			start slow.a`+callOfFolder+"sleep 1m\nhand-over one\ncomplete slow.a\nfree c/1"),
@@ -147,4 +147,44 @@ func TestFolderHomeSurvivesARestoreIntoAnotherCluster(t *testing.T) {
 	if _, ok := p.m.Peek().Disk(testTenant, "n"); !ok || home == "" || p.m.Peek().FolderHome(testTenant) != home {
 		t.Errorf("got the home %q after the restore, and %q before; the new disk exists: %t", p.m.Peek().FolderHome(testTenant), home, ok)
 	}
+}
+
+// busyDisk is like keyWithFolder, but the call busy of another key takes the only slot of the disk a.
+func busyDisk(folder string) string {
+	return keyWithFolder(folder) + "lose one\npause two" + strings.Replace(diskWorker("three", "a", folder), " 5 ", " 1 ", 1) +
+		"trigger busy c.a sticky=c/2\nstart busy.a\nresume two\nsleep 1s\n"
+}
+
+func TestSoftWaitWithOtherWaits(t *testing.T) {
+	const staysFor40s = "\nsleep 39s\n? r.a => QUEUED attempt=0\nsleep 1s\n? gets r.a => two ..."
+	playWithRestores(t, busyDisk("soft/40s"), []scenario{
+		{"begins after the pause of its method", "hold c.a" + callOfFolder + "sleep 1m\nlet-go c.a" + staysFor40s},
+		{"doesn't count from a paused call", "hold c.b\ntrigger held c.b sticky=c/1\nsleep 1m" + callOfFolder + staysFor40s},
+		{"isn't extended by the end of a pause", "hold c.b" + callOfFolder + "trigger held c.b sticky=c/1\nsleep 30s\nlet-go c.b\nsleep 10s\n? gets r.a => two ..."},
+		{"ends for a SOFT workflow", "workflow flow SOFT a\nworker other 1 flow\ntrigger r flow sticky=c/1" + strings.Replace(staysFor40s, "two", "other", 1)},
+	})
+}
+
+func TestAncestorOnTheDiskLendsItsSlot(t *testing.T) {
+	const calls = "trigger between c.a sticky=c/3 parent=busy.a\n? gets between.a => two ...\nstart between.a\ntrigger r c.a sticky=c/1 parent=between.a\n"
+	playWithRestores(t, busyDisk("hard"), []scenario{
+		{"to the call", calls + "? gets r.a => three ..."},
+		{"not to the call of another task", "trigger other c.a sticky=c/3\nstart other.a\ntrigger r c.a sticky=c/1 parent=other.a\n? r.a => QUEUED attempt=0"},
+	})
+	playWithRestores(t, strings.ReplaceAll(busyDisk("hard"), "state=memory", "state=memory,max=2"), []scenario{
+		{"to the free run that makes room", `
+			complete busy.a
+			pause two
+			trigger top c.a sticky=c/4
+			start top.a
+			resume two
+			` + strings.Replace(calls, "busy", "top", 1) + "free c/2\n? gets r.a => three ..."},
+	})
+}
+
+func TestCallThatHasWaitedForItsDiskIsReplayed(t *testing.T) {
+	playWithRestores(t, keyWithFolder("hard")+"lose one"+callOfFolder+"sleep 5m\n", []scenario{
+		{"and waits again", "replay r\n? why r.a => WAITING_FOR_DISK(...\nattach one\n? gets r.a => one ..."},
+		{"after its disk was forgotten", "forget-disk a\nreplay r\n? gets r.a => two ..."},
+	})
 }

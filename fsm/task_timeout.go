@@ -72,7 +72,7 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 func (m *Machine) extendScheduleTimeout(t *state.TaskRun) {
 	s, next := m.st, *t
 	next.ScheduleBy = s.Now().Add(cmp.Or(s.Task(t).ScheduleTimeout, s.Settings().ScheduleTimeout))
-	next.Deadline = next.ScheduleBy
+	next.Deadline = limitToDiskWait(s.View, t, next.ScheduleBy)
 	if !t.Overflow {
 		next.Deadline = m.nextDeadline(&next)
 	}
@@ -91,9 +91,7 @@ func (m *Machine) nextDeadline(t *state.TaskRun) state.Instant {
 	if needsMethodCheck(s.View, t) {
 		deadline = nextRoomCheck(s.View, t, min(deadline, nextMethodCheck(t, s.Now())))
 	}
-	if wait := diskWaitOf(s.View, t); wait != nil && wait.Until != 0 {
-		deadline = min(deadline, wait.Until)
-	}
+	deadline = limitToDiskWait(s.View, t, deadline)
 	if t.WaitsForLimit || t.WaitsForKey {
 		return deadline
 	}
@@ -134,7 +132,7 @@ func (m *Machine) executionTimeoutReason(t *state.TaskRun) endReason {
 // return with the local state of the run.
 func (m *Machine) endWaitForPinnedWorker(t *state.TaskRun) {
 	s, n := m.st, *t
-	n.Overflow, n.Deadline = true, t.ScheduleBy
+	n.Overflow, n.Deadline = true, limitToDiskWait(s.View, t, t.ScheduleBy)
 	if p, ok := s.Pin(t.Run); ok {
 		if w, known := s.Worker(p.Worker); known && w.Lease.State == state.LeaseSuspect && !w.Unavailable() {
 			n.Overflow = false

@@ -170,6 +170,7 @@ func (m *Machine) enqueue(t *state.TaskRun) {
 	if t.DelayedUntil = 0; r.ParentTaskRun != "" && def.Batch == nil {
 		t.DelayedUntil = drainDelayOf(s.View, r, timeout)
 	}
+	m.noteKeyIfWaitMayRestart(r)
 	m.storeQueued(t, def, r)
 }
 

@@ -73,6 +73,9 @@ func (d *decider) lendToChildren(w *state.Worker, stuck []*state.TaskRun) (unbou
 		if d.spend(2); d.hasUsedTwoBudgets() {
 			return nil, true
 		}
+		if d.lendOnDisks(w.ID, parent) {
+			return nil, true
+		}
 		lenders := append(fsm.LendingAncestors(d.view, parent, w), stuck...)
 		if len(lenders) == 0 {
 			continue
@@ -91,6 +94,35 @@ func (d *decider) lendToChildren(w *state.Worker, stuck []*state.TaskRun) (unbou
 		}
 	}
 	return unbound, false
+}
+
+// lendOnDisks looks for an ancestor that lends its slots for a child of parent whose key needs the ancestor's disk. Such a key has
+// no worker yet, so the indexes list the child only for the worker at. It reports whether it has made a loan.
+func (d *decider) lendOnDisks(at state.WorkerID, parent state.TaskRunID) bool {
+	if !d.view.HasDisks() {
+		return false
+	}
+	for _, child := range d.childPerKey(at, parent) {
+		r := d.view.MustRun(child.Run)
+		if r.NeededDisk() == "" {
+			continue
+		}
+		for _, w := range slices.Collect(d.view.WorkersOfDisk(r.Tenant, r.NeededDisk())) {
+			d.spend(1)
+			lenders := fsm.LendingAncestors(d.view, parent, w)
+			if w.ID == at || len(lenders) == 0 {
+				continue
+			}
+			awaited := d.awaitedTaskRuns(child, w, false)
+			if !d.view.HasRoomForKey(w, r.Sticky.ID.Space()) {
+				awaited = d.queuedFreeRuns(w.ID)
+			}
+			if d.lendToFirst(w, lenders, awaited) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // lendOnAnyStalledWorker looks for a stuck parent on any worker of a tenant that lends its slots for a child whose key has

@@ -317,7 +317,7 @@ func (c *checker) checkDisks() {
 		if isLive && (d.HardKeys < hard[key] || d.SoftKeys < soft[key] || uncounted > t.storedTotal.ParkedKeys) {
 			c.addProblem("disk %s counts %d HARD and %d SOFT keys, but %d and %d are resident", key, d.HardKeys, d.SoftKeys, hard[key], soft[key])
 		}
-		if (d.LostAt == 0) != v.DiskHasWorker(d.Tenant, d.ID) {
+		if isLive && (d.LostAt == 0) != v.DiskHasWorker(d.Tenant, d.ID) {
 			c.addProblem("disk %s is wrong about the loss of its last worker", key)
 		}
 		return true
