@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// playFolder plays the commands of scenarios about folders. It returns false for other verbs. A worker takes disk=ID, and its class
+// playFolder plays the commands of scenarios about folders. It returns false for other verbs. A worker takes disk-id=ID, and its class
 // takes the words hard, soft/WAIT and expires/KEEP.
 //
 //	folder RUN.TASK KEEP|DROP|CREATE ID | folder RUN.TASK WAIT [HOLDER]   with the worker and the fence of the latest attempt
@@ -91,7 +91,7 @@ func (p *scenarioPlayer) answerFolderQuery(args []string) string {
 
 // diskWorker returns the line that starts a worker of the stored class c.
 func diskWorker(name, disk, folder string, more ...string) string {
-	return fmt.Sprintf("\nworker %s 5%s disk=%s class.c=0,%s %s\n", name, strings.TrimSuffix(storedWorker, "\n"), disk, folder, strings.Join(more, " "))
+	return fmt.Sprintf("\nworker %s 5%s disk-id=%s class.c=0,%s %s\n", name, strings.TrimSuffix(storedWorker, "\n"), disk, folder, strings.Join(more, " "))
 }
 
 // firstLoad leaves the first call of c/1 running on the worker one, which has the disk a.

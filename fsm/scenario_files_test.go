@@ -347,7 +347,7 @@ func (p *scenarioPlayer) playWorker(args []string, attach bool) {
 		case "incarnation":
 			reg.Incarnation = v
 			continue
-		case "disk":
+		case "disk-id":
 			reg.Disk = v
 			continue
 		case "shared-slots":
