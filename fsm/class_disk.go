@@ -208,13 +208,21 @@ func (m *Machine) updateDisk(w *state.Worker) {
 // backdateDiskLoss is called when a worker has lost its lease after a silence. If it was its disk's last worker, the silence counts
 // towards the waits for the disk. Otherwise, the calls of a dead machine would wait for the end of the lease and then for their Wait.
 func (m *Machine) backdateDiskLoss(w *state.Worker, silence time.Duration) {
-	if old, ok := m.st.Disk(w.Tenant, w.Disk); ok && old.LostAt != 0 && silence > 0 {
-		d := *old
-		d.LostAt, d.LostWall = max(1, d.LostAt.Add(-silence)), d.LostWall-int64(silence)
-		m.st.SetDisk(&d)
-		for _, id := range m.st.KeysQueuedForDisk(d.Tenant, d.ID) { // they may have begun to wait during the silence
-			m.noteKey(id)
+	s := m.st
+	old, exists := s.Disk(w.Tenant, w.Disk)
+	if !exists || old.LostAt == 0 || silence <= 0 {
+		return
+	}
+	for other := range s.WorkersOfDisk(old.Tenant, old.ID) {
+		if other.Status() != state.WorkerLost { // it was there until it stopped, and may be restarting
+			silence = min(silence, s.Now().Sub(other.Lease.Since))
 		}
+	}
+	d := *old
+	d.LostAt, d.LostWall = max(1, d.LostAt.Add(-silence)), d.LostWall-int64(silence)
+	s.SetDisk(&d)
+	for _, id := range s.KeysQueuedForDisk(d.Tenant, d.ID) { // they may have begun to wait during the silence
+		m.noteKey(id)
 	}
 }
 

@@ -68,8 +68,8 @@ func TestSoftKeyLeavesItsDiskAfterItsWait(t *testing.T) {
 			trigger slow c.a sticky=c/1
 			start slow.a`+callOfFolder+"sleep 1m\nhand-over one\ncomplete slow.a\nfree c/1"),
 	})
-	movesAfterSilence := func(name, script string) deadlineCase {
-		c := moves(name, 25*s, script)
+	movesAfterSilence := func(name string, wait time.Duration, script string) deadlineCase {
+		c := moves(name, wait, script)
 		arrange := c.arrange
 		c.arrange = func(p *scenarioPlayer) time.Duration {
 			wait, w := arrange(p), p.worker("one")
@@ -81,8 +81,9 @@ func TestSoftKeyLeavesItsDiskAfterItsWait(t *testing.T) {
 		return c
 	}
 	checkDeadlines(t, []deadlineCase{
-		movesAfterSilence("from the start of a silence, if the worker has the call", callOfFolder+"sleep 15s"),
-		movesAfterSilence("from the start of a silence, if the call is queued", "pause one\nsleep 10s"+callOfFolder+"sleep 5s"),
+		movesAfterSilence("from the start of a silence, if the worker has the call", 25*s, callOfFolder+"sleep 15s"),
+		movesAfterSilence("from the start of a silence, if the call is queued", 25*s, "pause one\nsleep 10s"+callOfFolder+"sleep 5s"),
+		movesAfterSilence("from the later stop of another worker", 39*s, callOfFolder+diskWorker("three", "a", "soft/40s")+"sleep 14s\ndrain three\nsleep 1s"),
 	})
 	playWithRestores(t, keyWithFolder("soft/40s"), []scenario{
 		{"later calls don't wait", "sleep 1s\nlose one\nsleep 40s" + callOfFolder + "? gets r.a => two ..."},

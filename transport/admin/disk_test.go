@@ -293,7 +293,10 @@ func TestAdviceForKeysThatWaitForTheirDisk(t *testing.T) {
 		c.addDiskWorker("two", "disk-b", hardFolder())
 		wantAdvice("NO_DISK", 0)
 		wantParts(t, c.explainAsText("chat/a"), cause.HardDiskGone.Name(), "disk-a", "limpet disk forget")
-		c.cluster.Advance(time.Minute)
+		early, err := metrics.Tenant(c.cluster.View(), c.cluster.Tenant, c.cluster.Wall())
+		must(t)(early, err)
+		wantParts(t, early, "\nlimpet_hard_keys_on_lost_disks 0\n")
+		c.cluster.Advance(time.Minute + time.Second)
 		if !slices.ContainsFunc(c.check().GetProblems(), func(p *limpetv1.WorkflowProblem) bool { return p.GetReason() == cause.HardDiskGone.Name() }) {
 			t.Errorf("got the problems %v", c.check().GetProblems())
 		}

@@ -1,6 +1,8 @@
 package metrics
 
 import (
+	"time"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/limpet-dev/limpet/fsm"
@@ -59,14 +61,15 @@ func (k *keyCounters) countFolderNews(n *fsm.News) {
 	}
 }
 
-// countKeysOnLostDisks counts the keys with a HARD folder on a disk that has no worker.
+// countKeysOnLostDisks counts the keys with a HARD folder on a disk that has had no worker for a minute. In a rolling deploy, some
+// disk lacks its worker for a shorter time at each moment.
 func (c *workloadStats) countKeysOnLostDisks(v state.View) {
 	for _, t := range v.Tenants() {
 		if !c.includesTenant(t.ID) {
 			continue
 		}
 		for d := range v.Disks(t.ID, "") {
-			if d.HardKeys > 0 && !v.DiskHasWorker(t.ID, d.ID) {
+			if d.LostAt != 0 && v.Now().Sub(d.LostAt) >= time.Minute {
 				c.hardKeysOnLostDisks += d.HardKeys
 			}
 		}

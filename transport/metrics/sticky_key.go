@@ -158,5 +158,5 @@ func (p metricSink) addKeys(c *workloadStats) {
 		series = append(series, labeledValue{space, float64(n)})
 	}
 	p.addLabeledValues(prometheus.GaugeValue, "limpet_sticky_keys", "Sticky keys that workers hold, by space.", "space", series...)
-	p.addGauge("limpet_hard_keys_on_lost_disks", "Keys whose HARD folder is on a disk without a worker.", float64(c.hardKeysOnLostDisks))
+	p.addGauge("limpet_hard_keys_on_lost_disks", "Keys whose HARD folder is on a disk that has had no worker for a minute.", float64(c.hardKeysOnLostDisks))
 }

@@ -209,7 +209,10 @@ export class FakeCluster {
     return Object.fromEntries(timers.map((timer) => [timer.name, describe(timer)]));
   }
 
-  /** Replaces the state of a key with fields of any shape, such as older code stored. Removes its lists, timers and events. */
+  /**
+   * Replaces the state of a key with fields of any shape, such as older code stored. Removes its lists, timers and events.
+   * Without fields, it deletes the key, and so also its folder.
+   */
   async setState(declared: StoredClass<Stored<object>>, key: string | number, fields: object): Promise<void> {
     await this.#replace(...this.#storedKey(declared, key), fields);
   }
