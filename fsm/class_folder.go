@@ -77,7 +77,7 @@ func (m *Machine) putFolder(c *limpetv1.PutFolder) (Result, *Refusal) {
 		ID: change.GetFolderId(), Disk: disk.ID, DiskSeq: disk.CreatedSeq, Fence: c.GetFence(), IsHard: options.IsHard, Wait: options.Wait,
 	}
 	holder := ""
-	switch change.GetOperation() {
+	switch change.GetOperation() { //nolint:exhaustive // the default covers the unspecified operation
 	case limpetv1.FolderChange_KEEP:
 		refusal = m.keepFolder(id, &reported)
 	case limpetv1.FolderChange_DROP:

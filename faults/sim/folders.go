@@ -232,7 +232,7 @@ func (w *world) restoreBackup(after time.Duration) {
 	}
 	if err == nil {
 		err = w.call(w.ctx, "c1", w.leader(), func(ctx context.Context, p *nodeProcess) error {
-			file, err := os.ReadFile(path) //nolint:gosec // a directory of the scenario
+			file, err := os.ReadFile(path)
 			if err == nil {
 				_, err = p.node.ReceiveSnapshot(bytes.NewReader(file))
 			}

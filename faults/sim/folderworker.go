@@ -291,7 +291,7 @@ func (w *world) readFolder(path string) []string {
 	entries, err := os.ReadDir(path)
 	var text []byte
 	if len(entries) > 0 {
-		text, err = os.ReadFile(filepath.Join(path, linesFile)) //nolint:gosec // a directory of the scenario
+		text, err = os.ReadFile(filepath.Join(path, linesFile))
 	}
 	if err != nil || len(entries) > 1 {
 		w.fail("the folder %s contains %v: %v", path, entries, err)
