@@ -86,6 +86,7 @@ func (m *Machine) deleteLostBinding(b *state.Binding) {
 			m.leaveLostWorker(m.setKeyStage(r.ID, state.KeyReady))
 		}
 	}
+	m.keepReadyRunsAhead(b.ID)
 }
 
 // lacksFreeRun reports whether a key that leaves its lost worker should have been saved: its free run has not completed,

@@ -29,3 +29,24 @@ func TestCallTakesItsKeyFromALostWorkerWithAnIdentity(t *testing.T) {
 		{"an idle key stays for the worker's return", stored + lose + "attach one p1\n" + call + "? gets r.a => one warm 1"},
 	})
 }
+
+// A call stays with its closing key, because another closing key waits for it. Then the loss of the worker frees the key's turn, and
+// the limit lets only two calls look for a worker.
+func TestDeferredCallsDoNotOvertakeACallOfALostWorker(t *testing.T) {
+	playWithRestores(t, classWorkflows+"worker one 5"+classWorker+` class.c=0,once/b
+		trigger running c.b sticky=c/1
+		start running.b
+		worker two 5`+classWorker+`
+		trigger parent c.a sticky=c/2
+		start parent.a
+		release-key c/2
+		trigger older c.a sticky=c/1 parent=parent.a
+		trigger later c.a sticky=c/1
+		trigger last c.a sticky=c/1
+		release-key c/1`, []scenario{{"after its stream has ended", `
+		detach one
+		lose one
+		? gets older.a => two ...
+		complete older.a
+		? gets later.a => two ...`}})
+}

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -226,6 +227,17 @@ func (m *Machine) dropKeyPin(id state.RunID) {
 	m.st.SetPin(id, nil)
 	m.addPinNews(PinReleased, p, p.Worker)
 	m.addEffect(RunChanged, string(id))
+}
+
+// keepReadyRunsAhead is called when the ready runs of a key have lost their pins. The limiter would learn of that only after the
+// deferred runs, which are newer, have asked for the key's turn.
+func (m *Machine) keepReadyRunsAhead(id state.KeyID) {
+	s := m.st
+	if s.Has(feature.OrderAfterLoss) && s.OldestKeyRun(id, state.KeyDeferred) != nil {
+		for _, r := range slices.Collect(s.KeyRuns(id, state.KeyReady)) {
+			m.limits.RunUnpinned(r.ID)
+		}
+	}
 }
 
 // blockForKeys makes a task run wait until the leader has evaluated the keys of its limits. t must be a copy that the

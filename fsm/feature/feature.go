@@ -301,6 +301,8 @@ var (
 	DisplacedKeys = Feature{10, "busy keys that make room"}
 	// AwaitedCalls names the unfinished call of a method that times out, and doesn't suspect an earlier method of blocking it.
 	AwaitedCalls = Feature{10, "timeouts of methods that wait for another call"}
+	// OrderAfterLoss keeps the deferred runs of a key behind the older runs that have stayed with its lost worker.
+	OrderAfterLoss = Feature{10, "the order of calls after a lost worker"}
 	// Folders records which disk has the files of a key, and sends the key there.
 	Folders = Feature{10, "folders"}
 

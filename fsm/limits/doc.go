@@ -49,6 +49,7 @@
 //	it is assigned to a worker         TakePlaces; for batches also FillBatch and AssignedBatchMember
 //	it needs another attempt           TaskRetried, TaskEvicted, TurnYielded
 //	its workflow is paused             TaskPaused, RunPaused
+//	its key loses its worker           RunUnpinned
 //	it ends                            TaskEnded, RunEnded
 //	a timer fires                      BatchTimerFired, RateTimerFired
 //	a command or timer is finished     HandleNextChange, StartNextRun

@@ -188,6 +188,9 @@ func (l *Limiter) TaskEnded(t *state.TaskRun, started bool) {
 // RunEnded releases the places of a run after its last task run has ended.
 func (l *Limiter) RunEnded(id state.RunID) { l.st.DeleteClaim(limitstate.RunClaim(id)) }
 
+// RunUnpinned lets a run that has just lost its pin request its places at once, and not with the next changes.
+func (l *Limiter) RunUnpinned(id state.RunID) { l.handlePinChange(limitstate.RunClaim(id)) }
+
 // HandleNextChange handles one change that the state has noted, for example a free place: it admits waiting claims, or
 // chooses the leaders of batch queues. This can cause further changes. It returns false if no change was left. Each
 // command and timer must end with calls of HandleNextChange until it returns false.

@@ -41,7 +41,7 @@ var commandReplacements = []struct {
 	{regexp.MustCompile(`\bW\b`), "gpu-2"},
 	{regexp.MustCompile(`/(srv|etc/limpet)\b`), "$1"},
 	{regexp.MustCompile(`^find /var/lib/work\b`), "mkdir -p work && find work"}, // TestPythonPrograms searches a real disk
-	{regexp.MustCompile(`env; set \+a$`), "env && set +a"}, // otherwise, the exit code hides that the file is missing
+	{regexp.MustCompile(`env; set \+a$`), "env && set +a"},                      // otherwise, the exit code hides that the file is missing
 	{regexp.MustCompile(`\bsleep 20$`), "sleep 1"},
 }
 
