@@ -305,6 +305,8 @@ var (
 	OrderAfterLoss = Feature{10, "the order of calls after a lost worker"}
 	// Folders records which disk has the files of a key, and sends the key there.
 	Folders = Feature{10, "folders"}
+	// Ports counts the traffic at the ports of an instance as use of its key, and lets a leaving key wait for open requests.
+	Ports = Feature{10, "ports"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

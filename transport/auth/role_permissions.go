@@ -176,6 +176,8 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Member/ListStates":       {run, Expensive},
 	"/limpet.v1.Member/WatchKey":         {run, Sized},
 	"/limpet.v1.Member/CreateTicket":     {run, Cheap},
+	"/limpet.v1.Member/CreateUrl":        {run, Cheap},
+	"/limpet.v1.Member/OpenTunnel":       {work, Cheap},
 
 	// Most of these calls are expensive, because they search all runs or workers, even to find one by its name or by the
 	// beginning of its ID.

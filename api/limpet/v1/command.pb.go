@@ -835,6 +835,58 @@ func (JudgementFault) EnumDescriptor() ([]byte, []int) {
 	return file_limpet_v1_command_proto_rawDescGZIP(), []int{14}
 }
 
+type KeyTraffic_State int32
+
+const (
+	// The node has no open request for the instance.
+	KeyTraffic_STATE_NONE KeyTraffic_State = 0
+	// Answers are still open, but no bytes flow. The key can become idle, and the answers get their grace when it leaves.
+	KeyTraffic_STATE_QUIET KeyTraffic_State = 1
+	// A request awaits its answer, or bytes flow. The key isn't idle.
+	KeyTraffic_STATE_ACTIVE KeyTraffic_State = 2
+)
+
+// Enum value maps for KeyTraffic_State.
+var (
+	KeyTraffic_State_name = map[int32]string{
+		0: "STATE_NONE",
+		1: "STATE_QUIET",
+		2: "STATE_ACTIVE",
+	}
+	KeyTraffic_State_value = map[string]int32{
+		"STATE_NONE":   0,
+		"STATE_QUIET":  1,
+		"STATE_ACTIVE": 2,
+	}
+)
+
+func (x KeyTraffic_State) Enum() *KeyTraffic_State {
+	p := new(KeyTraffic_State)
+	*p = x
+	return p
+}
+
+func (x KeyTraffic_State) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (KeyTraffic_State) Descriptor() protoreflect.EnumDescriptor {
+	return file_limpet_v1_command_proto_enumTypes[15].Descriptor()
+}
+
+func (KeyTraffic_State) Type() protoreflect.EnumType {
+	return &file_limpet_v1_command_proto_enumTypes[15]
+}
+
+func (x KeyTraffic_State) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use KeyTraffic_State.Descriptor instead.
+func (KeyTraffic_State) EnumDescriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94, 0}
+}
+
 // Entry is the content of a Raft log entry: the leader's time and a list of commands, which are applied in order.
 type Entry struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -991,6 +1043,7 @@ type Command struct {
 	//	*Command_PutFolder
 	//	*Command_ConfirmRemovedFolders
 	//	*Command_ForgetDisk
+	//	*Command_ReportTraffic
 	//	*Command_PublishMessages
 	//	*Command_UploadPayload
 	//	*Command_ResetTopic
@@ -1699,6 +1752,15 @@ func (x *Command) GetForgetDisk() *ForgetDisk {
 	return nil
 }
 
+func (x *Command) GetReportTraffic() *ReportTraffic {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ReportTraffic); ok {
+			return x.ReportTraffic
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetPublishMessages() *PublishMessages {
 	if x != nil {
 		if x, ok := x.Kind.(*Command_PublishMessages); ok {
@@ -2027,6 +2089,10 @@ type Command_ForgetDisk struct {
 	ForgetDisk *ForgetDisk `protobuf:"bytes,632,opt,name=forget_disk,json=forgetDisk,proto3,oneof"`
 }
 
+type Command_ReportTraffic struct {
+	ReportTraffic *ReportTraffic `protobuf:"bytes,640,opt,name=report_traffic,json=reportTraffic,proto3,oneof"`
+}
+
 type Command_PublishMessages struct {
 	PublishMessages *PublishMessages `protobuf:"bytes,700,opt,name=publish_messages,json=publishMessages,proto3,oneof"`
 }
@@ -2186,6 +2252,8 @@ func (*Command_PutFolder) isCommand_Kind() {}
 func (*Command_ConfirmRemovedFolders) isCommand_Kind() {}
 
 func (*Command_ForgetDisk) isCommand_Kind() {}
+
+func (*Command_ReportTraffic) isCommand_Kind() {}
 
 func (*Command_PublishMessages) isCommand_Kind() {}
 
@@ -10167,6 +10235,147 @@ func (x *PutFolder) GetIncarnation() string {
 	return ""
 }
 
+// ReportTraffic tells the cluster which keys have traffic at their ports through one node. It replaces the node's earlier
+// reports about these keys, and counts for 30 seconds. Since level 10.
+type ReportTraffic struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Node  string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// Up to 256.
+	Keys          []*KeyTraffic `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportTraffic) Reset() {
+	*x = ReportTraffic{}
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportTraffic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportTraffic) ProtoMessage() {}
+
+func (x *ReportTraffic) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportTraffic.ProtoReflect.Descriptor instead.
+func (*ReportTraffic) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
+}
+
+func (x *ReportTraffic) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *ReportTraffic) GetKeys() []*KeyTraffic {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+// KeyTraffic is a part of ReportTraffic. It is ignored unless the key has this fence.
+type KeyTraffic struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	TenantId string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	Space    string                 `protobuf:"bytes,2,opt,name=space,proto3" json:"space,omitempty"`
+	Key      string                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	Fence    int64                  `protobuf:"varint,4,opt,name=fence,proto3" json:"fence,omitempty"`
+	State    KeyTraffic_State       `protobuf:"varint,5,opt,name=state,proto3,enum=limpet.v1.KeyTraffic_State" json:"state,omitempty"`
+	// The longest grace among the ports in use; see PortStatus.
+	GraceMs       int64 `protobuf:"varint,6,opt,name=grace_ms,json=graceMs,proto3" json:"grace_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyTraffic) Reset() {
+	*x = KeyTraffic{}
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyTraffic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyTraffic) ProtoMessage() {}
+
+func (x *KeyTraffic) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyTraffic.ProtoReflect.Descriptor instead.
+func (*KeyTraffic) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
+}
+
+func (x *KeyTraffic) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *KeyTraffic) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *KeyTraffic) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *KeyTraffic) GetFence() int64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
+func (x *KeyTraffic) GetState() KeyTraffic_State {
+	if x != nil {
+		return x.State
+	}
+	return KeyTraffic_STATE_NONE
+}
+
+func (x *KeyTraffic) GetGraceMs() int64 {
+	if x != nil {
+		return x.GraceMs
+	}
+	return 0
+}
+
 // ConfirmRemovedFolders reports that a disk no longer has the folders of some deleted keys. Since level 10.
 type ConfirmRemovedFolders struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -10179,7 +10388,7 @@ type ConfirmRemovedFolders struct {
 
 func (x *ConfirmRemovedFolders) Reset() {
 	*x = ConfirmRemovedFolders{}
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10191,7 +10400,7 @@ func (x *ConfirmRemovedFolders) String() string {
 func (*ConfirmRemovedFolders) ProtoMessage() {}
 
 func (x *ConfirmRemovedFolders) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10204,7 +10413,7 @@ func (x *ConfirmRemovedFolders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRemovedFolders.ProtoReflect.Descriptor instead.
 func (*ConfirmRemovedFolders) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ConfirmRemovedFolders) GetTenantId() string {
@@ -10244,7 +10453,7 @@ type ForgetDisk struct {
 
 func (x *ForgetDisk) Reset() {
 	*x = ForgetDisk{}
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10256,7 +10465,7 @@ func (x *ForgetDisk) String() string {
 func (*ForgetDisk) ProtoMessage() {}
 
 func (x *ForgetDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10269,7 +10478,7 @@ func (x *ForgetDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetDisk.ProtoReflect.Descriptor instead.
 func (*ForgetDisk) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ForgetDisk) GetTenantId() string {
@@ -10329,7 +10538,7 @@ type RenewFence struct {
 
 func (x *RenewFence) Reset() {
 	*x = RenewFence{}
-	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	mi := &file_limpet_v1_command_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10341,7 +10550,7 @@ func (x *RenewFence) String() string {
 func (*RenewFence) ProtoMessage() {}
 
 func (x *RenewFence) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	mi := &file_limpet_v1_command_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10354,7 +10563,7 @@ func (x *RenewFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewFence.ProtoReflect.Descriptor instead.
 func (*RenewFence) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *RenewFence) GetTenantId() string {
@@ -10410,7 +10619,7 @@ type ImportStoredKeys struct {
 
 func (x *ImportStoredKeys) Reset() {
 	*x = ImportStoredKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	mi := &file_limpet_v1_command_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10422,7 +10631,7 @@ func (x *ImportStoredKeys) String() string {
 func (*ImportStoredKeys) ProtoMessage() {}
 
 func (x *ImportStoredKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	mi := &file_limpet_v1_command_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10435,7 +10644,7 @@ func (x *ImportStoredKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportStoredKeys.ProtoReflect.Descriptor instead.
 func (*ImportStoredKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ImportStoredKeys) GetTenantId() string {
@@ -10491,7 +10700,7 @@ type UploadListPart struct {
 
 func (x *UploadListPart) Reset() {
 	*x = UploadListPart{}
-	mi := &file_limpet_v1_command_proto_msgTypes[97]
+	mi := &file_limpet_v1_command_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10503,7 +10712,7 @@ func (x *UploadListPart) String() string {
 func (*UploadListPart) ProtoMessage() {}
 
 func (x *UploadListPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[97]
+	mi := &file_limpet_v1_command_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10516,7 +10725,7 @@ func (x *UploadListPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadListPart.ProtoReflect.Descriptor instead.
 func (*UploadListPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *UploadListPart) GetTenantId() string {
@@ -10550,7 +10759,7 @@ type DeleteStoredKeys struct {
 
 func (x *DeleteStoredKeys) Reset() {
 	*x = DeleteStoredKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[98]
+	mi := &file_limpet_v1_command_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10562,7 +10771,7 @@ func (x *DeleteStoredKeys) String() string {
 func (*DeleteStoredKeys) ProtoMessage() {}
 
 func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[98]
+	mi := &file_limpet_v1_command_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10575,7 +10784,7 @@ func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeys.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *DeleteStoredKeys) GetTenantId() string {
@@ -10631,7 +10840,7 @@ type ParkKeys struct {
 
 func (x *ParkKeys) Reset() {
 	*x = ParkKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[99]
+	mi := &file_limpet_v1_command_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10643,7 +10852,7 @@ func (x *ParkKeys) String() string {
 func (*ParkKeys) ProtoMessage() {}
 
 func (x *ParkKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[99]
+	mi := &file_limpet_v1_command_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10656,7 +10865,7 @@ func (x *ParkKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParkKeys.ProtoReflect.Descriptor instead.
 func (*ParkKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ParkKeys) GetIds() []string {
@@ -10680,7 +10889,7 @@ type LoadKeys struct {
 
 func (x *LoadKeys) Reset() {
 	*x = LoadKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[100]
+	mi := &file_limpet_v1_command_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10692,7 +10901,7 @@ func (x *LoadKeys) String() string {
 func (*LoadKeys) ProtoMessage() {}
 
 func (x *LoadKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[100]
+	mi := &file_limpet_v1_command_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10705,7 +10914,7 @@ func (x *LoadKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadKeys.ProtoReflect.Descriptor instead.
 func (*LoadKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *LoadKeys) GetIds() []string {
@@ -10743,7 +10952,7 @@ type HeadsRead struct {
 
 func (x *HeadsRead) Reset() {
 	*x = HeadsRead{}
-	mi := &file_limpet_v1_command_proto_msgTypes[101]
+	mi := &file_limpet_v1_command_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10755,7 +10964,7 @@ func (x *HeadsRead) String() string {
 func (*HeadsRead) ProtoMessage() {}
 
 func (x *HeadsRead) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[101]
+	mi := &file_limpet_v1_command_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10768,7 +10977,7 @@ func (x *HeadsRead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeadsRead.ProtoReflect.Descriptor instead.
 func (*HeadsRead) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *HeadsRead) GetEra() int64 {
@@ -10803,7 +11012,7 @@ type ParkedHead struct {
 
 func (x *ParkedHead) Reset() {
 	*x = ParkedHead{}
-	mi := &file_limpet_v1_command_proto_msgTypes[102]
+	mi := &file_limpet_v1_command_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10815,7 +11024,7 @@ func (x *ParkedHead) String() string {
 func (*ParkedHead) ProtoMessage() {}
 
 func (x *ParkedHead) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[102]
+	mi := &file_limpet_v1_command_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10828,7 +11037,7 @@ func (x *ParkedHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParkedHead.ProtoReflect.Descriptor instead.
 func (*ParkedHead) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ParkedHead) GetId() string {
@@ -10862,7 +11071,7 @@ type PublishMessages struct {
 
 func (x *PublishMessages) Reset() {
 	*x = PublishMessages{}
-	mi := &file_limpet_v1_command_proto_msgTypes[103]
+	mi := &file_limpet_v1_command_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10874,7 +11083,7 @@ func (x *PublishMessages) String() string {
 func (*PublishMessages) ProtoMessage() {}
 
 func (x *PublishMessages) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[103]
+	mi := &file_limpet_v1_command_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10887,7 +11096,7 @@ func (x *PublishMessages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishMessages.ProtoReflect.Descriptor instead.
 func (*PublishMessages) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{103}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *PublishMessages) GetTenantId() string {
@@ -10943,7 +11152,7 @@ type TopicMessage struct {
 
 func (x *TopicMessage) Reset() {
 	*x = TopicMessage{}
-	mi := &file_limpet_v1_command_proto_msgTypes[104]
+	mi := &file_limpet_v1_command_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10955,7 +11164,7 @@ func (x *TopicMessage) String() string {
 func (*TopicMessage) ProtoMessage() {}
 
 func (x *TopicMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[104]
+	mi := &file_limpet_v1_command_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10968,7 +11177,7 @@ func (x *TopicMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMessage.ProtoReflect.Descriptor instead.
 func (*TopicMessage) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{104}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *TopicMessage) GetPayload() []byte {
@@ -11002,7 +11211,7 @@ type UploadPayload struct {
 
 func (x *UploadPayload) Reset() {
 	*x = UploadPayload{}
-	mi := &file_limpet_v1_command_proto_msgTypes[105]
+	mi := &file_limpet_v1_command_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11014,7 +11223,7 @@ func (x *UploadPayload) String() string {
 func (*UploadPayload) ProtoMessage() {}
 
 func (x *UploadPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[105]
+	mi := &file_limpet_v1_command_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11027,7 +11236,7 @@ func (x *UploadPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPayload.ProtoReflect.Descriptor instead.
 func (*UploadPayload) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{105}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *UploadPayload) GetTenantId() string {
@@ -11081,7 +11290,7 @@ type ResetTopic struct {
 
 func (x *ResetTopic) Reset() {
 	*x = ResetTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[106]
+	mi := &file_limpet_v1_command_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11093,7 +11302,7 @@ func (x *ResetTopic) String() string {
 func (*ResetTopic) ProtoMessage() {}
 
 func (x *ResetTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[106]
+	mi := &file_limpet_v1_command_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11106,7 +11315,7 @@ func (x *ResetTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetTopic.ProtoReflect.Descriptor instead.
 func (*ResetTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{106}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ResetTopic) GetTenantId() string {
@@ -11157,7 +11366,7 @@ type DeleteTopic struct {
 
 func (x *DeleteTopic) Reset() {
 	*x = DeleteTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[107]
+	mi := &file_limpet_v1_command_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11169,7 +11378,7 @@ func (x *DeleteTopic) String() string {
 func (*DeleteTopic) ProtoMessage() {}
 
 func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[107]
+	mi := &file_limpet_v1_command_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11182,7 +11391,7 @@ func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopic.ProtoReflect.Descriptor instead.
 func (*DeleteTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{107}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *DeleteTopic) GetTenantId() string {
@@ -11222,7 +11431,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x18\n" +
 	"\ainstant\x18\x02 \x01(\x03R\ainstant\x12\x12\n" +
 	"\x04wall\x18\x03 \x01(\x03R\x04wall\x12.\n" +
-	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\x9f&\n" +
+	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\xe3&\n" +
 	"\aCommand\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -11316,7 +11525,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"put_folder\x18\xf6\x04 \x01(\v2\x14.limpet.v1.PutFolderH\x00R\tputFolder\x12[\n" +
 	"\x17confirm_removed_folders\x18\xf7\x04 \x01(\v2 .limpet.v1.ConfirmRemovedFoldersH\x00R\x15confirmRemovedFolders\x129\n" +
 	"\vforget_disk\x18\xf8\x04 \x01(\v2\x15.limpet.v1.ForgetDiskH\x00R\n" +
-	"forgetDisk\x12H\n" +
+	"forgetDisk\x12B\n" +
+	"\x0ereport_traffic\x18\x80\x05 \x01(\v2\x18.limpet.v1.ReportTrafficH\x00R\rreportTraffic\x12H\n" +
 	"\x10publish_messages\x18\xbc\x05 \x01(\v2\x1a.limpet.v1.PublishMessagesH\x00R\x0fpublishMessages\x12B\n" +
 	"\x0eupload_payload\x18\xbd\x05 \x01(\v2\x18.limpet.v1.UploadPayloadH\x00R\ruploadPayload\x129\n" +
 	"\vreset_topic\x18\xbe\x05 \x01(\v2\x15.limpet.v1.ResetTopicH\x00R\n" +
@@ -12063,7 +12273,23 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x05fence\x18\x05 \x01(\x03R\x05fence\x12/\n" +
 	"\x06change\x18\x06 \x01(\v2\x17.limpet.v1.FolderChangeR\x06change\x12\x14\n" +
 	"\x05token\x18\a \x01(\tR\x05token\x12 \n" +
-	"\vincarnation\x18\b \x01(\tR\vincarnation\"g\n" +
+	"\vincarnation\x18\b \x01(\tR\vincarnation\"N\n" +
+	"\rReportTraffic\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12)\n" +
+	"\x04keys\x18\x02 \x03(\v2\x15.limpet.v1.KeyTrafficR\x04keys\"\xf1\x01\n" +
+	"\n" +
+	"KeyTraffic\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x14\n" +
+	"\x05space\x18\x02 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\tR\x03key\x12\x14\n" +
+	"\x05fence\x18\x04 \x01(\x03R\x05fence\x121\n" +
+	"\x05state\x18\x05 \x01(\x0e2\x1b.limpet.v1.KeyTraffic.StateR\x05state\x12\x19\n" +
+	"\bgrace_ms\x18\x06 \x01(\x03R\agraceMs\":\n" +
+	"\x05State\x12\x0e\n" +
+	"\n" +
+	"STATE_NONE\x10\x00\x12\x0f\n" +
+	"\vSTATE_QUIET\x10\x01\x12\x10\n" +
+	"\fSTATE_ACTIVE\x10\x02\"g\n" +
 	"\x15ConfirmRemovedFolders\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x12\n" +
 	"\x04disk\x18\x02 \x01(\tR\x04disk\x12\x1d\n" +
@@ -12234,8 +12460,8 @@ func file_limpet_v1_command_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_command_proto_rawDescData
 }
 
-var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 15)
-var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 108)
+var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 16)
+var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 110)
 var file_limpet_v1_command_proto_goTypes = []any{
 	(Strategy)(0),                 // 0: limpet.v1.Strategy
 	(ConditionKind)(0),            // 1: limpet.v1.ConditionKind
@@ -12252,288 +12478,294 @@ var file_limpet_v1_command_proto_goTypes = []any{
 	(DrainKeys)(0),                // 12: limpet.v1.DrainKeys
 	(IfStateGone)(0),              // 13: limpet.v1.IfStateGone
 	(JudgementFault)(0),           // 14: limpet.v1.JudgementFault
-	(*Entry)(nil),                 // 15: limpet.v1.Entry
-	(*Command)(nil),               // 16: limpet.v1.Command
-	(*Bootstrap)(nil),             // 17: limpet.v1.Bootstrap
-	(*RaiseLevel)(nil),            // 18: limpet.v1.RaiseLevel
-	(*RevokeToken)(nil),           // 19: limpet.v1.RevokeToken
-	(*PutTenant)(nil),             // 20: limpet.v1.PutTenant
-	(*TenantLimits)(nil),          // 21: limpet.v1.TenantLimits
-	(*DeleteTenant)(nil),          // 22: limpet.v1.DeleteTenant
-	(*KeepToken)(nil),             // 23: limpet.v1.KeepToken
-	(*PutKey)(nil),                // 24: limpet.v1.PutKey
-	(*PutSettings)(nil),           // 25: limpet.v1.PutSettings
-	(*RecordAct)(nil),             // 26: limpet.v1.RecordAct
-	(*Settings)(nil),              // 27: limpet.v1.Settings
-	(*PutWorkflow)(nil),           // 28: limpet.v1.PutWorkflow
-	(*WorkflowDefinition)(nil),    // 29: limpet.v1.WorkflowDefinition
-	(*StickyKeyDeclaration)(nil),  // 30: limpet.v1.StickyKeyDeclaration
-	(*TaskDefinition)(nil),        // 31: limpet.v1.TaskDefinition
-	(*Condition)(nil),             // 32: limpet.v1.Condition
-	(*SetWorkflow)(nil),           // 33: limpet.v1.SetWorkflow
-	(*StickyKeySettings)(nil),     // 34: limpet.v1.StickyKeySettings
-	(*DeleteWorkflow)(nil),        // 35: limpet.v1.DeleteWorkflow
-	(*PauseWorkflow)(nil),         // 36: limpet.v1.PauseWorkflow
-	(*PutFilter)(nil),             // 37: limpet.v1.PutFilter
-	(*DeleteFilter)(nil),          // 38: limpet.v1.DeleteFilter
-	(*PutWebhook)(nil),            // 39: limpet.v1.PutWebhook
-	(*DeleteWebhook)(nil),         // 40: limpet.v1.DeleteWebhook
-	(*WebhookAuth)(nil),           // 41: limpet.v1.WebhookAuth
-	(*SlotRequest)(nil),           // 42: limpet.v1.SlotRequest
-	(*Label)(nil),                 // 43: limpet.v1.Label
-	(*LabelWish)(nil),             // 44: limpet.v1.LabelWish
-	(*Concurrency)(nil),           // 45: limpet.v1.Concurrency
-	(*RateLimit)(nil),             // 46: limpet.v1.RateLimit
-	(*Batch)(nil),                 // 47: limpet.v1.Batch
-	(*DefaultFilter)(nil),         // 48: limpet.v1.DefaultFilter
-	(*Idempotency)(nil),           // 49: limpet.v1.Idempotency
-	(*RegisterWorker)(nil),        // 50: limpet.v1.RegisterWorker
-	(*AttachSession)(nil),         // 51: limpet.v1.AttachSession
-	(*DetachSession)(nil),         // 52: limpet.v1.DetachSession
-	(*Why)(nil),                   // 53: limpet.v1.Why
-	(*SuspectSessions)(nil),       // 54: limpet.v1.SuspectSessions
-	(*LoseLease)(nil),             // 55: limpet.v1.LoseLease
-	(*RemoveWorker)(nil),          // 56: limpet.v1.RemoveWorker
-	(*PutWorkerLabels)(nil),       // 57: limpet.v1.PutWorkerLabels
-	(*SetWorkerMode)(nil),         // 58: limpet.v1.SetWorkerMode
-	(*ReportExit)(nil),            // 59: limpet.v1.ReportExit
-	(*TriggerRuns)(nil),           // 60: limpet.v1.TriggerRuns
-	(*RunSpec)(nil),               // 61: limpet.v1.RunSpec
-	(*Verdict)(nil),               // 62: limpet.v1.Verdict
-	(*StickyKeyVerdict)(nil),      // 63: limpet.v1.StickyKeyVerdict
-	(*CancelTasks)(nil),           // 64: limpet.v1.CancelTasks
-	(*ReplayTasks)(nil),           // 65: limpet.v1.ReplayTasks
-	(*PastRuns)(nil),              // 66: limpet.v1.PastRuns
-	(*Event)(nil),                 // 67: limpet.v1.Event
-	(*PushEvents)(nil),            // 68: limpet.v1.PushEvents
-	(*JudgeCondition)(nil),        // 69: limpet.v1.JudgeCondition
-	(*PutSchedules)(nil),          // 70: limpet.v1.PutSchedules
-	(*ScheduleSpec)(nil),          // 71: limpet.v1.ScheduleSpec
-	(*SetSchedules)(nil),          // 72: limpet.v1.SetSchedules
-	(*ScheduleChange)(nil),        // 73: limpet.v1.ScheduleChange
-	(*DeleteSchedules)(nil),       // 74: limpet.v1.DeleteSchedules
-	(*FireSchedule)(nil),          // 75: limpet.v1.FireSchedule
-	(*PutRateLimit)(nil),          // 76: limpet.v1.PutRateLimit
-	(*PauseRateLimit)(nil),        // 77: limpet.v1.PauseRateLimit
-	(*ResumeRateLimit)(nil),       // 78: limpet.v1.ResumeRateLimit
-	(*DeleteRateLimit)(nil),       // 79: limpet.v1.DeleteRateLimit
-	(*ReleaseKey)(nil),            // 80: limpet.v1.ReleaseKey
-	(*Assign)(nil),                // 81: limpet.v1.Assign
-	(*ReportStarted)(nil),         // 82: limpet.v1.ReportStarted
-	(*ReportCompleted)(nil),       // 83: limpet.v1.ReportCompleted
-	(*ReportFailed)(nil),          // 84: limpet.v1.ReportFailed
-	(*ReportCancelled)(nil),       // 85: limpet.v1.ReportCancelled
-	(*RefreshTimeout)(nil),        // 86: limpet.v1.RefreshTimeout
-	(*ReleaseSlot)(nil),           // 87: limpet.v1.ReleaseSlot
-	(*LogLine)(nil),               // 88: limpet.v1.LogLine
-	(*PutLogs)(nil),               // 89: limpet.v1.PutLogs
-	(*Chunk)(nil),                 // 90: limpet.v1.Chunk
-	(*PutChunks)(nil),             // 91: limpet.v1.PutChunks
-	(*AddWait)(nil),               // 92: limpet.v1.AddWait
-	(*StepCondition)(nil),         // 93: limpet.v1.StepCondition
-	(*AddChildren)(nil),           // 94: limpet.v1.AddChildren
-	(*AddMemo)(nil),               // 95: limpet.v1.AddMemo
-	(*SetMemo)(nil),               // 96: limpet.v1.SetMemo
-	(*EvictTask)(nil),             // 97: limpet.v1.EvictTask
-	(*RestoreTask)(nil),           // 98: limpet.v1.RestoreTask
-	(*BranchTask)(nil),            // 99: limpet.v1.BranchTask
-	(*ReleasePin)(nil),            // 100: limpet.v1.ReleasePin
-	(*MovePin)(nil),               // 101: limpet.v1.MovePin
-	(*ReleaseStickyKey)(nil),      // 102: limpet.v1.ReleaseStickyKey
-	(*EvictStickyKey)(nil),        // 103: limpet.v1.EvictStickyKey
-	(*PutStep)(nil),               // 104: limpet.v1.PutStep
-	(*MarkUnusedSteps)(nil),       // 105: limpet.v1.MarkUnusedSteps
-	(*ForgetStep)(nil),            // 106: limpet.v1.ForgetStep
-	(*PutFolder)(nil),             // 107: limpet.v1.PutFolder
-	(*ConfirmRemovedFolders)(nil), // 108: limpet.v1.ConfirmRemovedFolders
-	(*ForgetDisk)(nil),            // 109: limpet.v1.ForgetDisk
-	(*RenewFence)(nil),            // 110: limpet.v1.RenewFence
-	(*ImportStoredKeys)(nil),      // 111: limpet.v1.ImportStoredKeys
-	(*UploadListPart)(nil),        // 112: limpet.v1.UploadListPart
-	(*DeleteStoredKeys)(nil),      // 113: limpet.v1.DeleteStoredKeys
-	(*ParkKeys)(nil),              // 114: limpet.v1.ParkKeys
-	(*LoadKeys)(nil),              // 115: limpet.v1.LoadKeys
-	(*HeadsRead)(nil),             // 116: limpet.v1.HeadsRead
-	(*ParkedHead)(nil),            // 117: limpet.v1.ParkedHead
-	(*PublishMessages)(nil),       // 118: limpet.v1.PublishMessages
-	(*TopicMessage)(nil),          // 119: limpet.v1.TopicMessage
-	(*UploadPayload)(nil),         // 120: limpet.v1.UploadPayload
-	(*ResetTopic)(nil),            // 121: limpet.v1.ResetTopic
-	(*DeleteTopic)(nil),           // 122: limpet.v1.DeleteTopic
-	(*ClassOptions)(nil),          // 123: limpet.v1.ClassOptions
-	(*WorkerClass)(nil),           // 124: limpet.v1.WorkerClass
-	(*Commit)(nil),                // 125: limpet.v1.Commit
-	(*CallTimes)(nil),             // 126: limpet.v1.CallTimes
-	(*MethodStep)(nil),            // 127: limpet.v1.MethodStep
-	(*LateStep)(nil),              // 128: limpet.v1.LateStep
-	(*StepName)(nil),              // 129: limpet.v1.StepName
-	(*FolderChange)(nil),          // 130: limpet.v1.FolderChange
-	(*ImportedKey)(nil),           // 131: limpet.v1.ImportedKey
-	(*ListPart)(nil),              // 132: limpet.v1.ListPart
+	(KeyTraffic_State)(0),         // 15: limpet.v1.KeyTraffic.State
+	(*Entry)(nil),                 // 16: limpet.v1.Entry
+	(*Command)(nil),               // 17: limpet.v1.Command
+	(*Bootstrap)(nil),             // 18: limpet.v1.Bootstrap
+	(*RaiseLevel)(nil),            // 19: limpet.v1.RaiseLevel
+	(*RevokeToken)(nil),           // 20: limpet.v1.RevokeToken
+	(*PutTenant)(nil),             // 21: limpet.v1.PutTenant
+	(*TenantLimits)(nil),          // 22: limpet.v1.TenantLimits
+	(*DeleteTenant)(nil),          // 23: limpet.v1.DeleteTenant
+	(*KeepToken)(nil),             // 24: limpet.v1.KeepToken
+	(*PutKey)(nil),                // 25: limpet.v1.PutKey
+	(*PutSettings)(nil),           // 26: limpet.v1.PutSettings
+	(*RecordAct)(nil),             // 27: limpet.v1.RecordAct
+	(*Settings)(nil),              // 28: limpet.v1.Settings
+	(*PutWorkflow)(nil),           // 29: limpet.v1.PutWorkflow
+	(*WorkflowDefinition)(nil),    // 30: limpet.v1.WorkflowDefinition
+	(*StickyKeyDeclaration)(nil),  // 31: limpet.v1.StickyKeyDeclaration
+	(*TaskDefinition)(nil),        // 32: limpet.v1.TaskDefinition
+	(*Condition)(nil),             // 33: limpet.v1.Condition
+	(*SetWorkflow)(nil),           // 34: limpet.v1.SetWorkflow
+	(*StickyKeySettings)(nil),     // 35: limpet.v1.StickyKeySettings
+	(*DeleteWorkflow)(nil),        // 36: limpet.v1.DeleteWorkflow
+	(*PauseWorkflow)(nil),         // 37: limpet.v1.PauseWorkflow
+	(*PutFilter)(nil),             // 38: limpet.v1.PutFilter
+	(*DeleteFilter)(nil),          // 39: limpet.v1.DeleteFilter
+	(*PutWebhook)(nil),            // 40: limpet.v1.PutWebhook
+	(*DeleteWebhook)(nil),         // 41: limpet.v1.DeleteWebhook
+	(*WebhookAuth)(nil),           // 42: limpet.v1.WebhookAuth
+	(*SlotRequest)(nil),           // 43: limpet.v1.SlotRequest
+	(*Label)(nil),                 // 44: limpet.v1.Label
+	(*LabelWish)(nil),             // 45: limpet.v1.LabelWish
+	(*Concurrency)(nil),           // 46: limpet.v1.Concurrency
+	(*RateLimit)(nil),             // 47: limpet.v1.RateLimit
+	(*Batch)(nil),                 // 48: limpet.v1.Batch
+	(*DefaultFilter)(nil),         // 49: limpet.v1.DefaultFilter
+	(*Idempotency)(nil),           // 50: limpet.v1.Idempotency
+	(*RegisterWorker)(nil),        // 51: limpet.v1.RegisterWorker
+	(*AttachSession)(nil),         // 52: limpet.v1.AttachSession
+	(*DetachSession)(nil),         // 53: limpet.v1.DetachSession
+	(*Why)(nil),                   // 54: limpet.v1.Why
+	(*SuspectSessions)(nil),       // 55: limpet.v1.SuspectSessions
+	(*LoseLease)(nil),             // 56: limpet.v1.LoseLease
+	(*RemoveWorker)(nil),          // 57: limpet.v1.RemoveWorker
+	(*PutWorkerLabels)(nil),       // 58: limpet.v1.PutWorkerLabels
+	(*SetWorkerMode)(nil),         // 59: limpet.v1.SetWorkerMode
+	(*ReportExit)(nil),            // 60: limpet.v1.ReportExit
+	(*TriggerRuns)(nil),           // 61: limpet.v1.TriggerRuns
+	(*RunSpec)(nil),               // 62: limpet.v1.RunSpec
+	(*Verdict)(nil),               // 63: limpet.v1.Verdict
+	(*StickyKeyVerdict)(nil),      // 64: limpet.v1.StickyKeyVerdict
+	(*CancelTasks)(nil),           // 65: limpet.v1.CancelTasks
+	(*ReplayTasks)(nil),           // 66: limpet.v1.ReplayTasks
+	(*PastRuns)(nil),              // 67: limpet.v1.PastRuns
+	(*Event)(nil),                 // 68: limpet.v1.Event
+	(*PushEvents)(nil),            // 69: limpet.v1.PushEvents
+	(*JudgeCondition)(nil),        // 70: limpet.v1.JudgeCondition
+	(*PutSchedules)(nil),          // 71: limpet.v1.PutSchedules
+	(*ScheduleSpec)(nil),          // 72: limpet.v1.ScheduleSpec
+	(*SetSchedules)(nil),          // 73: limpet.v1.SetSchedules
+	(*ScheduleChange)(nil),        // 74: limpet.v1.ScheduleChange
+	(*DeleteSchedules)(nil),       // 75: limpet.v1.DeleteSchedules
+	(*FireSchedule)(nil),          // 76: limpet.v1.FireSchedule
+	(*PutRateLimit)(nil),          // 77: limpet.v1.PutRateLimit
+	(*PauseRateLimit)(nil),        // 78: limpet.v1.PauseRateLimit
+	(*ResumeRateLimit)(nil),       // 79: limpet.v1.ResumeRateLimit
+	(*DeleteRateLimit)(nil),       // 80: limpet.v1.DeleteRateLimit
+	(*ReleaseKey)(nil),            // 81: limpet.v1.ReleaseKey
+	(*Assign)(nil),                // 82: limpet.v1.Assign
+	(*ReportStarted)(nil),         // 83: limpet.v1.ReportStarted
+	(*ReportCompleted)(nil),       // 84: limpet.v1.ReportCompleted
+	(*ReportFailed)(nil),          // 85: limpet.v1.ReportFailed
+	(*ReportCancelled)(nil),       // 86: limpet.v1.ReportCancelled
+	(*RefreshTimeout)(nil),        // 87: limpet.v1.RefreshTimeout
+	(*ReleaseSlot)(nil),           // 88: limpet.v1.ReleaseSlot
+	(*LogLine)(nil),               // 89: limpet.v1.LogLine
+	(*PutLogs)(nil),               // 90: limpet.v1.PutLogs
+	(*Chunk)(nil),                 // 91: limpet.v1.Chunk
+	(*PutChunks)(nil),             // 92: limpet.v1.PutChunks
+	(*AddWait)(nil),               // 93: limpet.v1.AddWait
+	(*StepCondition)(nil),         // 94: limpet.v1.StepCondition
+	(*AddChildren)(nil),           // 95: limpet.v1.AddChildren
+	(*AddMemo)(nil),               // 96: limpet.v1.AddMemo
+	(*SetMemo)(nil),               // 97: limpet.v1.SetMemo
+	(*EvictTask)(nil),             // 98: limpet.v1.EvictTask
+	(*RestoreTask)(nil),           // 99: limpet.v1.RestoreTask
+	(*BranchTask)(nil),            // 100: limpet.v1.BranchTask
+	(*ReleasePin)(nil),            // 101: limpet.v1.ReleasePin
+	(*MovePin)(nil),               // 102: limpet.v1.MovePin
+	(*ReleaseStickyKey)(nil),      // 103: limpet.v1.ReleaseStickyKey
+	(*EvictStickyKey)(nil),        // 104: limpet.v1.EvictStickyKey
+	(*PutStep)(nil),               // 105: limpet.v1.PutStep
+	(*MarkUnusedSteps)(nil),       // 106: limpet.v1.MarkUnusedSteps
+	(*ForgetStep)(nil),            // 107: limpet.v1.ForgetStep
+	(*PutFolder)(nil),             // 108: limpet.v1.PutFolder
+	(*ReportTraffic)(nil),         // 109: limpet.v1.ReportTraffic
+	(*KeyTraffic)(nil),            // 110: limpet.v1.KeyTraffic
+	(*ConfirmRemovedFolders)(nil), // 111: limpet.v1.ConfirmRemovedFolders
+	(*ForgetDisk)(nil),            // 112: limpet.v1.ForgetDisk
+	(*RenewFence)(nil),            // 113: limpet.v1.RenewFence
+	(*ImportStoredKeys)(nil),      // 114: limpet.v1.ImportStoredKeys
+	(*UploadListPart)(nil),        // 115: limpet.v1.UploadListPart
+	(*DeleteStoredKeys)(nil),      // 116: limpet.v1.DeleteStoredKeys
+	(*ParkKeys)(nil),              // 117: limpet.v1.ParkKeys
+	(*LoadKeys)(nil),              // 118: limpet.v1.LoadKeys
+	(*HeadsRead)(nil),             // 119: limpet.v1.HeadsRead
+	(*ParkedHead)(nil),            // 120: limpet.v1.ParkedHead
+	(*PublishMessages)(nil),       // 121: limpet.v1.PublishMessages
+	(*TopicMessage)(nil),          // 122: limpet.v1.TopicMessage
+	(*UploadPayload)(nil),         // 123: limpet.v1.UploadPayload
+	(*ResetTopic)(nil),            // 124: limpet.v1.ResetTopic
+	(*DeleteTopic)(nil),           // 125: limpet.v1.DeleteTopic
+	(*ClassOptions)(nil),          // 126: limpet.v1.ClassOptions
+	(*WorkerClass)(nil),           // 127: limpet.v1.WorkerClass
+	(*Commit)(nil),                // 128: limpet.v1.Commit
+	(*CallTimes)(nil),             // 129: limpet.v1.CallTimes
+	(*MethodStep)(nil),            // 130: limpet.v1.MethodStep
+	(*LateStep)(nil),              // 131: limpet.v1.LateStep
+	(*StepName)(nil),              // 132: limpet.v1.StepName
+	(*FolderChange)(nil),          // 133: limpet.v1.FolderChange
+	(*ImportedKey)(nil),           // 134: limpet.v1.ImportedKey
+	(*ListPart)(nil),              // 135: limpet.v1.ListPart
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
-	16,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
-	17,  // 1: limpet.v1.Command.bootstrap:type_name -> limpet.v1.Bootstrap
-	25,  // 2: limpet.v1.Command.put_settings:type_name -> limpet.v1.PutSettings
-	26,  // 3: limpet.v1.Command.record_act:type_name -> limpet.v1.RecordAct
-	24,  // 4: limpet.v1.Command.put_key:type_name -> limpet.v1.PutKey
-	18,  // 5: limpet.v1.Command.raise_level:type_name -> limpet.v1.RaiseLevel
-	19,  // 6: limpet.v1.Command.revoke_token:type_name -> limpet.v1.RevokeToken
-	20,  // 7: limpet.v1.Command.put_tenant:type_name -> limpet.v1.PutTenant
-	22,  // 8: limpet.v1.Command.delete_tenant:type_name -> limpet.v1.DeleteTenant
-	23,  // 9: limpet.v1.Command.keep_token:type_name -> limpet.v1.KeepToken
-	28,  // 10: limpet.v1.Command.put_workflow:type_name -> limpet.v1.PutWorkflow
-	33,  // 11: limpet.v1.Command.set_workflow:type_name -> limpet.v1.SetWorkflow
-	35,  // 12: limpet.v1.Command.delete_workflow:type_name -> limpet.v1.DeleteWorkflow
-	36,  // 13: limpet.v1.Command.pause_workflow:type_name -> limpet.v1.PauseWorkflow
-	37,  // 14: limpet.v1.Command.put_filter:type_name -> limpet.v1.PutFilter
-	38,  // 15: limpet.v1.Command.delete_filter:type_name -> limpet.v1.DeleteFilter
-	39,  // 16: limpet.v1.Command.put_webhook:type_name -> limpet.v1.PutWebhook
-	40,  // 17: limpet.v1.Command.delete_webhook:type_name -> limpet.v1.DeleteWebhook
-	50,  // 18: limpet.v1.Command.register_worker:type_name -> limpet.v1.RegisterWorker
-	51,  // 19: limpet.v1.Command.attach_session:type_name -> limpet.v1.AttachSession
-	52,  // 20: limpet.v1.Command.detach_session:type_name -> limpet.v1.DetachSession
-	54,  // 21: limpet.v1.Command.suspect_sessions:type_name -> limpet.v1.SuspectSessions
-	55,  // 22: limpet.v1.Command.lose_lease:type_name -> limpet.v1.LoseLease
-	56,  // 23: limpet.v1.Command.remove_worker:type_name -> limpet.v1.RemoveWorker
-	57,  // 24: limpet.v1.Command.put_worker_labels:type_name -> limpet.v1.PutWorkerLabels
-	58,  // 25: limpet.v1.Command.set_worker_mode:type_name -> limpet.v1.SetWorkerMode
-	59,  // 26: limpet.v1.Command.report_exit:type_name -> limpet.v1.ReportExit
-	60,  // 27: limpet.v1.Command.trigger_runs:type_name -> limpet.v1.TriggerRuns
-	64,  // 28: limpet.v1.Command.cancel_tasks:type_name -> limpet.v1.CancelTasks
-	65,  // 29: limpet.v1.Command.replay_tasks:type_name -> limpet.v1.ReplayTasks
-	68,  // 30: limpet.v1.Command.push_events:type_name -> limpet.v1.PushEvents
-	69,  // 31: limpet.v1.Command.judge_condition:type_name -> limpet.v1.JudgeCondition
-	70,  // 32: limpet.v1.Command.put_schedules:type_name -> limpet.v1.PutSchedules
-	72,  // 33: limpet.v1.Command.set_schedules:type_name -> limpet.v1.SetSchedules
-	74,  // 34: limpet.v1.Command.delete_schedules:type_name -> limpet.v1.DeleteSchedules
-	75,  // 35: limpet.v1.Command.fire_schedule:type_name -> limpet.v1.FireSchedule
-	76,  // 36: limpet.v1.Command.put_rate_limit:type_name -> limpet.v1.PutRateLimit
-	79,  // 37: limpet.v1.Command.delete_rate_limit:type_name -> limpet.v1.DeleteRateLimit
-	77,  // 38: limpet.v1.Command.pause_rate_limit:type_name -> limpet.v1.PauseRateLimit
-	78,  // 39: limpet.v1.Command.resume_rate_limit:type_name -> limpet.v1.ResumeRateLimit
-	80,  // 40: limpet.v1.Command.release_key:type_name -> limpet.v1.ReleaseKey
-	81,  // 41: limpet.v1.Command.assign:type_name -> limpet.v1.Assign
-	82,  // 42: limpet.v1.Command.report_started:type_name -> limpet.v1.ReportStarted
-	83,  // 43: limpet.v1.Command.report_completed:type_name -> limpet.v1.ReportCompleted
-	84,  // 44: limpet.v1.Command.report_failed:type_name -> limpet.v1.ReportFailed
-	86,  // 45: limpet.v1.Command.refresh_timeout:type_name -> limpet.v1.RefreshTimeout
-	87,  // 46: limpet.v1.Command.release_slot:type_name -> limpet.v1.ReleaseSlot
-	85,  // 47: limpet.v1.Command.report_cancelled:type_name -> limpet.v1.ReportCancelled
-	89,  // 48: limpet.v1.Command.put_logs:type_name -> limpet.v1.PutLogs
-	91,  // 49: limpet.v1.Command.put_chunks:type_name -> limpet.v1.PutChunks
-	92,  // 50: limpet.v1.Command.add_wait:type_name -> limpet.v1.AddWait
-	94,  // 51: limpet.v1.Command.add_children:type_name -> limpet.v1.AddChildren
-	95,  // 52: limpet.v1.Command.add_memo:type_name -> limpet.v1.AddMemo
-	96,  // 53: limpet.v1.Command.set_memo:type_name -> limpet.v1.SetMemo
-	97,  // 54: limpet.v1.Command.evict_task:type_name -> limpet.v1.EvictTask
-	98,  // 55: limpet.v1.Command.restore_task:type_name -> limpet.v1.RestoreTask
-	99,  // 56: limpet.v1.Command.branch_task:type_name -> limpet.v1.BranchTask
-	104, // 57: limpet.v1.Command.put_step:type_name -> limpet.v1.PutStep
-	105, // 58: limpet.v1.Command.mark_unused_steps:type_name -> limpet.v1.MarkUnusedSteps
-	106, // 59: limpet.v1.Command.forget_step:type_name -> limpet.v1.ForgetStep
-	100, // 60: limpet.v1.Command.release_pin:type_name -> limpet.v1.ReleasePin
-	101, // 61: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
-	102, // 62: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
-	103, // 63: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
-	110, // 64: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
-	111, // 65: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
-	113, // 66: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
-	114, // 67: limpet.v1.Command.park_keys:type_name -> limpet.v1.ParkKeys
-	115, // 68: limpet.v1.Command.load_keys:type_name -> limpet.v1.LoadKeys
-	112, // 69: limpet.v1.Command.upload_list_part:type_name -> limpet.v1.UploadListPart
-	107, // 70: limpet.v1.Command.put_folder:type_name -> limpet.v1.PutFolder
-	108, // 71: limpet.v1.Command.confirm_removed_folders:type_name -> limpet.v1.ConfirmRemovedFolders
-	109, // 72: limpet.v1.Command.forget_disk:type_name -> limpet.v1.ForgetDisk
-	118, // 73: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
-	120, // 74: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
-	121, // 75: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
-	122, // 76: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
-	27,  // 77: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
-	21,  // 78: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
-	27,  // 79: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
-	31,  // 80: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
-	31,  // 81: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
-	0,   // 82: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
-	45,  // 83: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	48,  // 84: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
-	49,  // 85: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
-	30,  // 86: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
-	123, // 87: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
-	42,  // 88: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
-	44,  // 89: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
-	46,  // 90: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
-	45,  // 91: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	47,  // 92: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
-	32,  // 93: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
-	1,   // 94: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
-	2,   // 95: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
-	3,   // 96: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
-	4,   // 97: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
-	34,  // 98: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
-	0,   // 99: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
-	5,   // 100: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
-	41,  // 101: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
-	6,   // 102: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
-	7,   // 103: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
-	8,   // 104: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
-	43,  // 105: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
-	9,   // 106: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
-	42,  // 107: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
-	43,  // 108: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
-	124, // 109: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
-	53,  // 110: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
-	53,  // 111: limpet.v1.Why.of:type_name -> limpet.v1.Why
-	53,  // 112: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
-	10,  // 113: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
-	53,  // 114: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
-	43,  // 115: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
-	11,  // 116: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
-	12,  // 117: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
-	61,  // 118: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
-	44,  // 119: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
-	3,   // 120: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 121: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
-	63,  // 122: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
-	66,  // 123: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
-	13,  // 124: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
-	3,   // 125: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 126: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	67,  // 127: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	14,  // 128: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	71,  // 129: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	73,  // 130: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 131: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 132: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	125, // 133: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
-	126, // 134: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
-	126, // 135: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
-	88,  // 136: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	90,  // 137: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	93,  // 138: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	61,  // 139: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	53,  // 140: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	66,  // 141: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
-	127, // 142: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
-	128, // 143: limpet.v1.PutStep.late:type_name -> limpet.v1.LateStep
-	129, // 144: limpet.v1.MarkUnusedSteps.steps:type_name -> limpet.v1.StepName
-	129, // 145: limpet.v1.ForgetStep.step:type_name -> limpet.v1.StepName
-	66,  // 146: limpet.v1.ForgetStep.past:type_name -> limpet.v1.PastRuns
-	116, // 147: limpet.v1.ForgetStep.read:type_name -> limpet.v1.HeadsRead
-	130, // 148: limpet.v1.PutFolder.change:type_name -> limpet.v1.FolderChange
-	116, // 149: limpet.v1.ForgetDisk.read:type_name -> limpet.v1.HeadsRead
-	131, // 150: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
-	116, // 151: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	132, // 152: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
-	116, // 153: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	116, // 154: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
-	117, // 155: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
-	119, // 156: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	157, // [157:157] is the sub-list for method output_type
-	157, // [157:157] is the sub-list for method input_type
-	157, // [157:157] is the sub-list for extension type_name
-	157, // [157:157] is the sub-list for extension extendee
-	0,   // [0:157] is the sub-list for field type_name
+	17,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
+	18,  // 1: limpet.v1.Command.bootstrap:type_name -> limpet.v1.Bootstrap
+	26,  // 2: limpet.v1.Command.put_settings:type_name -> limpet.v1.PutSettings
+	27,  // 3: limpet.v1.Command.record_act:type_name -> limpet.v1.RecordAct
+	25,  // 4: limpet.v1.Command.put_key:type_name -> limpet.v1.PutKey
+	19,  // 5: limpet.v1.Command.raise_level:type_name -> limpet.v1.RaiseLevel
+	20,  // 6: limpet.v1.Command.revoke_token:type_name -> limpet.v1.RevokeToken
+	21,  // 7: limpet.v1.Command.put_tenant:type_name -> limpet.v1.PutTenant
+	23,  // 8: limpet.v1.Command.delete_tenant:type_name -> limpet.v1.DeleteTenant
+	24,  // 9: limpet.v1.Command.keep_token:type_name -> limpet.v1.KeepToken
+	29,  // 10: limpet.v1.Command.put_workflow:type_name -> limpet.v1.PutWorkflow
+	34,  // 11: limpet.v1.Command.set_workflow:type_name -> limpet.v1.SetWorkflow
+	36,  // 12: limpet.v1.Command.delete_workflow:type_name -> limpet.v1.DeleteWorkflow
+	37,  // 13: limpet.v1.Command.pause_workflow:type_name -> limpet.v1.PauseWorkflow
+	38,  // 14: limpet.v1.Command.put_filter:type_name -> limpet.v1.PutFilter
+	39,  // 15: limpet.v1.Command.delete_filter:type_name -> limpet.v1.DeleteFilter
+	40,  // 16: limpet.v1.Command.put_webhook:type_name -> limpet.v1.PutWebhook
+	41,  // 17: limpet.v1.Command.delete_webhook:type_name -> limpet.v1.DeleteWebhook
+	51,  // 18: limpet.v1.Command.register_worker:type_name -> limpet.v1.RegisterWorker
+	52,  // 19: limpet.v1.Command.attach_session:type_name -> limpet.v1.AttachSession
+	53,  // 20: limpet.v1.Command.detach_session:type_name -> limpet.v1.DetachSession
+	55,  // 21: limpet.v1.Command.suspect_sessions:type_name -> limpet.v1.SuspectSessions
+	56,  // 22: limpet.v1.Command.lose_lease:type_name -> limpet.v1.LoseLease
+	57,  // 23: limpet.v1.Command.remove_worker:type_name -> limpet.v1.RemoveWorker
+	58,  // 24: limpet.v1.Command.put_worker_labels:type_name -> limpet.v1.PutWorkerLabels
+	59,  // 25: limpet.v1.Command.set_worker_mode:type_name -> limpet.v1.SetWorkerMode
+	60,  // 26: limpet.v1.Command.report_exit:type_name -> limpet.v1.ReportExit
+	61,  // 27: limpet.v1.Command.trigger_runs:type_name -> limpet.v1.TriggerRuns
+	65,  // 28: limpet.v1.Command.cancel_tasks:type_name -> limpet.v1.CancelTasks
+	66,  // 29: limpet.v1.Command.replay_tasks:type_name -> limpet.v1.ReplayTasks
+	69,  // 30: limpet.v1.Command.push_events:type_name -> limpet.v1.PushEvents
+	70,  // 31: limpet.v1.Command.judge_condition:type_name -> limpet.v1.JudgeCondition
+	71,  // 32: limpet.v1.Command.put_schedules:type_name -> limpet.v1.PutSchedules
+	73,  // 33: limpet.v1.Command.set_schedules:type_name -> limpet.v1.SetSchedules
+	75,  // 34: limpet.v1.Command.delete_schedules:type_name -> limpet.v1.DeleteSchedules
+	76,  // 35: limpet.v1.Command.fire_schedule:type_name -> limpet.v1.FireSchedule
+	77,  // 36: limpet.v1.Command.put_rate_limit:type_name -> limpet.v1.PutRateLimit
+	80,  // 37: limpet.v1.Command.delete_rate_limit:type_name -> limpet.v1.DeleteRateLimit
+	78,  // 38: limpet.v1.Command.pause_rate_limit:type_name -> limpet.v1.PauseRateLimit
+	79,  // 39: limpet.v1.Command.resume_rate_limit:type_name -> limpet.v1.ResumeRateLimit
+	81,  // 40: limpet.v1.Command.release_key:type_name -> limpet.v1.ReleaseKey
+	82,  // 41: limpet.v1.Command.assign:type_name -> limpet.v1.Assign
+	83,  // 42: limpet.v1.Command.report_started:type_name -> limpet.v1.ReportStarted
+	84,  // 43: limpet.v1.Command.report_completed:type_name -> limpet.v1.ReportCompleted
+	85,  // 44: limpet.v1.Command.report_failed:type_name -> limpet.v1.ReportFailed
+	87,  // 45: limpet.v1.Command.refresh_timeout:type_name -> limpet.v1.RefreshTimeout
+	88,  // 46: limpet.v1.Command.release_slot:type_name -> limpet.v1.ReleaseSlot
+	86,  // 47: limpet.v1.Command.report_cancelled:type_name -> limpet.v1.ReportCancelled
+	90,  // 48: limpet.v1.Command.put_logs:type_name -> limpet.v1.PutLogs
+	92,  // 49: limpet.v1.Command.put_chunks:type_name -> limpet.v1.PutChunks
+	93,  // 50: limpet.v1.Command.add_wait:type_name -> limpet.v1.AddWait
+	95,  // 51: limpet.v1.Command.add_children:type_name -> limpet.v1.AddChildren
+	96,  // 52: limpet.v1.Command.add_memo:type_name -> limpet.v1.AddMemo
+	97,  // 53: limpet.v1.Command.set_memo:type_name -> limpet.v1.SetMemo
+	98,  // 54: limpet.v1.Command.evict_task:type_name -> limpet.v1.EvictTask
+	99,  // 55: limpet.v1.Command.restore_task:type_name -> limpet.v1.RestoreTask
+	100, // 56: limpet.v1.Command.branch_task:type_name -> limpet.v1.BranchTask
+	105, // 57: limpet.v1.Command.put_step:type_name -> limpet.v1.PutStep
+	106, // 58: limpet.v1.Command.mark_unused_steps:type_name -> limpet.v1.MarkUnusedSteps
+	107, // 59: limpet.v1.Command.forget_step:type_name -> limpet.v1.ForgetStep
+	101, // 60: limpet.v1.Command.release_pin:type_name -> limpet.v1.ReleasePin
+	102, // 61: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
+	103, // 62: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
+	104, // 63: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
+	113, // 64: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
+	114, // 65: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
+	116, // 66: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
+	117, // 67: limpet.v1.Command.park_keys:type_name -> limpet.v1.ParkKeys
+	118, // 68: limpet.v1.Command.load_keys:type_name -> limpet.v1.LoadKeys
+	115, // 69: limpet.v1.Command.upload_list_part:type_name -> limpet.v1.UploadListPart
+	108, // 70: limpet.v1.Command.put_folder:type_name -> limpet.v1.PutFolder
+	111, // 71: limpet.v1.Command.confirm_removed_folders:type_name -> limpet.v1.ConfirmRemovedFolders
+	112, // 72: limpet.v1.Command.forget_disk:type_name -> limpet.v1.ForgetDisk
+	109, // 73: limpet.v1.Command.report_traffic:type_name -> limpet.v1.ReportTraffic
+	121, // 74: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
+	123, // 75: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
+	124, // 76: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
+	125, // 77: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
+	28,  // 78: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
+	22,  // 79: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
+	28,  // 80: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
+	32,  // 81: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
+	32,  // 82: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
+	0,   // 83: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
+	46,  // 84: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	49,  // 85: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
+	50,  // 86: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
+	31,  // 87: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
+	126, // 88: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
+	43,  // 89: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
+	45,  // 90: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
+	47,  // 91: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
+	46,  // 92: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	48,  // 93: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
+	33,  // 94: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
+	1,   // 95: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
+	2,   // 96: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
+	3,   // 97: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
+	4,   // 98: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
+	35,  // 99: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
+	0,   // 100: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
+	5,   // 101: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
+	42,  // 102: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
+	6,   // 103: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
+	7,   // 104: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
+	8,   // 105: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
+	44,  // 106: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
+	9,   // 107: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
+	43,  // 108: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
+	44,  // 109: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
+	127, // 110: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
+	54,  // 111: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
+	54,  // 112: limpet.v1.Why.of:type_name -> limpet.v1.Why
+	54,  // 113: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
+	10,  // 114: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
+	54,  // 115: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
+	44,  // 116: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
+	11,  // 117: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
+	12,  // 118: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
+	62,  // 119: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
+	45,  // 120: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
+	3,   // 121: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
+	63,  // 122: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
+	64,  // 123: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
+	67,  // 124: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
+	13,  // 125: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
+	3,   // 126: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	63,  // 127: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	68,  // 128: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	14,  // 129: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	72,  // 130: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	74,  // 131: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 132: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	63,  // 133: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	128, // 134: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
+	129, // 135: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
+	129, // 136: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
+	89,  // 137: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	91,  // 138: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	94,  // 139: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	62,  // 140: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	54,  // 141: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	67,  // 142: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
+	130, // 143: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
+	131, // 144: limpet.v1.PutStep.late:type_name -> limpet.v1.LateStep
+	132, // 145: limpet.v1.MarkUnusedSteps.steps:type_name -> limpet.v1.StepName
+	132, // 146: limpet.v1.ForgetStep.step:type_name -> limpet.v1.StepName
+	67,  // 147: limpet.v1.ForgetStep.past:type_name -> limpet.v1.PastRuns
+	119, // 148: limpet.v1.ForgetStep.read:type_name -> limpet.v1.HeadsRead
+	133, // 149: limpet.v1.PutFolder.change:type_name -> limpet.v1.FolderChange
+	110, // 150: limpet.v1.ReportTraffic.keys:type_name -> limpet.v1.KeyTraffic
+	15,  // 151: limpet.v1.KeyTraffic.state:type_name -> limpet.v1.KeyTraffic.State
+	119, // 152: limpet.v1.ForgetDisk.read:type_name -> limpet.v1.HeadsRead
+	134, // 153: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
+	119, // 154: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	135, // 155: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
+	119, // 156: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	119, // 157: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
+	120, // 158: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
+	122, // 159: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	160, // [160:160] is the sub-list for method output_type
+	160, // [160:160] is the sub-list for method input_type
+	160, // [160:160] is the sub-list for extension type_name
+	160, // [160:160] is the sub-list for extension extendee
+	0,   // [0:160] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
@@ -12615,6 +12847,7 @@ func file_limpet_v1_command_proto_init() {
 		(*Command_PutFolder)(nil),
 		(*Command_ConfirmRemovedFolders)(nil),
 		(*Command_ForgetDisk)(nil),
+		(*Command_ReportTraffic)(nil),
 		(*Command_PublishMessages)(nil),
 		(*Command_UploadPayload)(nil),
 		(*Command_ResetTopic)(nil),
@@ -12635,8 +12868,8 @@ func file_limpet_v1_command_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_command_proto_rawDesc), len(file_limpet_v1_command_proto_rawDesc)),
-			NumEnums:      15,
-			NumMessages:   108,
+			NumEnums:      16,
+			NumMessages:   110,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

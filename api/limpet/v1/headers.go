@@ -2,6 +2,8 @@
 // nodes, and the APIs for operators and agents.
 package limpetv1
 
+import "time"
+
 // Headers of gRPC calls, for data that the protocol of the published SDKs doesn't contain. Agents and the Go SDK use
 // them.
 const (
@@ -141,6 +143,18 @@ const (
 	// Otherwise, the entries are missing, and the library needn't ask a node.
 	MetadataPinSteps    = "limpet.pin.steps"
 	MetadataPinChildren = "limpet.pin.children"
+)
+
+// LoadMethod is a method that the libraries add to each class with a port. It has no argument and does nothing, so a node calls it to
+// load the instance for a request.
+const LoadMethod = "limpet-load"
+
+// The limits of ports.
+const (
+	MaxPorts = 8
+	// DefaultPortGrace is the time that open requests get when their key leaves its worker.
+	DefaultPortGrace = 30 * time.Second
+	MaxPortGrace     = time.Hour
 )
 
 // StoredActionSuffix follows the action of a method in a stored class; see [ClassOptions].

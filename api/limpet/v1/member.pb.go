@@ -4177,7 +4177,7 @@ var File_limpet_v1_member_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_member_proto_rawDesc = "" +
 	"\n" +
-	"\x16limpet/v1/member.proto\x12\tlimpet.v1\x1a\x17limpet/v1/command.proto\x1a\x16limpet/v1/stored.proto\x1a\x15limpet/v1/watch.proto\"\x11\n" +
+	"\x16limpet/v1/member.proto\x12\tlimpet.v1\x1a\x17limpet/v1/command.proto\x1a\x14limpet/v1/port.proto\x1a\x16limpet/v1/stored.proto\x1a\x15limpet/v1/watch.proto\"\x11\n" +
 	"\x0fGetNodesRequest\"\x8a\x02\n" +
 	"\x10GetNodesResponse\x12\x1d\n" +
 	"\n" +
@@ -4475,7 +4475,7 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"with_items\x18\a \x01(\bR\twithItems\"V\n" +
 	"\x12ListStatesResponse\x12,\n" +
 	"\x04keys\x18\x01 \x03(\v2\x18.limpet.v1.StoredKeyInfoR\x04keys\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next2\xa6\x11\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next2\xae\x12\n" +
 	"\x06Member\x12C\n" +
 	"\bGetNodes\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12I\n" +
 	"\n" +
@@ -4509,7 +4509,10 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\n" +
 	"ListStates\x12\x1c.limpet.v1.ListStatesRequest\x1a\x1d.limpet.v1.ListStatesResponse\x12E\n" +
 	"\bWatchKey\x12\x1a.limpet.v1.WatchKeyRequest\x1a\x1b.limpet.v1.WatchKeyResponse0\x01\x12O\n" +
-	"\fCreateTicket\x12\x1e.limpet.v1.CreateTicketRequest\x1a\x1f.limpet.v1.CreateTicketResponseB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
+	"\fCreateTicket\x12\x1e.limpet.v1.CreateTicketRequest\x1a\x1f.limpet.v1.CreateTicketResponse\x12F\n" +
+	"\tCreateUrl\x12\x1b.limpet.v1.CreateUrlRequest\x1a\x1c.limpet.v1.CreateUrlResponse\x12>\n" +
+	"\n" +
+	"OpenTunnel\x12\x15.limpet.v1.TunnelData\x1a\x15.limpet.v1.TunnelData(\x010\x01B5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
 
 var (
 	file_limpet_v1_member_proto_rawDescOnce sync.Once
@@ -4604,8 +4607,11 @@ var file_limpet_v1_member_proto_goTypes = []any{
 	(*StoredKeyInfo)(nil),             // 75: limpet.v1.StoredKeyInfo
 	(*WatchKeyRequest)(nil),           // 76: limpet.v1.WatchKeyRequest
 	(*CreateTicketRequest)(nil),       // 77: limpet.v1.CreateTicketRequest
-	(*WatchKeyResponse)(nil),          // 78: limpet.v1.WatchKeyResponse
-	(*CreateTicketResponse)(nil),      // 79: limpet.v1.CreateTicketResponse
+	(*CreateUrlRequest)(nil),          // 78: limpet.v1.CreateUrlRequest
+	(*TunnelData)(nil),                // 79: limpet.v1.TunnelData
+	(*WatchKeyResponse)(nil),          // 80: limpet.v1.WatchKeyResponse
+	(*CreateTicketResponse)(nil),      // 81: limpet.v1.CreateTicketResponse
+	(*CreateUrlResponse)(nil),         // 82: limpet.v1.CreateUrlResponse
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
@@ -4670,37 +4676,41 @@ var file_limpet_v1_member_proto_depIdxs = []int32{
 	64, // 59: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
 	76, // 60: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
 	77, // 61: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
-	2,  // 62: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	5,  // 63: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	7,  // 64: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	13, // 65: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	16, // 66: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
-	18, // 67: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
-	20, // 68: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	23, // 69: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
-	2,  // 70: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
-	26, // 71: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
-	28, // 72: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
-	31, // 73: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
-	34, // 74: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
-	37, // 75: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
-	39, // 76: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
-	41, // 77: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
-	43, // 78: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
-	45, // 79: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
-	47, // 80: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
-	50, // 81: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
-	52, // 82: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
-	54, // 83: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
-	56, // 84: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
-	59, // 85: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
-	61, // 86: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
-	63, // 87: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
-	65, // 88: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
-	78, // 89: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
-	79, // 90: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
-	62, // [62:91] is the sub-list for method output_type
-	33, // [33:62] is the sub-list for method input_type
+	78, // 62: limpet.v1.Member.CreateUrl:input_type -> limpet.v1.CreateUrlRequest
+	79, // 63: limpet.v1.Member.OpenTunnel:input_type -> limpet.v1.TunnelData
+	2,  // 64: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 65: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 66: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	13, // 67: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	16, // 68: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
+	18, // 69: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
+	20, // 70: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	23, // 71: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	2,  // 72: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
+	26, // 73: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
+	28, // 74: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
+	31, // 75: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
+	34, // 76: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
+	37, // 77: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
+	39, // 78: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
+	41, // 79: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
+	43, // 80: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
+	45, // 81: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
+	47, // 82: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
+	50, // 83: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
+	52, // 84: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
+	54, // 85: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
+	56, // 86: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
+	59, // 87: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
+	61, // 88: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
+	63, // 89: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
+	65, // 90: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
+	80, // 91: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
+	81, // 92: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
+	82, // 93: limpet.v1.Member.CreateUrl:output_type -> limpet.v1.CreateUrlResponse
+	79, // 94: limpet.v1.Member.OpenTunnel:output_type -> limpet.v1.TunnelData
+	64, // [64:95] is the sub-list for method output_type
+	33, // [33:64] is the sub-list for method input_type
 	33, // [33:33] is the sub-list for extension type_name
 	33, // [33:33] is the sub-list for extension extendee
 	0,  // [0:33] is the sub-list for field type_name
@@ -4712,6 +4722,7 @@ func file_limpet_v1_member_proto_init() {
 		return
 	}
 	file_limpet_v1_command_proto_init()
+	file_limpet_v1_port_proto_init()
 	file_limpet_v1_stored_proto_init()
 	file_limpet_v1_watch_proto_init()
 	type x struct{}

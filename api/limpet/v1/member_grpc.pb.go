@@ -51,6 +51,8 @@ const (
 	Member_ListStates_FullMethodName        = "/limpet.v1.Member/ListStates"
 	Member_WatchKey_FullMethodName          = "/limpet.v1.Member/WatchKey"
 	Member_CreateTicket_FullMethodName      = "/limpet.v1.Member/CreateTicket"
+	Member_CreateUrl_FullMethodName         = "/limpet.v1.Member/CreateUrl"
+	Member_OpenTunnel_FullMethodName        = "/limpet.v1.Member/OpenTunnel"
 )
 
 // MemberClient is the client API for Member service.
@@ -126,6 +128,11 @@ type MemberClient interface {
 	WatchKey(ctx context.Context, in *WatchKeyRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchKeyResponse], error)
 	// Signs a ticket, with which a browser can reach one key at the port for browsers. Nothing is stored.
 	CreateTicket(ctx context.Context, in *CreateTicketRequest, opts ...grpc.CallOption) (*CreateTicketResponse, error)
+	// Returns the address at which a browser opens one port of a key as a page. It contains a ticket. Nothing is stored.
+	CreateUrl(ctx context.Context, in *CreateUrlRequest, opts ...grpc.CallOption) (*CreateUrlResponse, error)
+	// Carries the connections to the ports of the calling worker's instances. The stream needs a connection of its own, so that
+	// its bytes can't delay heartbeats. It outlasts elections. Since level 10.
+	OpenTunnel(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[TunnelData, TunnelData], error)
 }
 
 type memberClient struct {
@@ -438,6 +445,29 @@ func (c *memberClient) CreateTicket(ctx context.Context, in *CreateTicketRequest
 	return out, nil
 }
 
+func (c *memberClient) CreateUrl(ctx context.Context, in *CreateUrlRequest, opts ...grpc.CallOption) (*CreateUrlResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CreateUrlResponse)
+	err := c.cc.Invoke(ctx, Member_CreateUrl_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *memberClient) OpenTunnel(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[TunnelData, TunnelData], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Member_ServiceDesc.Streams[2], Member_OpenTunnel_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[TunnelData, TunnelData]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Member_OpenTunnelClient = grpc.BidiStreamingClient[TunnelData, TunnelData]
+
 // MemberServer is the server API for Member service.
 // All implementations must embed UnimplementedMemberServer
 // for forward compatibility.
@@ -511,6 +541,11 @@ type MemberServer interface {
 	WatchKey(*WatchKeyRequest, grpc.ServerStreamingServer[WatchKeyResponse]) error
 	// Signs a ticket, with which a browser can reach one key at the port for browsers. Nothing is stored.
 	CreateTicket(context.Context, *CreateTicketRequest) (*CreateTicketResponse, error)
+	// Returns the address at which a browser opens one port of a key as a page. It contains a ticket. Nothing is stored.
+	CreateUrl(context.Context, *CreateUrlRequest) (*CreateUrlResponse, error)
+	// Carries the connections to the ports of the calling worker's instances. The stream needs a connection of its own, so that
+	// its bytes can't delay heartbeats. It outlasts elections. Since level 10.
+	OpenTunnel(grpc.BidiStreamingServer[TunnelData, TunnelData]) error
 	mustEmbedUnimplementedMemberServer()
 }
 
@@ -607,6 +642,12 @@ func (UnimplementedMemberServer) WatchKey(*WatchKeyRequest, grpc.ServerStreaming
 }
 func (UnimplementedMemberServer) CreateTicket(context.Context, *CreateTicketRequest) (*CreateTicketResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateTicket not implemented")
+}
+func (UnimplementedMemberServer) CreateUrl(context.Context, *CreateUrlRequest) (*CreateUrlResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CreateUrl not implemented")
+}
+func (UnimplementedMemberServer) OpenTunnel(grpc.BidiStreamingServer[TunnelData, TunnelData]) error {
+	return status.Error(codes.Unimplemented, "method OpenTunnel not implemented")
 }
 func (UnimplementedMemberServer) mustEmbedUnimplementedMemberServer() {}
 func (UnimplementedMemberServer) testEmbeddedByValue()                {}
@@ -1133,6 +1174,31 @@ func _Member_CreateTicket_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Member_CreateUrl_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CreateUrlRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).CreateUrl(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_CreateUrl_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).CreateUrl(ctx, req.(*CreateUrlRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Member_OpenTunnel_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(MemberServer).OpenTunnel(&grpc.GenericServerStream[TunnelData, TunnelData]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Member_OpenTunnelServer = grpc.BidiStreamingServer[TunnelData, TunnelData]
+
 // Member_ServiceDesc is the grpc.ServiceDesc for Member service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1248,6 +1314,10 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 			MethodName: "CreateTicket",
 			Handler:    _Member_CreateTicket_Handler,
 		},
+		{
+			MethodName: "CreateUrl",
+			Handler:    _Member_CreateUrl_Handler,
+		},
 	},
 	Streams: []grpc.StreamDesc{
 		{
@@ -1260,6 +1330,12 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 			StreamName:    "WatchKey",
 			Handler:       _Member_WatchKey_Handler,
 			ServerStreams: true,
+		},
+		{
+			StreamName:    "OpenTunnel",
+			Handler:       _Member_OpenTunnel_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
 		},
 	},
 	Metadata: "limpet/v1/member.proto",

@@ -79,7 +79,7 @@ func (x FolderChange_Operation) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FolderChange_Operation.Descriptor instead.
 func (FolderChange_Operation) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{4, 0}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{5, 0}
 }
 
 type FieldChange_Operation int32
@@ -140,7 +140,7 @@ func (x FieldChange_Operation) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FieldChange_Operation.Descriptor instead.
 func (FieldChange_Operation) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{6, 0}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{7, 0}
 }
 
 type MethodStep_Status int32
@@ -205,7 +205,7 @@ func (x MethodStep_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MethodStep_Status.Descriptor instead.
 func (MethodStep_Status) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{15, 0}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{16, 0}
 }
 
 // ClassOptions contains the options of a class that the cluster acts on.
@@ -365,7 +365,9 @@ type WorkerClass struct {
 	// True if the worker's calls are not recorded. The node sets it from WorkerClasses.unrecorded.
 	Unrecorded bool `protobuf:"varint,7,opt,name=unrecorded,proto3" json:"unrecorded,omitempty"`
 	// Set if the class is stored, and declares a folder. Since level 10.
-	Folder        *FolderOptions `protobuf:"bytes,8,opt,name=folder,proto3" json:"folder,omitempty"`
+	Folder *FolderOptions `protobuf:"bytes,8,opt,name=folder,proto3" json:"folder,omitempty"`
+	// Set if the class declares a port. The worker must also serve the method limpet-load. Since level 10.
+	Ports         *PortOptions `protobuf:"bytes,9,opt,name=ports,proto3" json:"ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -456,6 +458,59 @@ func (x *WorkerClass) GetFolder() *FolderOptions {
 	return nil
 }
 
+func (x *WorkerClass) GetPorts() *PortOptions {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+// PortOptions describes a class with ports. Only its instances know their names.
+type PortOptions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in Commit. Traffic renews the expiry of a stored key by this time.
+	KeepMs        int64 `protobuf:"varint,1,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PortOptions) Reset() {
+	*x = PortOptions{}
+	mi := &file_limpet_v1_stored_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PortOptions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PortOptions) ProtoMessage() {}
+
+func (x *PortOptions) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_stored_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PortOptions.ProtoReflect.Descriptor instead.
+func (*PortOptions) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *PortOptions) GetKeepMs() int64 {
+	if x != nil {
+		return x.KeepMs
+	}
+	return 0
+}
+
 // FolderOptions describes the folder that a class declares.
 type FolderOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -471,7 +526,7 @@ type FolderOptions struct {
 
 func (x *FolderOptions) Reset() {
 	*x = FolderOptions{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[3]
+	mi := &file_limpet_v1_stored_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -483,7 +538,7 @@ func (x *FolderOptions) String() string {
 func (*FolderOptions) ProtoMessage() {}
 
 func (x *FolderOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[3]
+	mi := &file_limpet_v1_stored_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -496,7 +551,7 @@ func (x *FolderOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FolderOptions.ProtoReflect.Descriptor instead.
 func (*FolderOptions) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{3}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *FolderOptions) GetHard() bool {
@@ -534,7 +589,7 @@ type FolderChange struct {
 
 func (x *FolderChange) Reset() {
 	*x = FolderChange{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[4]
+	mi := &file_limpet_v1_stored_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -546,7 +601,7 @@ func (x *FolderChange) String() string {
 func (*FolderChange) ProtoMessage() {}
 
 func (x *FolderChange) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[4]
+	mi := &file_limpet_v1_stored_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -559,7 +614,7 @@ func (x *FolderChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FolderChange.ProtoReflect.Descriptor instead.
 func (*FolderChange) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{4}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *FolderChange) GetOperation() FolderChange_Operation {
@@ -610,7 +665,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[5]
+	mi := &file_limpet_v1_stored_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -622,7 +677,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[5]
+	mi := &file_limpet_v1_stored_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -635,7 +690,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{5}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Commit) GetBaseVersion() string {
@@ -716,7 +771,7 @@ type FieldChange struct {
 
 func (x *FieldChange) Reset() {
 	*x = FieldChange{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[6]
+	mi := &file_limpet_v1_stored_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -728,7 +783,7 @@ func (x *FieldChange) String() string {
 func (*FieldChange) ProtoMessage() {}
 
 func (x *FieldChange) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[6]
+	mi := &file_limpet_v1_stored_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -741,7 +796,7 @@ func (x *FieldChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldChange.ProtoReflect.Descriptor instead.
 func (*FieldChange) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{6}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *FieldChange) GetName() string {
@@ -792,7 +847,7 @@ type TimerSetting struct {
 
 func (x *TimerSetting) Reset() {
 	*x = TimerSetting{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[7]
+	mi := &file_limpet_v1_stored_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -804,7 +859,7 @@ func (x *TimerSetting) String() string {
 func (*TimerSetting) ProtoMessage() {}
 
 func (x *TimerSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[7]
+	mi := &file_limpet_v1_stored_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -817,7 +872,7 @@ func (x *TimerSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimerSetting.ProtoReflect.Descriptor instead.
 func (*TimerSetting) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{7}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *TimerSetting) GetName() string {
@@ -895,7 +950,7 @@ type StoredKeyInfo struct {
 
 func (x *StoredKeyInfo) Reset() {
 	*x = StoredKeyInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[8]
+	mi := &file_limpet_v1_stored_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -907,7 +962,7 @@ func (x *StoredKeyInfo) String() string {
 func (*StoredKeyInfo) ProtoMessage() {}
 
 func (x *StoredKeyInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[8]
+	mi := &file_limpet_v1_stored_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -920,7 +975,7 @@ func (x *StoredKeyInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredKeyInfo.ProtoReflect.Descriptor instead.
 func (*StoredKeyInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{8}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *StoredKeyInfo) GetSpace() string {
@@ -1003,7 +1058,7 @@ type ListInfo struct {
 
 func (x *ListInfo) Reset() {
 	*x = ListInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1015,7 +1070,7 @@ func (x *ListInfo) String() string {
 func (*ListInfo) ProtoMessage() {}
 
 func (x *ListInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1028,7 +1083,7 @@ func (x *ListInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInfo.ProtoReflect.Descriptor instead.
 func (*ListInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{9}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListInfo) GetName() string {
@@ -1079,7 +1134,7 @@ type UploadPart struct {
 
 func (x *UploadPart) Reset() {
 	*x = UploadPart{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	mi := &file_limpet_v1_stored_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1091,7 +1146,7 @@ func (x *UploadPart) String() string {
 func (*UploadPart) ProtoMessage() {}
 
 func (x *UploadPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	mi := &file_limpet_v1_stored_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1104,7 +1159,7 @@ func (x *UploadPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPart.ProtoReflect.Descriptor instead.
 func (*UploadPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *UploadPart) GetId() string {
@@ -1137,7 +1192,7 @@ type ListPart struct {
 
 func (x *ListPart) Reset() {
 	*x = ListPart{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[11]
+	mi := &file_limpet_v1_stored_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1149,7 +1204,7 @@ func (x *ListPart) String() string {
 func (*ListPart) ProtoMessage() {}
 
 func (x *ListPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[11]
+	mi := &file_limpet_v1_stored_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1162,7 +1217,7 @@ func (x *ListPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPart.ProtoReflect.Descriptor instead.
 func (*ListPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{11}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListPart) GetSpace() string {
@@ -1212,7 +1267,7 @@ type StateField struct {
 
 func (x *StateField) Reset() {
 	*x = StateField{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[12]
+	mi := &file_limpet_v1_stored_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1224,7 +1279,7 @@ func (x *StateField) String() string {
 func (*StateField) ProtoMessage() {}
 
 func (x *StateField) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[12]
+	mi := &file_limpet_v1_stored_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1237,7 +1292,7 @@ func (x *StateField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateField.ProtoReflect.Descriptor instead.
 func (*StateField) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{12}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StateField) GetName() string {
@@ -1284,7 +1339,7 @@ type TimerInfo struct {
 
 func (x *TimerInfo) Reset() {
 	*x = TimerInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[13]
+	mi := &file_limpet_v1_stored_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1296,7 +1351,7 @@ func (x *TimerInfo) String() string {
 func (*TimerInfo) ProtoMessage() {}
 
 func (x *TimerInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[13]
+	mi := &file_limpet_v1_stored_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1309,7 +1364,7 @@ func (x *TimerInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimerInfo.ProtoReflect.Descriptor instead.
 func (*TimerInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TimerInfo) GetName() string {
@@ -1413,7 +1468,7 @@ type ImportedKey struct {
 
 func (x *ImportedKey) Reset() {
 	*x = ImportedKey{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[14]
+	mi := &file_limpet_v1_stored_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1425,7 +1480,7 @@ func (x *ImportedKey) String() string {
 func (*ImportedKey) ProtoMessage() {}
 
 func (x *ImportedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[14]
+	mi := &file_limpet_v1_stored_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1438,7 +1493,7 @@ func (x *ImportedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportedKey.ProtoReflect.Descriptor instead.
 func (*ImportedKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ImportedKey) GetSpace() string {
@@ -1504,7 +1559,7 @@ type MethodStep struct {
 
 func (x *MethodStep) Reset() {
 	*x = MethodStep{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[15]
+	mi := &file_limpet_v1_stored_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1516,7 +1571,7 @@ func (x *MethodStep) String() string {
 func (*MethodStep) ProtoMessage() {}
 
 func (x *MethodStep) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[15]
+	mi := &file_limpet_v1_stored_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1529,7 +1584,7 @@ func (x *MethodStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MethodStep.ProtoReflect.Descriptor instead.
 func (*MethodStep) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MethodStep) GetName() string {
@@ -1599,7 +1654,7 @@ type StepName struct {
 
 func (x *StepName) Reset() {
 	*x = StepName{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[16]
+	mi := &file_limpet_v1_stored_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1611,7 +1666,7 @@ func (x *StepName) String() string {
 func (*StepName) ProtoMessage() {}
 
 func (x *StepName) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[16]
+	mi := &file_limpet_v1_stored_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1624,7 +1679,7 @@ func (x *StepName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepName.ProtoReflect.Descriptor instead.
 func (*StepName) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StepName) GetName() string {
@@ -1654,7 +1709,7 @@ type LateStep struct {
 
 func (x *LateStep) Reset() {
 	*x = LateStep{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[17]
+	mi := &file_limpet_v1_stored_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1666,7 +1721,7 @@ func (x *LateStep) String() string {
 func (*LateStep) ProtoMessage() {}
 
 func (x *LateStep) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[17]
+	mi := &file_limpet_v1_stored_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1679,7 +1734,7 @@ func (x *LateStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LateStep.ProtoReflect.Descriptor instead.
 func (*LateStep) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{17}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LateStep) GetWorkerId() string {
@@ -1710,7 +1765,7 @@ type CallTimes struct {
 
 func (x *CallTimes) Reset() {
 	*x = CallTimes{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[18]
+	mi := &file_limpet_v1_stored_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1722,7 +1777,7 @@ func (x *CallTimes) String() string {
 func (*CallTimes) ProtoMessage() {}
 
 func (x *CallTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[18]
+	mi := &file_limpet_v1_stored_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1735,7 +1790,7 @@ func (x *CallTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallTimes.ProtoReflect.Descriptor instead.
 func (*CallTimes) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{18}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CallTimes) GetLoadUs() int64 {
@@ -1777,7 +1832,7 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\n" +
 	"unrecorded\x18\x02 \x03(\tR\n" +
 	"unrecorded\x12\x12\n" +
-	"\x04disk\x18\x03 \x01(\tR\x04disk\"\xb4\x02\n" +
+	"\x04disk\x18\x03 \x01(\tR\x04disk\"\xe2\x02\n" +
 	"\vWorkerClass\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x05R\aversion\x12!\n" +
@@ -1788,7 +1843,10 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\n" +
 	"unrecorded\x18\a \x01(\bR\n" +
 	"unrecorded\x120\n" +
-	"\x06folder\x18\b \x01(\v2\x18.limpet.v1.FolderOptionsR\x06folder\"U\n" +
+	"\x06folder\x18\b \x01(\v2\x18.limpet.v1.FolderOptionsR\x06folder\x12,\n" +
+	"\x05ports\x18\t \x01(\v2\x16.limpet.v1.PortOptionsR\x05ports\"&\n" +
+	"\vPortOptions\x12\x17\n" +
+	"\akeep_ms\x18\x01 \x01(\x03R\x06keepMs\"U\n" +
 	"\rFolderOptions\x12\x12\n" +
 	"\x04hard\x18\x01 \x01(\bR\x04hard\x12\x17\n" +
 	"\await_ms\x18\x02 \x01(\x03R\x06waitMs\x12\x17\n" +
@@ -1935,7 +1993,7 @@ func file_limpet_v1_stored_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_stored_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_limpet_v1_stored_proto_goTypes = []any{
 	(FolderChange_Operation)(0), // 0: limpet.v1.FolderChange.Operation
 	(FieldChange_Operation)(0),  // 1: limpet.v1.FieldChange.Operation
@@ -1943,43 +2001,45 @@ var file_limpet_v1_stored_proto_goTypes = []any{
 	(*ClassOptions)(nil),        // 3: limpet.v1.ClassOptions
 	(*WorkerClasses)(nil),       // 4: limpet.v1.WorkerClasses
 	(*WorkerClass)(nil),         // 5: limpet.v1.WorkerClass
-	(*FolderOptions)(nil),       // 6: limpet.v1.FolderOptions
-	(*FolderChange)(nil),        // 7: limpet.v1.FolderChange
-	(*Commit)(nil),              // 8: limpet.v1.Commit
-	(*FieldChange)(nil),         // 9: limpet.v1.FieldChange
-	(*TimerSetting)(nil),        // 10: limpet.v1.TimerSetting
-	(*StoredKeyInfo)(nil),       // 11: limpet.v1.StoredKeyInfo
-	(*ListInfo)(nil),            // 12: limpet.v1.ListInfo
-	(*UploadPart)(nil),          // 13: limpet.v1.UploadPart
-	(*ListPart)(nil),            // 14: limpet.v1.ListPart
-	(*StateField)(nil),          // 15: limpet.v1.StateField
-	(*TimerInfo)(nil),           // 16: limpet.v1.TimerInfo
-	(*ImportedKey)(nil),         // 17: limpet.v1.ImportedKey
-	(*MethodStep)(nil),          // 18: limpet.v1.MethodStep
-	(*StepName)(nil),            // 19: limpet.v1.StepName
-	(*LateStep)(nil),            // 20: limpet.v1.LateStep
-	(*CallTimes)(nil),           // 21: limpet.v1.CallTimes
+	(*PortOptions)(nil),         // 6: limpet.v1.PortOptions
+	(*FolderOptions)(nil),       // 7: limpet.v1.FolderOptions
+	(*FolderChange)(nil),        // 8: limpet.v1.FolderChange
+	(*Commit)(nil),              // 9: limpet.v1.Commit
+	(*FieldChange)(nil),         // 10: limpet.v1.FieldChange
+	(*TimerSetting)(nil),        // 11: limpet.v1.TimerSetting
+	(*StoredKeyInfo)(nil),       // 12: limpet.v1.StoredKeyInfo
+	(*ListInfo)(nil),            // 13: limpet.v1.ListInfo
+	(*UploadPart)(nil),          // 14: limpet.v1.UploadPart
+	(*ListPart)(nil),            // 15: limpet.v1.ListPart
+	(*StateField)(nil),          // 16: limpet.v1.StateField
+	(*TimerInfo)(nil),           // 17: limpet.v1.TimerInfo
+	(*ImportedKey)(nil),         // 18: limpet.v1.ImportedKey
+	(*MethodStep)(nil),          // 19: limpet.v1.MethodStep
+	(*StepName)(nil),            // 20: limpet.v1.StepName
+	(*LateStep)(nil),            // 21: limpet.v1.LateStep
+	(*CallTimes)(nil),           // 22: limpet.v1.CallTimes
 }
 var file_limpet_v1_stored_proto_depIdxs = []int32{
 	5,  // 0: limpet.v1.WorkerClasses.classes:type_name -> limpet.v1.WorkerClass
-	6,  // 1: limpet.v1.WorkerClass.folder:type_name -> limpet.v1.FolderOptions
-	0,  // 2: limpet.v1.FolderChange.operation:type_name -> limpet.v1.FolderChange.Operation
-	9,  // 3: limpet.v1.Commit.changes:type_name -> limpet.v1.FieldChange
-	10, // 4: limpet.v1.Commit.timers:type_name -> limpet.v1.TimerSetting
-	1,  // 5: limpet.v1.FieldChange.operation:type_name -> limpet.v1.FieldChange.Operation
-	15, // 6: limpet.v1.StoredKeyInfo.fields:type_name -> limpet.v1.StateField
-	16, // 7: limpet.v1.StoredKeyInfo.timers:type_name -> limpet.v1.TimerInfo
-	12, // 8: limpet.v1.StoredKeyInfo.lists:type_name -> limpet.v1.ListInfo
-	13, // 9: limpet.v1.ListPart.part:type_name -> limpet.v1.UploadPart
-	9,  // 10: limpet.v1.ListPart.changes:type_name -> limpet.v1.FieldChange
-	8,  // 11: limpet.v1.ImportedKey.commit:type_name -> limpet.v1.Commit
-	13, // 12: limpet.v1.ImportedKey.upload:type_name -> limpet.v1.UploadPart
-	2,  // 13: limpet.v1.MethodStep.status:type_name -> limpet.v1.MethodStep.Status
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	7,  // 1: limpet.v1.WorkerClass.folder:type_name -> limpet.v1.FolderOptions
+	6,  // 2: limpet.v1.WorkerClass.ports:type_name -> limpet.v1.PortOptions
+	0,  // 3: limpet.v1.FolderChange.operation:type_name -> limpet.v1.FolderChange.Operation
+	10, // 4: limpet.v1.Commit.changes:type_name -> limpet.v1.FieldChange
+	11, // 5: limpet.v1.Commit.timers:type_name -> limpet.v1.TimerSetting
+	1,  // 6: limpet.v1.FieldChange.operation:type_name -> limpet.v1.FieldChange.Operation
+	16, // 7: limpet.v1.StoredKeyInfo.fields:type_name -> limpet.v1.StateField
+	17, // 8: limpet.v1.StoredKeyInfo.timers:type_name -> limpet.v1.TimerInfo
+	13, // 9: limpet.v1.StoredKeyInfo.lists:type_name -> limpet.v1.ListInfo
+	14, // 10: limpet.v1.ListPart.part:type_name -> limpet.v1.UploadPart
+	10, // 11: limpet.v1.ListPart.changes:type_name -> limpet.v1.FieldChange
+	9,  // 12: limpet.v1.ImportedKey.commit:type_name -> limpet.v1.Commit
+	14, // 13: limpet.v1.ImportedKey.upload:type_name -> limpet.v1.UploadPart
+	2,  // 14: limpet.v1.MethodStep.status:type_name -> limpet.v1.MethodStep.Status
+	15, // [15:15] is the sub-list for method output_type
+	15, // [15:15] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_stored_proto_init() }
@@ -1993,7 +2053,7 @@ func file_limpet_v1_stored_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_stored_proto_rawDesc), len(file_limpet_v1_stored_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   19,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

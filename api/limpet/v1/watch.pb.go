@@ -320,7 +320,7 @@ type CreateTicketRequest struct {
 	User string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
 	// Up to 32 methods that the user can call, and whose text the user can see.
 	Methods []string `protobuf:"bytes,4,rep,name=methods,proto3" json:"methods,omitempty"`
-	// True if the user can watch the key. A ticket needs this, or a method.
+	// True if the user can watch the key. A ticket needs this, a method or a port.
 	Watch bool `protobuf:"varint,5,opt,name=watch,proto3" json:"watch,omitempty"`
 	// From 1 second to 1 hour; 0 means 10 minutes. A ticket never outlives the caller's token.
 	TtlMs int64 `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
@@ -328,8 +328,10 @@ type CreateTicketRequest struct {
 	RequestsPerSecond int32 `protobuf:"varint,7,opt,name=requests_per_second,json=requestsPerSecond,proto3" json:"requests_per_second,omitempty"`
 	// The limit for an argument. Up to 1 MiB; 0 means 64 KiB.
 	MaxArgumentBytes int32 `protobuf:"varint,8,opt,name=max_argument_bytes,json=maxArgumentBytes,proto3" json:"max_argument_bytes,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Up to 8 ports of the key that the user can reach under /api/v1/port/. Since level 10.
+	Ports         []string `protobuf:"bytes,9,rep,name=ports,proto3" json:"ports,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateTicketRequest) Reset() {
@@ -418,6 +420,13 @@ func (x *CreateTicketRequest) GetMaxArgumentBytes() int32 {
 	return 0
 }
 
+func (x *CreateTicketRequest) GetPorts() []string {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
 type CreateTicketResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A JWT. Browsers can read its claims url, class, key, iat and exp.
@@ -480,6 +489,137 @@ func (x *CreateTicketResponse) GetExpiresUnixMs() int64 {
 	return 0
 }
 
+type CreateUrlRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the class, with its namespace.
+	Space string `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
+	Key   string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Port  string `protobuf:"bytes,3,opt,name=port,proto3" json:"port,omitempty"`
+	// The user's name or ID, which the server gets in the header Limpet-User. It must have 1 to 256 bytes.
+	User string `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
+	// From 1 second to 7 days; 0 means 12 hours. A URL never outlives the caller's token.
+	TtlMs         int64 `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateUrlRequest) Reset() {
+	*x = CreateUrlRequest{}
+	mi := &file_limpet_v1_watch_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateUrlRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateUrlRequest) ProtoMessage() {}
+
+func (x *CreateUrlRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_watch_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateUrlRequest.ProtoReflect.Descriptor instead.
+func (*CreateUrlRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_watch_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *CreateUrlRequest) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *CreateUrlRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *CreateUrlRequest) GetPort() string {
+	if x != nil {
+		return x.Port
+	}
+	return ""
+}
+
+func (x *CreateUrlRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *CreateUrlRequest) GetTtlMs() int64 {
+	if x != nil {
+		return x.TtlMs
+	}
+	return 0
+}
+
+type CreateUrlResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Url           string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`
+	ExpiresUnixMs int64                  `protobuf:"varint,2,opt,name=expires_unix_ms,json=expiresUnixMs,proto3" json:"expires_unix_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateUrlResponse) Reset() {
+	*x = CreateUrlResponse{}
+	mi := &file_limpet_v1_watch_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateUrlResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateUrlResponse) ProtoMessage() {}
+
+func (x *CreateUrlResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_watch_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateUrlResponse.ProtoReflect.Descriptor instead.
+func (*CreateUrlResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_watch_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *CreateUrlResponse) GetUrl() string {
+	if x != nil {
+		return x.Url
+	}
+	return ""
+}
+
+func (x *CreateUrlResponse) GetExpiresUnixMs() int64 {
+	if x != nil {
+		return x.ExpiresUnixMs
+	}
+	return 0
+}
+
 var File_limpet_v1_watch_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_watch_proto_rawDesc = "" +
@@ -509,7 +649,7 @@ const file_limpet_v1_watch_proto_rawDesc = "" +
 	"\x05RESET\x10\x03\x12\b\n" +
 	"\x04CALL\x10\x04\x12\t\n" +
 	"\x05CHUNK\x10\x05\x12\a\n" +
-	"\x03END\x10\x06\"\xf6\x01\n" +
+	"\x03END\x10\x06\"\x8c\x02\n" +
 	"\x13CreateTicketRequest\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
@@ -518,11 +658,21 @@ const file_limpet_v1_watch_proto_rawDesc = "" +
 	"\x05watch\x18\x05 \x01(\bR\x05watch\x12\x15\n" +
 	"\x06ttl_ms\x18\x06 \x01(\x03R\x05ttlMs\x12.\n" +
 	"\x13requests_per_second\x18\a \x01(\x05R\x11requestsPerSecond\x12,\n" +
-	"\x12max_argument_bytes\x18\b \x01(\x05R\x10maxArgumentBytes\"h\n" +
+	"\x12max_argument_bytes\x18\b \x01(\x05R\x10maxArgumentBytes\x12\x14\n" +
+	"\x05ports\x18\t \x03(\tR\x05ports\"h\n" +
 	"\x14CreateTicketResponse\x12\x16\n" +
 	"\x06ticket\x18\x01 \x01(\tR\x06ticket\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x12&\n" +
-	"\x0fexpires_unix_ms\x18\x03 \x01(\x03R\rexpiresUnixMsB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
+	"\x0fexpires_unix_ms\x18\x03 \x01(\x03R\rexpiresUnixMs\"y\n" +
+	"\x10CreateUrlRequest\x12\x14\n" +
+	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
+	"\x04port\x18\x03 \x01(\tR\x04port\x12\x12\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\x12\x15\n" +
+	"\x06ttl_ms\x18\x05 \x01(\x03R\x05ttlMs\"M\n" +
+	"\x11CreateUrlResponse\x12\x10\n" +
+	"\x03url\x18\x01 \x01(\tR\x03url\x12&\n" +
+	"\x0fexpires_unix_ms\x18\x02 \x01(\x03R\rexpiresUnixMsB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
 
 var (
 	file_limpet_v1_watch_proto_rawDescOnce sync.Once
@@ -537,7 +687,7 @@ func file_limpet_v1_watch_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_watch_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_limpet_v1_watch_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_limpet_v1_watch_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_limpet_v1_watch_proto_goTypes = []any{
 	(WatchItem_Kind)(0),          // 0: limpet.v1.WatchItem.Kind
 	(*WatchKeyRequest)(nil),      // 1: limpet.v1.WatchKeyRequest
@@ -545,6 +695,8 @@ var file_limpet_v1_watch_proto_goTypes = []any{
 	(*WatchItem)(nil),            // 3: limpet.v1.WatchItem
 	(*CreateTicketRequest)(nil),  // 4: limpet.v1.CreateTicketRequest
 	(*CreateTicketResponse)(nil), // 5: limpet.v1.CreateTicketResponse
+	(*CreateUrlRequest)(nil),     // 6: limpet.v1.CreateUrlRequest
+	(*CreateUrlResponse)(nil),    // 7: limpet.v1.CreateUrlResponse
 }
 var file_limpet_v1_watch_proto_depIdxs = []int32{
 	3, // 0: limpet.v1.WatchKeyResponse.items:type_name -> limpet.v1.WatchItem
@@ -567,7 +719,7 @@ func file_limpet_v1_watch_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_watch_proto_rawDesc), len(file_limpet_v1_watch_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   5,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -26,11 +26,16 @@ export interface WorkerClass {
   atMostOnceMethods: string[];
   unrecorded: boolean;
   folder?: FolderOptions;
+  ports?: PortOptions;
 }
 
 export interface FolderOptions {
   hard: boolean;
   waitMs: number;
+  keepMs: number;
+}
+
+export interface PortOptions {
   keepMs: number;
 }
 
@@ -744,10 +749,24 @@ export interface CreateTicketRequest {
   ttlMs: number;
   requestsPerSecond: number;
   maxArgumentBytes: number;
+  ports: string[];
 }
 
 export interface CreateTicketResponse {
   ticket: string;
+  url: string;
+  expiresUnixMs: number;
+}
+
+export interface CreateUrlRequest {
+  space: string;
+  key: string;
+  port: string;
+  user: string;
+  ttlMs: number;
+}
+
+export interface CreateUrlResponse {
   url: string;
   expiresUnixMs: number;
 }
@@ -896,6 +915,7 @@ export interface Methods {
   FindStaleAttempts: [FindStaleAttemptsRequest, FindStaleAttemptsResponse];
   DeleteStoredKeys: [DeleteStoredKeysRequest, DeleteStoredKeysResponse];
   CreateTicket: [CreateTicketRequest, CreateTicketResponse];
+  CreateUrl: [CreateUrlRequest, CreateUrlResponse];
   LoadSteps: [LoadStepsRequest, LoadStepsResponse];
   PutStep: [PutStepRequest, PutStepResponse];
   LoadItems: [LoadItemsRequest, LoadItemsResponse];
@@ -939,6 +959,7 @@ export const methods = {
   FindStaleAttempts: ['/limpet.v1.Member/FindStaleAttempts', 'FindStaleAttemptsRequest', 'FindStaleAttemptsResponse'],
   DeleteStoredKeys: ['/limpet.v1.Admin/DeleteStoredKeys', 'DeleteStoredKeysRequest', 'DeleteStoredKeysResponse'],
   CreateTicket: ['/limpet.v1.Member/CreateTicket', 'CreateTicketRequest', 'CreateTicketResponse'],
+  CreateUrl: ['/limpet.v1.Member/CreateUrl', 'CreateUrlRequest', 'CreateUrlResponse'],
   LoadSteps: ['/limpet.v1.Member/LoadSteps', 'LoadStepsRequest', 'LoadStepsResponse'],
   PutStep: ['/limpet.v1.Member/PutStep', 'PutStepRequest', 'PutStepResponse'],
   LoadItems: ['/limpet.v1.Member/LoadItems', 'LoadItemsRequest', 'LoadItemsResponse'],
@@ -971,11 +992,15 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [6, 'atMostOnceMethods', 'string', 'repeated'],
     [7, 'unrecorded', 'bool', 'single'],
     [8, 'folder', 'FolderOptions', 'optional'],
+    [9, 'ports', 'PortOptions', 'optional'],
   ],
   FolderOptions: [
     [1, 'hard', 'bool', 'single'],
     [2, 'waitMs', 'int', 'single'],
     [3, 'keepMs', 'int', 'single'],
+  ],
+  PortOptions: [
+    [1, 'keepMs', 'int', 'single'],
   ],
   HeartbeatRequest: [
     [1, 'workerId', 'string', 'single'],
@@ -1607,11 +1632,23 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [6, 'ttlMs', 'int', 'single'],
     [7, 'requestsPerSecond', 'int', 'single'],
     [8, 'maxArgumentBytes', 'int', 'single'],
+    [9, 'ports', 'string', 'repeated'],
   ],
   CreateTicketResponse: [
     [1, 'ticket', 'string', 'single'],
     [2, 'url', 'string', 'single'],
     [3, 'expiresUnixMs', 'int', 'single'],
+  ],
+  CreateUrlRequest: [
+    [1, 'space', 'string', 'single'],
+    [2, 'key', 'string', 'single'],
+    [3, 'port', 'string', 'single'],
+    [4, 'user', 'string', 'single'],
+    [5, 'ttlMs', 'int', 'single'],
+  ],
+  CreateUrlResponse: [
+    [1, 'url', 'string', 'single'],
+    [2, 'expiresUnixMs', 'int', 'single'],
   ],
   LoadStepsRequest: [
     [1, 'taskRunId', 'string', 'single'],

@@ -389,6 +389,7 @@ export interface Command {
   putFolder?: PutFolder | undefined;
   confirmRemovedFolders?: ConfirmRemovedFolders | undefined;
   forgetDisk?: ForgetDisk | undefined;
+  reportTraffic?: ReportTraffic | undefined;
   publishMessages?: PublishMessages | undefined;
   uploadPayload?: UploadPayload | undefined;
   resetTopic?: ResetTopic | undefined;
@@ -1735,6 +1736,44 @@ export interface PutFolder {
   /** ID of the caller's token, and incarnation of the calling process. */
   token: string;
   incarnation: string;
+}
+
+/**
+ * ReportTraffic tells the cluster which keys have traffic at their ports through one node. It replaces the node's earlier
+ * reports about these keys, and counts for 30 seconds. Since level 10.
+ */
+export interface ReportTraffic {
+  node: string;
+  /** Up to 256. */
+  keys: KeyTraffic[];
+}
+
+/** KeyTraffic is a part of ReportTraffic. It is ignored unless the key has this fence. */
+export interface KeyTraffic {
+  tenantId: string;
+  space: string;
+  key: string;
+  fence: string;
+  state: KeyTraffic_State;
+  /** The longest grace among the ports in use; see PortStatus. */
+  graceMs: string;
+}
+
+export const KeyTraffic_State = {
+  /** STATE_NONE - The node has no open request for the instance. */
+  STATE_NONE: "STATE_NONE",
+  /** STATE_QUIET - Answers are still open, but no bytes flow. The key can become idle, and the answers get their grace when it leaves. */
+  STATE_QUIET: "STATE_QUIET",
+  /** STATE_ACTIVE - A request awaits its answer, or bytes flow. The key isn't idle. */
+  STATE_ACTIVE: "STATE_ACTIVE",
+} as const;
+
+export type KeyTraffic_State = typeof KeyTraffic_State[keyof typeof KeyTraffic_State];
+
+export namespace KeyTraffic_State {
+  export type STATE_NONE = typeof KeyTraffic_State.STATE_NONE;
+  export type STATE_QUIET = typeof KeyTraffic_State.STATE_QUIET;
+  export type STATE_ACTIVE = typeof KeyTraffic_State.STATE_ACTIVE;
 }
 
 /** ConfirmRemovedFolders reports that a disk no longer has the folders of some deleted keys. Since level 10. */

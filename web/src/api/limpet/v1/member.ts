@@ -3,6 +3,7 @@
 
 /* eslint-disable */
 import type { DrainKeys } from "./command";
+import type { TunnelData } from "./port";
 import type {
   ClassOptions,
   Commit,
@@ -14,7 +15,14 @@ import type {
   StepName,
   StoredKeyInfo,
 } from "./stored";
-import type { CreateTicketRequest, CreateTicketResponse, WatchKeyRequest, WatchKeyResponse } from "./watch";
+import type {
+  CreateTicketRequest,
+  CreateTicketResponse,
+  CreateUrlRequest,
+  CreateUrlResponse,
+  WatchKeyRequest,
+  WatchKeyResponse,
+} from "./watch";
 
 /**
  * The API for agents and for Limpet's own libraries. It contains calls that the protocol of the published SDKs doesn't
@@ -701,4 +709,11 @@ export interface Member {
   WatchKey(request: WatchKeyRequest): AsyncIterable<WatchKeyResponse>;
   /** Signs a ticket, with which a browser can reach one key at the port for browsers. Nothing is stored. */
   CreateTicket(request: CreateTicketRequest): Promise<CreateTicketResponse>;
+  /** Returns the address at which a browser opens one port of a key as a page. It contains a ticket. Nothing is stored. */
+  CreateUrl(request: CreateUrlRequest): Promise<CreateUrlResponse>;
+  /**
+   * Carries the connections to the ports of the calling worker's instances. The stream needs a connection of its own, so that
+   * its bytes can't delay heartbeats. It outlasts elections. Since level 10.
+   */
+  OpenTunnel(request: AsyncIterable<TunnelData>): AsyncIterable<TunnelData>;
 }

@@ -54,7 +54,17 @@ export interface WorkerClass {
   /** True if the worker's calls are not recorded. The node sets it from WorkerClasses.unrecorded. */
   unrecorded: boolean;
   /** Set if the class is stored, and declares a folder. Since level 10. */
-  folder?: FolderOptions | undefined;
+  folder?:
+    | FolderOptions
+    | undefined;
+  /** Set if the class declares a port. The worker must also serve the method limpet-load. Since level 10. */
+  ports?: PortOptions | undefined;
+}
+
+/** PortOptions describes a class with ports. Only its instances know their names. */
+export interface PortOptions {
+  /** As in Commit. Traffic renews the expiry of a stored key by this time. */
+  keepMs: string;
 }
 
 /** FolderOptions describes the folder that a class declares. */

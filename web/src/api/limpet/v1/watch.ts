@@ -72,7 +72,7 @@ export interface CreateTicketRequest {
   user: string;
   /** Up to 32 methods that the user can call, and whose text the user can see. */
   methods: string[];
-  /** True if the user can watch the key. A ticket needs this, or a method. */
+  /** True if the user can watch the key. A ticket needs this, a method or a port. */
   watch: boolean;
   /** From 1 second to 1 hour; 0 means 10 minutes. A ticket never outlives the caller's token. */
   ttlMs: string;
@@ -80,12 +80,30 @@ export interface CreateTicketRequest {
   requestsPerSecond: number;
   /** The limit for an argument. Up to 1 MiB; 0 means 64 KiB. */
   maxArgumentBytes: number;
+  /** Up to 8 ports of the key that the user can reach under /api/v1/port/. Since level 10. */
+  ports: string[];
 }
 
 export interface CreateTicketResponse {
   /** A JWT. Browsers can read its claims url, class, key, iat and exp. */
   ticket: string;
   /** The address of the port for browsers, without a slash at the end. */
+  url: string;
+  expiresUnixMs: string;
+}
+
+export interface CreateUrlRequest {
+  /** The name of the class, with its namespace. */
+  space: string;
+  key: string;
+  port: string;
+  /** The user's name or ID, which the server gets in the header Limpet-User. It must have 1 to 256 bytes. */
+  user: string;
+  /** From 1 second to 7 days; 0 means 12 hours. A URL never outlives the caller's token. */
+  ttlMs: string;
+}
+
+export interface CreateUrlResponse {
   url: string;
   expiresUnixMs: string;
 }
