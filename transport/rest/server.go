@@ -37,6 +37,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/handbook"
 	"github.com/limpet-dev/limpet/transport/metrics"
+	"github.com/limpet-dev/limpet/transport/port"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/session"
 	"github.com/limpet-dev/limpet/transport/webhooks"
@@ -54,6 +55,8 @@ type Config struct {
 	MaxWaitingCalls int
 	// MaxWatchers limits the streams that watch keys. 0 means [class.DefaultMaxWatchers].
 	MaxWatchers int
+	// Ports forwards requests to the ports of instances.
+	Ports *port.Gateway
 	// Tickets is empty if the cluster has no port for browsers.
 	Tickets class.TicketConfig
 	// MaxMessage is the setting max-message in bytes, which the limits of bodies follow. 0 means [grpcserver.DefaultMaxMessage].

@@ -1,0 +1,41 @@
+package rest
+
+import (
+	"cmp"
+	"net/url"
+	"strings"
+
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/internal/input"
+)
+
+const (
+	portPrefix    = "/api/v1/port/"
+	portRouteHint = "use " + portPrefix + "CLASS/KEY/PORT/PATH with an escaped key"
+)
+
+// portPath is the path of a request for a port.
+type portPath struct {
+	class, key, port string
+	// prefix ends with the port's name, and rest is the path that the server gets. Both are escaped as the caller has sent them.
+	prefix, rest string
+}
+
+// parsePortPath splits an escaped path that begins with portPrefix. It cleans nothing, because the server decides what its paths mean.
+func parsePortPath(escaped string) (portPath, error) {
+	var names [3]string
+	rest := escaped[len(portPrefix)-1:]
+	for i := range names {
+		segment, _, _ := strings.Cut(strings.TrimPrefix(rest, "/"), "/")
+		if segment == "" || segment == "." || segment == ".." {
+			return portPath{}, input.Invalid("path", escaped, `must name a class, a key and a port, none of which is "." or ".."`, portRouteHint)
+		}
+		names[i], _ = url.PathUnescape(segment) // the server has already checked the escapes
+		rest = rest[1+len(segment):]
+	}
+	p := portPath{class: names[0], key: names[1], port: names[2], prefix: escaped[:len(escaped)-len(rest)], rest: cmp.Or(rest, "/")}
+	if strings.Contains(p.class, "/") { // it would move the border between the class and the key in a [state.KeyID]
+		return portPath{}, input.Invalid("class", p.class, "must not contain a slash", portRouteHint)
+	}
+	return p, cmp.Or(input.Name("class", p.class), input.Text("key", p.key, definition.MaxStickyKeyBytes), input.Name("port", p.port))
+}
