@@ -47,7 +47,12 @@ const (
 // HoldsKey reports whether the current process of a worker has a key with a fence.
 func HoldsKey(v state.View, w *state.Worker, id state.KeyID, fence int64) bool {
 	b, isBound := v.Binding(id)
-	return isBound && b.Worker == w.ID && b.Fence == fence && b.Era == v.Era() && b.Process == w.Process && w.Lease.State != state.LeaseLost
+	return isBound && b.Worker == w.ID && b.Fence == fence && hasCurrentFence(v, b, w)
+}
+
+// hasCurrentFence reports whether w, the worker of a binding, has a lease, and whether its current process has got the fence in this era.
+func hasCurrentFence(v state.View, b *state.Binding, w *state.Worker) bool {
+	return b.Era == v.Era() && b.Process == w.Process && w.Lease.State != state.LeaseLost
 }
 
 // putFolder applies a worker's report about the folder of a key. Result.Ignored is true if the worker doesn't hold the key.

@@ -25,6 +25,7 @@ import (
 //	AtMostOnceMethods the same, and a lost attempt isn't repeated, whatever its definition  reassignmentLimit
 //	Unrecorded        the same, and the worker's runs are never recorded                    markIfUnrecorded
 //	Folder            a load copies it to the record of the key's folder                    putFolder
+//	Ports             traffic is use, and a leaving key waits for open requests             reportTraffic
 //
 // A key stays with an outdated worker until it leaves for another reason, so a new version costs no instance. The newest
 // version isn't stored, but follows the workers. That makes stopping the newer workers a rollback.
@@ -52,6 +53,9 @@ func workerClassesFrom(s state.View, c *limpetv1.RegisterWorker) (out []state.Wo
 			SharedMethods: x.GetSharedMethods(), AtMostOnceMethods: x.GetAtMostOnceMethods(),
 			Unrecorded: x.GetUnrecorded() && s.Has(feature.UnrecordedWorkers),
 		})
+		if p := x.GetPorts(); p != nil && s.Has(feature.Ports) {
+			out[len(out)-1].Ports = &state.PortOptions{Keep: time.Duration(p.GetKeepMs()) * time.Millisecond}
+		}
 		if f := x.GetFolder(); f != nil && c.GetDisk() != "" && s.Has(feature.Folders) {
 			out[len(out)-1].Folder = &state.FolderOptions{
 				IsHard: f.GetHard(), Wait: time.Duration(f.GetWaitMs()) * time.Millisecond, Keep: time.Duration(f.GetKeepMs()) * time.Millisecond,

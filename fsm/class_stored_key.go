@@ -56,6 +56,7 @@ func (m *Machine) wakeStoredKey(k *state.StoredKey) {
 	switch {
 	case len(k.Timers) > 0:
 		m.startDueTimers(k)
+	case m.renewKeepForTraffic(k.ID):
 	case m.st.KeyHasRuns(k.ID):
 		overdue := *k
 		overdue.IsOverdue = true

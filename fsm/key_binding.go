@@ -16,7 +16,7 @@ import (
 //
 // This file has the life of a binding. key_trigger.go gives new runs their key, key_defer.go defers and
 // admits runs, key_free.go frees keys, and key_loss.go handles lost workers. class_shared_call.go,
-// class_displace.go, class_disk.go and class_options.go add rules for classes.
+// class_displace.go, class_disk.go, class_port.go and class_options.go add rules for classes.
 //
 // # A binding
 //
@@ -32,7 +32,7 @@ import (
 //	    |                            v
 //	    +------------------------ Freeing               the free run saves the state, if the worker has one
 //
-// A key that closes as idle or evicted becomes Busy again if a run arrives before the worker has got the free run. The
+// A key that closes as idle or evicted becomes Busy again if a run or traffic arrives before the worker has got the free run. The
 // loss of the worker can delete a binding in any phase.
 //
 // # A run
@@ -82,7 +82,7 @@ func (m *Machine) noteWorkerOfKeys(id state.WorkerID) {
 }
 
 // noteChangeOfWorker is called before w is stored. If the change concerns sticky keys, it notes the keys of the worker.
-// It leaves out idle ones, so its cost doesn't grow with their number.
+// It leaves out idle ones without open answers, so only a worker with ports pays for their number.
 func (m *Machine) noteChangeOfWorker(w *state.Worker) {
 	s := m.st
 	if !s.HasBindings(w.ID) {
@@ -90,10 +90,12 @@ func (m *Machine) noteChangeOfWorker(w *state.Worker) {
 	}
 	old := s.MustWorker(w.ID)
 	mayBeOutdated := old.Process != w.Process && s.Has(feature.WorkerClasses) // see hasOutdatedProcess
-	if keyHostOf(old) == keyHostOf(w) && !mayBeOutdated {
+	shortensGrace := old.DrainBy != w.DrainBy && w.HasPorts()
+	if keyHostOf(old) == keyHostOf(w) && !mayBeOutdated && !shortensGrace {
 		return
 	}
-	for i, b := range slices.Collect(s.BindingsOn(w.ID, state.BindingBusy)) {
+	quiet := slices.DeleteFunc(openKeysWithTraffic(s.View, old), func(b *state.Binding) bool { return b.Phase != state.BindingIdle })
+	for i, b := range slices.AppendSeq(quiet, s.BindingsOn(w.ID, state.BindingBusy)) {
 		if i < maxKeysPerStep {
 			m.noteKey(b.ID)
 		} else {
@@ -188,7 +190,9 @@ func (m *Machine) settleKey(id state.KeyID) {
 		return
 	}
 	options := m.keyOptions.Of(w, id.Space())
+	dropEndedTraffic(s.View, &b, host)
 	m.openOrClose(&b, options, host)
+	followLeaving(s.View, &b, w, host)
 	if b.End != 0 || host.restarts {
 		closed := new(b) // these rare steps would otherwise move b to the heap in each call
 		m.deferAbandonedCalls(id)
@@ -206,6 +210,7 @@ func (m *Machine) settleKey(id state.KeyID) {
 	case !m.continueClosing(&b, options):
 		return
 	}
+	wakeForTraffic(s.View, &b)
 	// The steps above may have ended a run that releases the key. Then the key is noted again.
 	current, _ := s.Binding(id)
 	if current.End != stored.End {
@@ -219,7 +224,7 @@ func (m *Machine) settleKey(id state.KeyID) {
 // openOrClose decides whether a binding, which the caller owns, is open or closing.
 func (m *Machine) openOrClose(b *state.Binding, options definition.KeyOptions, host keyHost) {
 	s := m.st
-	if b.End != 0 && s.KeyHasRuns(b.ID) && reopensForRuns(b, host) && canWithdrawFreeRun(s.View, b) {
+	if b.End != 0 && s.IsInUse(b) && reopensForRuns(b, host) && canWithdrawFreeRun(s.View, b) {
 		if b.FreeRun != "" {
 			m.cancelFreeRun(b, cause.Because(cause.KeyStillUsed, b.ID.Name()))
 		}
@@ -232,12 +237,12 @@ func (m *Machine) openOrClose(b *state.Binding, options definition.KeyOptions, h
 	case host.isLost: // the worker may return, and can then run the free run
 	case host.handsOver:
 		// An idle key whose timer has fired early waits for its turn; see nextDueKey.
-		if b.Phase != state.BindingIdle || isTooOld || isPastIdleTime || s.KeyHasRuns(b.ID) {
+		if b.Phase != state.BindingIdle || isTooOld || isPastIdleTime || s.KeyHasRuns(b.ID) || b.Traffic != nil {
 			b.End = state.KeyDrained
 		}
 	case isTooOld:
 		b.End = state.KeyAged
-	case isPastIdleTime && !s.KeyHasRuns(b.ID):
+	case isPastIdleTime && !s.IsInUse(b):
 		b.End = state.KeyIdle
 	}
 }
@@ -250,7 +255,7 @@ func reopensForRuns(b *state.Binding, host keyHost) bool {
 // updateOpenBinding sets the phase and the timer of an open binding, which the caller owns.
 func (m *Machine) updateOpenBinding(b *state.Binding, w *state.Worker, options definition.KeyOptions) {
 	s, earlier := m.st, b.WakeAt
-	if s.KeyHasRuns(b.ID) {
+	if s.IsInUse(b) {
 		b.Phase, b.IdleSince, b.WakeAt = state.BindingBusy, 0, 0
 	} else {
 		if b.Phase != state.BindingIdle {
@@ -369,6 +374,7 @@ func (m *Machine) leaveKey(r *state.Run) {
 		if b = m.beginStay(b, r); r.Sticky.Release {
 			m.closeBinding(b, state.KeyReleased)
 		}
+		m.awaitFirstRequest(r)
 	}
 	m.leaveStoredKey(r)
 	m.noteKey(r.Sticky.ID)

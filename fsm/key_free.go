@@ -127,7 +127,7 @@ func (m *Machine) continueClosing(b *state.Binding, options definition.KeyOption
 			m.deleteBinding(b, free.Status != state.Completed)
 			return false
 		}
-	case s.OldestKeyRun(b.ID, state.KeyStaying) != nil:
+	case s.OldestKeyRun(b.ID, state.KeyStaying) != nil || b.Traffic != nil:
 		b.Phase = state.BindingFinishing
 	case options.Free == "":
 		m.deleteBinding(b, false)
@@ -347,7 +347,7 @@ func (m *Machine) cancelFreeRun(b *state.Binding, why cause.Reason) {
 }
 
 // waitsForKeys reports whether the drain of a worker must wait for its sticky keys. A restart that keeps the keys waits
-// only for keys that are closing or about to close, because they would leave a lost worker without a free run.
+// only for keys that are closing or about to close, because they would leave a lost worker without a free run, and for open requests.
 func waitsForKeys(v state.View, w *state.Worker) bool {
 	if !keyHostOf(w).restarts {
 		return v.HasBindings(w.ID)
@@ -355,17 +355,21 @@ func waitsForKeys(v state.View, w *state.Worker) bool {
 	return countLeavingKeys(v, w.ID) > 0
 }
 
-// countLeavingKeys returns how many keys of a worker are closing, or will close at the end of a started run that releases them.
+// countLeavingKeys returns how many keys of a worker are closing, will close at the end of a started run that releases them, or
+// have open requests.
 func countLeavingKeys(v state.View, id state.WorkerID) int {
-	released := map[state.KeyID]bool{}
+	leaving := map[state.KeyID]bool{}
 	for p := range v.PinsOf(id) {
 		if r := v.MustRun(p.Run); v.Has(feature.SoftRunsInRestarts) && r.UsesKey() && r.Sticky.Release && r.Sticky.Stage == state.KeyStaying {
 			if b, isBound := v.Binding(r.Sticky.ID); isBound && b.End == 0 {
-				released[b.ID] = true
+				leaving[b.ID] = true
 			}
 		}
 	}
-	return countClosingKeys(v, id) + len(released)
+	for _, b := range openKeysWithTraffic(v, v.MustWorker(id)) {
+		leaving[b.ID] = true
+	}
+	return countClosingKeys(v, id) + len(leaving)
 }
 
 // countClosingKeys returns how many keys of a worker are closing.

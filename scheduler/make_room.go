@@ -76,7 +76,7 @@ func (d *decider) findFullWorkers(t *state.TaskRun) (full fullWorkers) {
 			}
 		}
 		if full.closing += d.roomAfterClosing(w, space); isOverdue {
-			full.finishing += d.view.CountInPhase(w.ID, state.BindingFinishing, space)
+			full.finishing += d.view.CountInPhase(w.ID, state.BindingFinishing, space) - d.countKeysInGrace(w, space)
 			full.closingSoon += d.roomSoon(w, space, hasSlot)
 		}
 	}
@@ -242,11 +242,25 @@ func (d *decider) evictForCohort(t *state.TaskRun, full []state.WorkerID, closin
 // roomAfterClosing returns how many keys of a space a worker can take when its closing keys are gone. If the max was lowered,
 // the first keys that close make no room.
 func (d *decider) roomAfterClosing(w *state.Worker, space string) int {
-	room := w.KeyOptions(space).Max - d.view.CountKeysOn(w.ID, space)
+	room := w.KeyOptions(space).Max - d.view.CountKeysOn(w.ID, space) + d.countKeysInGrace(w, space)
 	for phase := state.BindingDue; phase <= state.BindingFreeing; phase++ {
 		room += d.view.CountInPhase(w.ID, phase, space)
 	}
 	return max(0, room)
+}
+
+// countKeysInGrace counts the closing keys of a worker that wait only for open requests. Their room is sure to come, and if it didn't
+// count, one waiting key would make all keys with an open stream leave.
+func (d *decider) countKeysInGrace(w *state.Worker, space string) (n int) {
+	if w.Class(space).Ports == nil {
+		return 0
+	}
+	for b := range d.view.BindingsInPhase(w.ID, state.BindingFinishing, space) {
+		if d.spend(1); d.view.WaitsOnlyForRequests(b) {
+			n++
+		}
+	}
+	return n
 }
 
 // countWaitingKeys counts the different keys of the task runs in the cohort of t, up to limit. It stops at the first task run that has

@@ -18,6 +18,7 @@ type WorkerClass struct {
 	Unrecorded                       bool
 	SharedMethods, AtMostOnceMethods []string
 	Folder                           *FolderOptions // nil without a folder
+	Ports                            *PortOptions   // nil without a port
 }
 
 // Fields implements codec.Object.
@@ -30,6 +31,7 @@ func (x *WorkerClass) Fields(c *codec.Codec) {
 	codec.Strs(c, 6, &x.AtMostOnceMethods)
 	codec.Flag(c, 7, &x.Unrecorded)
 	codec.Opt(c, 8, &x.Folder)
+	codec.Opt(c, 9, &x.Ports)
 }
 
 func (x *WorkerClass) cost() int {

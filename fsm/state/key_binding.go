@@ -33,8 +33,8 @@ type Binding struct {
 	// SeemsBlocked is true if another call has then timed out too. Shared calls don't count.
 	SeemsBlocked bool
 	Interrupted  RunID
-	// Since is the time at which the key was bound. IdleSince is the end of its last run, or 0 if it has unfinished runs.
-	// LastUse is the number of the command that ended this run.
+	// Since is the time at which the key was bound. IdleSince is the end of its last run or traffic, or 0 while it is busy.
+	// LastUse is the number of the command that ended this use.
 	Since, IdleSince Instant
 	LastUse          Seq
 	// StaysUntil is the time from which another key can displace this one. It is 0 until a call has ended on the worker.
@@ -48,6 +48,9 @@ type Binding struct {
 	SharedUntil Instant
 	// FolderHolder describes the process whose lock on the key's folder delays the load, or is empty. No rule reads it.
 	FolderHolder string
+	// Traffic is nil unless a node has requests for the key's ports. LeavingSince is the time from which they get their grace, or 0.
+	Traffic      *Traffic
+	LeavingSince Instant
 
 	group *bindingGroup // derived from Worker and ID
 }
@@ -75,6 +78,8 @@ func (b *Binding) Fields(c *codec.Codec) {
 	codec.Flag(c, 19, &b.IsDisplaced)
 	codec.Num(c, 20, &b.StaysUntil)
 	codec.Str(c, 21, &b.FolderHolder)
+	codec.Opt(c, 22, &b.Traffic)
+	codec.Num(c, 23, &b.LeavingSince)
 }
 
 // ReportedEnd returns End as users see it. A displaced key closes like an aged one, which no new run can open again. But it counts as
@@ -105,11 +110,11 @@ type BindingPhase uint8
 
 // The phases of a binding. It is open in the first two, and closing in the others.
 const (
-	// BindingIdle means that the key has no unfinished run.
+	// BindingIdle means that the key has neither an unfinished run nor active traffic.
 	BindingIdle BindingPhase = iota + 1
-	// BindingBusy means that the key has unfinished runs.
+	// BindingBusy means that the key has unfinished runs or active traffic.
 	BindingBusy
-	// BindingFinishing means that the key waits for the end of its started runs.
+	// BindingFinishing means that the key waits for the end of its started runs, and of the requests at its ports.
 	BindingFinishing
 	// BindingDue and BindingDueWithRuns mean that the key waits until its worker has fewer free runs. Keys with runs
 	// come first.
@@ -472,8 +477,9 @@ func (c *checker) checkBinding(b *Binding) {
 	}
 	free, hasFreeRun := c.v.Run(b.FreeRun)
 	switch {
-	case b.Phase == BindingIdle && (b.WakeAt == 0 || c.v.KeyHasRuns(b.ID)), b.Phase == BindingBusy && !c.v.KeyHasRuns(b.ID),
-		b.Phase == BindingFinishing && c.v.OldestKeyRun(b.ID, KeyStaying) == nil,
+	case b.Phase == BindingIdle && (b.WakeAt == 0 || c.v.IsInUse(b)), b.Phase == BindingBusy && !c.v.IsInUse(b),
+		b.Phase == BindingFinishing && c.v.OldestKeyRun(b.ID, KeyStaying) == nil && b.Traffic == nil,
+		b.Traffic != nil && b.WakeAt == 0 && b.Phase != BindingFreeing,
 		b.Phase == BindingFreeing && (!hasFreeRun || free.Status.Final()):
 		c.addProblem("I7: key %q is in phase %d, and waits for nothing", b.ID, b.Phase)
 	}
