@@ -202,8 +202,8 @@ paths:
       tags: [calls]
       summary: Signs a ticket for a browser. The status is 409 if the node has no port for browsers.
       description: >-
-        The ticket replaces the token at the port for browsers, which serves only callMethod, getCall, cancelCall
-        and watchKey. With GET, the parameter ticket can replace the header Authorization.
+        The ticket replaces the token at the port for browsers, which serves only callMethod, getCall, cancelCall,
+        watchKey and the ports of keys. With GET, the parameter ticket can replace the header Authorization.
       requestBody:
         required: true
         content:
@@ -216,9 +216,10 @@ paths:
                 key: {type: string}
                 user: {type: string, description: "The user's name or ID, with up to 256 bytes. Methods can read it."}
                 methods: {type: array, maxItems: 32, items: {type: string}, description: "The methods that the user can call, and whose text the user can see."}
-                watch: {type: boolean, default: false, description: A ticket needs this or a method.}
+                watch: {type: boolean, default: false, description: "A ticket needs this, a method or a port."}
+                ports: {type: array, maxItems: 8, items: {type: string}, description: The ports of the key that the user can reach under /api/v1/port/.}
                 ttl: {type: string, default: 10m, description: From 1s to 1h. A ticket never outlives the token.}
-                requests_per_second: {type: integer, minimum: 0, maximum: 1000, default: 10, description: "For this user and key, at each node. 0 means the default."}
+                requests_per_second: {type: integer, minimum: 0, maximum: 1000, default: 10, description: "For this user and key, at each node. Requests to ports don't count. 0 means the default."}
                 max_argument_bytes: {type: integer, minimum: 0, maximum: 1048576, default: 65536, description: 0 means the default.}
       responses:
         "200":
@@ -231,6 +232,37 @@ paths:
                 properties:
                   ticket: {type: string}
                   url: {type: string, description: The address of the port for browsers.}
+                  expires_at: {type: string, format: date-time}
+        default: {$ref: "#/components/responses/Error"}
+
+  /api/v1/urls:
+    post:
+      operationId: createUrl
+      tags: [calls]
+      summary: Returns the address at which a browser opens a port of a key as a page. The status is 409 without the setting port-domain.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [class, key, port, user]
+              properties:
+                class: {type: string, description: With its namespace.}
+                key: {type: string}
+                port: {type: string, description: The name of the port.}
+                user: {type: string, description: "The user's name or ID, with up to 256 bytes. The server gets it in the header Limpet-User."}
+                ttl: {type: string, default: 12h, description: From 1s to 168h. A URL never outlives the token.}
+      responses:
+        "200":
+          description: The address. Nothing is stored.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [url, expires_at]
+                properties:
+                  url: {type: string, description: "Its parameter limpet-ticket opens only this port, and works with any path."}
                   expires_at: {type: string, format: date-time}
         default: {$ref: "#/components/responses/Error"}
 

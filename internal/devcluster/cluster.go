@@ -45,6 +45,8 @@ const (
 	DefaultDir = devenv.DefaultDir
 
 	localOrigins = "http://localhost:*,http://127.0.0.1:*,http://[::1]:*,https://localhost:*,https://127.0.0.1:*"
+	// portDomain needs no DNS, because browsers resolve all names under it to loopback.
+	portDomain = "localhost"
 )
 
 // Cluster is a development cluster. The file dev.json in its directory contains the fields with JSON names.

@@ -319,6 +319,7 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"GET /api/v1/state/{class}":                {run, Expensive},
 	"GET /api/v1/watch/{class}/{key}":          {run, Sized},
 	"POST /api/v1/tickets":                     {run, Sized},
+	"POST /api/v1/urls":                        {run, Sized},
 	"GET /api/v1/nodes":                        {run, Cheap},
 
 	"GET /api/v1/tenants/{tenant}/worker":  {inspect, Expensive},

@@ -30,6 +30,10 @@ type Ticket struct {
 	Watch             bool     `json:"watch,omitempty"`
 	RequestsPerSecond int32    `json:"requests_per_second"`
 	MaxArgumentBytes  int32    `json:"max_argument_bytes"`
+	// Ports are the ports that the user can reach under /api/v1/port/.
+	Ports []string `json:"ports,omitempty"`
+	// Page is the port whose own host the ticket opens. Such a ticket is part of a URL, and allows nothing else.
+	Page string `json:"page,omitempty"`
 }
 
 // HasMethod reports whether the ticket lists a method, whose name must be in lower case.

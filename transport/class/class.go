@@ -18,7 +18,7 @@
 //	stored_list.go workers and readers get the items of lists
 //	folder.go      workers read and change the records of folders, and learn which folders they can delete
 //	watch.go       watchers get the events and the running calls of a key
-//	ticket.go      a ticket lets a browser call and watch one key
+//	ticket.go      a ticket lets a browser call and watch one key, and reach its ports
 //
 // The packages rpc, rest and admin decode requests and encode answers. Two of them do more: rest enforces the tickets of
 // browsers, and admin writes audit records, and imports and deletes keys.

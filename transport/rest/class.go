@@ -2,6 +2,7 @@ package rest
 
 import (
 	"encoding/json"
+	"fmt"
 	"math"
 	"net/http"
 	"strings"
@@ -211,6 +212,7 @@ type ticketRequest struct {
 	User              string   `json:"user"`
 	Methods           []string `json:"methods"`
 	Watch             bool     `json:"watch"`
+	Ports             []string `json:"ports"`
 	TTL               string   `json:"ttl"`
 	RequestsPerSecond int32    `json:"requests_per_second"`
 	MaxArgumentBytes  int32    `json:"max_argument_bytes"`
@@ -227,23 +229,59 @@ func (s *server) createTicket(r *http.Request, _ state.TenantID) (any, error) {
 	if err := s.decodeStrict(r, &in); err != nil {
 		return nil, err
 	}
-	req := &limpetv1.CreateTicketRequest{
-		Space: in.Class, Key: in.Key, User: in.User, Methods: in.Methods, Watch: in.Watch,
+	ttl, err := parseTTL(in.TTL, class.MaxTicketTTL)
+	if err != nil {
+		return nil, err
+	}
+	t, err := class.CreateTicket(r.Context(), s.calls, s.Tickets, &limpetv1.CreateTicketRequest{
+		Space: in.Class, Key: in.Key, User: in.User, Methods: in.Methods, Watch: in.Watch, Ports: in.Ports, TtlMs: ttl.Milliseconds(),
 		RequestsPerSecond: in.RequestsPerSecond, MaxArgumentBytes: in.MaxArgumentBytes,
-	}
-	if in.TTL != "" {
-		ttl, err := input.Duration("ttl", in.TTL)
-		if err != nil {
-			return nil, err
-		}
-		if ttl < time.Second || ttl > class.MaxTicketTTL {
-			return nil, input.Invalid("ttl", in.TTL, "must be from 1s to 1h", "")
-		}
-		req.TtlMs = ttl.Milliseconds()
-	}
-	t, err := class.CreateTicket(r.Context(), s.calls, s.Tickets, req)
+	})
 	if err != nil {
 		return nil, err
 	}
 	return ticketAnswer{t.GetTicket(), t.GetUrl(), time.UnixMilli(t.GetExpiresUnixMs()).UTC()}, nil
+}
+
+// parseTTL returns the life of a ticket, or 0 for an empty text. longest must be a whole number of hours.
+func parseTTL(text string, longest time.Duration) (time.Duration, error) {
+	if text == "" {
+		return 0, nil
+	}
+	ttl, err := input.Duration("ttl", text)
+	if err == nil && (ttl < time.Second || ttl > longest) {
+		err = input.Invalid("ttl", text, fmt.Sprintf("must be from 1s to %dh", longest/time.Hour), "")
+	}
+	return ttl, err
+}
+
+type urlRequest struct {
+	Class string `json:"class"`
+	Key   string `json:"key"`
+	Port  string `json:"port"`
+	User  string `json:"user"`
+	TTL   string `json:"ttl"`
+}
+
+type urlAnswer struct {
+	URL     string    `json:"url"`
+	Expires time.Time `json:"expires_at"`
+}
+
+func (s *server) createURL(r *http.Request, _ state.TenantID) (any, error) {
+	var in urlRequest
+	if err := s.decodeStrict(r, &in); err != nil {
+		return nil, err
+	}
+	ttl, err := parseTTL(in.TTL, class.MaxURLTTL)
+	if err != nil {
+		return nil, err
+	}
+	u, err := class.CreateURL(r.Context(), s.calls, s.Tickets, &limpetv1.CreateUrlRequest{
+		Space: in.Class, Key: in.Key, Port: in.Port, User: in.User, TtlMs: ttl.Milliseconds(),
+	})
+	if err != nil {
+		return nil, err
+	}
+	return urlAnswer{u.GetUrl(), time.UnixMilli(u.GetExpiresUnixMs()).UTC()}, nil
 }

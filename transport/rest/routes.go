@@ -33,6 +33,7 @@ func (s *server) routes() []route {
 		{"GET " + statePath + "{class}", s.listStates},
 		{watchRoute, s.watchKey},
 		{"POST /api/v1/tickets", s.createTicket},
+		{"POST /api/v1/urls", s.createURL},
 		{"GET /api/v1/nodes", s.listNodeAddresses},
 
 		{"GET " + tenant + "/worker", s.listWorkers},

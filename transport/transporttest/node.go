@@ -344,5 +344,5 @@ func (n *Node) TransferLeadership(context.Context) error {
 
 // Tickets returns the settings with which the nodes create tickets.
 func (c *Cluster) Tickets() class.TicketConfig {
-	return class.TicketConfig{URL: "http://limpet.test:8889", Now: c.Wall}
+	return class.TicketConfig{URL: "http://limpet.test:8889", PortDomain: "ports.test", Now: c.Wall}
 }

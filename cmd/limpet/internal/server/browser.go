@@ -12,6 +12,7 @@ import (
 
 	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
+	"github.com/limpet-dev/limpet/internal/weborigin"
 	"github.com/limpet-dev/limpet/transport/rest"
 )
 
@@ -31,8 +32,8 @@ func (s *Settings) checkBrowser() error {
 			return s.invalidSetting("browser-origins", origin, err.Error())
 		}
 	}
-	if s.Browser != "" && len(s.BrowserOrigins) == 0 {
-		return s.invalidSetting("browser", s.Browser, "needs browser-origins; list the origins of your pages, such as https://example.com")
+	if s.Browser != "" && len(s.BrowserOrigins) == 0 && s.PortDomain == "" {
+		return s.invalidSetting("browser", s.Browser, "needs browser-origins or port-domain; list the origins of your pages, such as https://example.com")
 	}
 	if s.BrowserURL != "" && s.Browser == "" {
 		s.Warnings = append(s.Warnings, "browser-url is set without browser, so this node creates tickets, but only other nodes can accept them")
@@ -41,6 +42,9 @@ func (s *Settings) checkBrowser() error {
 		s.BrowserURL = s.httpScheme() + s.advertiseBrowser
 	}
 	if s.BrowserURL == "" {
+		if s.PortDomain != "" {
+			return s.invalidSetting("port-domain", s.PortDomain, "needs browser, because the port for browsers serves the pages")
+		}
 		return nil
 	}
 	u, err := url.Parse(s.BrowserURL)
@@ -52,6 +56,27 @@ func (s *Settings) checkBrowser() error {
 	isSecure := func(origin string) bool { return strings.HasPrefix(origin, "https://") }
 	if u.Scheme == "http" && !tlsfiles.OnLoopback(net.JoinHostPort(u.Hostname(), "0")) && slices.ContainsFunc(s.BrowserOrigins, isSecure) {
 		s.Warnings = append(s.Warnings, "browser-url is "+s.BrowserURL+", but browsers don't let pages with https use http; set it to a proxy with TLS")
+	}
+	return s.checkPortDomain(u)
+}
+
+// checkPortDomain checks that browsers can store the cookie of a page, and that no other address of the settings is under the domain.
+func (s *Settings) checkPortDomain(browserURL *url.URL) (err error) {
+	if s.PortDomain == "" {
+		return nil
+	}
+	if s.portDomain, err = weborigin.ParsePortDomain(s.PortDomain); err != nil {
+		return s.invalidSetting("port-domain", s.PortDomain, err.Error())
+	}
+	if browserURL.Scheme != "https" && !s.portDomain.IsLocal() {
+		return s.invalidSetting("port-domain", s.PortDomain,
+			"needs a browser-url with https, because browsers store the cookie of a page only with TLS or under localhost; browser-url is "+s.BrowserURL)
+	}
+	for _, address := range append([]string{browserURL.Host}, s.BrowserOrigins...) {
+		if s.portDomain.Contains(strings.TrimRight(address, "/ ")) {
+			return s.invalidSetting("port-domain", s.PortDomain,
+				"must not contain "+address+" from browser-url or browser-origins, because all hosts under it belong to ports; use a domain that serves nothing else")
+		}
 	}
 	return nil
 }

@@ -295,7 +295,7 @@ func (p *program) createServers() {
 		Verifier: verifier, Metrics: p.metrics, Logger: p.log.Named("grpc"), MaxMessage: p.settings.MaxMessage, EndStreams: p.hub.Shutdown,
 		Budget: p.budget, OutsideReason: p.node.Outside, WaitCaughtUp: p.node.CaughtUp, TLS: p.tlsConfig(tlsfiles.RequireCertificate, "h2"),
 	})
-	tickets := class.TicketConfig{URL: p.settings.BrowserURL, Keys: p.keys, Now: p.wallClock}
+	tickets := class.TicketConfig{URL: p.settings.BrowserURL, PortDomain: p.settings.portDomain, Keys: p.keys, Now: p.wallClock}
 	rpc.New(rpc.Config{
 		Backend: b, Hub: p.hub, Metrics: p.metrics, Logger: p.log.Named("rpc"), MaxMessage: p.settings.MaxMessage,
 		Membership: p.node.Membership, Keys: p.keys, Tickets: tickets,

@@ -68,6 +68,7 @@ type Settings struct {
 	Browser            string
 	BrowserOrigins     []string
 	BrowserURL         string
+	PortDomain         string
 	MetricsNames       string
 	TLSCert            string
 	TLSKey             string
@@ -93,8 +94,9 @@ type Settings struct {
 	file         string // path of the settings file, or ""
 	flags        *pflag.FlagSet
 
-	origins          weborigin.List // parsed BrowserOrigins
-	advertiseBrowser string         // host:port for the default of BrowserURL
+	origins          weborigin.List       // parsed BrowserOrigins
+	portDomain       weborigin.PortDomain // parsed PortDomain
+	advertiseBrowser string               // host:port for the default of BrowserURL
 
 	configuredDataDir string   // data-dir as configured; DataDir can be a subdirectory of it, see [logstore.Home]
 	mistakes          int      // number of the warnings for which `limpet config validate` fails
@@ -153,6 +155,8 @@ const SettingNotes = `Settings with "(initial value)" apply when the cluster is 
   oidc-groups-claim        Dots select nested fields, for example realm_access.roles.
   oidc-roles               ROLE is read, client, sdk, operate or admin. GROUP * stands for all users of the provider.
   oidc-scopes              Some providers send the groups only if the scope groups is requested.
+  port-domain              Each port of a key gets a host name under it, with the scheme and the TCP port of browser-url. Use a domain that
+                           serves nothing else, with a wildcard in DNS and in the certificate.
   tls-cert                 The node loads the certificate again when the file changes, and on SIGHUP.
   tls-client-ca            Clients then need a certificate of one of these authorities.
   trace-error-text         The errors can contain inputs of runs.`
@@ -168,6 +172,7 @@ func (s *Settings) Bind(f *pflag.FlagSet) {
 	f.StringVar(&s.Browser, "browser", "", "listen address for browsers with tickets; empty disables it")
 	f.StringSliceVar(&s.BrowserOrigins, "browser-origins", nil, "origins of the pages that can use --browser")
 	f.StringVar(&s.BrowserURL, "browser-url", "", "base URL of --browser that is stored in tickets")
+	f.StringVar(&s.PortDomain, "port-domain", "", "domain under which --browser serves the ports of keys as pages")
 	f.StringVar(&s.AdvertiseGRPC, "advertise-grpc", "", "host:port at which other machines reach --grpc, if it differs")
 	f.StringVar(&s.AdvertisePeer, "advertise-peer", "", "host:port at which other nodes reach --peer, if it differs")
 	f.StringVar(&s.AdvertiseGossip, "advertise-gossip", "", "host:port at which other nodes reach --gossip, if it differs")
