@@ -27,13 +27,14 @@ from limpet._errors import (
 from limpet._folder import Folder
 from limpet._instances._current_call import CurrentCall, current_call
 from limpet._instances._step_api import step, step_id
+from limpet._port import Port
 from limpet._read_list import ListPage, read_list
 from limpet._stateful import Stateful
 from limpet._stored import Stored, delete_key, list_keys, read_state
 from limpet._stored_list import StoredList
 from limpet._task import Chunk, InstanceInfo, Update, current_call_id
 from limpet._threads import to_thread
-from limpet._tickets import create_ticket, current_user
+from limpet._tickets import create_ticket, create_url, current_user
 from limpet._watch import Updates, watch
 from limpet._worker import Worker, WorkerLabel
 
@@ -50,6 +51,7 @@ __all__ = [
     "InstanceInfo",
     "ListPage",
     "NonRetryableError",
+    "Port",
     "RetryAfterError",
     "StateError",
     "Stateful",
@@ -62,6 +64,7 @@ __all__ = [
     "WorkerLabel",
     "attach",
     "create_ticket",
+    "create_url",
     "current_call",
     "current_call_id",
     "current_user",

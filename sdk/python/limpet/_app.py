@@ -10,8 +10,9 @@ from limpet._base import _options
 from limpet._base._settings import Settings, read_environment
 from limpet._call import Declaration, Transport, declaration_of
 from limpet._cluster._transport import ClusterTransport
-from limpet._declare import Class, find_methods
+from limpet._declare import Class, LoadMethod, find_methods
 from limpet._folder import find_folder
+from limpet._port import find_ports
 from limpet._state._state_type import StateType
 from limpet._stateful import Stateful
 from limpet._stored import Stored, find_state_annotation
@@ -133,6 +134,7 @@ class App:
                 )
             if fenced is True and is_stored:
                 raise ValueError(f"fenced of {title} is True: remove it, because the cluster stores the class's state")
+            ports = find_ports(owner)
             cls = Class(
                 owner,
                 _options.name(f"name of {title}", title.lower() if name is None else name),
@@ -140,7 +142,7 @@ class App:
                 None if idle is None else _options.duration(f"idle of {title}", idle, 7),
                 None if age is None else _options.duration(f"age of {title}", age, 365),
                 _options.boolean(f"fenced of {title}", fenced),
-                find_methods(owner, Stored if is_stored else Stateful, is_stored=is_stored),
+                find_methods(owner, Stored if is_stored else Stateful, is_stored=is_stored, has_ports=bool(ports)),
                 StateType(title, find_state_annotation(owner)) if is_stored else None,
                 None if keep is None else _options.duration(f"keep of {title}", keep, _options.MAX_STORED_DAYS),
                 _options.boolean(f"record of {title}", record),
@@ -149,6 +151,8 @@ class App:
                 _options.whole_number(f"version of {title}", version, 0, 2**31 - 1),
                 find_lists(owner),
                 find_folder(owner),
+                ports,
+                LoadMethod(owner) if ports else None,
             )
             # A notebook defines a class again when its cell runs again.
             if (earlier := self._classes.get(cls.name)) and not _is_redefinition(earlier.type, owner):

@@ -39,6 +39,16 @@ class TicketRequest(NamedTuple):
     ttl_ms: int
     requests_per_second: int
     max_argument_bytes: int
+    ports: list[str]
+
+
+class UrlRequest(NamedTuple):
+    """The fields of the message CreateUrlRequest, without the class."""
+
+    key: str
+    port: str
+    user: str
+    ttl_ms: int
 
 
 class Feed(Protocol):
@@ -92,6 +102,8 @@ class Transport(Protocol):
 
     async def create_ticket(self, cls: Class, request: TicketRequest) -> str: ...
 
+    async def create_url(self, cls: Class, request: UrlRequest) -> str: ...
+
 
 @dataclass(frozen=True)
 class Declaration:
@@ -137,7 +149,8 @@ class Proxy:
         cls = self._declaration.cls
         if name not in cls.methods:
             raise AttributeError(
-                f"{cls.type.__name__}.{name} can't be called from outside; the methods are {', '.join(cls.methods)}"
+                f"{cls.type.__name__}.{name} can't be called from outside; "
+                f"the methods are {', '.join(cls.methods) or 'none'}"
             )
         return RemoteMethod(self._declaration, cls.methods[name], self._key, self._metadata, self._idempotency_key)
 

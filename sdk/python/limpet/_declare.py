@@ -19,9 +19,11 @@ from limpet._errors import BadArgumentError, NonRetryableError
 from limpet._state._state_type import StateType
 from limpet._state._step_type import StepType
 
+T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 HOOKS = ("load", "save", "close")
+LOAD_METHOD = "limpet-load"
 _RESERVED = ("key", "fence", "run_id", "context", "stream", "last_call")
 _RESERVED_IN_STORED = ("state", "timer", "cancel_timer", "destroy", "publish", "cursor")
 
@@ -237,6 +239,22 @@ class Method:
             raise TypeError(f"invalid result of {self.title}: {_describe('output', error)}") from None
 
 
+class LoadMethod(Method):
+    """The method that a class with a port gets. A node calls it to load the instance for a request."""
+
+    def __init__(self, owner: type[Any]) -> None:
+        if hasattr(owner, LOAD_METHOD):
+            raise TypeError(f"{owner.__name__}.{LOAD_METHOD} needs another name: limpet uses it in a class with a Port")
+        super().__init__(f"{owner.__name__}.{LOAD_METHOD}", _load_only, MethodOptions(), {})
+
+    def decode_argument(self, envelope: dict[str, Any]) -> Callable[[object], Coroutine[Any, Any, Any]]:
+        return _load_only
+
+
+async def _load_only(instance: object) -> None:
+    """Loads the key for a request to one of its ports, and does nothing else."""
+
+
 def _envelope(name: str, encoded: Encoded) -> dict[str, Any]:
     return {name: encoded.json, "hints": encoded.hints} if encoded.hints else {name: encoded.json}
 
@@ -283,6 +301,11 @@ class FolderOptions:
 
 
 @dataclass(frozen=True, eq=False)
+class PortOptions:
+    grace: timedelta
+
+
+@dataclass(frozen=True, eq=False)
 class Class:
     """A stateful class with its options. The name has no namespace."""
 
@@ -301,12 +324,21 @@ class Class:
     version: int = 0
     list_types: dict[str, StepType] = field(default_factory=dict, repr=False)  # of the items of each stored list
     folder: FolderOptions | None = None
+    ports: dict[str, PortOptions] = field(default_factory=dict)
+    load_method: Method | None = field(default=None, repr=False)  # set if there are ports; it isn't in `methods`
 
     def workflow_name(self, method: Method) -> str:
         return f"{self.name}.{method.name.lower()}"
 
 
-def find_methods(cls: type[Any], base: type[Any], *, is_stored: bool) -> dict[str, Method]:
+def find_members(cls: type[Any], kind: type[T]) -> dict[str, T]:
+    """Returns the own and inherited attributes of a class that have a given type, by name."""
+    members: dict[str, Any] = {name: inspect.getattr_static(cls, name, None) for name in dir(cls)}
+    # isinstance would run the code of lazy proxies.
+    return {name: member for name, member in members.items() if issubclass(type(member), kind)}
+
+
+def find_methods(cls: type[Any], base: type[Any], *, is_stored: bool, has_ports: bool) -> dict[str, Method]:
     """Checks a subclass of base, which is Stateful or Stored, and returns its public methods by name."""
     hooks, reserved = ((*HOOKS, "rollback"), _RESERVED + _RESERVED_IN_STORED) if is_stored else (HOOKS, _RESERVED)
     for name in reserved:
@@ -339,7 +371,7 @@ def find_methods(cls: type[Any], base: type[Any], *, is_stored: bool) -> dict[st
             raise TypeError(f"{found.title} has save=True, but the class has no hook: add async def save(self)")
         _warn_of_inherited_options(found, function)
         methods[name] = found
-    if not methods:
+    if not methods and not has_ports:
         raise TypeError(f"{cls.__name__} has no method to call: add a public async method")
     return methods
 

@@ -1,16 +1,15 @@
 """`Folder`, with which a stored class declares a directory for each key."""
 
-import inspect
 from datetime import timedelta
 from pathlib import Path
 from typing import Any, Literal, NoReturn, Self
 
 from limpet._base import _options
-from limpet._declare import FolderOptions
+from limpet._declare import FolderOptions, find_members
 from limpet._stored import Stored
 
 _DEFAULT_WAIT = timedelta(seconds=40)  # outlasts a drain, so that a restart of the worker loses nothing
-_MAX_WAIT = timedelta(hours=24)
+_MAX_WAIT_HOURS = 24
 
 
 class Folder:
@@ -33,7 +32,8 @@ class Folder:
                 f"wait of a Folder is {wait!r}: must not be set with sticky='HARD', "
                 "whose calls wait until their start_timeout"
             )
-        self._options = FolderOptions(is_hard, timedelta() if is_hard else _read_wait(wait))
+        duration = _options.short_delay("wait of a Folder", _DEFAULT_WAIT if wait is None else wait, _MAX_WAIT_HOURS)
+        self._options = FolderOptions(is_hard, timedelta() if is_hard else duration)
 
     @property
     def path(self) -> Path:
@@ -67,20 +67,10 @@ class Folder:
         return f"<Folder {self._opened[0]}>" if self._opened else "<Folder>"
 
 
-def _read_wait(wait: _options.Duration | None) -> timedelta:
-    try:
-        if (duration := _DEFAULT_WAIT if wait is None else _options.delay("wait", wait)) <= _MAX_WAIT:
-            return duration
-    except ValueError:
-        pass
-    raise ValueError(f'wait of a Folder is {wait!r}: must be from 0s to 24h, as a timedelta or a text such as "40s"')
-
-
 def find_folder(owner: type[Any]) -> FolderOptions | None:
     """Checks the folder of a class, which can be inherited, and returns its options."""
-    members: dict[str, Any] = {name: inspect.getattr_static(owner, name, None) for name in dir(owner)}
-    # isinstance would run the code of lazy proxies.
-    names = [name for name, member in members.items() if issubclass(type(member), Folder)]
+    folders = find_members(owner, Folder)
+    names = list(folders)
     if not names:
         return None
     if not issubclass(owner, Stored):
@@ -91,5 +81,4 @@ def find_folder(owner: type[Any]) -> FolderOptions | None:
         raise TypeError(
             f"{owner.__name__} has the folders {' and '.join(names)}, but the limit is one: use subdirectories"
         )
-    options: FolderOptions = members[names[0]]._options
-    return options
+    return folders[names[0]]._options

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple, Protocol
 
 from limpet._base._times import CallTimes
-from limpet._declare import Class, Method
+from limpet._declare import Class, Method, PortOptions
 from limpet._state._key_state import Commit, KeyState, StateView
 from limpet._state._lists import Lists
 
@@ -100,6 +100,7 @@ EarlierCalls = Mapping[tuple[str, str], Sequence[int]]
 class LockedFolder(Protocol):
     """The folder of a key, from its opening until `close`."""
 
+    id: int  # identifies the folder to the companion
     is_new: bool
     is_lost: bool  # true if another process has locked the folder while the companion restarted
 
@@ -111,6 +112,36 @@ class LockedFolder(Protocol):
 
     def close(self) -> None:
         """Unlocks the folder, and discards a new one that wasn't marked. A second call has no effect."""
+
+
+class Command(NamedTuple):
+    """The process of a port. `cwd` is absolute, and `env` has all variables except PORT."""
+
+    arguments: list[str]
+    cwd: str
+    env: dict[str, str]
+
+
+class OpenPorts(Protocol):
+    """The ports of an instance, from their opening until `close`."""
+
+    is_ready: bool  # true from `mark_ready` until `drain`
+    is_lost: bool  # true if a restarted companion couldn't reserve the numbers again
+
+    @property
+    def numbers(self) -> Mapping[str, int]: ...
+
+    async def start(self, name: str, command: Command) -> None:
+        """Returns when the process listens, or raises `OSError`. A cancellation ends the process."""
+
+    async def mark_ready(self) -> None:
+        """Admits connections. It raises `OSError` if the ports are lost or closed."""
+
+    async def drain(self, seconds: float) -> None:
+        """Refuses new connections, and waits for the open ones, at most for their grace and for `seconds`."""
+
+    async def close(self) -> None:
+        """Returns when all processes have ended. A second call only waits for that."""
 
 
 class Task(Protocol):
@@ -162,6 +193,9 @@ class Task(Protocol):
 
     async def open_folder(self, fence: int, on_lost: Callable[[], object]) -> LockedFolder | None:
         """Waits for the key's folder. It returns None if the worker no longer holds the key with this fence."""
+
+    async def open_ports(self, fence: int, ports: Mapping[str, PortOptions], folder: LockedFolder | None) -> OpenPorts:
+        """Reserves the numbers of a new instance, or raises `OSError`. Its processes keep `folder` locked."""
 
     def attach_commit(self, commit: Commit) -> Callable[[], Awaitable[object]]:
         """Adds a commit to the completion. The result waits until the cluster has applied or ignored it."""

@@ -23,16 +23,17 @@ from limpet._errors import ClusterError
 from limpet._instances import _shared_calls
 from limpet._instances._instances import Instances
 from limpet._wire import thread
-from limpet._wire.companion import Disk
+from limpet._wire.companion import Disk, Duties
 from limpet._wire.link import Link, Offer, Registration
 
 Lifespan = Callable[[], AsyncGenerator[Any, Any]]
 
 _DEFAULT_SLOTS = 100
 _SWEEP_SECONDS = 60
-_FOLDER_SWEEP_SECONDS = 3
+_QUICK_SWEEP_SECONDS = 3
 # After the drain, the worker waits this long for its methods, and this long for `close`. A method may never return.
 _GRACE_SECONDS = 5
+_KILL_SECONDS = 5  # the companion kills a server this long after SIGTERM
 # Rescues begin when the cluster has been silent for this time, or when only this part of the drain timeout is left.
 _SILENCE_SECONDS = 3
 _RESCUE_PART = 1 / 3
@@ -93,7 +94,9 @@ class Worker:
         self._sdk_client = sdk_client
         self._name = settings.qualify(name)
         self._classes = {settings.qualify(cls.name): cls for cls in classes}
-        self._disk = self._choose_disk(disk)
+        self._has_ports = any(cls.ports for cls in classes)
+        duties = Duties(self._name, self._choose_disk(disk), self._has_ports, is_only_job=not self._wants_companion)
+        self._duties = duties if duties.disk or duties.has_ports else None
         self._workflows = list(workflows)
         self._slots = {"default": slots or _DEFAULT_SLOTS, **({"durable": durable_slots} if durable_slots else {})}
         if any(method.options.shared for cls in classes for method in cls.methods.values()):
@@ -132,7 +135,7 @@ class Worker:
                 f"{self._classes[next(iter(is_hard))].type.__name__} has a Folder, but the worker has no disk: "
                 "pass a directory that outlasts the worker as app.worker(..., disk=PATH), or set LIMPET_DISK"
             )
-        return Disk(os.path.abspath(path), self._name, is_hard, is_only_job=not self._wants_companion)
+        return Disk(os.path.abspath(path), is_hard)
 
     @property
     def id(self) -> str | None:
@@ -202,7 +205,7 @@ class Worker:
 
     async def _run(self) -> int:
         """Returns the number of keys that were not saved."""
-        link = self._link = Link(self._settings, self._disk)
+        link = self._link = Link(self._settings, self._duties)
 
         async def find_stale(space: str, fences: dict[str, int]) -> list[str]:
             return await thread.on_wire(link.find_stale(space, fences))
@@ -214,7 +217,7 @@ class Worker:
         definitions: list[Registration] = []
         by_action: dict[str, Handler] = {}
         for space, cls in self._classes.items():
-            for method in [*cls.methods.values(), None]:
+            for method in [*cls.methods.values(), *([cls.load_method] if cls.load_method else []), None]:
                 workflow = _workflows.method_workflow(space, method) if method else _workflows.free_workflow(space)
                 registration, actions = _workflows.register(cls, workflow, method)
                 definitions.append(registration)
@@ -223,12 +226,12 @@ class Worker:
             cleanup.callback(link.post, link.nodes.close)
             # The lifespan ends last, so that close can still use its resources.
             value = await cleanup.enter_async_context(_open_lifespan(self._lifespan))
-            if self._wants_companion or self._disk:
+            if self._wants_companion or self._duties:
                 link.post(link.companion.start)
                 cleanup.push_async_callback(
                     lambda: asyncio.shield(asyncio.wrap_future(thread.submit(link.companion.stop())))
                 )
-            disk_id = await thread.on_wire(link.companion.disk_id()) if self._disk else ""
+            disk_id = await thread.on_wire(link.companion.wait_for_duties()) if self._duties else ""
             bridge = functools.cache(
                 lambda: _sdk.adapter().Bridge(self._sdk_client(), link, self._labels, value, self._slots)
             )
@@ -266,12 +269,12 @@ class Worker:
         # It is no task, so it goes on when asyncio.run cancels all tasks, for example after sys.exit.
         serving = asyncio.wrap_future(thread.submit(serve()))
         sweeps = [asyncio.create_task(_sweep(self._instances))]
-        sweeps += [asyncio.create_task(_sweep_folders(one)) for one in self._instances if one.has_folder]
+        sweeps += [asyncio.create_task(_sweep_often(one)) for one in self._instances if one.needs_quick_sweeps]
         with contextlib.suppress(asyncio.CancelledError):  # it is one more reason for the hand-over
             await _first(serving, self._must_stop.wait())
         deadline = time.monotonic() + self._drain_seconds
         for one in self._instances:
-            one.begin_stop()
+            one.begin_stop(deadline)
         is_reachable = False
         try:
             if not serving.done() and link.worker_id:
@@ -333,7 +336,8 @@ class Worker:
         await thread.on_wire(executor.cancel_all())
         if rescues := self._start_rescues():
             await asyncio.wait(rescues, timeout=max(deadline - time.monotonic(), _MIN_RESCUE_SECONDS))
-        await self._wait_briefly("closing the instances", asyncio.gather(*(one.close_all() for one in self._instances)))
+        closing = asyncio.gather(*(one.close_all() for one in self._instances))
+        await self._wait_briefly("closing the instances", closing, _GRACE_SECONDS + _KILL_SECONDS * self._has_ports)
         self._report_remaining(_log.error)
         if _sdk.adapter_if_used():
             await self._wait_briefly("stopping the tasks", executor.bridge().stop())
@@ -345,11 +349,12 @@ class Worker:
         for one in self._instances:
             one.report_remaining(log)
 
-    async def _wait_briefly(self, step: str, work: Awaitable[Any]) -> None:
-        done, pending = await asyncio.wait([asyncio.ensure_future(work)], timeout=_GRACE_SECONDS)
+    async def _wait_briefly(self, step: str, work: Awaitable[Any], seconds: float | None = None) -> None:
+        seconds = seconds or _GRACE_SECONDS
+        done, pending = await asyncio.wait([asyncio.ensure_future(work)], timeout=seconds)
         if pending:
             self._has_stalled = True
-            _log.warning(f"{step}: not finished after {_GRACE_SECONDS} s")
+            _log.warning(f"{step}: not finished after {seconds} s")
         elif error := done.pop().exception():
             _log.warning(f"{step}: {error!r}")
 
@@ -410,7 +415,7 @@ async def _sweep(instances: list[Instances]) -> None:
             await one.sweep_idle()
 
 
-async def _sweep_folders(instances: Instances) -> None:
+async def _sweep_often(instances: Instances) -> None:
     while True:
-        await asyncio.sleep(_FOLDER_SWEEP_SECONDS)
-        await instances.sweep_folders()
+        await asyncio.sleep(_QUICK_SWEEP_SECONDS)
+        await instances.sweep_unused()

@@ -16,6 +16,7 @@ __all__ = [
     "attach",
     "call",
     "create_ticket",
+    "create_url",
     "delete_key",
     "list_keys",
     "read_list",
@@ -163,6 +164,7 @@ def create_ticket(
     user: str,
     methods: Sequence[str] = (),
     watch: bool = False,
+    ports: Sequence[str] = (),
     ttl: _options.Duration = "10m",
     requests_per_second: int = 10,
     max_argument_bytes: int = 65536,
@@ -170,6 +172,10 @@ def create_ticket(
     """Like `limpet.create_ticket`."""
     transport = _call.declaration_of(cls).transport()
     limits = {"requests_per_second": requests_per_second, "max_argument_bytes": max_argument_bytes}
-    return _wait(
-        transport, _tickets.create_ticket(cls, key, user=user, methods=methods, watch=watch, ttl=ttl, **limits)
-    )
+    creating = _tickets.create_ticket(cls, key, user=user, methods=methods, watch=watch, ports=ports, ttl=ttl, **limits)
+    return _wait(transport, creating)
+
+
+def create_url(cls: type[Any], key: str | int, port: str, /, *, user: str, ttl: _options.Duration = "12h") -> str:
+    """Like `limpet.create_url`."""
+    return _wait(_call.declaration_of(cls).transport(), _tickets.create_url(cls, key, port, user=user, ttl=ttl))

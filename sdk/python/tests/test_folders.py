@@ -79,15 +79,15 @@ def test_only_a_worker_with_a_folder_needs_a_disk(monkeypatch: Any, tmp_path: Pa
     app = limpet.App()
     app._target = Target(Settings("token", ("127.0.0.1:1",), "", None))
     declare(app=app, folder=limpet.Folder(sticky="SOFT"))
-    assert app.worker("w", classes=[declare()], disk="unused")._disk is None
+    assert app.worker("w", classes=[declare()], disk="unused")._duties is None
     with pytest.raises(ValueError, match=r"Thing has a Folder.*LIMPET_DISK"):
         app.worker("w")
     for bad in ("", 5, b"work", "a\0"):
         with pytest.raises(ValueError, match="must be the path of a directory"):
             app.worker("w", disk=bad)
     monkeypatch.setenv("LIMPET_DISK", "/from/variable")
-    assert app.worker("w")._disk.path == "/from/variable"
-    assert app.worker("w", disk=Path("work"))._disk.path == str(Path.cwd() / "work")
+    assert app.worker("w")._duties.disk.path == "/from/variable"
+    assert app.worker("w", disk=Path("work"))._duties.disk.path == str(Path.cwd() / "work")
 
 
 async def test_folder_is_neither_state_nor_shared_between_keys(monkeypatch: Any) -> None:
@@ -252,7 +252,7 @@ async def test_no_method_runs_before_the_mark_and_a_new_fence_opens_again() -> N
     await asyncio.sleep(5)
     assert sorted(worker.events[3:]) == ["peek", "work"]
     await worker.call(fence=2)
-    await worker.instances.sweep_folders()
+    await worker.instances.sweep_unused()
     assert worker.events[5:] == ["close", "unlock", "open 2", "load", "mark", "work", "close", "unlock"]
 
 

@@ -12,13 +12,13 @@ from typing import Any
 import limpet
 import pytest
 from limpet._base._settings import Settings
-from limpet._wire.companion import Companion, Disk
+from limpet._wire.companion import Companion, Disk, Duties
 from limpet._wire.connection import Code, RpcError
 from limpet._wire.link import FOLDER, Link, Offer, Registration
 from limpet._wire.thread import on_wire, wire_loop
 
 SETTINGS = Settings("token", ("127.0.0.1:1",), "", None)
-DISK = Disk("/disk", "w", {"thing": True}, is_only_job=True)
+DISK = Duties("w", Disk("/disk", {"thing": True}), has_ports=False, is_only_job=True)
 
 # Each process has pipes of its own, so that no line of a dead process reaches the next one.
 PROGRAM = """#!/bin/sh
@@ -62,8 +62,8 @@ async def next_process(directory: Path) -> AsyncIterator[Process]:
                 os.kill(process.pid, signal.SIGKILL)
 
 
-def start() -> Companion:
-    companion = Companion(SETTINGS, "incarnation", DISK)
+def start(duties: Duties = DISK) -> Companion:
+    companion = Companion(SETTINGS, "incarnation", duties)
     wire_loop().call_soon_threadsafe(companion.start)
     return companion
 
@@ -83,7 +83,7 @@ async def test_worker_without_a_disk_id_says_why(script: Any, problem: str, monk
         install(monkeypatch, tmp_path, f"#!/bin/sh\n{script}\n")
     companion = start()
     with pytest.raises(RuntimeError, match=problem):
-        await on_wire(companion.disk_id())
+        await on_wire(companion.wait_for_duties())
     await on_wire(companion.stop())
 
 
@@ -98,7 +98,7 @@ async def test_next_companion_gets_the_locks_and_the_unanswered_lines(monkeypatc
         first = await process.read()
         assert first["disk"] == {"path": "/disk", "worker_name": "w", "classes": [{"space": "thing", "hard": True}]}
         process.write(name="n", resume="r", disk="d1")
-        assert await on_wire(companion.disk_id()) == "d1"
+        assert await on_wire(companion.wait_for_duties()) == "d1"
         assert first["disk_only"] and await on_wire(companion.name()) == ""
 
         for answer in {"is_stale": True}, {"error": "full"}, {"error": "older", "is_final": True}, None:

@@ -1,5 +1,6 @@
 """Checks the values of options and keys, with the limits of the cluster."""
 
+import contextlib
 import re
 from datetime import UTC, datetime, timedelta
 
@@ -38,6 +39,14 @@ def delay(field: str, value: Duration) -> timedelta:
             'as a timedelta or a text such as "500ms" or "1h30m"'
         )
     return given
+
+
+def short_delay(field: str, value: Duration, max_hours: int) -> timedelta:
+    """Like `delay`, with a lower limit."""
+    with contextlib.suppress(ValueError):
+        if (given := delay(field, value)) <= timedelta(hours=max_hours):
+            return given
+    raise ValueError(f'{field} is {value!r}: must be from 0s to {max_hours}h, as a timedelta or a text such as "40s"')
 
 
 def date(field: str, value: datetime) -> datetime:

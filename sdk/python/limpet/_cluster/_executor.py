@@ -18,7 +18,7 @@ import functools
 import threading
 import time
 import weakref
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -26,7 +26,7 @@ from limpet._adapter import _sdk
 from limpet._base import _log, _tracing
 from limpet._base._stack import stack_of
 from limpet._base._values import dump_compactly, load_quickly
-from limpet._declare import Method
+from limpet._declare import Method, PortOptions
 from limpet._errors import (
     BAD_STATE,
     CRASH,
@@ -43,7 +43,7 @@ from limpet._instances._instances import Instances
 from limpet._instances._leftovers import FREE_RETRIES
 from limpet._state._key_state import Commit
 from limpet._state._lists import Lists
-from limpet._task import EarlierCalls, LockedFolder, Scope, StepRecord, current_scope
+from limpet._task import EarlierCalls, LockedFolder, OpenPorts, Scope, StepRecord, current_scope
 from limpet._wire import steps, thread
 from limpet._wire.assignment import Assignment, DelayedStarts
 from limpet._wire.call_stream import Kind
@@ -164,6 +164,10 @@ class Attempt:
 
     async def open_folder(self, fence: int, on_lost: Callable[[], object]) -> LockedFolder | None:
         return await self.executor.link.companion.folders.open(self.handler.space, self.key, fence, on_lost)
+
+    async def open_ports(self, fence: int, ports: Mapping[str, PortOptions], folder: LockedFolder | None) -> OpenPorts:
+        companion = self.executor.link.companion
+        return await companion.ports.open(self.handler.space, self.key, fence, ports, folder.id if folder else 0)
 
     def attach_commit(self, commit: Commit) -> Callable[[], Awaitable[object]]:
         self.commit, wait = commit.as_message(), self.assignment.report_waiter()

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from limpet._adapter import _sdk
 from limpet._base import _tracing
 from limpet._base._settings import Settings
-from limpet._call import Feed, Request, TicketRequest
+from limpet._call import Feed, Request, TicketRequest, UrlRequest
 from limpet._child_keys import claim_key, hash_call
 from limpet._cluster._executor import Attempt
 from limpet._declare import Class
@@ -141,6 +141,10 @@ class ClusterTransport:
     async def create_ticket(self, cls: Class, request: TicketRequest) -> str:
         asking = self._client().ask("CreateTicket", space=self._settings.qualify(cls.name), **request._asdict())
         return str((await thread.on_wire(asking)).ticket)
+
+    async def create_url(self, cls: Class, request: UrlRequest) -> str:
+        asking = self._client().ask("CreateUrl", space=self._settings.qualify(cls.name), **request._asdict())
+        return str((await thread.on_wire(asking)).url)
 
     def _client(self) -> "_Client":
         loop = thread.wire_loop()

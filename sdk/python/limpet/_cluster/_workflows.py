@@ -4,8 +4,8 @@ from datetime import timedelta
 from typing import Any
 
 from limpet._declare import Class, Method
-from limpet._instances._leftovers import FREE_RETRIES
-from limpet._wire.link import FOLDER, TIMER_ONLY, Registration
+from limpet._instances._leftovers import FREE_RETRIES, FREE_SECONDS
+from limpet._wire.link import FOLDER, PORT, TIMER_ONLY, Registration
 from limpet._wire.messages import Message, message_type, rpc
 
 SHARED_SLOT_TYPE = "limpet.shared"
@@ -39,6 +39,7 @@ def worker_classes(classes: dict[str, Class], disk_id: str = "") -> bytes:
             "shared_methods": _methods_with(c, "shared"),
             "at_most_once_methods": _methods_with(c, "at_most_once"),
             "folder": _folder_options(c),
+            "ports": message_type("PortOptions")(keep_ms=_keep_ms(c)) if c.ports else None,
         }
         for space, c in classes.items()
         if _worker_options(c)
@@ -51,14 +52,18 @@ def worker_classes(classes: dict[str, Class], disk_id: str = "") -> bytes:
 def _folder_options(cls: Class) -> Message:
     if cls.folder is None:
         return None
-    wait_ms, keep_ms = cls.folder.wait // _MILLISECOND, cls.keep // _MILLISECOND if cls.keep else 0
+    wait_ms, keep_ms = cls.folder.wait // _MILLISECOND, _keep_ms(cls)
     return message_type("FolderOptions")(hard=cls.folder.is_hard, wait_ms=wait_ms, keep_ms=keep_ms)
+
+
+def _keep_ms(cls: Class) -> int:
+    return cls.keep // _MILLISECOND if cls.keep else 0
 
 
 def _worker_options(cls: Class) -> list[str]:
     options = {"evict=False": not cls.evicts, "on_stop": cls.keeps_until_idle, "version": cls.version > 0}
     options |= {f"{name}=True": bool(_methods_with(cls, name)) for name in ("shared", "at_most_once")}
-    options[FOLDER] = cls.folder is not None
+    options |= {FOLDER: cls.folder is not None, PORT: bool(cls.ports)}
     return [name for name, is_set in options.items() if is_set]
 
 
@@ -90,8 +95,8 @@ def method_workflow(space: str, method: Method) -> Message:
 
 def free_workflow(space: str) -> Message:
     # The factor 1 puts one second between attempts.
-    options = {"retries": FREE_RETRIES, "backoff_factor": 1, "timeout": "600s", "schedule_timeout": "86400s"}
-    return _workflow(f"{space}-free", "free", **options)
+    options = {"retries": FREE_RETRIES, "backoff_factor": 1, "schedule_timeout": "86400s"}
+    return _workflow(f"{space}-free", "free", timeout=f"{FREE_SECONDS}s", **options)
 
 
 def register(cls: Class, workflow: Message, method: Method | None) -> tuple[Registration, list[str]]:

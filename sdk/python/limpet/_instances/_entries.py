@@ -8,7 +8,7 @@ from typing import Any
 from limpet._instances._held_folder import HeldFolder
 from limpet._instances._shared_calls import SharedCalls
 from limpet._state._key_state import KeyState
-from limpet._task import Task
+from limpet._task import OpenPorts, Task
 
 
 @dataclass
@@ -22,6 +22,7 @@ class Entry:
     instance: Any = None
     state: KeyState | None = None  # set while the instance of a stored class exists
     folder: HeldFolder | None = None  # set while the instance of a class with a folder exists
+    ports: OpenPorts | None = None  # set while the instance of a class with a port exists
     calls: int = 0  # of a stored class's instance, without shared calls
     loading: asyncio.Task[None] | None = None
     last_used: float = 0
@@ -32,6 +33,10 @@ class Entry:
     @property
     def is_in_use(self) -> bool:
         return bool(self.users or self.shared.attempts)
+
+    @property
+    def has_lost_ports(self) -> bool:
+        return self.ports is not None and self.ports.is_lost
 
 
 class Entries(dict[str, Entry]):

@@ -1,6 +1,13 @@
 """Runs the user's code of an instance: its hooks and its methods.
 
 The caller must hold the lock of the key, except for shared methods, reports of unsaved changes, and stalled instances.
+
+    open the folder --> open the ports --> __init__, load --> mark the folder as loaded --> admit connections
+    close --> close the ports, and wait for their processes --> release the folder
+
+The ports lie inside the folder, because their processes use its files. They admit connections only after the folder is
+marked, because an unmarked folder is discarded with everything that a request has written. They outlive `close`, so
+that `save` and `close` can still talk to the server.
 """
 
 import asyncio
@@ -21,13 +28,14 @@ from limpet._instances._shared_calls import GRACE_SECONDS
 from limpet._instances._steps import Steps, steps_of
 from limpet._state._key_state import KeyState
 from limpet._stateful import Stateful
-from limpet._task import ScopeBlock, Task
+from limpet._task import OpenPorts, ScopeBlock, Task
 from limpet._threads import finish
 
 # How long a load can go on after its call has ended, so that the next call finds the instance.
 _LATE_LOAD_SECONDS = 10 * 60
 
 LOST_FOLDER = "another process has locked its folder while the companion restarted"
+LOST_PORTS = "it has lost its ports while the companion restarted"
 
 # The ends of a method after which its worker goes on. An awaited task can be cancelled without the attempt.
 _FAILURES = Exception, asyncio.CancelledError, SystemExit, BaseExceptionGroup
@@ -78,6 +86,7 @@ class Hooks:
         with task.times.load:
             fence = await self._fences.for_load(task)
             folder = await self._open_folder(task, fence) if self._class.folder else None
+            ports = await self._open_ports(task, fence, folder) if self._class.ports else None
         self.is_drained = False  # if the drain goes on, the free run of this key says so
 
         async def create() -> None:
@@ -85,11 +94,13 @@ class Hooks:
             vars(instance).update(key=task.key, fence=fence, _limpet_task=task)
             if folder:
                 instance._limpet_folder = folder.locked.path, folder.locked.is_new
+            if ports:
+                instance._limpet_ports = ports
             if state:
                 instance._limpet_state, state.shared_calls = state, entry.shared.attempts
                 state.ownership.begin_call(instance)
             instance.__init__()
-            entry.instance, entry.state, entry.folder, entry.calls = instance, state, folder, 0
+            entry.instance, entry.state, entry.folder, entry.ports, entry.calls = instance, state, folder, ports, 0
             await instance.load()
 
         async def load() -> None:
@@ -100,6 +111,8 @@ class Hooks:
                         state.end_load(entry.instance)
                     if folder:
                         await self._confirm_folder(task, folder)
+                    if ports:
+                        await self.admit_connections(task.key, ports)
                 entry.needs_rescue = True
                 entry.shared.open(fence)
             except BaseException:
@@ -118,8 +131,8 @@ class Hooks:
             limit.cancel()
             raise
         finally:
-            if folder and entry.folder is not folder:  # without an instance, `close` hasn't released it
-                folder.release()
+            if (folder or ports) and entry.instance is None:  # if `__init__` has failed, `close` hasn't run
+                await finish(_release(ports, folder))
         loading.result()
 
     async def _open_folder(self, task: Task, fence: int) -> HeldFolder:
@@ -129,6 +142,23 @@ class Hooks:
         except (OSError, NonRetryableError) as error:
             raise self._describe_folder_error(key, error) from None
         return HeldFolder(locked) if locked else _end_stale(task)
+
+    async def _open_ports(self, task: Task, fence: int, folder: HeldFolder | None) -> OpenPorts:
+        """Releases the folder if it fails."""
+        try:
+            return await task.open_ports(fence, self._class.ports, folder.locked if folder else None)
+        except BaseException as error:
+            if folder:
+                folder.release()
+            if isinstance(error, OSError):
+                raise HookError(f"can't open the ports of {self.title(task.key)}: {error}") from None
+            raise
+
+    async def admit_connections(self, key: str, ports: OpenPorts) -> None:
+        try:
+            await ports.mark_ready()
+        except OSError as error:
+            raise HookError(f"can't use the ports of {self.title(key)}: {error}") from None
 
     async def _confirm_folder(self, task: Task, folder: HeldFolder) -> None:
         """Ends a load by marking a new folder as complete."""
@@ -196,7 +226,7 @@ class Hooks:
             await entry.shared.shut(GRACE_SECONDS)
             instance, entry.instance, entry.needs_rescue = entry.instance, None, False
             state, entry.state, entry.latest_call = entry.state, None, None
-            folder, entry.folder = entry.folder, None
+            folder, ports, entry.folder, entry.ports = entry.folder, entry.ports, None, None
             if instance is None:  # a release has given up the instance meanwhile
                 return
             if state:
@@ -208,8 +238,7 @@ class Hooks:
                 reason = _failure.reason_of(error)
                 _log.error(f"close of {self.title(instance.key)} failed: {reason}\n{stack_of(error)}".rstrip())
             finally:
-                if folder:
-                    folder.release()
+                await _release(ports, folder)
             if state and (problem := state.discard_stray_change("a hook or a background task")):
                 _log.error(problem)
 
@@ -253,6 +282,15 @@ class Hooks:
         """Counts `save` or `close` in the times of a task, if the class defines this hook."""
         is_defined = getattr(self._class.type, name) is not getattr(Stateful, name)
         return task.times.save if task and is_defined else contextlib.nullcontext()
+
+
+async def _release(ports: OpenPorts | None, folder: HeldFolder | None) -> None:
+    try:
+        if ports:
+            await ports.close()
+    finally:
+        if folder:
+            folder.release()
 
 
 async def load_earlier_calls(task: Task) -> None:

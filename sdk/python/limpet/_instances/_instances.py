@@ -7,10 +7,11 @@ A call has these steps:
 1. Cancel the key's attempts with a lower fence, and take the key's lock.
 2. Compare the fences. An attempt with a lower fence than the instance fails. An instance with a lower fence is closed.
 3. Save earlier changes that this method could lose, or follow the stored version (`_stored_calls`).
-4. Load an instance if there is none (`_hooks`). It may need a new fence (`_fences`), and a folder (`_held_folder`).
+4. Load an instance if there is none (`_hooks`). It may need a new fence (`_fences`), a folder and ports.
 5. Run the method. Then a stored class commits or rolls back, and a method with `save=True` saves.
 
-A free run takes the lock, saves the instance, and closes it. `_leftovers` handles the instances that get no free run.
+A free run takes the lock, lets the open requests of the ports end, saves the instance, and closes it. `_leftovers`
+handles the instances that get no free run.
 
 Invariants:
 
@@ -34,6 +35,7 @@ Locks:
 import asyncio
 import contextlib
 import json
+import math
 import time
 from collections.abc import Callable
 from typing import Any
@@ -44,8 +46,16 @@ from limpet._errors import NonRetryableError
 from limpet._instances import _failure
 from limpet._instances._entries import Entries, Entry
 from limpet._instances._fences import Fences
-from limpet._instances._hooks import LOST_FOLDER, Hooks, Invoke, UserCode, load_earlier_calls, raise_if_cancelled
-from limpet._instances._leftovers import FindStale, Leftovers
+from limpet._instances._hooks import (
+    LOST_FOLDER,
+    LOST_PORTS,
+    Hooks,
+    Invoke,
+    UserCode,
+    load_earlier_calls,
+    raise_if_cancelled,
+)
+from limpet._instances._leftovers import FREE_SECONDS, FindStale, Leftovers
 from limpet._instances._shared_calls import run_or_abandon
 from limpet._instances._stored_calls import IsReloadDue, StoredCalls, view_committed
 from limpet._state._key_state import SHARED_COMMIT, KeyState, StateView
@@ -69,13 +79,14 @@ class Instances:
         self._stored = StoredCalls(cls, self._hooks)
         self._leftovers = leftovers = Leftovers(cls, self._entries, self._fences, self._hooks, find_stale)
         self.sweep_idle = leftovers.sweep_idle
-        self.sweep_folders = leftovers.sweep_folders
+        self.sweep_unused = leftovers.sweep_unused
         self.start_rescues = leftovers.start_rescues
         self.interrupt_loads = leftovers.interrupt_loads
         self.close_all = leftovers.close_all
         self.report_remaining = leftovers.report_remaining
         self.is_recorded = cls.is_recorded
-        self.has_folder = cls.folder is not None
+        self.needs_quick_sweeps = bool(cls.folder or cls.ports)
+        self._stop_deadline = math.inf
         self.is_reload_due: IsReloadDue | None = None  # a fake cluster sets it
 
     @property
@@ -90,7 +101,9 @@ class Instances:
     def unsaved_in_stop(self) -> int:
         return self._hooks.unsaved_in_stop
 
-    def begin_stop(self) -> None:
+    def begin_stop(self, deadline: float = math.inf) -> None:
+        """`deadline` is the end of the worker's drain, by the clock of this object."""
+        self._stop_deadline = deadline
         self._hooks.is_stopping = True
 
     def loaded(self) -> dict[str, Any]:
@@ -114,10 +127,14 @@ class Instances:
                 await self._drop_outdated(entry, task)
             if entry.folder and entry.folder.locked.is_lost:
                 await self._hooks.drop_for_reload(entry, task, LOST_FOLDER)
+            if entry.has_lost_ports:
+                await self._close_after_lost_ports(entry, task)
             await self._save_earlier_changes(entry, method, task)
             state = await self._stored.follow_version(entry, task)
             if entry.instance is None:
                 await self._load(entry, task, state)
+            elif entry.ports and not entry.ports.is_ready:  # the key has stayed after an unfinished free run
+                await self._hooks.admit_connections(task.key, entry.ports)
             raise_if_cancelled(task)
             entry.instance._limpet_task = task
             if entry.state:
@@ -164,6 +181,16 @@ class Instances:
 
         self._drops.add(dropping := asyncio.create_task(drop()))
         dropping.add_done_callback(self._drops.discard)
+
+    async def _close_after_lost_ports(self, entry: Entry, task: Task) -> None:
+        """Saves and closes an instance that no request can reach.
+
+        Unlike a lost folder, lost ports leave the memory valid. So the instance waits for an attempt with its fence,
+        which makes a `save` safe. The next request causes such an attempt, because the node finds no instance.
+        """
+        if entry.has_changes:
+            await self._hooks.save(entry, task)
+        await self._hooks.drop_for_reload(entry, task, LOST_PORTS)
 
     def _check_attempt(self, entry: Entry, task: Task) -> int:
         """Returns the fence of an attempt. It raises an error if the attempt is cancelled or outdated."""
@@ -252,11 +279,13 @@ class Instances:
         entry = self._entries.enter(task.key)
         try:
             with entry.shared.track(task, method.title) as attempt:
-                while not entry.shared.admit(attempt, self._check_attempt(entry, task)):
+                while entry.has_lost_ports or not entry.shared.admit(attempt, self._check_attempt(entry, task)):
                     if entry.users:
                         await entry.shared.wait_for_change()
                         continue
                     async with self._entries.lock(task.key):
+                        if entry.has_lost_ports and self._check_attempt(entry, task) == entry.instance.fence:
+                            await self._close_after_lost_ports(entry, task)
                         await self._drop_outdated(entry, task)
                         await self._load(entry, task, await self._stored.follow_version(entry, task))
                 view = await view_committed(entry.state, task) if entry.state else None
@@ -291,6 +320,9 @@ class Instances:
             try:
                 await entry.shared.shut(0)
                 if instance is not None and instance.fence == fence:
+                    if entry.ports:  # `save` and `close` keep the other half of the time
+                        seconds = min(FREE_SECONDS, self._stop_deadline - self._entries.clock())
+                        await entry.ports.drain(max(seconds, 0) / 2)
                     await self._hooks.save(entry, task)
             except BaseException as error:
                 if task.is_last_attempt or _failure.describe(error).is_final:

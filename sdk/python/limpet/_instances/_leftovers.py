@@ -2,7 +2,8 @@
 
 A worker that was lost and has returned isn't told which keys have left it. So a *sweep* asks the cluster about the
 unused instances, and closes the instances of such keys. A class with a folder is swept every few seconds, because
-another worker of the same disk may be waiting for the lock of such an instance.
+another worker of the same disk may be waiting for the lock of such an instance. So is a class with a port, whose server
+would otherwise run beside its successor.
 
 A stopping worker that gets no free runs *rescues* the instances of a class with `fenced=True`: it saves them, and keeps
 them in case the cluster returns. The key may have moved meanwhile, so only the store's check makes this safe.
@@ -22,6 +23,7 @@ from limpet._instances._hooks import Hooks
 from limpet._task import Task
 
 FREE_RETRIES = 3
+FREE_SECONDS = 600  # the timeout of each attempt
 _DEFAULT_IDLE_SECONDS = 15 * 60
 _RESCUES_AT_ONCE = 100
 _RESCUE_PAUSE_SECONDS = 1
@@ -52,7 +54,7 @@ class Leftovers:
             if key not in self._entries:
                 self._fences.forget(key, fences[key])
 
-    async def sweep_folders(self) -> None:
+    async def sweep_unused(self) -> None:
         """Like `sweep` for all unused instances. It runs too often to log that the cluster doesn't answer."""
         await self.sweep(0, is_quiet=True)
 

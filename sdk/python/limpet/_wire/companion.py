@@ -4,8 +4,8 @@ A program may call `os.wait()` until it has no child left, so the companion deta
 the real companion, and ends. The program of release 0.3.0 doesn't know that, and remains a child. In both cases, the
 companion has ended when its output ends, and it is in the process group of the started process.
 
-A worker with a disk can't work without its companion, which has the locks of the folders (`folders`). Its lines can
-fill the pipe, so a further thread writes them.
+A worker with folders or ports can't work without its companion, which has the locks (`folders`), and the processes and
+tunnels (`ports`). The lines about them can fill the pipe, so a further thread writes them.
 """
 
 import asyncio
@@ -26,11 +26,13 @@ from typing import Any, NamedTuple
 from limpet._base import _log
 from limpet._base._program import find_program
 from limpet._base._settings import Settings
-from limpet._wire.folders import Folders, Line
+from limpet._wire.folders import Folders
+from limpet._wire.ports import Ports
+from limpet._wire.requests import Line, Requests, Write
 from limpet._wire.thread import submit, wire_loop
 
 _NAME_SECONDS = 3
-_DISK_SECONDS = 60
+_DUTIES_SECONDS = 60
 _STOP_SECONDS = 1
 # After this many short lives in a row, each restart follows a pause.
 _QUICK_RESTARTS = 5
@@ -44,20 +46,29 @@ _F_SETNOSIGPIPE = 73  # of macOS
 
 class Disk(NamedTuple):
     path: str  # absolute
-    worker_name: str
     is_hard: Mapping[str, bool]  # by the spaces of the classes with a folder
+
+
+class Duties(NamedTuple):
+    """The work for which a worker depends on its companion: a disk, ports, or both."""
+
+    worker_name: str
+    disk: Disk | None
+    has_ports: bool
     is_only_job: bool  # true if the companion must not watch the worker
 
 
 class Companion:
     """Only the wire thread calls the public methods. Another thread starts the process, and reads its lines."""
 
-    def __init__(self, settings: Settings, incarnation: str, disk: Disk | None = None) -> None:
-        self.folders = Folders()
+    def __init__(self, settings: Settings, incarnation: str, duties: Duties | None = None) -> None:
+        self._requests = Requests()
+        self.folders, self.ports = Folders(self._requests), Ports(self._requests)
         self._settings = settings
-        self._disk = disk
+        self._duties = duties
         self._name = self._disk_id = ""
-        self._problem = ""  # why there is no companion, or no ID of the disk
+        self._has_accepted = False  # true once a companion has taken on all duties
+        self._problem = ""  # why no companion has
         self._has_answered = asyncio.Event()  # also set if there is no companion
         self._is_started = False
         self._may_register = asyncio.Event()
@@ -72,10 +83,11 @@ class Companion:
             "token": settings.token,
             "incarnation": incarnation,
         }
-        if disk:
+        if duties:
+            self._first_line |= {"disk_only": duties.is_only_job, "has_ports": duties.has_ports}
+        if duties and (disk := duties.disk):
             classes = [{"space": space, "hard": is_hard} for space, is_hard in disk.is_hard.items()]
-            self._first_line["disk"] = {"path": disk.path, "worker_name": disk.worker_name, "classes": classes}
-            self._first_line["disk_only"] = disk.is_only_job
+            self._first_line["disk"] = {"path": disk.path, "worker_name": duties.worker_name, "classes": classes}
 
     def start(self) -> None:
         try:
@@ -105,16 +117,16 @@ class Companion:
         """Returns the name in gossip, or "" if there is no companion, or if it starts too slowly."""
         if self._is_started:
             await self._may_register.wait()
-        return "" if self._disk and self._disk.is_only_job else self._name
+        return "" if self._duties and self._duties.is_only_job else self._name
 
-    async def disk_id(self) -> str:
-        """Waits for the ID of the disk. It raises `RuntimeError` if the companion can't open the disk."""
-        assert self._disk
+    async def wait_for_duties(self) -> str:
+        """Returns the ID of the disk, or "" without one. It raises `RuntimeError` if the companion can't do a duty."""
+        assert self._duties
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._has_answered.wait(), _DISK_SECONDS)
-        if not self._disk_id:
-            problem = self._problem or f"`limpet companion` hasn't opened it within {_DISK_SECONDS} s"
-            raise RuntimeError(f"the worker {self._disk.worker_name} can't use the disk {self._disk.path}: {problem}")
+            await asyncio.wait_for(self._has_answered.wait(), _DUTIES_SECONDS)
+        if not self._has_accepted:
+            problem = self._problem or self._describe_absence(f"it hasn't answered within {_DUTIES_SECONDS} s")
+            raise RuntimeError(f"the worker {self._duties.worker_name} {problem}")
         return self._disk_id
 
     def set_worker(self, worker_id: str, node: str) -> None:
@@ -124,7 +136,9 @@ class Companion:
         """Lets the companion leave gossip, and waits for its end.
 
         While an abandoned method keeps its folder, the companion stays until that method or the process ends.
+        Such a method doesn't keep its servers.
         """
+        self.ports.close_all()
         if not self._is_started or self.folders.defer_until_closed(lambda: submit(self.stop())):
             return
         self._must_stop.set()
@@ -159,7 +173,7 @@ class Companion:
                     reason = f"can't run {program}: {error}"
                 if self._must_stop.is_set():
                     return
-                if not (self._disk_id if self._disk else self._name):
+                if not (self._has_accepted if self._duties else self._name):
                     self._note_absence(reason)
                     return
                 short_lives = short_lives + 1 if time.monotonic() - began < _SHORT_LIFE_SECONDS else 0
@@ -171,6 +185,7 @@ class Companion:
                     pause = min(max(2 * pause, _MIN_PAUSE_SECONDS), _MAX_PAUSE_SECONDS)
                     _log.warn_once(f"the companion keeps failing: {reason}")
         finally:
+            self._requests.end()
             for event in self._may_register, self._has_answered, self._has_ended:
                 wire_loop().call_soon_threadsafe(event.set)
 
@@ -193,15 +208,17 @@ class Companion:
             stdin.close()
             stdout.close()
             try:
-                write = cleanup.enter_context(_write_in_thread(to_child)) if self._disk else to_child.write_line
+                enqueue = cleanup.enter_context(_write_in_thread(to_child)) if self._duties else None
                 with self._lock:
-                    self._process, self._write = process, write
+                    self._process, self._write = process, enqueue or to_child.write_line
                     if self._must_stop.is_set():
                         return 0
-                    if self._disk:
-                        self.folders.connect(self._first_line, write)
+                    if enqueue:
+                        with self._requests.lock:
+                            restored = {"folders": self.folders.describe(), "instances": self.ports.describe()}
+                            self._requests.connect(self._first_line | restored, enqueue)
                     else:
-                        write(self._first_line)
+                        to_child.write_line(self._first_line)
                 for line in from_child.read_lines():
                     try:
                         message = dict(json.loads(line))
@@ -227,28 +244,42 @@ class Companion:
                 self._first_line["resume"] = line["resume"]
         if line.keys() & {"name", "disk", "disk_error"}:
             self._name = str(line.get("name", ""))
-            if self._disk:
-                self._receive_disk(self._disk, line)
+            if self._duties:
+                self._check_duties(self._duties, line)
             for event in self._may_register, self._has_answered:
                 wire_loop().call_soon_threadsafe(event.set)
         if "warning" in line:
             _log.warn_once(f"companion: {line['warning']}")
         if "info" in line:
             _log.info(str(line["info"]))
-        self.folders.receive(line)
+        if answer := line.get("answer"):
+            self._requests.finish(answer["id"], answer)
+        if "lost" in line:
+            self.folders.mark_lost(line["lost"])
+            self.ports.mark_lost(line["lost"])
 
-    def _receive_disk(self, disk: Disk, line: Line) -> None:
-        too_old = "the program limpet is too old for folders: install the version of this library, or set LIMPET_BIN"
-        found, problem = line.get("disk"), line.get("disk_error") or too_old
-        if not self._disk_id:
-            self._disk_id, self._problem = found or "", problem
-        elif found != self._disk_id:
-            problem = "it has another ID now; restart the worker" if found else problem
-            _log.warn_once(f"the restarted companion can't use the disk {disk.path}: {problem}")
+    def _check_duties(self, duties: Duties, line: Line) -> None:
+        too_old = "the program limpet is too old for {}: install the version of this library, or set LIMPET_BIN"
+        disk, found, problem = duties.disk, line.get("disk") or "", ""
+        if disk and not found:
+            problem = f"can't use the disk {disk.path}: {line.get('disk_error') or too_old.format('folders')}"
+        elif disk and self._has_accepted and found != self._disk_id:
+            problem = f"can't use the disk {disk.path}: it has another ID now; restart the worker"
+        elif duties.has_ports and not line.get("ports"):
+            problem = f"can't serve its ports: {too_old.format('ports')}"
+        if not self._has_accepted:
+            self._disk_id, self._problem, self._has_accepted = found, problem, not problem
+        elif problem:
+            _log.warn_once(f"the restarted companion {problem}")
+
+    def _describe_absence(self, reason: object) -> str:
+        if self._duties and (disk := self._duties.disk):
+            return f"can't use the disk {disk.path}: folders need `limpet companion`, but {reason}"
+        return f"can't serve its ports: ports need `limpet companion`, but {reason}"
 
     def _note_absence(self, reason: object) -> None:
-        if self._disk:
-            self._problem = self._problem or f"folders need `limpet companion`, but {reason}"
+        if self._duties:
+            self._problem = self._problem or self._describe_absence(reason)
         else:
             _log.info(f"the worker has no companion, so the cluster needs some seconds to notice a crash: {reason}")
 
@@ -293,13 +324,16 @@ class _Descriptor:
 
 
 @contextlib.contextmanager
-def _write_in_thread(pipe: _Descriptor) -> Iterator[Callable[[Line], None]]:
+def _write_in_thread(pipe: _Descriptor) -> Iterator[Write]:
     """Yields a function that queues a line. The pipe's reader must have ended before the end of the block."""
-    lines: queue.SimpleQueue[Line | None] = queue.SimpleQueue()
+    lines: queue.SimpleQueue[Line | Callable[[], object] | None] = queue.SimpleQueue()
 
     def write_all() -> None:
         while (line := lines.get()) is not None:
-            pipe.write_line(line)
+            if callable(line):
+                line()
+            else:
+                pipe.write_line(line)
 
     thread = threading.Thread(target=write_all, name="limpet-companion-input", daemon=True)
     thread.start()

@@ -18,7 +18,7 @@ from limpet._errors import ClusterError, describe_too_large, mark_error
 from limpet._state._lists import NO_LISTS, Lists, ListVersion
 from limpet._wire.addresses import Addresses
 from limpet._wire.call_stream import Kind
-from limpet._wire.companion import Companion, Disk
+from limpet._wire.companion import Companion, Duties
 from limpet._wire.connection import Code, Connection, RpcError
 from limpet._wire.listener import listen
 from limpet._wire.messages import Message, rpc
@@ -66,6 +66,7 @@ class Offer:
 
 TIMER_ONLY = "timer_only=True"
 FOLDER = "limpet.Folder"
+PORT = "limpet.Port"
 
 
 class Registration(NamedTuple):
@@ -79,11 +80,11 @@ class Registration(NamedTuple):
 class Link:
     """Other threads use `post`, or await the coroutines through `on_wire`."""
 
-    def __init__(self, settings: Settings, disk: Disk | None = None) -> None:
+    def __init__(self, settings: Settings, duties: Duties | None = None) -> None:
         self.nodes = Nodes(Addresses(settings))
         self.worker_id = ""
         self.incarnation = str(uuid.uuid4())
-        self.companion = Companion(settings, self.incarnation, disk)
+        self.companion = Companion(settings, self.incarnation, duties)
         self.is_listening = False
         self.drain_answered_at = 0.0  # by time.monotonic
         self.loop = wire_loop()
@@ -152,9 +153,12 @@ class Link:
                 await self._register(offer)
             except RpcError as error:
                 # As in `put_workflows`, nodes of release 0.3.0 can't name the option that they don't know.
-                if error.code != Code.INVALID_ARGUMENT or all(FOLDER not in one.features for one in self._definitions):
+                used = [name for name in (FOLDER, PORT) if any(name in one.features for one in self._definitions)]
+                if error.code != Code.INVALID_ARGUMENT or not used:
                     raise
-                raise RpcError(error.code, f"a worker with a {FOLDER} was refused: {error.detail}") from None
+                raise RpcError(
+                    error.code, f"a worker with a {' and a '.join(used)} was refused: {error.detail}"
+                ) from None
             await self.nodes.describe()
             try:
                 await self.nodes.retry(listen_at, patience=math.inf)

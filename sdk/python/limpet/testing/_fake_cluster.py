@@ -8,7 +8,7 @@ import json
 import time
 import uuid
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -20,9 +20,9 @@ from limpet._app import App
 from limpet._base import _log, _options
 from limpet._base._times import CallTimes
 from limpet._base._values import decode_streamed, dump_compactly
-from limpet._call import Call, Feed, Request, TicketRequest, declaration_of
+from limpet._call import Call, Feed, Request, TicketRequest, UrlRequest, declaration_of
 from limpet._child_keys import claim_key, is_key_of_step
-from limpet._declare import Class, Method, MethodOptions
+from limpet._declare import Class, Method, MethodOptions, PortOptions
 from limpet._errors import (
     CRASH,
     TIMEOUT,
@@ -41,10 +41,22 @@ from limpet._state._key_state import Commit
 from limpet._state._lists import Lists, ListVersion
 from limpet._state._state_type import Fields
 from limpet._stored import Done
-from limpet._task import Chunk, EarlierCalls, InstanceInfo, LockedFolder, Scope, StepRecord, Update, current_scope
+from limpet._task import (
+    Chunk,
+    EarlierCalls,
+    InstanceInfo,
+    LockedFolder,
+    OpenPorts,
+    Scope,
+    StepRecord,
+    Update,
+    current_scope,
+    is_inside_key,
+)
 from limpet.testing._fake_events import FakeEvents, FakeFeed
 from limpet.testing._fake_folders import FakeDisk
 from limpet.testing._fake_pauses import FakePauses
+from limpet.testing._fake_ports import FakePorts
 from limpet.testing._fake_steps import FakeSteps, PlannedKill
 from limpet.testing._fake_store import FakeStore, FakeTimer, Key, Row
 from limpet.testing._reloads import is_reload_due
@@ -125,6 +137,7 @@ class _Attempt:
     cursor: str
     store_step: Callable[[StepRecord], StepRecord | None]
     open_with_fence: Callable[[int], LockedFolder | None]
+    keep_ports: Callable[[FakePorts], object]
     user: str | None = field(init=False)
     call_id: str = field(init=False)
     is_timer: bool = field(init=False)
@@ -196,6 +209,10 @@ class _Attempt:
     async def open_folder(self, fence: int, on_lost: Callable[[], object]) -> LockedFolder | None:
         return self.open_with_fence(fence)
 
+    async def open_ports(self, fence: int, ports: Mapping[str, PortOptions], folder: LockedFolder | None) -> OpenPorts:
+        self.keep_ports(opened := FakePorts(ports))
+        return opened
+
     def attach_commit(self, commit: Commit) -> Callable[[], Awaitable[object]]:
         self.commit = commit
         return lambda: asyncio.sleep(0)  # the next call of the key begins only after the commit
@@ -240,6 +257,9 @@ class FakeCluster:
     `as_user` instead.
 
     A `Folder` is a temporary directory. It outlives `release` and `kill_worker`, and is deleted with its key.
+
+    A `Port` starts the real process, which ends with its instance. `limpet.create_url` loads the key, and returns the
+    port's own address on loopback. So requests pass no node: they get no headers, and restart no process.
     """
 
     def __init__(self, app: App, *, context: "Context | None" = None) -> None:
@@ -258,6 +278,7 @@ class FakeCluster:
         self._attempts: dict[asyncio.Future[Any], _Attempt] = {}
         self._store = FakeStore(self._delete_folder)
         self._disk = FakeDisk()
+        self._ports: dict[Key, FakePorts] = {}  # of each key's latest instance
         self._pauses = FakePauses(self._store, self._start_work_of_pause)
         self._timer_calls: dict[asyncio.Task[Any], Key] = {}
         self._planned_kill: PlannedKill | None = None
@@ -401,6 +422,8 @@ class FakeCluster:
         for instances in killed.values():
             instances.interrupt_loads()
         self._fences.clear()
+        for ports in self._ports.values():
+            ports.kill()
         self._disk.close_all()
         self._keys_changed.set()
         for task, attempt in self._attempts.items():
@@ -637,6 +660,7 @@ class FakeCluster:
                 events.cursor,
                 partial(self._store_step, run),
                 partial(self._open_folder, cls, key),
+                partial(self._ports.__setitem__, (cls, key)),
             )
             attempt.method = method
             run.show(events, "call")
@@ -831,6 +855,14 @@ class _Transport:
         claims = {"url": "http://limpet.invalid", "class": cls.name, "key": request.key, "user": request.user}
         parts = [{"alg": "none"}, claims | {"iat": now, "exp": now + request.ttl_ms // 1000}]
         return "".join(base64.urlsafe_b64encode(json.dumps(part).encode()).decode().rstrip("=") + "." for part in parts)
+
+    async def create_url(self, cls: Class, request: UrlRequest) -> str:
+        assert cls.load_method
+        ports = self._cluster._ports.get((cls, request.key))
+        # A call would wait for the key's running method, which may be waiting for this address.
+        if not (ports and ports.is_ready) and not is_inside_key(cls, request.key):
+            await self.output(self._start(Request(cls, cls.load_method, {"key": request.key}, {})))
+        return f"http://127.0.0.1:{self._cluster._ports[cls, request.key].numbers[request.port]}/"
 
     async def chunks(self, run_id: str) -> AsyncGenerator[Chunk, None]:
         _, run, task = self._cluster._runs[run_id]

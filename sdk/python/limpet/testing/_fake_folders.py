@@ -54,6 +54,7 @@ class FakeFolder:
     is_new: bool
     store: Callable[[Path], bool]
     is_lost: bool = False
+    id: int = 0
 
     async def mark_loaded(self) -> bool:
         if is_stored := self.store(self.path):

@@ -1,0 +1,171 @@
+"""The library's side of the companion's lines about ports. The companion has the numbers, processes and tunnels.
+
+`Ports` remembers the ports of each instance from `open_ports` until `close_ports`. The processes die with a companion.
+Its successor reserves the same numbers, and the next request repeats the latest completed `start` of its port.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future
+from datetime import timedelta
+
+from limpet._declare import PortOptions
+from limpet._task import Command
+from limpet._threads import finish
+from limpet._wire.requests import Line, Requests, new_id
+
+_MILLISECOND = timedelta(milliseconds=1)
+# A companion that is frozen or can't restart may delay `save` by this much.
+_DRAIN_MARGIN_SECONDS = 1
+
+_CLOSED = "its instance is closed"
+_LOST = "its instance has lost its ports while the companion restarted"
+
+
+class Ports:
+    """Any thread can call the methods. They never wait for the companion's pipe."""
+
+    def __init__(self, requests: Requests) -> None:
+        self.requests = requests  # its lock also covers `opened`, and the fields of its values
+        self.opened: dict[int, CompanionPorts] = {}
+
+    async def open(
+        self, space: str, key: str, fence: int, declared: Mapping[str, PortOptions], folder_id: int
+    ) -> "CompanionPorts":
+        """Reserves the numbers of an instance. It raises `OSError` if the companion can't."""
+        fields = {"id": new_id(), "space": space, "key": key, "fence": fence, "folder": folder_id}
+        ports = CompanionPorts(self, fields, declared)
+        try:
+            await ports.reserve()
+        except (OSError, asyncio.CancelledError):
+            await finish(ports.close())  # the next attempt can have the same fence
+            raise
+        return ports
+
+    def describe(self) -> list[Line]:
+        """Returns the instances that a successor must restore. The caller must hold the lock of the requests."""
+        return [ports.describe() for ports in self.opened.values() if ports.numbers and not ports.is_lost]
+
+    def mark_lost(self, id: int) -> None:
+        with self.requests.lock:
+            if ports := self.opened.get(id):
+                ports.is_lost = True
+                ports.refuse_requests(_LOST)
+
+    def close_all(self) -> None:
+        """Starts to close the ports of the remaining instances."""
+        with self.requests.lock:
+            for ports in list(self.opened.values()):
+                ports.begin_close()
+
+
+class CompanionPorts:
+    """Implements `OpenPorts`."""
+
+    def __init__(self, owner: Ports, fields: Line, declared: Mapping[str, PortOptions]) -> None:
+        self.numbers: Mapping[str, int] = {}
+        self.is_ready = self.is_lost = False
+        self._owner, self._requests = owner, owner.requests
+        self._id: int = fields["id"]
+        self._fields = fields
+        self._grace_ms = {name: options.grace // _MILLISECOND for name, options in declared.items()}
+        self._latest_starts: dict[str, int] = {}  # the ID of each port's latest request
+        self._commands: dict[str, Command] = {}  # of the latest starts that have completed
+        self._unanswered: set[int] = set()
+        self._refusal = ""
+        self._closed: Future[Line] | None = None
+
+    async def reserve(self) -> None:
+        def note_numbers(answer: Line) -> None:
+            self.numbers = answer["numbers"]
+
+        ports = [{"name": name, "grace_ms": grace_ms} for name, grace_ms in self._grace_ms.items()]
+        with self._requests.lock:
+            self._owner.opened[self._id] = self
+            answered = self._ask(self._id, {"open_ports": {**self._fields, "ports": ports}}, note_numbers)
+        await _wait_for_success(answered)
+
+    async def start(self, name: str, command: Command) -> None:
+        id = new_id()
+
+        def note_command(_: Line) -> None:
+            if self._latest_starts[name] == id:
+                self._commands[name] = command
+
+        line = {"start": {"id": id, "instance": self._id, "port": name, **command._asdict()}}
+        with self._requests.lock:
+            self._latest_starts[name] = id
+            self._commands.pop(name, None)
+            answered = self._ask(id, line, note_command)
+        try:
+            await _wait_for_success(answered)
+        except asyncio.CancelledError:
+            # If the process already listens, it stays, and the answer that is under way still records its command.
+            self._requests.withdraw(id)
+            self._requests.send({"cancel_start": id})
+            raise
+
+    async def mark_ready(self) -> None:
+        with self._requests.lock:
+            self.is_ready = True
+            written = self._ask(new_id(), {"ports_ready": self._id}, needs_answer=False)
+        await _wait_for_success(written)
+
+    async def drain(self, seconds: float) -> None:
+        id, timeout_ms = new_id(), round(seconds * 1000)
+        with self._requests.lock:
+            self.is_ready = False
+            answered = self._ask(id, {"drain_ports": {"id": id, "instance": self._id, "timeout_ms": timeout_ms}})
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(min(seconds, max(self._grace_ms.values()) / 1000) + _DRAIN_MARGIN_SECONDS):
+                    await asyncio.wrap_future(answered)
+        finally:
+            self._requests.finish(id, {})
+
+    async def close(self) -> None:
+        await asyncio.wrap_future(self.begin_close())
+
+    def begin_close(self) -> Future[Line]:
+        with self._requests.lock:
+            if self._closed is None:
+                del self._owner.opened[self._id]
+                self.refuse_requests(_CLOSED)
+                id = new_id()
+                self._closed = self._requests.ask(id, {"close_ports": {"id": id, "instance": self._id}})
+            return self._closed
+
+    def refuse_requests(self, reason: str) -> None:
+        """Fails the unanswered requests and all later ones. The caller must hold the lock of the requests."""
+        self._refusal = reason
+        for id in list(self._unanswered):
+            self._requests.finish(id, {"error": reason})
+
+    def describe(self) -> Line:
+        ports = [
+            {"name": name, "grace_ms": grace_ms, "number": self.numbers[name]}
+            | ({"start": self._commands[name]._asdict()} if name in self._commands else {})
+            for name, grace_ms in self._grace_ms.items()
+        ]
+        return {**self._fields, "ports": ports, "is_ready": self.is_ready}
+
+    def _ask(
+        self, id: int, line: Line, on_success: Callable[[Line], object] | None = None, *, needs_answer: bool = True
+    ) -> Future[Line]:
+        def note_answer(answer: Line) -> None:
+            self._unanswered.discard(id)
+            if on_success and "error" not in answer:
+                on_success(answer)
+
+        if self._refusal:
+            refused: Future[Line] = Future()
+            refused.set_result({"error": self._refusal})
+            return refused
+        self._unanswered.add(id)
+        return self._requests.ask(id, line, note_answer, needs_answer=needs_answer)
+
+
+async def _wait_for_success(answered: Future[Line]) -> None:
+    if "error" in (answer := await asyncio.wrap_future(answered)):
+        raise OSError(answer["error"])
