@@ -153,7 +153,7 @@ func (d *Disk) Kill() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for lock := range d.locks {
-		unlockFile(lock.file)
+		lock.close(unlockFile)
 	}
 	clear(d.locks)
 }

@@ -296,6 +296,18 @@ func (f *Folder) syncPath() error {
 	return f.dir.disk.syncDirs(f.dir.path(), f.dir.homePath(), f.dir.disk.path)
 }
 
+// LockFile returns the open file that has the folder's lock, or nil after Close. The caller must not close it. Each copy of its
+// descriptor, also in another process, keeps the folder locked after Close and after the end of this process.
+func (f *Folder) LockFile() *os.File {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.lock == nil {
+		return nil
+	}
+	f.lock.isShared.Store(true)
+	return f.lock.file
+}
+
 // Close releases the lock, and discards a new folder whose first load hasn't completed. It doesn't wait for the deletion of
 // the files, which [Disk.Run] does. Further calls do nothing.
 func (f *Folder) Close() {

@@ -128,6 +128,13 @@ func (k keyDir) tryLock(ctx context.Context) (*fileLock, error) {
 
 // unlock releases the key's lock. If the key has no folder, it also removes the directory.
 func (k keyDir) unlock(lock *fileLock) {
+	if lock.isShared.Load() { // only a new lock proves that no copy is left
+		lock.release()
+		var err error
+		if lock, err = k.disk.tryLock(k.lockPath()); err != nil {
+			return
+		}
+	}
 	if entries, err := os.ReadDir(k.path()); err != nil || len(entries) > 1 {
 		lock.release()
 		return

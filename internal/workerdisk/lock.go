@@ -1,7 +1,8 @@
 package workerdisk
 
 // This file has the locks. They belong to the operating system, so they end with their process. A lock belongs to an open
-// file and not to a process, so it also excludes other goroutines, and child processes don't inherit it.
+// file and not to a process, so it also excludes other goroutines, and child processes inherit it only
+// if they are given the file.
 
 import (
 	"context"
@@ -10,6 +11,7 @@ import (
 	"io"
 	"os"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
@@ -25,6 +27,8 @@ var errLocked = errors.New("the lock is taken")
 type fileLock struct {
 	disk *Disk
 	file *os.File
+	// isShared is true if the processes of ports may have copies of the file. An unlock would take the lock from them too.
+	isShared atomic.Bool
 }
 
 // tryLock locks the file at path, and creates it if necessary. It returns errLocked if the lock is taken.
@@ -38,7 +42,7 @@ func (d *Disk) tryLock(path string) (*fileLock, error) {
 		// The text only informs people, so a full disk must not fail the lock. Padding replaces a truncation, after which
 		// ext4 would flush the file.
 		_, _ = file.WriteAt(fmt.Appendf(nil, "%-*s", holderBytes, d.cfg.Holder)[:holderBytes], 0)
-		lock = &fileLock{d, file}
+		lock = &fileLock{disk: d, file: file}
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		d.locks[lock] = struct{}{}
@@ -82,10 +86,19 @@ func (l *fileLock) end(unlock func(*os.File)) {
 		delete(d.locks, l)
 		d.mu.Unlock()
 		if isHeld {
-			unlock(l.file)
+			l.close(unlock)
 		}
 		return nil
 	})
+}
+
+// close calls unlock, unless the lock is shared. A shared lock ends with its last copy, and its file must stay until then.
+func (l *fileLock) close(unlock func(*os.File)) {
+	if l.isShared.Load() {
+		_ = l.file.Close()
+	} else {
+		unlock(l.file)
+	}
 }
 
 // readHolder returns the description of the process that has the lock at path.
