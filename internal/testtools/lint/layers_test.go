@@ -54,7 +54,7 @@ var layers = []layer{
 	// Its external tests create runs and workers through the API.
 	{dir: "transport/metrics", allowedDirs: []string{"api", "fsm", "internal"}, deniedLibs: []string{raftLib, memberlistLib}, testOnlyDirs: []string{"transport/auth", "transport/transporttest"}},
 	// The client checks values with the same rules as a node, before it sends them. Some of its tests use the real services.
-	{dir: "client", allowedDirs: []string{"api", "internal/agentdev", "internal/devenv", "internal/files", "internal/frozennode", "internal/gossipnet", "internal/input", "internal/jsontext", "internal/naming", "internal/netlimit", "internal/outbox", "internal/taskerror", "internal/tlsfiles", "internal/tunnel", "internal/workerdisk"}, deniedLibs: []string{raftLib, metricsLib}, testOnlyDirs: []string{"transport/transporttest"}},
+	{dir: "client", allowedDirs: []string{"api", "internal/agentdev", "internal/devenv", "internal/files", "internal/frozennode", "internal/gossipnet", "internal/input", "internal/jsontext", "internal/naming", "internal/netlimit", "internal/outbox", "internal/taskerror", "internal/tlsfiles", "internal/tunnel", "internal/workerdisk", "internal/workerport"}, deniedLibs: []string{raftLib, metricsLib}, testOnlyDirs: []string{"transport/transporttest"}},
 	{dir: "web"},
 	{dir: "docs"},
 	{dir: "examples", allowedDirs: []string{"api", "client"}, deniedLibs: []string{raftLib}},

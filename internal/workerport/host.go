@@ -1,0 +1,321 @@
+// Package workerport has the ports of a worker's instances: it reserves their numbers, runs their processes, and connects the
+// requests of nodes to them. Go workers use it directly, and the companion uses it for Python and TypeScript.
+//
+// A request must never reach the server of another instance. Three rules ensure that:
+//
+//  1. A number is reserved among all workers of the machine until the instance has closed and its processes have ended
+//     (number.go). So no other instance's server listens there.
+//  2. A request names its instance with the fence. The instance admits a connection only after the dial, under the lock with
+//     which it closes (forward.go). In the other order, a slow dial could reach the next owner of the number.
+//  3. A process starts only after its predecessor is gone, and only if nothing else listens at the number (process.go).
+//
+// Package supervisor ends the processes if the worker dies.
+package workerport
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+const maxNameBytes = 32
+
+// ErrClosed is returned for an instance that is closed, and by a host that was killed.
+var ErrClosed = errors.New("the instance's ports are closed")
+
+// timing has the time limits of a host. Only tests change them.
+type timing struct {
+	// stopGrace is the time between SIGTERM and SIGKILL.
+	stopGrace time.Duration
+	// closeTimeout limits the wait for a process that can't be killed, such as one that hangs in a network file system.
+	closeTimeout time.Duration
+	// restorePatience limits the wait for a number that a supervisor of the previous companion still holds.
+	restorePatience time.Duration
+	// listenPatience is how long a request repeats a refused dial. The server may be reloading itself, or may have just died.
+	listenPatience time.Duration
+	// restartPatience limits a request's wait for a restart. The process goes on, so that a slow server comes back too.
+	restartPatience time.Duration
+	// The first restart has no pause. The second one has firstPause, which then doubles up to maxPause. A process that has
+	// listened for maxPause begins anew. Requests wait through a pause of up to shortPause, and fail during a longer one.
+	firstPause, shortPause, maxPause time.Duration
+}
+
+// Host has the instances with ports of one worker. Its methods are safe for use by multiple goroutines.
+type Host struct {
+	logger *slog.Logger
+	timing timing
+	killed chan struct{}
+
+	mu        sync.Mutex
+	instances map[instanceID]*Instance // nil after Kill
+}
+
+type instanceID struct {
+	space, key string
+	fence      int64
+}
+
+// Spec describes the ports of an instance.
+type Spec struct {
+	// Space is the name of the class, with its namespace.
+	Space, Key string
+	Fence      int64
+	Ports      []PortSpec
+	// Lock is the lock of the instance's folder, or nil. The instance and its supervisors keep copies until their end.
+	Lock *os.File
+}
+
+// PortSpec describes one port.
+type PortSpec struct {
+	Name string
+	// Grace limits how long [Instance.Drain] waits for the port's connections.
+	Grace time.Duration
+	// Number and Started are set only to restore an instance that has outlived its host. The next request runs Started.
+	Number  int
+	Started *Command
+}
+
+// NewHost returns a host without instances. It has no goroutine, and opens nothing.
+func NewHost(logger *slog.Logger) *Host {
+	return &Host{logger: logger, killed: make(chan struct{}), instances: map[instanceID]*Instance{}, timing: timing{
+		stopGrace: 5 * time.Second, closeTimeout: 30 * time.Second, restorePatience: 5 * time.Second,
+		listenPatience: 2 * time.Second, restartPatience: 30 * time.Second,
+		firstPause: 250 * time.Millisecond, shortPause: 2 * time.Second, maxPause: 30 * time.Second,
+	}}
+}
+
+// CheckName returns an error unless name can be the name of a port.
+func CheckName(name string) error {
+	isForbidden := func(r rune) bool {
+		return r != '_' && (r < '0' || r > '9') && (r < 'a' || r > 'z') && (r < 'A' || r > 'Z')
+	}
+	if name == "" || len(name) > maxNameBytes || strings.ContainsFunc(name, isForbidden) {
+		return fmt.Errorf("the port's name is %q: must be 1 to %d ASCII letters, digits and underscores", name, maxNameBytes)
+	}
+	return nil
+}
+
+// Open reserves the numbers of an instance's ports. Requests reach the instance after [Instance.Ready], and no longer reach an
+// earlier instance with the same key and fence. The caller must call [Instance.Close].
+func (h *Host) Open(spec Spec) (_ *Instance, err error) {
+	inst := &Instance{host: h, id: instanceID{spec.Space, spec.Key, spec.Fence}, changed: make(chan struct{})}
+	defer func() {
+		if err != nil {
+			inst.release()
+		}
+	}()
+	if spec.Lock != nil {
+		if inst.lock, err = duplicate(spec.Lock); err != nil {
+			return nil, fmt.Errorf("share the lock of the key's folder: %w", err)
+		}
+	}
+	for _, wanted := range spec.Ports {
+		if err := CheckName(wanted.Name); err != nil {
+			return nil, err
+		}
+		if inst.port(wanted.Name) != nil {
+			return nil, fmt.Errorf("two ports have the name %q: each port needs a name of its own", wanted.Name)
+		}
+		p := &port{inst: inst, name: wanted.Name, grace: wanted.Grace, command: wanted.Started, conns: map[*conn]struct{}{}}
+		if p.number, p.reservation, err = reserve(wanted.Number, h.timing.restorePatience); err != nil {
+			return nil, fmt.Errorf("reserve a number for the port %q: %w", wanted.Name, err)
+		}
+		inst.ports = append(inst.ports, p)
+	}
+	slices.SortFunc(inst.ports, func(a, b *port) int { return strings.Compare(a.name, b.name) })
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.instances == nil {
+		return nil, ErrClosed
+	}
+	h.instances[inst.id] = inst
+	return inst, nil
+}
+
+// Kill cuts all connections, and sends SIGKILL to all processes, as if this process had died. It doesn't wait. Each instance
+// must still be closed.
+func (h *Host) Kill() {
+	h.mu.Lock()
+	instances := h.instances
+	h.instances = nil
+	h.mu.Unlock()
+	if instances == nil {
+		return
+	}
+	close(h.killed)
+	for _, inst := range instances {
+		inst.beginClose()
+	}
+}
+
+// Instance has the ports of one instance. Its methods are safe for use by multiple goroutines.
+type Instance struct {
+	host      *Host
+	id        instanceID
+	ports     []*port  // ordered by name
+	lock      *os.File // nil without a folder
+	closeOnce sync.Once
+
+	// mu also guards the changing fields of the ports and their processes.
+	mu                sync.Mutex
+	isReady, isClosed bool
+	// changed is closed and replaced after each change that a request or a drain can wait for.
+	changed chan struct{}
+}
+
+type port struct {
+	inst        *Instance
+	name        string
+	grace       time.Duration
+	number      int
+	reservation reservation
+
+	conns map[*conn]struct{}
+	// command belongs to the last Start that has succeeded. If it is nil, the instance's own code may listen.
+	command *Command
+	// process is the latest process, or nil.
+	process *process
+	// failure is the reason why the last process has ended or never listened.
+	failure  error
+	restarts int
+	// restartAt is the earliest time of the next restart, and nextPause is the pause after the next failure.
+	restartAt time.Time
+	nextPause time.Duration
+}
+
+// port returns nil for an unknown name.
+func (inst *Instance) port(name string) *port {
+	for _, p := range inst.ports {
+		if p.name == name {
+			return p
+		}
+	}
+	return nil
+}
+
+// notify wakes all waiters. The caller must hold inst.mu.
+func (inst *Instance) notify() {
+	close(inst.changed)
+	inst.changed = make(chan struct{})
+}
+
+// Number returns the number of a port on 127.0.0.1, or 0 for an unknown name.
+func (inst *Instance) Number(name string) int {
+	if p := inst.port(name); p != nil {
+		return p.number
+	}
+	return 0
+}
+
+// Ready admits connections, after the instance's load or after a drain.
+func (inst *Instance) Ready() {
+	inst.mu.Lock()
+	defer inst.mu.Unlock()
+	inst.isReady = !inst.isClosed
+	inst.notify()
+}
+
+// Drain refuses new connections, and waits until the open ones have ended. It waits at most for their port's grace, and returns
+// early if ctx ends or [Instance.Ready] is called. It cuts no connection.
+func (inst *Instance) Drain(ctx context.Context) { inst.BeginDrain(ctx)() }
+
+// BeginDrain is like [Instance.Drain], but returns the wait as a function.
+func (inst *Instance) BeginDrain(ctx context.Context) (wait func()) {
+	began := time.Now()
+	inst.mu.Lock()
+	defer inst.mu.Unlock()
+	inst.isReady = false
+	inst.notify()
+	return func() {
+		for ctx.Err() == nil {
+			var remaining time.Duration
+			inst.mu.Lock()
+			for _, p := range inst.ports {
+				if len(p.conns) > 0 && !inst.isReady {
+					remaining = max(remaining, p.grace-time.Since(began))
+				}
+			}
+			changed := inst.changed
+			inst.mu.Unlock()
+			if remaining == 0 {
+				return
+			}
+			pause(ctx, remaining, changed)
+		}
+	}
+}
+
+// Close cuts all connections, and ends the processes with SIGTERM, and with SIGKILL after 5 s. It returns when they have ended,
+// and the numbers are free. Further calls wait for the first one.
+//
+// If a process can't be killed, Close logs a warning and returns after 30 s. The supervisor then still holds the number and the
+// folder's lock.
+func (inst *Instance) Close() {
+	inst.closeOnce.Do(func() {
+		h := inst.host
+		h.mu.Lock()
+		if h.instances[inst.id] == inst {
+			delete(h.instances, inst.id)
+		}
+		h.mu.Unlock()
+		ctx, cancel := context.WithTimeout(context.Background(), h.timing.closeTimeout)
+		defer cancel()
+		for _, last := range inst.beginClose() {
+			select {
+			case <-last.gone:
+			case <-ctx.Done():
+				last.port.warn("a process of a port can't be killed, so its number and its folder stay locked", ctx.Err())
+			}
+		}
+		inst.release()
+	})
+}
+
+// beginClose cuts the connections, and asks the processes to end. It returns the last process of each port.
+func (inst *Instance) beginClose() (processes []*process) {
+	inst.mu.Lock()
+	defer inst.mu.Unlock()
+	inst.isReady, inst.isClosed = false, true
+	for _, p := range inst.ports {
+		for c := range p.conns {
+			_ = c.TCPConn.Close()
+		}
+		clear(p.conns)
+		if p.process != nil {
+			p.process.stop(ErrClosed)
+			processes = append(processes, p.process)
+		}
+	}
+	inst.notify()
+	return processes
+}
+
+func (inst *Instance) release() {
+	for _, p := range inst.ports {
+		_ = p.reservation.Close()
+	}
+	if inst.lock != nil {
+		_ = inst.lock.Close()
+	}
+}
+
+func (p *port) warn(message string, err error) {
+	p.inst.host.logger.Warn(message, "class", p.inst.id.space, "key", p.inst.id.key, "port", p.name, "error", err)
+}
+
+// pause returns after the given time, or earlier if ctx ends or wake is closed.
+func pause(ctx context.Context, length time.Duration, wake <-chan struct{}) {
+	timer := time.NewTimer(length)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-wake:
+	case <-ctx.Done():
+	}
+}

@@ -1,0 +1,16 @@
+//go:build unix && !linux
+
+package supervisor
+
+import (
+	"os"
+	"syscall"
+)
+
+func ownProgram() (string, error) { return os.Executable() }
+
+// becomeSupervisor returns the attributes of the main process.
+func becomeSupervisor() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
+
+// descendantsOutside finds nothing, so a process that leaves its group escapes.
+func descendantsOutside(int) []int { return nil }
