@@ -179,6 +179,8 @@ func (p *proxy) handle(_ any, stream grpc.ServerStream) error {
 	case method == limpetv1.Member_StreamCalls_FullMethodName:
 		// The agent must add its incarnation to each call.
 		return status.Error(codes.Unimplemented, "the agent forwards only separate calls")
+	case method == limpetv1.Member_OpenTunnel_FullMethodName:
+		return p.forwardTunnel(stream, method)
 	case p.streamingMethods[method]:
 		return p.forwardStream(stream, method)
 	default:
@@ -244,6 +246,35 @@ func (p *proxy) forwardStream(stream grpc.ServerStream, method string) error {
 		p.nodes.MarkFailed(conn)
 		return err
 	}
+	return p.copyMessages(stream, up, conn)
+}
+
+// forwardTunnel forwards a tunnel to the current node, on a connection of its own, so that its bytes can't delay heartbeats. It doesn't
+// wait for a node that is down, because the program tries again.
+func (p *proxy) forwardTunnel(stream grpc.ServerStream, method string) error {
+	ctx, cancel := context.WithCancel(outgoingContext(stream.Context(), limpetv1.HeaderIncarnation, p.currentIncarnation()))
+	defer cancel()
+	node, err := p.nodes.Get()
+	if err != nil {
+		return status.Error(codes.Unavailable, err.Error())
+	}
+	conn, err := p.nodes.DialTunnel(node.Addr)
+	if err != nil {
+		return status.Error(codes.Unavailable, err.Error())
+	}
+	defer func() { _ = conn.Close() }()
+	up, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, method, grpc.ForceCodecV2(rawCodec{}))
+	if err != nil {
+		if ctx.Err() == nil {
+			p.nodes.MarkFailed(node)
+		}
+		return err
+	}
+	return p.copyMessages(stream, up, node)
+}
+
+// copyMessages copies messages in both directions between the program's stream and the stream to a node, until the node's stream ends.
+func (p *proxy) copyMessages(stream grpc.ServerStream, up grpc.ClientStream, node *nodes.Conn) error {
 	go func() {
 		for {
 			var f rawMessage
@@ -269,7 +300,7 @@ func (p *proxy) forwardStream(stream grpc.ServerStream, method string) error {
 		if err != nil {
 			stream.SetTrailer(up.Trailer())
 			if isRetryable(err) && stream.Context().Err() == nil {
-				p.nodes.MarkFailed(conn)
+				p.nodes.MarkFailed(node)
 				return status.Error(codes.Unavailable, status.Convert(err).Message())
 			}
 			return err

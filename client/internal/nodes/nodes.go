@@ -160,6 +160,19 @@ func (s *Set) connTo(addr string) (*Conn, error) {
 	return c, nil
 }
 
+// DialTunnel returns a new connection to a node, for one tunnel, whose bytes must not delay other calls. It connects when it is first
+// used. The caller must close it.
+func (s *Set) DialTunnel(addr string) (*grpc.ClientConn, error) {
+	// Each stream in the tunnel has a window of its own, so this one only has to fill a fast link.
+	const window = 4 << 20
+	conn, err := grpc.NewClient("passthrough:///"+addr, slices.Concat([]grpc.DialOption{grpc.WithTransportCredentials(s.creds)}, s.opts,
+		[]grpc.DialOption{grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window)})...)
+	if err != nil {
+		return nil, fmt.Errorf("connect to node %q: %w", addr, err)
+	}
+	return conn, nil
+}
+
 // reportLoss calls OnLost, but not after Close, and only once for losses that follow each other quickly.
 func (s *Set) reportLoss(addr string) {
 	const minPause = 3 * time.Second
