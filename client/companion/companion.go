@@ -4,6 +4,7 @@
 // to the cluster, and answers pings in gossip, so that the nodes also notice when both processes die together. It carries no
 // calls. Python's companion detaches itself, so that the worker has no child; its "parent" is still the worker.
 // If a class has a folder, the companion also has the worker's disk and the locks of its folders; folders.go has those lines.
+// If a class has a port, the companion runs the ports' processes, and carries their bytes; ports.go has those lines.
 //
 // The library and the companion exchange lines of JSON over standard input and output:
 //
@@ -48,8 +49,9 @@ const (
 	connectPatience = 5 * time.Second
 	// goodbyeTimeout limits how long a frozen node can delay the stop of a worker.
 	goodbyeTimeout = 200 * time.Millisecond
-	// closeFoldersTimeout limits the wait for the last changes of folders. The exit releases the remaining locks.
-	closeFoldersTimeout = 500 * time.Millisecond
+	// closeTimeout limits the wait for the last changes of folders, and for the killed processes of ports. The remaining locks
+	// end with the exit, or with the supervisors of these processes.
+	closeTimeout = 500 * time.Millisecond
 )
 
 // Run serves the library at the other end of in and out, until the worker has stopped or its process has ended. It publishes
@@ -90,9 +92,13 @@ func run(ctx context.Context, in *json.Decoder, library *output, version string,
 	defer set.Close()
 	latest := state.text()
 	hello := message{Name: state.identity.Name(), Resume: latest}
-	w := &worker{nodes: set}
+	w := &worker{nodes: set, isRegistered: make(chan struct{})}
 	if cfg.Disk != nil {
 		hello.Disk, hello.DiskError = w.serveFolders(ctx, &cfg, library)
+	}
+	if hello.ServesPorts = cfg.HasPorts; cfg.HasPorts {
+		w.ports = newPortServer(ctx, &cfg, w.folders, library)
+		go w.ports.runTunnels(member.Tunnels{Nodes: set, Headers: cfg.headers(), WorkerID: w.currentID}, w.isRegistered)
 	}
 	library.send(hello)
 	w.apply(cfg.update) //nolint:contextcheck // folders use the context of their server
@@ -108,13 +114,17 @@ func run(ctx context.Context, in *json.Decoder, library *output, version string,
 	}, state.cluster)
 
 	end := w.waitForEnd(readUpdates(in), hasEnded) //nolint:contextcheck // folders use the context of their server
+	// The connections are cut before the cluster learns of the end, after which other instances of the keys can answer.
+	portsClosed := w.ports.killAll()
 	if end == abandoned {
 		// A living library starts another companion with this name and these folders. So this one says no goodbye, and doesn't
 		// close the folders, which would discard those in their first load.
 		gossip.CloseNow()
 		return nil
 	}
-	closed, giveUp := w.folders.closeAll(), time.After(closeFoldersTimeout)
+	foldersClosed := w.folders.closeAll()
+	giveUp, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
+	defer cancel()
 	if end == workerStopped {
 		goodbye, done := context.WithTimeout(ctx, goodbyeTimeout)
 		defer done()
@@ -126,9 +136,11 @@ func run(ctx context.Context, in *json.Decoder, library *output, version string,
 			reportExit(ctx, set, cfg.Token, &limpetv1.ReportExitRequest{WorkerId: w.currentID(), Incarnation: cfg.Incarnation})
 		}
 	}
-	select {
-	case <-closed:
-	case <-giveUp:
+	for _, closed := range []<-chan struct{}{portsClosed, foldersClosed} {
+		select {
+		case <-closed:
+		case <-giveUp.Done():
+		}
 	}
 	return nil
 }
@@ -148,9 +160,10 @@ type worker struct {
 	nodes *nodes.Set
 	// registeredAt is the time of the first registration, or nil. The goroutine of gossip reads it.
 	registeredAt atomic.Pointer[time.Time]
-	// folders and isRegistered are nil unless a class has a folder. The first registration closes isRegistered.
-	folders      *folderServer
+	// The first registration closes isRegistered, unless it is nil.
 	isRegistered chan struct{}
+	folders      *folderServer // nil unless a class has a folder
+	ports        *portServer   // nil unless a class has a port
 }
 
 func (w *worker) currentID() string {
@@ -160,9 +173,7 @@ func (w *worker) currentID() string {
 
 // serveFolders opens the worker's disk. It returns the disk's ID, or else the text of an error.
 func (w *worker) serveFolders(ctx context.Context, cfg *config, library *output) (id, problem string) {
-	headers := []string{"authorization", "bearer " + cfg.Token, limpetv1.HeaderIncarnation, cfg.Incarnation}
-	w.isRegistered = make(chan struct{})
-	w.folders = newFolderServer(ctx, cfg, member.FolderCalls{Nodes: w.nodes, Headers: headers, WorkerID: w.currentID}, w.isRegistered, library)
+	w.folders = newFolderServer(ctx, cfg, member.FolderCalls{Nodes: w.nodes, Headers: cfg.headers(), WorkerID: w.currentID}, w.isRegistered, library)
 	disk, err := w.folders.openDisk() //nolint:contextcheck // opening a disk has a time limit of its own
 	if err != nil {
 		return "", err.Error()
@@ -182,6 +193,9 @@ func (w *worker) apply(u update) {
 	}
 	if w.folders != nil {
 		w.folders.apply(u)
+	}
+	if w.ports != nil {
+		w.ports.apply(u)
 	}
 }
 

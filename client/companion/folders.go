@@ -25,15 +25,20 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"sync"
 	"time"
 
 	"github.com/limpet-dev/limpet/internal/workerdisk"
 )
 
-// relockPatience is how long a restarted companion waits for a lock. The previous companion may still be exiting, or another
-// worker may be cleaning up.
-const relockPatience = time.Second
+const (
+	// relockPatience is how long a restarted companion waits for a lock. The previous companion may still be exiting, or another
+	// worker may be cleaning up.
+	relockPatience = time.Second
+	// relockPatienceWithPorts also lets the previous companion's supervisors kill their processes, which can have much memory.
+	relockPatienceWithPorts = 10 * time.Second
+)
 
 // folderServer has the open folders of a worker. Only the goroutine that reads the library's lines calls its methods.
 type folderServer struct {
@@ -56,6 +61,8 @@ type folderServer struct {
 type openFolder struct {
 	close  context.CancelFunc
 	loaded chan struct{}
+	// await waits until the folder is locked. It returns nil if that has failed.
+	await func() *workerdisk.Folder
 }
 
 // newFolderServer starts to lock the folders of the first line again. It makes no network call before isRegistered is closed.
@@ -69,10 +76,14 @@ func newFolderServer(ctx context.Context, cfg *config, cluster workerdisk.Cluste
 	for _, class := range cfg.Disk.Classes {
 		s.config.Classes[class.Space] = class.IsHard
 	}
+	patience := relockPatience
+	if cfg.HasPorts {
+		patience = relockPatienceWithPorts
+	}
 	s.relocking.Add(len(cfg.Folders))
 	for _, request := range cfg.Folders {
 		s.serve(request.ID, func(ctx context.Context) *workerdisk.Folder { //nolint:contextcheck // it uses s.ctx
-			folder, err := s.relock(ctx, request)
+			folder, err := s.relock(ctx, request, patience)
 			s.relocking.Done()
 			if err != nil && ctx.Err() == nil {
 				library.send(message{Lost: &request.ID})
@@ -116,12 +127,12 @@ func (s *folderServer) awaitStart(ctx context.Context) error {
 	}
 }
 
-func (s *folderServer) relock(ctx context.Context, request folderRequest) (*workerdisk.Folder, error) {
+func (s *folderServer) relock(ctx context.Context, request folderRequest, patience time.Duration) (*workerdisk.Folder, error) {
 	disk, err := s.openDisk() //nolint:contextcheck // opening a disk has a time limit of its own
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, relockPatience)
+	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	return disk.ReopenFolder(ctx, request.Space, request.Key, request.Fence, request.Path)
 }
@@ -161,10 +172,13 @@ func (s *folderServer) apply(u update) {
 func (s *folderServer) serve(id int64, lock func(context.Context) *workerdisk.Folder) {
 	ctx, cancel := context.WithCancel(s.ctx)
 	loaded := make(chan struct{}, 1)
-	s.open[id] = openFolder{cancel, loaded}
+	var folder *workerdisk.Folder
+	locked := make(chan struct{})
+	s.open[id] = openFolder{cancel, loaded, func() *workerdisk.Folder { <-locked; return folder }}
 	s.running.Go(func() {
 		defer cancel()
-		folder := lock(ctx)
+		folder = lock(ctx)
+		close(locked)
 		if folder != nil {
 			defer folder.Close()
 		}
@@ -184,6 +198,23 @@ func (s *folderServer) serve(id int64, lock func(context.Context) *workerdisk.Fo
 			s.answer(ctx, answer{ID: id}, err)
 		}
 	})
+}
+
+// lockOf returns a function that waits until a folder is locked, and returns the lock's file. Any goroutine can call that
+// function. lockOf accepts a nil receiver.
+func (s *folderServer) lockOf(id int64) func() (*os.File, error) {
+	var await func() *workerdisk.Folder
+	if s != nil {
+		await = s.open[id].await
+	}
+	return func() (*os.File, error) {
+		if await != nil && await() != nil {
+			if file := await().LockFile(); file != nil {
+				return file, nil
+			}
+		}
+		return nil, fmt.Errorf("the companion has no lock for the folder %d", id)
+	}
 }
 
 // answer sends the result of a request, unless the library has closed the folder.

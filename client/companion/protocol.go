@@ -11,6 +11,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/gossipnet"
+	"github.com/limpet-dev/limpet/internal/workerport"
 )
 
 // config is the first line from the library.
@@ -25,10 +26,21 @@ type config struct {
 	Resume      string       `json:"resume"`
 
 	Disk *diskSettings `json:"disk"` // nil unless a class has a folder
-	// IsDiskOnly turns off gossip and the report of the exit, because an agent does both, or the user wants neither.
+	// IsDiskOnly turns off gossip and the report of the exit, because an agent does both, or the user wants neither. It also applies
+	// to a companion that has only ports.
 	IsDiskOnly bool `json:"disk_only"`
 	// Folders contains the folders that the previous companion had locked.
 	Folders []folderRequest `json:"folders"`
+
+	// HasPorts is true if a class has a port.
+	HasPorts bool `json:"has_ports"`
+	// Instances contains the instances whose ports the previous companion had.
+	Instances []portsRequest `json:"instances"`
+}
+
+// headers returns the names and values of the headers with which the companion acts for its worker.
+func (c *config) headers() []string {
+	return []string{"authorization", "bearer " + c.Token, limpetv1.HeaderIncarnation, c.Incarnation}
 }
 
 type diskSettings struct {
@@ -49,6 +61,51 @@ type folderRequest struct {
 	Key   string `json:"key"`
 	Fence int64  `json:"fence"`
 	Path  string `json:"path"`
+}
+
+// portsRequest describes the ports of an instance. IsReady is set only in [config.Instances].
+type portsRequest struct {
+	ID    int64  `json:"id"`
+	Space string `json:"space"`
+	Key   string `json:"key"`
+	Fence int64  `json:"fence"`
+	// Folder is the ID of the instance's folder, or 0.
+	Folder  int64          `json:"folder"`
+	Ports   []portSettings `json:"ports"`
+	IsReady bool           `json:"is_ready"`
+}
+
+// portSettings describes one port. Number and Start are set only in [config.Instances].
+type portSettings struct {
+	Name    string       `json:"name"`
+	GraceMs int64        `json:"grace_ms"`
+	Number  int          `json:"number"`
+	Start   *commandLine `json:"start"`
+}
+
+type commandLine struct {
+	Arguments []string          `json:"arguments"`
+	Cwd       string            `json:"cwd"`
+	Env       map[string]string `json:"env"`
+}
+
+func (c commandLine) command() workerport.Command {
+	return workerport.Command{Args: c.Arguments, Dir: c.Cwd, Env: c.Env}
+}
+
+type startRequest struct {
+	commandLine
+
+	ID       int64  `json:"id"`
+	Instance int64  `json:"instance"`
+	Port     string `json:"port"`
+}
+
+// endPortsRequest is a line drain_ports or close_ports. Only a drain has a timeout.
+type endPortsRequest struct {
+	ID        int64 `json:"id"`
+	Instance  int64 `json:"instance"`
+	TimeoutMs int64 `json:"timeout_ms"`
 }
 
 // tlsSettings describes the worker's connections. CA, Cert and Key are absolute paths. All fields are optional.
@@ -72,6 +129,13 @@ type update struct {
 	Open   *folderRequest `json:"open"`
 	Loaded *int64         `json:"loaded"`
 	Close  *int64         `json:"close"`
+
+	OpenPorts   *portsRequest    `json:"open_ports"`
+	Start       *startRequest    `json:"start"`
+	CancelStart *int64           `json:"cancel_start"`
+	PortsReady  *int64           `json:"ports_ready"`
+	DrainPorts  *endPortsRequest `json:"drain_ports"`
+	ClosePorts  *endPortsRequest `json:"close_ports"`
 }
 
 // readUpdates returns a channel that is closed at the end of the input, or at a malformed line.
@@ -103,9 +167,12 @@ type message struct {
 	Answer    *answer `json:"answer,omitempty"`
 	Lost      *int64  `json:"lost,omitempty"`
 	Info      string  `json:"info,omitempty"`
+
+	// ServesPorts lets a library refuse the program of an earlier release, which would ignore the lines about ports.
+	ServesPorts bool `json:"ports,omitempty"`
 }
 
-// answer is the result of a line open or loaded.
+// answer is the result of a line about a folder or about ports.
 type answer struct {
 	ID      int64  `json:"id"`
 	Path    string `json:"path,omitempty"`
@@ -113,6 +180,8 @@ type answer struct {
 	Error   string `json:"error,omitempty"`
 	IsFinal *bool  `json:"is_final,omitempty"`
 	IsStale bool   `json:"is_stale,omitempty"`
+
+	Numbers map[string]int `json:"numbers,omitempty"`
 }
 
 // output sends messages to the library. As a handler of a logger, it sends the warnings. The library drops repeated ones.

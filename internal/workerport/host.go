@@ -177,7 +177,7 @@ type port struct {
 	reservation reservation
 
 	conns map[*conn]struct{}
-	// command belongs to the last Start that has succeeded. If it is nil, the instance's own code may listen.
+	// command is set once the process of the latest Start has listened. If it is nil, the instance's own code may listen.
 	command *Command
 	// process is the latest process, or nil.
 	process *process

@@ -52,8 +52,7 @@ type process struct {
 // Start starts the process of a port, and returns when it listens. It first ends the port's previous process, unless the command
 // is invalid. If ctx ends before the process listens, Start ends the process. An error contains the last output.
 //
-// If the process later ends by itself, the next request starts it again. After an error, requests use the command of the last
-// Start that has succeeded, if there is one.
+// If the process later ends by itself, the next request starts it again. A process that has never listened isn't started again.
 func (inst *Instance) Start(ctx context.Context, name string, command Command) error {
 	return inst.BeginStart(ctx, name, command)()
 }
@@ -91,7 +90,7 @@ func (inst *Instance) replaceProcess(ctx context.Context, name string, command *
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	p.restartAt, p.nextPause = time.Time{}, 0
+	p.command, p.restartAt, p.nextPause = nil, time.Time{}, 0
 	return p.launch(command, false), nil //nolint:contextcheck // the process outlives its start
 }
 
@@ -101,7 +100,7 @@ func (proc *process) awaitStart(ctx context.Context) error {
 	case <-ctx.Done():
 		proc.port.inst.mu.Lock()
 		if proc.state == starting {
-			proc.stop(fmt.Errorf("%w before the process listened at %s; %s", context.Cause(ctx), proc.port.address(), listenHint))
+			proc.stop(context.Cause(ctx))
 		}
 		proc.port.inst.mu.Unlock()
 		// The wait for the last output is limited, because the predecessor can take long to end.
@@ -166,6 +165,8 @@ func (proc *process) run(ctx context.Context, previous *process) {
 	running.Stop()
 	<-running.Ended()
 	switch err = context.Cause(ctx); {
+	case err != nil && !hasListened:
+		err = fmt.Errorf("%w, and the process didn't listen yet at %s; %s", err, proc.port.address(), listenHint)
 	case err != nil:
 	case hasListened:
 		err = fmt.Errorf("%s %s", proc.command.Args[0], running.End().Status)
