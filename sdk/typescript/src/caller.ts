@@ -14,12 +14,20 @@ import type { Chunk } from './base/values.js';
 import type { MethodName } from './declare.js';
 import { type Definition, encodeArgument, type Method, titleOf } from './definition.js';
 import { type ItemRange, type ListPage, type ReadListOptions, readListPage } from './list-page.js';
+import type { PortName } from './port.js';
 import { isInsideKey, StepScope } from './scope.js';
 import type { VersionedFields } from './state/state-type.js';
 import type { Stateful } from './stateful.js';
 import type { StateOf, Stored } from './stored.js';
 import type { ItemOf, ListName } from './stored-list.js';
-import { checkTicket, type TicketOptions, type TicketRequest } from './tickets.js';
+import {
+  checkTicket,
+  checkUrl,
+  type TicketOptions,
+  type TicketRequest,
+  type UrlOptions,
+  type UrlRequest,
+} from './tickets.js';
 import { type ItemSink, type Updates, type WatchOptions, type WatchRequest, watchKey } from './watch.js';
 
 // The side of the caller: `Chat.key('k').say(...)`, and the other members of a declared class. A Backend executes them.
@@ -30,7 +38,12 @@ export interface StatefulClass<T extends Stateful> {
   /** Returns an object with the methods of the class. They call the instance of the key, at whichever worker has it. */
   key(key: string | number, options?: CallOptions): Caller<T>;
   /** Returns a ticket, with which a browser can reach this key at the port for browsers. It needs no worker. */
-  createTicket(key: string | number, options: TicketOptions<MethodName<T>>): Promise<string>;
+  createTicket(key: string | number, options: TicketOptions<MethodName<T>, PortName<T>>): Promise<string>;
+  /**
+   * Returns the address at which a browser opens one port of this key as a page. It contains a ticket, so give it only to
+   * that user. It needs no worker: the first request loads the key.
+   */
+  createUrl(key: string | number, port: PortName<T>, options: UrlOptions): Promise<string>;
 }
 
 /** StoredClass is a stored class that an app has declared. Reading its keys needs no worker. */
@@ -170,6 +183,7 @@ export interface Backend {
   /** Passes the items of a key to the sink, until the sink's signal aborts or the backend gives up. */
   watch(request: WatchRequest, sink: ItemSink): Promise<void>;
   createTicket(definition: Definition, request: TicketRequest): Promise<string>;
+  createUrl(definition: Definition, request: UrlRequest): Promise<string>;
 }
 
 /** Page selects stored keys. */
@@ -205,6 +219,10 @@ export function createClass<T extends Stateful>(definition: Definition, backend:
     async createTicket(key, ticketOptions) {
       const request = checkTicket(definition, checkKey(definition, key), ticketOptions);
       return backend().createTicket(definition, request);
+    },
+    async createUrl(key, port, urlOptions) {
+      const request = checkUrl(definition, checkKey(definition, key), port, urlOptions);
+      return backend().createUrl(definition, request);
     },
   };
   if (!stateType) return declared;

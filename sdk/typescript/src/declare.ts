@@ -9,11 +9,13 @@ import {
   invalid,
   isObject,
   maxStoredDays,
+  oneOf,
   type Rule,
   toSeconds,
 } from './base/options.js';
 import { aSchema, type Schema } from './base/schema.js';
 import type { Definition, Method } from './definition.js';
+import { mayDeclarePort } from './state/guesses/source-text.js';
 import { StateType } from './state/state-type.js';
 import { Stateful } from './stateful.js';
 import { type StateOf, Stored } from './stored.js';
@@ -101,6 +103,8 @@ export interface ClassOptions<T> {
 
 const hooks = ['load', 'save', 'close'];
 
+const loadMethodName = 'limpet-load';
+
 // A caller with a method `then` would be mistaken for a promise.
 const reservedNames = ['key', 'fence', 'runId', 'signal', 'context', 'stream', 'lastCall', 'then'];
 
@@ -178,6 +182,16 @@ export function define<T extends Stateful>(
   const stateType = isStored ? new StateType(where, options.state) : undefined;
   const base = findDeclaredBase(type);
   const methods = defineMethods(where, membersOf(type), options.methods ?? {}, base?.methods ?? [], isStored, warn);
+  const loadMethod = mayDeclarePort(type)
+    ? defineMethod(`${where}.${loadMethodName}`, loadMethodName, () => {}, warn)
+    : undefined;
+  if (methods.length === 0 && !loadMethod) {
+    throw new TypeError(`${where} has no method to call; hooks and fields with arrow functions don't count`);
+  }
+  const names = methods.map((method) => method.name);
+  for (const method of Object.keys(options.methods ?? {})) {
+    if (!names.includes(method)) throw invalid(where, 'a name in methods', method, oneOf(names));
+  }
   const listSchemas = new Map([
     ...(base?.listSchemas ?? []),
     ...Object.entries((options.lists ?? {}) as Record<string, Schema>),
@@ -199,6 +213,7 @@ export function define<T extends Stateful>(
     keepSeconds: secondsOf(options.keep),
     isRecorded: options.record ?? true,
     methods,
+    loadMethod,
   };
 }
 
@@ -242,7 +257,7 @@ function defineMethods(
   const hookNames = isStored ? [...hooks, 'rollback'] : hooks;
   const methods: Method[] = [];
   for (const [name, fn] of members) {
-    if (reserved.includes(name)) {
+    if (reserved.includes(name) || name.toLowerCase() === loadMethodName) {
       throw new TypeError(`${where}.${name}: this name is reserved; choose another`);
     }
     if (hookNames.includes(name)) {
@@ -270,13 +285,6 @@ function defineMethods(
     const twin = methods.find((other) => other.name.toLowerCase() === name.toLowerCase());
     if (twin) throw new TypeError(`${where}: the methods ${twin.name} and ${name} differ only in case; rename one`);
     methods.push(method);
-  }
-  const names = methods.map((method) => method.name);
-  if (names.length === 0) {
-    throw new TypeError(`${where} has no method to call; hooks and fields with arrow functions don't count`);
-  }
-  for (const name of Object.keys(options)) {
-    if (!names.includes(name)) throw invalid(where, 'a name in methods', name, `one of ${names.join(', ')}`);
   }
   return methods;
 }

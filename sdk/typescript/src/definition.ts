@@ -48,6 +48,8 @@ export interface Definition {
   readonly keepSeconds: number | undefined;
   readonly isRecorded: boolean;
   readonly methods: readonly Method[];
+  /** Undefined unless the class has ports. Nodes call this method, which does nothing, to load an instance for a request. */
+  readonly loadMethod: Method | undefined;
 }
 
 /** titleOf names a key in messages, such as Chat 'k'. */

@@ -2,6 +2,7 @@ import type { Log } from './base/log.js';
 import { checkOptions, invalid, type Rule, toMilliseconds } from './base/options.js';
 import type { Definition } from './definition.js';
 import { NonRetryableError, reasonOf } from './errors.js';
+import { findFields, fixField } from './fixed-field.js';
 import type { LockedFolder } from './scope.js';
 import { mayDeclareFolder } from './state/guesses/source-text.js';
 import { type Binding, construct, type Stateful } from './stateful.js';
@@ -114,13 +115,6 @@ export function findFolder(definition: Definition, log: Pick<Log, 'warn'>): Fold
   throw new TypeError(`${title} has a Folder, but stores nothing: extend Stored instead of Stateful`);
 }
 
-const folderGetters = new WeakSet<object>();
-
-/** isFolderField reports whether a field has the folder of its instance. It calls no getter. */
-export function isFolderField(instance: object, name: string | symbol): boolean {
-  return folderGetters.has(Object.getOwnPropertyDescriptor(instance, name)?.get as object);
-}
-
 /** constructWithFolder is like construct. The place and the policy are undefined if findFolder has found no folder. */
 export function constructWithFolder(
   definition: Definition,
@@ -143,19 +137,8 @@ export function constructWithFolder(
     throw new NonRetryableError(`the Folder of ${title} must have the same options for all keys`);
   };
   const instance = constructWith(find, definition, binding);
-  if (count > 0) protectField(title, instance);
-  return instance;
-}
-
-/** protectField makes the field read-only, and hides it from the search for references to the state. */
-function protectField(title: string, instance: Stateful): void {
-  for (const [name, { value }] of Object.entries(Object.getOwnPropertyDescriptors(instance))) {
-    if (!(value instanceof Folder)) continue;
-    const get = () => value;
-    const set = () => {
-      throw new NonRetryableError(`the Folder ${title}.${name} can't be replaced: the worker chooses its path`);
-    };
-    folderGetters.add(get);
-    Object.defineProperty(instance, name, { get, set, enumerable: false, configurable: false });
+  for (const [name, folder] of count > 0 ? findFields(instance, Folder) : []) {
+    fixField(instance, name, folder, `the Folder ${title}.${name} can't be replaced: the worker chooses its path`);
   }
+  return instance;
 }

@@ -65,6 +65,8 @@ export interface Task extends FencedKey {
   readonly items?: ItemStore;
   /** Only calls have it. */
   readonly folders?: FolderStore;
+  /** Only calls have it. The caller must close the result. */
+  openPorts?(request: PortRequest): OpenPorts;
   /** Wraps each method, hook and function of a step. A handle enters the same scope again. */
   enter?<T>(scope: ChildCounter, fn: () => T): T;
 }
@@ -116,6 +118,8 @@ export interface FolderStore extends Pick<StepStore, 'cancelAttempt'> {
 
 /** LockedFolder is the folder of a key, from its opening until close. */
 export interface LockedFolder {
+  /** The companion's ID of the folder. */
+  readonly id?: number;
   readonly path: string;
   readonly isNew: boolean;
   /** True if another process has locked the folder while the companion restarted. */
@@ -124,6 +128,42 @@ export interface LockedFolder {
   markLoaded(): Promise<boolean>;
   /** Unlocks the folder, and discards a new one that wasn't marked. */
   close(): void;
+}
+
+export interface PortSpec {
+  readonly name: string;
+  readonly graceMs: number;
+}
+
+/** PortRequest describes the ports of a new instance. */
+export interface PortRequest {
+  readonly fence: number;
+  /** The processes keep this folder locked until they have ended. */
+  readonly folder: LockedFolder | undefined;
+  readonly ports: readonly PortSpec[];
+  /** Is called if a restarted companion can't reserve the same numbers. */
+  onLost(): void;
+}
+
+/** Command is a process to start. `cwd` is absolute, and `env` lacks only PORT. */
+export interface Command {
+  readonly arguments: readonly string[];
+  readonly cwd: string;
+  readonly env: Readonly<Record<string, string>>;
+}
+
+/** OpenPorts has the numbers and the processes of one instance, in the companion or in a fake cluster. */
+export interface OpenPorts {
+  /** By the name of the port. */
+  readonly numbers: Promise<Record<string, number>>;
+  /** Resolves when the process listens. If a signal aborts before that, it ends the process, and rejects. */
+  start(name: string, command: Command, signals: readonly AbortSignal[]): Promise<void>;
+  /** Lets requests in. */
+  admit(): Promise<void>;
+  /** Refuses new connections, and waits for the open ones, at most for their port's grace and for timeoutMs. */
+  drain(timeoutMs: number): Promise<void>;
+  /** Waits until all processes have ended, and frees the numbers. It never rejects. */
+  close(): Promise<void>;
 }
 
 /** TaskStore gives a call the stored state of its key. */

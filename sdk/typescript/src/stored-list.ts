@@ -2,6 +2,7 @@ import { types } from 'node:util';
 import { aCount, aStoredName, invalid, show } from './base/options.js';
 import { type Definition, titleOf } from './definition.js';
 import { NonRetryableError } from './errors.js';
+import { fixField } from './fixed-field.js';
 import { ListReader, outsideReadError } from './list-reader.js';
 import { sharedScopeOf } from './scope.js';
 import { ItemCodec } from './state/item-codec.js';
@@ -159,13 +160,6 @@ function refuseArrayMember(name: string | symbol): string | symbol {
   throw new TypeError(`a StoredList has no index [${name}]; await last(n) or read(start, limit), or use append`);
 }
 
-const listGetters = new WeakSet<object>();
-
-/** isListField reports whether bindLists has found a list in a field. It calls no getter. */
-export function isListField(instance: object, name: string | symbol): boolean {
-  return listGetters.has(Object.getOwnPropertyDescriptor(instance, name)?.get as object);
-}
-
 /** bindLists names the lists of a new instance after their fields, and makes these fields read-only. */
 export function bindLists(definition: Definition, instance: Stateful): void {
   const { title, stateType, listSchemas } = definition;
@@ -186,11 +180,11 @@ export function bindLists(definition: Definition, instance: Stateful): void {
     if (fields.get(list)) throw refuse('is also in another field or instance: write `new StoredList()` for each field');
     const codec = new ItemCodec(name, titleOf(definition, bindingOf(instance).key), listSchemas.get(name));
     fields.set(list, { instance, codec });
-    const get = () => list;
-    const set = () => {
-      throw refuse("can't be replaced; use its methods clear and extend");
-    };
-    listGetters.add(get);
-    Object.defineProperty(instance, name, { get, set, enumerable: false, configurable: false });
+    fixField(
+      instance,
+      name,
+      list,
+      `the StoredList ${title}.${name} can't be replaced; use its methods clear and extend`,
+    );
   }
 }

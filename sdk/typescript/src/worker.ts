@@ -68,7 +68,8 @@ const defaultSlots = 100;
 /** Shared calls have slots of their own, so that long calls can't take them. */
 const sharedSlots = { 'limpet.shared': 100 };
 const leftoverCheckMs = 60_000;
-const folderCheckMs = 3000;
+/** For classes with a folder or with ports. */
+const quickCheckMs = 3000;
 const defaultIdleSeconds = 15 * 60;
 
 /** After the drain, the worker waits this long for its methods and for `close`. A method may never return. */
@@ -146,7 +147,11 @@ export class Worker {
       allLabels[label] = value;
       const instances = new Instances(definition, this.#log, (keys) => this.#link.findStale(space, keys));
       this.#instances.push(instances);
-      for (const method of [...definition.methods, undefined]) {
+      for (const method of [
+        ...definition.methods,
+        ...(definition.loadMethod ? [definition.loadMethod] : []),
+        undefined,
+      ]) {
         this.#registrations.push(registrationOf(space, definition, method));
         for (const action of actionsOf(space, definition, method))
           this.#handlers.set(action, { space, instances, method });
@@ -184,7 +189,7 @@ export class Worker {
     const classes = this.#offer.classes.flatMap(({ space = '', folder }) =>
       folder ? { space, hard: folder.hard } : [],
     );
-    return { path: resolve(path), workerName: this.#offer.name, classes, isOnlyJob: !this.#wantsCompanion };
+    return { path: resolve(path), classes };
   }
 
   /** The worker's ID in the cluster, or undefined until it has registered. */
@@ -238,9 +243,17 @@ export class Worker {
 
   async #serve(): Promise<never> {
     adapterIfUsed(); // fails now if the SDK doesn't fit
-    this.#link.start(this.#wantsCompanion, this.#disk);
-    if (this.#disk) await this.#link.diskId(); // fails now, also if no node answers
-    for (const instances of this.#instances) if (instances.folderPolicy) void this.#closeLeftoverFolders(instances);
+    const portClass = this.#instances.find(({ definition }) => definition.loadMethod)?.definition.title;
+    this.#link.start({
+      workerName: this.#offer.name,
+      watchesWorker: this.#wantsCompanion,
+      disk: this.#disk,
+      portClass,
+    });
+    if (this.#disk || portClass) await this.#link.checkCompanion(); // fails now, also if no node answers
+    for (const instances of this.#instances) {
+      if (instances.folderPolicy || instances.definition.loadMethod) void this.#closeLeftoversOften(instances);
+    }
     await this.#link.putWorkflows(this.#registrations);
     if (this.#sdkOptions) {
       this.#bridge = await adapter().Bridge.withWorkflows(
@@ -291,16 +304,16 @@ export class Worker {
     }
   }
 
-  async #closeLeftoverFolders(instances: Instances): Promise<void> {
+  async #closeLeftoversOften(instances: Instances): Promise<void> {
     while (!this.#hasStopped) {
-      await instances.closeLeftoverFolders();
-      await pause(folderCheckMs);
+      await instances.closeLeftoversQuietly();
+      await pause(quickCheckMs);
     }
   }
 
   async #stop(): Promise<void> {
     const deadline = performance.now() + this.#drainSeconds * 1000;
-    for (const instances of this.#instances) instances.beginStop();
+    for (const instances of this.#instances) instances.beginStop(deadline);
     const isReachable = !!this.id && !this.#isRefused && (await this.#handOver(deadline));
     this.#hasStopped = true;
     this.#executor.cancelAll();

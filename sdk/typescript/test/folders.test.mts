@@ -298,7 +298,7 @@ test('no method runs before the mark, and a deletion opens the folder again with
   await calls;
   assert.deepEqual(events.splice(0).sort(), ['peek', 'work']);
   await call('peek', 2);
-  await instances.closeLeftoverFolders();
+  await instances.closeLeftoversQuietly();
   assert.deepEqual(events, ['close', 'unlock', 'open 2', 'load', 'mark', 'peek', 'close', 'unlock']);
   assert.deepEqual(logged, []);
 });
@@ -342,7 +342,7 @@ function startLink(t: TestContext, program: (directory: string) => string): [Lin
   writeFileSync(join(directory, 'limpet'), program(directory), { mode: 0o755 });
   setVariable(t, 'LIMPET_BIN', join(directory, 'limpet'));
   const link = new Link(settings, silent);
-  link.start(false, { path: '/disk', workerName: 'w', classes: [{ space: 's', hard: true }], isOnlyJob: true });
+  link.start({ workerName: 'w', watchesWorker: false, disk: { path: '/disk', classes: [{ space: 's', hard: true }] } });
   t.after(() => link.close().then(() => rmSync(directory, { recursive: true })));
   return [link, directory];
 }
@@ -354,7 +354,7 @@ for (const [script, problem] of [
 ] as const) {
   test(`a worker without the ID of its disk says why: ${script}`, async (t) => {
     const [link] = startLink(t, () => `#!/bin/sh\n${script}\n`);
-    await assert.rejects(keepAlive(link.diskId()), problem);
+    await assert.rejects(keepAlive(link.checkCompanion()), problem);
   });
 }
 
@@ -384,7 +384,7 @@ test('the next companion gets the locks and the unanswered lines', async (t) => 
   const first = await companion.read();
   assert.deepEqual(first.disk, { path: '/disk', worker_name: 'w', classes: [{ space: 's', hard: true }] });
   companion.write({ name: 'n', disk: 'd1' });
-  assert.deepEqual([await link.diskId(), first.disk_only], ['d1', true]);
+  assert.deepEqual([await link.checkCompanion(), first.disk_only], ['d1', true]);
   for (const [answer, outcome] of [
     [{ is_stale: true }, undefined],
     [{ error: 'full' }, 'Error'],

@@ -11,6 +11,11 @@ export function invalid(where: string, field: string, value: unknown, allowed: s
   return new TypeError(`${where}: ${field} is ${show(value)}: must be ${allowed}`);
 }
 
+/** oneOf describes the allowed names of methods. */
+export function oneOf(names: readonly string[]): string {
+  return names.length > 0 ? `one of ${names.join(', ')}` : 'absent, because the class has no methods';
+}
+
 /** show formats a value for an error, in one short line. */
 export function show(value: unknown): string {
   return inspect(value, { depth: 0, maxArrayLength: 5, maxStringLength: 100, breakLength: Number.POSITIVE_INFINITY });

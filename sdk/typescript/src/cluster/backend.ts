@@ -22,7 +22,7 @@ import { stepsOf } from '../instances/steps.js';
 import type { ItemRange, ListPage } from '../list-page.js';
 import { currentScope, currentStep } from '../scope.js';
 import type { VersionedFields } from '../state/state-type.js';
-import type { TicketRequest } from '../tickets.js';
+import type { TicketRequest, UrlRequest } from '../tickets.js';
 import type { ItemSink, WatchRequest } from '../watch.js';
 import { Addresses } from '../wire/addresses.js';
 import { kinds } from '../wire/call-stream.js';
@@ -151,6 +151,12 @@ export class ClusterBackend implements Backend {
     const space = qualify(this.settings, name);
     const asking = this.#nodes.call('CreateTicket', { space, ...request }, { patienceMs: startMs });
     return (await publicly(`can't create a ticket for ${title}`, asking)).ticket;
+  }
+
+  async createUrl({ name, title }: Definition, request: UrlRequest): Promise<string> {
+    const space = qualify(this.settings, name);
+    const asking = this.#nodes.call('CreateUrl', { space, ...request }, { patienceMs: startMs });
+    return (await publicly(`can't create a URL for ${title}`, asking)).url;
   }
 
   /** addReader counts a stream on a connection that has room for it. The caller must lower the count at the end. */

@@ -18,7 +18,9 @@ import {
   type ChildCounter,
   type FolderStore,
   type ItemStore,
+  type OpenPorts,
   outsideOfScopes,
+  type PortRequest,
   type StepStore,
   type Task,
   type TaskStore,
@@ -103,6 +105,10 @@ export class Attempt implements Task {
       open: (fence, onLost) => executor.link.folders.open(handler.space, { key, fence }, signal, onLost),
       cancelAttempt: () => executor.takeBack(this, 'its key has moved, or was deleted', 'info'),
     };
+  }
+
+  openPorts(request: PortRequest): OpenPorts {
+    return this.executor.link.ports.open(this.handler.space, this.key, request);
   }
 
   log(level: string, line: string): void {

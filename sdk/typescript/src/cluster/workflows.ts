@@ -1,6 +1,6 @@
 import type { Definition, Method } from '../definition.js';
 import type { FolderPolicy } from '../folder.js';
-import { freeRetries } from '../instances/leftovers.js';
+import { freeRetries, freeTimeoutSeconds } from '../instances/leftovers.js';
 import { encodeRequest, type Request } from '../wire/connection.js';
 import type { CreateTaskOpts, WorkerClass } from '../wire/generated.js';
 import type { Registration } from '../wire/link.js';
@@ -46,23 +46,25 @@ export function workerClassOf(
   policy?: FolderPolicy,
 ): Partial<WorkerClass> | undefined {
   if (!policy && workerFeaturesOf(definition).length === 0) return undefined;
-  const { version, neverEvicts, keepsUntilIdle, methods, keepSeconds = 0 } = definition;
+  const { version, neverEvicts, keepsUntilIdle, methods, loadMethod, keepSeconds = 0 } = definition;
   const folder = policy && { folder: { ...policy, keepMs: keepSeconds * 1000 } };
+  const ports = loadMethod && { ports: { keepMs: keepSeconds * 1000 } };
   const namesWith = (option: 'shared' | 'atMostOnce') =>
     methods
       .filter((method) => method[option])
       .map(taskName)
       .sort();
   const [sharedMethods, atMostOnceMethods] = [namesWith('shared'), namesWith('atMostOnce')];
-  return { space, version, neverEvicts, keepsUntilIdle, sharedMethods, atMostOnceMethods, ...folder };
+  return { space, version, neverEvicts, keepsUntilIdle, sharedMethods, atMostOnceMethods, ...folder, ...ports };
 }
 
 /** workerFeaturesOf describes the options that a worker must declare for a class. */
-function workerFeaturesOf({ version, neverEvicts, keepsUntilIdle, methods }: Definition): string[] {
+function workerFeaturesOf({ version, neverEvicts, keepsUntilIdle, methods, loadMethod }: Definition): string[] {
   return [
     (version > 0 || neverEvicts || keepsUntilIdle) && 'the options evict, onStop and version',
     methods.some(({ shared }) => shared) && 'shared methods',
     methods.some(({ atMostOnce }) => atMostOnce) && 'methods with atMostOnce',
+    !!loadMethod && 'ports',
   ].filter((feature) => feature !== false);
 }
 
@@ -96,7 +98,7 @@ function workflowOf(space: string, definition: Definition, method: Method | unde
         ...(method.startTimeoutSeconds && { scheduleTimeout: `${method.startTimeoutSeconds}s` }),
       }
     : // The factor 1 puts one second between attempts.
-      { retries: freeRetries, backoffFactor: 1, timeout: '600s', scheduleTimeout: '86400s' };
+      { retries: freeRetries, backoffFactor: 1, timeout: `${freeTimeoutSeconds}s`, scheduleTimeout: '86400s' };
   const oneAtATime = {
     name: `limpet.key.${space}`,
     isTenantScoped: true,

@@ -4,6 +4,7 @@ import { type Definition, titleOf } from '../definition.js';
 import type { Task } from '../scope.js';
 import type { Binding, Stateful } from '../stateful.js';
 import type { HeldFolder } from './held-folder.js';
+import type { HeldPorts } from './held-ports.js';
 
 /** A task waits at least this long for code whose own task has ended. Then the instance is replaced. It also limits close. */
 export const stalledSeconds = 20;
@@ -13,6 +14,7 @@ export interface Entry extends Binding {
   /** Undefined until the constructor has returned. */
   instance: Stateful | undefined;
   folder?: HeldFolder;
+  ports?: HeldPorts;
   lastUsed: number;
   /** The calls of a stored class's instance, without shared calls. */
   calls: number;

@@ -5,7 +5,8 @@ import { reservedInStored } from '../declare.js';
 import { type Definition, encodeResult, type Method, titleOf } from '../definition.js';
 import { AppError, messageOf, NonRetryableError, reasonOf, StateError } from '../errors.js';
 import { constructWithFolder, type FolderPolicy } from '../folder.js';
-import { type FolderStore, type LockedFolder, Scope, type Task } from '../scope.js';
+import { type DeclaredPort, findPorts } from '../port.js';
+import { type FolderStore, type LockedFolder, type OpenPorts, Scope, type Task } from '../scope.js';
 import type { KeyState } from '../state/key-state.js';
 import type { Stateful } from '../stateful.js';
 import { bindLists } from '../stored-list.js';
@@ -13,6 +14,7 @@ import { type Entries, type Entry, stalledSeconds } from './entries.js';
 import { describeFailure } from './failure.js';
 import type { Fences } from './fences.js';
 import { HeldFolder, lostFolder } from './held-folder.js';
+import { HeldPorts, lostPorts } from './held-ports.js';
 import { type SharedCalls, sharedGraceMs } from './shared-calls.js';
 import { noteReturn, stepsOf } from './steps.js';
 
@@ -27,6 +29,8 @@ type Hook = 'load' | 'save' | 'rollback' | 'close';
  */
 export class Hooks {
   isStopping = false;
+  /** When the drain of a stopping worker ends, by performance.now. */
+  stopDeadline = Number.POSITIVE_INFINITY;
   /** An agent drains the worker before it passes a signal on. So such a drain counts as a part of the stop. */
   isDrained = false;
   /** The number of instances that were dropped with changes. */
@@ -55,6 +59,7 @@ export class Hooks {
     const instance = await this.#runLoad(entry, task);
     const folder = entry.folder?.locked;
     if (folder) await this.#awaitFolder(entry, task, () => confirmFolder(folder));
+    if (entry.ports) await entry.ports.admit();
     this.open(entry);
     return instance;
   }
@@ -67,7 +72,10 @@ export class Hooks {
         const hidden = entry.state && reservedInStored.find((name) => Object.hasOwn(instance, name));
         if (hidden) throw new NonRetryableError(`the field ${hidden} hides a member of Stored; choose another name`);
         bindLists(this.definition, instance);
+        const ports = findPorts(this.definition, instance);
+        if (ports.length > 0) await this.#openPorts(entry, task, ports);
         await instance.load?.();
+        if (entry.ports?.isLost) throw new Error(lostPorts);
         const stray = entry.state?.discardStrayChange('load');
         if (stray) throw new StateError(stray);
         parseLastCall(instance.lastCall);
@@ -107,11 +115,20 @@ export class Hooks {
     return !!locked;
   }
 
+  #openPorts(entry: Entry, task: Task, ports: readonly DeclaredPort[]): Promise<void> {
+    const onLost = () => held.lose();
+    const request = { fence: entry.fence, folder: entry.folder?.locked, ports, onLost };
+    const held: HeldPorts = new HeldPorts(task.openPorts?.(request) as OpenPorts, ports);
+    entry.ports = held; // before the wait, so that close finds the ports of a load that is given up
+    return held.connect(this.definition.title);
+  }
+
   /** dropForLostFolder interrupts the code of an instance whose files another process may be using, and closes the instance. */
   #dropForLostFolder(entry: Entry): void {
     if (this.entries.get(entry.key) !== entry) return;
     const message = `${titleOf(this.definition, entry.key)} is closed: ${lostFolder}`;
     this.log.warn(message);
+    entry.ports?.cancelStarts(lostFolder);
     entry.task?.interrupt?.(new Error(message));
     void this.dismissShared(entry, 0);
     void this.entries.queue.run(entry.key, () => this.drop(entry, lostFolder));
@@ -172,6 +189,7 @@ export class Hooks {
       this.reportFailure('close', entry, cause);
     }
     clearTimeout(timer);
+    if (entry.ports) await entry.ports.close();
     this.discardStrayChange(entry.state);
     entry.state?.close();
     entry.folder?.release();

@@ -12,7 +12,7 @@ import { describeFailure } from './failure.js';
 import { Fences } from './fences.js';
 import { lostFolder } from './held-folder.js';
 import { Hooks, parseLastCall } from './hooks.js';
-import { type FindStale, Leftovers } from './leftovers.js';
+import { type FindStale, freeTimeoutSeconds, Leftovers } from './leftovers.js';
 import { SharedCalls } from './shared-calls.js';
 import { hasCancelledStep } from './step.js';
 import { reportUnusedSteps } from './steps.js';
@@ -30,10 +30,12 @@ const higherFence = 'its key has a higher fence, because it has moved or the clu
  * 1. Wait for the key's turn, and check the argument.
  * 2. Compare the fences. An attempt with a lower fence than the instance fails. An instance with a lower fence is closed.
  * 3. Save earlier changes that this method could lose, or follow the stored version (StoredCalls).
- * 4. Load an instance if there is none (Hooks). The load may need a new fence (Fences), and a folder (HeldFolder).
+ * 4. Load an instance if there is none (Hooks). The load may need a new fence (Fences), a folder (HeldFolder) and
+ *    ports (HeldPorts).
  * 5. Run the method. Then a stored class commits or rolls back, and a method with the option `save` saves.
  *
- * A free run waits for the turn, saves the instance, and closes it. Leftovers handles the instances that get no free run.
+ * A free run waits for the turn, drains the ports, saves the instance, and closes it. Leftovers handles the instances that
+ * get no free run.
  *
  * Invariants:
  *
@@ -91,6 +93,11 @@ export class Instances {
     return this.#entries.get(key)?.instance;
   }
 
+  /** isOpen reports whether the key's instance is loaded, and hasn't begun to leave. */
+  isOpen(key: string): boolean {
+    return !!this.#entries.get(key)?.isOpen;
+  }
+
   /** findOutdatedFence returns the fence of the key's instance, if the task shows that the key has left since then. */
   findOutdatedFence(task: Task): number | undefined {
     const entry = this.#entries.get(task.key);
@@ -114,6 +121,7 @@ export class Instances {
       const argument = await parseArgument(method, input);
       const entry = await this.#prepareEntry(task, method);
       const instance = entry.instance ?? (await this.#hooks.load(entry, task));
+      if (entry.ports) await entry.ports.admit();
       throwIfAborted(task);
       if (entry.state && this.isReloadDue?.(instance, ++entry.calls)) await this.#stored.reloadState(entry, task);
       if (entry.state) return { output: await this.#stored.callAndCommit(entry, entry.state, task, method, argument) };
@@ -164,13 +172,14 @@ export class Instances {
       const needsRenewal = this.#fences.needsRenewal(task);
       // A failure of a method with the option save must not lose the changes of earlier calls.
       const couldLoseChanges = old.hasChanges && (method.save || needsRenewal);
+      const needsSuccessor = old.isGivenUp || old.ports?.isLost;
       try {
-        if (old.isGivenUp || couldLoseChanges) await this.#hooks.save(old, task);
+        if (needsSuccessor || couldLoseChanges) await this.#hooks.save(old, task);
       } catch (error) {
         if (method.save || old.isGivenUp) throw error;
         return old; // this method may repair what can't be saved
       }
-      if (!old.isGivenUp && !needsRenewal) return old;
+      if (!needsSuccessor && !needsRenewal) return old;
     }
     this.#refuseOutdated(task);
     if (old) await this.#dropOutdated(old, task); // a saved instance has no changes to report
@@ -236,7 +245,10 @@ export class Instances {
       };
       if (entry) await this.#hooks.dismissShared(entry, 0);
       try {
-        if (entry?.fence === fence) await this.#hooks.save(entry, task);
+        if (entry?.fence === fence) {
+          if (entry.ports) await entry.ports.drain(this.#timeForRequestsMs, task.signal);
+          await this.#hooks.save(entry, task);
+        }
       } catch (error) {
         if (isLastAttempt || describeFailure(error).isFinal) await leave('save has failed');
         else if (entry) this.#hooks.open(entry);
@@ -246,16 +258,24 @@ export class Instances {
     });
   }
 
+  /** Open requests get at most half of a free run's time, so that the hooks have the other half. */
+  get #timeForRequestsMs(): number {
+    const leftMs = Math.min(freeTimeoutSeconds * 1000, this.#hooks.stopDeadline - performance.now());
+    return Math.max(1, Math.round(leftMs / 2));
+  }
+
   closeLeftovers(usedBefore?: number): Promise<void> {
     return this.#leftovers.sweep(usedBefore);
   }
 
-  /** closeLeftoverFolders is like closeLeftovers. It runs too often to log that the cluster doesn't answer. */
-  closeLeftoverFolders(): Promise<void> {
+  /** closeLeftoversQuietly is like closeLeftovers. It runs too often to log that the cluster doesn't answer. */
+  closeLeftoversQuietly(): Promise<void> {
     return this.#leftovers.sweep(undefined, { isQuiet: true });
   }
 
-  beginStop(): void {
+  /** beginStop takes the end of the worker's drain, by performance.now. */
+  beginStop(deadline = Number.POSITIVE_INFINITY): void {
+    this.#hooks.stopDeadline = deadline;
     this.#hooks.isStopping = true;
   }
 

@@ -14,6 +14,7 @@ import type { SharedCalls } from './shared-calls.js';
 
 /** freeRetries is how often a failed free run is tried again. */
 export const freeRetries = 3;
+export const freeTimeoutSeconds = 600;
 
 const rescuesAtOnce = 100;
 const rescuePauseMs = 1000;
@@ -28,7 +29,8 @@ export type FindStale = (keys: readonly FencedKey[]) => Promise<FencedKey[]>;
  *
  * A worker that was lost and has returned isn't told which keys have left it. So a sweep asks the cluster about the unused
  * instances, and closes the instances of such keys. A class with a folder is swept every few seconds, because another worker
- * of the same disk may be waiting for the lock of such an instance.
+ * of the same disk may be waiting for the lock of such an instance. So is a class with ports, because the servers of such an
+ * instance would run beside those of its successor.
  *
  * A stopping worker that gets no free runs rescues the instances of a class with the option `fenced`: it saves them, and
  * keeps them in case the cluster returns. The key may have moved meanwhile, so only the store's check makes this safe.
@@ -54,10 +56,11 @@ export class Leftovers {
     const onlyFences = this.fences.list().filter(({ key }) => !this.entries.has(key));
     try {
       for (const { key, fence } of await this.findStale([...candidates, ...onlyFences])) {
-        // A load that waited for a busy key could wait for itself, or for a function that never returns.
-        if (this.entries.queue.isBusy(key) || this.shared.isBusy(key)) continue;
         const entry = this.entries.get(key);
         const reason = 'its key has moved without a free run, or the cluster was restored';
+        if (entry?.fence === fence) entry.ports?.cancelStarts(reason);
+        // A load that waited for a busy key could wait for itself, or for a function that never returns.
+        if (this.entries.queue.isBusy(key) || this.shared.isBusy(key)) continue;
         if (entry?.fence === fence) await this.entries.queue.run(key, () => this.hooks.drop(entry, reason));
         this.fences.forget({ key, fence });
       }
@@ -114,6 +117,7 @@ export class Leftovers {
   /** closeAll closes each instance without a save, as soon as its running call has returned. */
   async closeAll(): Promise<void> {
     this.#closing.abort();
+    for (const { ports } of this.entries.values()) ports?.cancelStarts('the worker has stopped');
     const close = (entry: Entry) => this.entries.queue.run(entry.key, () => this.hooks.drop(entry, stopped));
     await Promise.all([...this.entries.values()].map(close));
   }

@@ -32,13 +32,13 @@ import { type Definition, describeTimerOnly, type Method } from '../definition.j
 import { CallError, ClusterError, codes } from '../errors.js';
 import { describeFailure } from '../instances/failure.js';
 import { stepsOf } from '../instances/steps.js';
-import { currentStep, type FolderStore } from '../scope.js';
+import { currentStep, type FolderStore, isInsideKey, type PortRequest } from '../scope.js';
 import { encodeState } from '../state/json.js';
 import { maxSteps } from '../state/limits.js';
 import { checkNames } from '../state/state-type.js';
 import type { Stateful } from '../stateful.js';
 import type { Stored } from '../stored.js';
-import { aUser, type TicketRequest } from '../tickets.js';
+import { aUser, type TicketRequest, type UrlRequest } from '../tickets.js';
 import type { Commit } from '../wire/generated.js';
 import { currentMethod, FakeCall, type FakeRequest } from './fake-call.js';
 import { FakeChildren } from './fake-children.js';
@@ -78,6 +78,7 @@ const maxMessage = 4 << 20;
  * that only `advance` and the pauses between attempts move. No pause takes real time.
  * A ticket has its claims, but no signature and no address, so no browser can use it.
  * A Folder is a temporary directory. It outlives `release` and `killWorker`, and is deleted with its key, or by `stop`.
+ * A Port has a real number and a real process. `createUrl` loads the key, and returns that server's own address.
  */
 export class FakeCluster {
   /** The errors of hooks that a real worker would log. */
@@ -98,6 +99,8 @@ export class FakeCluster {
   readonly #changes = new EventEmitter().setMaxListeners(0);
   readonly #stopped = once(this.#changes, 'stopped');
   #isStopping = false;
+  /** Resolves when the processes of killed workers have ended. */
+  #killed: Promise<unknown> = Promise.resolve();
   readonly #spaces = new Map<Definition, FakeSpace>();
   readonly #pauses = new FakePauses(this.#store, {
     timerCalls: this.#timerCalls,
@@ -121,6 +124,7 @@ export class FakeCluster {
       watch: (request, sink) =>
         this.#store.eventsOf(request.definition, request.key).watch(request, sink, this.#stopped),
       createTicket: async (definition, request) => unsignedTicket(definition, request, this.#store.nowMs),
+      createUrl: (definition, request) => this.#createUrl(definition, request),
       readState: async (definition, key) => {
         const row = this.#store.get(definition, key);
         return hasData(row) ? row : undefined;
@@ -253,6 +257,7 @@ export class FakeCluster {
     for (const space of this.#spaces.values()) {
       space.isKilled = true;
       space.bindings.clear();
+      this.#killed = Promise.all([this.#killed, space.ports.kill()]);
     }
     this.#spaces.clear();
     this.#disk.closeAll();
@@ -304,6 +309,7 @@ export class FakeCluster {
         }
       }
     } while (this.#sharedCalls.size > 0 || [...this.#spaces.values()].some(({ bindings }) => bindings.size > 0));
+    await this.#killed;
     this.app.fake = this.#previousBackend;
     this.#disk.removeAll();
     this.#changes.emit('stopped');
@@ -317,6 +323,19 @@ export class FakeCluster {
       call: async (request) => (await this.#startOrFindChild({ ...request, ...fields })).result(),
       attach: async (runId, address) => this.#find(runId, address),
     };
+  }
+
+  async #createUrl(definition: Definition, { key, port }: UrlRequest): Promise<string> {
+    const { loadMethod: method, title } = definition;
+    // A method of the key would wait for itself.
+    if (method && !this.#spaceOf(definition).instances.isOpen(key) && !isInsideKey(definition, key)) {
+      const options = { metadata: {}, signal: undefined, idempotencyKey: undefined };
+      await this.#startOnce({ definition, method, key, input: undefined, ...options }).result();
+    }
+    const numbers = this.#spaceOf(definition).ports.numbers.get(key) ?? {};
+    if (Object.hasOwn(numbers, port)) return `http://127.0.0.1:${numbers[port]}/`;
+    const names = Object.keys(numbers).join(', ');
+    throw invalid(`createUrl of ${title}`, 'port', port, names ? `one of ${names}` : 'a Port, but the class has none');
   }
 
   /** startOnce starts a call, or returns the earlier call with the same idempotency key. */
@@ -568,6 +587,7 @@ export class FakeCluster {
         hasSteps: this.#steps.hasSteps(call),
         items: this.#store.itemStoreFor(definition, key, () => interrupt(stateReplaced)),
         folders: this.#folderStoreFor(call.request, space, () => interrupt(stateReplaced)),
+        openPorts: (request: PortRequest) => space.ports.open(key, request),
         context: this.#context,
       };
       space.instances.call(method, { input }, task).then(complete).catch(reject);
@@ -607,9 +627,18 @@ function lostError({ runId, request }: FakeCall, { message }: Error): CallError 
 }
 
 function unsignedTicket({ name }: Definition, request: TicketRequest, nowMs: number): string {
-  const { key, user, methods, watch, ttlMs } = request;
+  const { key, user, methods, watch, ports, ttlMs } = request;
   const iat = Math.floor(nowMs / 1000);
-  const claims = { class: name, key, user, methods, watch, iat, exp: iat + (ttlMs / 1000 || 600) };
+  const claims = {
+    class: name,
+    key,
+    user,
+    methods,
+    watch,
+    ...(ports.length > 0 && { ports }),
+    iat,
+    exp: iat + (ttlMs / 1000 || 600),
+  };
   const encode = (part: object) => Buffer.from(JSON.stringify(part)).toString('base64url');
   return `${encode({ alg: 'none' })}.${encode(claims)}.`;
 }

@@ -10,6 +10,7 @@ import { freeRetries } from '../instances/leftovers.js';
 import { sharedGraceMs } from '../instances/shared-calls.js';
 import type { Task } from '../scope.js';
 import type { FakeCall } from './fake-call.js';
+import { FakePorts } from './fake-ports.js';
 import { isReloadDue } from './reloads.js';
 
 /** keyLeft aborts the attempts of shared calls that the cluster takes back before a free run. */
@@ -47,6 +48,7 @@ export class FakeBinding {
 /** FakeSpace has the instances and the keys of one class on the worker of a FakeCluster. */
 export class FakeSpace {
   readonly instances: Instances;
+  readonly ports = new FakePorts();
   /** By key, least recently used first. */
   readonly bindings = new Map<string, FakeBinding>();
   /** The methods of a killed worker go on in this process, but must leave no trace. */

@@ -1,3 +1,5 @@
+import { randomInt } from 'node:crypto';
+import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import { createServer, type Server } from 'node:net';
 
@@ -22,6 +24,26 @@ export async function reservePorts(): Promise<{ basePort: number; reservation: S
     reservation.close();
   }
   throw new Error(`no ${blockSize} consecutive ports from ${firstPort} on are free`);
+}
+
+/** reserveNumber finds a number for a Port. Like real workers, it binds that number for UDP, so that these skip it. */
+export async function reserveNumber(): Promise<{ number: number; release(): void }> {
+  for (let tries = 0; tries < 100; tries++) {
+    const number = randomInt(20_000, 30_000);
+    const socket = createSocket('udp4');
+    const binding = once(socket.bind({ port: number, address: '127.0.0.1', exclusive: true }), 'listening');
+    const probe = await binding.then(
+      () => listen(number),
+      () => undefined,
+    );
+    if (probe) {
+      await once(probe.close(), 'close');
+      socket.unref();
+      return { number, release: () => socket.close() };
+    }
+    socket.close();
+  }
+  throw new Error('no port from 20000 to 29999 is free');
 }
 
 function listen(port: number): Promise<Server | undefined> {

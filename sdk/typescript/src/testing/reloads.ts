@@ -1,7 +1,6 @@
-import { isFolderField } from '../folder.js';
+import { isFixedField } from '../fixed-field.js';
 import { sourceOf } from '../state/guesses/instance-fields.js';
 import type { Stateful } from '../stateful.js';
-import { isListField } from '../stored-list.js';
 
 // Reloads let tests notice a method that relies on more than the stored JSON. The three libraries have the same rule.
 
@@ -11,7 +10,5 @@ const hooks = ['load', 'save', 'rollback', 'close'];
 export function isReloadDue(instance: Stateful, callNumber: number): boolean {
   if (callNumber % 2 !== 0 || hooks.some((hook) => hook in instance)) return false;
   if (sourceOf(Object.getPrototypeOf(instance)).hasHiddenFields) return false;
-  return Reflect.ownKeys(instance).every(
-    (name) => name === 'lastCall' || isListField(instance, name) || isFolderField(instance, name),
-  );
+  return Reflect.ownKeys(instance).every((name) => name === 'lastCall' || isFixedField(instance, name));
 }

@@ -11,12 +11,13 @@ export interface Launch {
   readonly firstLine: Line;
 }
 
-/** Answer is the companion's answer to the line `open` or `loaded` of a folder. */
+/** Answer is the companion's answer to a line about a folder or about ports. */
 export interface Answer {
   id: number;
   path?: string;
   is_new?: boolean;
   is_stale?: boolean;
+  numbers?: Record<string, number>;
   error?: string;
   is_final?: boolean;
 }
@@ -28,8 +29,10 @@ export interface Notice {
   info?: string;
   disk?: string;
   diskError?: string;
+  /** True if the program can serve ports. */
+  hasPorts?: boolean;
   answer?: Answer;
-  /** The ID of a folder that a restarted companion couldn't lock. */
+  /** The ID of a folder or of an instance's ports that a restarted companion couldn't restore. */
   lost?: number;
   /** The reason why the worker gets no companion. */
   absence?: string;
@@ -37,9 +40,38 @@ export interface Notice {
   failure?: string;
 }
 
+/** PortState is a port as a new companion gets it. */
+interface PortState {
+  name: string;
+  number?: number;
+  /** The command of the latest start that has succeeded. */
+  start?: Line;
+}
+
+/** PortsState is an element of `instances` in the first line of a new companion. */
+interface PortsState {
+  ports: PortState[];
+  is_ready?: boolean;
+}
+
+/** PortsRequest is a line about ports that has no answer yet. */
+interface PortsRequest {
+  readonly line: Line;
+  readonly instance: unknown;
+  /** The answer to a cancelled start can still be a success, but a new companion must not get that line. */
+  isCancelled?: boolean;
+}
+
+let lastId = 0;
+
+/** nextId returns an ID for a folder, for the ports of an instance, or for a request. All of them share the line `answer`. */
+export function nextId(): number {
+  return ++lastId;
+}
+
 /**
  * supervise keeps the companion running, and passes the lines from the port on to it. It closes the port when the last
- * process has ended. A new companion locks the answered folders again, and gets the unanswered requests again.
+ * process has ended. A new companion gets the open folders and ports in its first line, and then the unanswered requests.
  *
  * Another thread evaluates the text of this function. So it must use nothing else from a module, and no syntax for which
  * bundlers insert helpers: named inner functions, classes, async, spread and for-of.
@@ -60,6 +92,10 @@ export function supervise(load: (name: string) => unknown, port: MessagePort, la
   let hasAnswered = false;
   /** By ID, from the line `open` until `close`. The fields get the path from the answer. */
   const folders = new Map<unknown, { fields: Line; request: Line | undefined }>();
+  /** By ID, from the answer to `open_ports` until `close_ports`. */
+  const instances = new Map<unknown, PortsState>();
+  /** By ID, in the order of their lines. */
+  const portRequests = new Map<unknown, PortsRequest>();
 
   const steps = {
     start(): void {
@@ -92,9 +128,14 @@ export function supervise(load: (name: string) => unknown, port: MessagePort, la
       own.stdin?.on('error', () => {});
       const open = Array.from(folders.values());
       if (firstLine.disk) firstLine.folders = open.map((one) => one.fields).filter((fields) => fields.path);
+      if (firstLine.has_ports) firstLine.instances = Array.from(instances.values());
       steps.write(firstLine);
       open.forEach((one) => {
         if (one.request) steps.write(one.request);
+      });
+      portRequests.forEach((request, id) => {
+        if (request.isCancelled) portRequests.delete(id);
+        else steps.write(request.line);
       });
     },
 
@@ -108,19 +149,64 @@ export function supervise(load: (name: string) => unknown, port: MessagePort, la
       if (line.open) folders.set((line.open as Line).id, { fields: line.open as Line, request: line });
       else if (line.close) folders.delete(line.close);
       else if (loaded) loaded.request = line;
-      else if (!line.loaded) Object.assign(firstLine, line);
+      else if (line.worker || line.stop) Object.assign(firstLine, line);
+      else steps.rememberPorts(line);
+    },
+
+    rememberPorts(line: Line): void {
+      const fields = (line.open_ports || line.start || line.drain_ports || line.close_ports || {}) as Line;
+      const id = line.ports_ready || fields.instance || fields.id;
+      const instance = instances.get(id);
+      const cancelled = portRequests.get(line.cancel_start);
+      if (cancelled) cancelled.isCancelled = true;
+      if (instance && (line.ports_ready || line.drain_ports)) instance.is_ready = !line.drain_ports;
+      if (line.close_ports) instances.delete(id);
+      if (line.close_ports || line.ports_ready) {
+        // A repeated drain would undo ports_ready, and a repeated start would follow the close.
+        portRequests.forEach((request, requestId) => {
+          if (request.instance === id && (line.close_ports || request.line.drain_ports)) portRequests.delete(requestId);
+        });
+      }
+      if (fields.id) portRequests.set(fields.id, { line, instance: id });
+    },
+
+    rememberPortsAnswer(answer: Answer): void {
+      const line = portRequests.get(answer.id)?.line;
+      portRequests.delete(answer.id);
+      if (!line || answer.error) return;
+      const start = line.start as Line | undefined;
+      const opened = line.open_ports as PortsState | undefined;
+      const started = instances.get(start?.instance)?.ports.find((one) => one.name === start?.port);
+      if (start && started) started.start = { arguments: start.arguments, cwd: start.cwd, env: start.env };
+      if (!opened) return;
+      opened.ports.forEach((one) => {
+        one.number = answer.numbers?.[one.name] as number;
+      });
+      instances.set(answer.id, opened);
     },
 
     receive(line: string): void {
       try {
-        const { name, resume, warning, info, disk, disk_error: diskError, answer, lost } = JSON.parse(line);
+        const {
+          name,
+          resume,
+          warning,
+          info,
+          disk,
+          disk_error: diskError,
+          ports: hasPorts,
+          answer,
+          lost,
+        } = JSON.parse(line);
         if (resume) firstLine.resume = resume;
         if (firstLine.disk ? disk : resume) hasAnswered = true;
         const answered = answer && folders.get(answer.id);
         if (answered) answered.request = undefined;
         if (answered && answer.path) answered.fields.path = answer.path;
+        if (answer) steps.rememberPortsAnswer(answer);
         folders.delete(lost);
-        port.postMessage({ name, warning, info, disk, diskError, answer, lost } satisfies Notice);
+        instances.delete(lost);
+        port.postMessage({ name, warning, info, disk, diskError, hasPorts, answer, lost } satisfies Notice);
       } catch {
         // Another program can print anything.
       }
@@ -146,6 +232,7 @@ export function supervise(load: (name: string) => unknown, port: MessagePort, la
   port.on('message', (line: Line) => {
     steps.remember(line);
     steps.write(line);
+    if (line.ports_ready) port.postMessage({ answer: { id: line.ports_ready as number } } satisfies Notice);
     if (!line.stop) return;
     clearTimeout(restart);
     if (child) setTimeout(() => child?.kill('SIGKILL'), stopMs);

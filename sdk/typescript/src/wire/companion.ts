@@ -8,9 +8,11 @@ import { pause, within } from '../base/waiting.js';
 import { messageOf } from '../errors.js';
 import type { Launch, Notice } from './companion-thread.js';
 import { Folders } from './folders.js';
+import { Ports } from './ports.js';
 
 const nameMs = 3000;
-const diskMs = 60_000;
+/** A worker with a disk or with ports waits this long for its companion. */
+const startMs = 60_000;
 /** The thread kills the companion after half of this time. */
 const stopMs = 2000;
 
@@ -18,36 +20,45 @@ const stopMs = 2000;
 export interface Disk {
   /** Absolute. */
   readonly path: string;
-  readonly workerName: string;
   readonly classes: readonly { space: string; hard: boolean }[];
-  /** True if the companion must not watch the worker. */
-  readonly isOnlyJob: boolean;
+}
+
+/** Jobs describes the work of a companion. */
+export interface Jobs {
+  readonly workerName: string;
+  /** True if it reports the worker's end, and answers in gossip. */
+  readonly watchesWorker: boolean;
+  readonly disk?: Disk | undefined;
+  /** The title of a class with ports, if the worker has one. */
+  readonly portClass?: string | undefined;
 }
 
 /**
  * Companion is the main thread's side of `limpet companion`. The Go package client/companion describes its job and its
  * lines. The thread of the heartbeats runs the process, so that it restarts while a method blocks the event loop.
- * A worker with a disk can't work without its companion, which has the locks of the folders.
+ * A worker with a disk or with ports can't work without its companion, which has the locks, the processes and the tunnels.
  */
 export class Companion {
   /** The arguments of `supervise`. */
   readonly forThread: { port: MessagePort; launch: Launch };
   readonly folders = new Folders((line) => this.#port.postMessage(line));
+  readonly ports: Ports;
   readonly #port: MessagePort;
   readonly #answered: Promise<unknown>;
   readonly #mayRegister: Promise<unknown>;
   readonly #ended: Promise<unknown>;
   #name = '';
   #diskId = '';
-  /** Why there is no ID of the disk. */
-  #problem = '';
+  #canWork = false;
+  /** Why the first companion can't serve the disk or the ports. */
+  #problem: Error | undefined;
 
-  /** create returns undefined if the program is missing. With a disk, it throws then. */
-  static create(settings: Settings, incarnation: string, log: Log, disk?: Disk): Companion | undefined {
+  /** create returns undefined if the program is missing. With a disk or with ports, it throws then. */
+  static create(settings: Settings, incarnation: string, log: Log, jobs: Jobs): Companion | undefined {
     try {
-      return new Companion(launchOf(settings, incarnation, disk), log, disk);
+      return new Companion(launchOf(settings, incarnation, jobs), log, jobs);
     } catch (error) {
-      if (disk) throw diskError(disk, describeAbsence(messageOf(error)));
+      if (isRequired(jobs)) throw absenceError(jobs, messageOf(error));
       logAbsence(log, messageOf(error));
       return undefined;
     }
@@ -56,10 +67,11 @@ export class Companion {
   private constructor(
     launch: Launch,
     private readonly log: Log,
-    private readonly disk: Disk | undefined,
+    private readonly jobs: Jobs,
   ) {
     const { port1, port2 } = new MessageChannel();
     this.#port = port1;
+    this.ports = new Ports((line) => port1.postMessage(line), log);
     this.forThread = { port: port2, launch };
     this.#ended = new Promise((done) => port1.once('close', done));
     const named = new Promise<void>((done) => {
@@ -68,12 +80,13 @@ export class Companion {
         if (info) log.info(info);
         if (warning) warnOnce(log, `companion: ${warning}`);
         if (failure) warnOnce(log, `the companion keeps failing: ${failure}`);
-        if (absence && disk) this.#problem ||= describeAbsence(absence);
+        if (absence && isRequired(jobs)) this.#problem ??= absenceError(jobs, absence);
         else if (absence) logAbsence(log, absence);
         this.folders.receive(notice);
+        this.ports.receive(notice);
         if (!name && !notice.disk && !notice.diskError) return;
-        if (name && !disk?.isOnlyJob) this.#name = name;
-        if (disk) this.#receiveDisk(disk, notice);
+        if (name && jobs.watchesWorker) this.#name = name;
+        this.#receiveGreeting(notice);
         done();
       });
     });
@@ -89,19 +102,24 @@ export class Companion {
     return this.#name;
   }
 
-  /** diskId waits for the ID of the disk, and throws if the companion can't open the disk. It is '' without a disk. */
-  async diskId(): Promise<string> {
-    if (!this.disk) return '';
-    await Promise.race([this.#answered, pause(diskMs).then(() => pause(10))]);
-    if (this.#diskId) return this.#diskId;
-    throw diskError(this.disk, this.#problem || `\`limpet companion\` hasn't opened it within ${diskMs / 1000} s`);
+  /** check throws if the companion can't serve the disk or the ports. It returns the ID of the disk, or '' without one. */
+  async check(): Promise<string> {
+    if (!isRequired(this.jobs)) return '';
+    await Promise.race([this.#answered, pause(startMs).then(() => pause(10))]);
+    if (this.#canWork) return this.#diskId;
+    throw this.#problem ?? absenceError(this.jobs, `it hasn't answered within ${startMs / 1000} s`);
   }
 
-  #receiveDisk({ path }: Disk, { disk: id = '', diskError }: Notice): void {
-    const tooOld = 'the program limpet is too old for folders: install the version of this library, or set LIMPET_BIN';
-    const problem = id ? 'it has another ID now; restart the worker' : diskError || tooOld;
-    if (!this.#diskId) [this.#diskId, this.#problem] = [id, problem];
-    else if (id !== this.#diskId) warnOnce(this.log, `the restarted companion can't use the disk ${path}: ${problem}`);
+  /** receiveGreeting handles the first answer of each companion. The program can be replaced while the worker runs. */
+  #receiveGreeting({ disk: id = '', diskError: diskProblem, hasPorts }: Notice): void {
+    const { jobs } = this;
+    let problem: Error | undefined;
+    if (jobs.disk && !id) problem = diskError(jobs, diskProblem || describeOldProgram('folders'));
+    else if (this.#diskId && id !== this.#diskId)
+      problem = diskError(jobs, 'it has another ID now; restart the worker');
+    else if (jobs.portClass && !hasPorts) problem = portError(jobs, describeOldProgram('ports'));
+    if (!this.#canWork) [this.#canWork, this.#diskId, this.#problem] = [!problem, id, problem];
+    else if (problem) warnOnce(this.log, `after a restart of the companion, ${problem.message}`);
   }
 
   setWorker(worker: string, node: string): void {
@@ -115,7 +133,8 @@ export class Companion {
   }
 }
 
-function launchOf({ addresses, token, tls }: Settings, incarnation: string, disk: Disk | undefined): Launch {
+function launchOf({ addresses, token, tls }: Settings, incarnation: string, jobs: Jobs): Launch {
+  const { workerName, watchesWorker, disk, portClass } = jobs;
   // The thread doesn't inherit the permissions of the process.
   if (process.permission?.has('child') === false) throw new Error('Node.js runs without --allow-child-process');
   const program = searchProgram();
@@ -133,18 +152,32 @@ function launchOf({ addresses, token, tls }: Settings, incarnation: string, disk
       token,
       incarnation,
       tls: tls && { ...files, authorities, server_name: tls.serverName },
-      disk: disk && { path: disk.path, worker_name: disk.workerName, classes: disk.classes },
-      disk_only: disk?.isOnlyJob,
+      disk: disk && { path: disk.path, worker_name: workerName, classes: disk.classes },
+      disk_only: isRequired(jobs) ? !watchesWorker : undefined,
+      has_ports: portClass ? true : undefined,
     },
   };
 }
 
-function diskError({ workerName, path }: Disk, problem: string): Error {
-  return new Error(`the worker ${workerName} can't use the disk ${path}: ${problem}`);
+function isRequired({ disk, portClass }: Jobs): boolean {
+  return !!(disk || portClass);
 }
 
-function describeAbsence(reason: string): string {
-  return `folders need \`limpet companion\`, but ${reason}`;
+function diskError({ workerName, disk }: Jobs, problem: string): Error {
+  return new Error(`the worker ${workerName} can't use the disk ${disk?.path}: ${problem}`);
+}
+
+function portError({ workerName, portClass }: Jobs, problem: string): Error {
+  return new Error(`the worker ${workerName} can't serve the ports of ${portClass}: ${problem}`);
+}
+
+function absenceError(jobs: Jobs, reason: string): Error {
+  const problem = `need \`limpet companion\`, but ${reason}`;
+  return jobs.disk ? diskError(jobs, `folders ${problem}`) : portError(jobs, `ports ${problem}`);
+}
+
+function describeOldProgram(feature: string): string {
+  return `the program limpet is too old for ${feature}: install the version of this library, or set LIMPET_BIN`;
 }
 
 function logAbsence(log: Log, reason: string): void {

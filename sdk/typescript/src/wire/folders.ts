@@ -1,15 +1,13 @@
 import { untilAborted } from '../base/waiting.js';
 import { NonRetryableError } from '../errors.js';
 import type { FencedKey, LockedFolder } from '../scope.js';
-import type { Answer, Line, Notice } from './companion-thread.js';
+import { type Answer, type Line, type Notice, nextId } from './companion-thread.js';
 
 interface OpenFolder {
   /** Ends the wait for the latest request. */
   answer(answer: Answer): void;
   lose(): void;
 }
-
-let lastId = 0;
 
 /**
  * Folders is the main thread's side of the companion's lines about folders. The companion has the locks and all rules. If it
@@ -28,7 +26,7 @@ export class Folders {
     signal: AbortSignal,
     onLost: () => void,
   ): Promise<LockedFolder | undefined> {
-    const id = ++lastId;
+    const id = nextId();
     let isLost = false;
     const open: OpenFolder = {
       answer() {},
@@ -55,6 +53,7 @@ export class Folders {
     }
     if (!answer.path) return undefined;
     return {
+      id,
       path: answer.path,
       isNew: !!answer.is_new,
       get isLost() {

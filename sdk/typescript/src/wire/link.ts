@@ -8,7 +8,7 @@ import type { LoadedState } from '../state/key-state.js';
 import { Addresses } from './addresses.js';
 import { LateCalls, LoopWatch } from './blocked-loop.js';
 import { type Kind, kinds } from './call-stream.js';
-import { Companion, type Disk } from './companion.js';
+import { Companion, type Jobs } from './companion.js';
 import {
   type Connection,
   encodeRequest,
@@ -23,6 +23,7 @@ import type { AssignedAction, Commit, StepActionEvent, WorkerClass } from './gen
 import { Heartbeats } from './heartbeats.js';
 import { LogLines } from './log-lines.js';
 import { Nodes } from './nodes.js';
+import type { Ports } from './ports.js';
 import { encode, type Init } from './protobuf.js';
 import type { ReportName } from './report-copies.js';
 import { Waits } from './waits.js';
@@ -111,10 +112,10 @@ export class Link {
     this.#lines = new LogLines((line) => this.nodes.call('PutLog', line, { patienceMs: leaveMs }, this.#headers), log);
   }
 
-  /** start starts the thread of the heartbeats, and the companion if it is wanted or there is a disk. The caller must call close. */
-  start(wantsCompanion: boolean, disk?: Disk): void {
-    if (wantsCompanion || disk)
-      this.#companion = Companion.create(this.settings, this.#headers['limpet-incarnation'], this.log, disk);
+  /** start starts the thread of the heartbeats, and the companion if it has a job. The caller must call close. */
+  start(jobs: Jobs): void {
+    if (jobs.watchesWorker || jobs.disk || jobs.portClass)
+      this.#companion = Companion.create(this.settings, this.#headers['limpet-incarnation'], this.log, jobs);
     this.#watch = new LoopWatch();
     this.#heartbeats = new Heartbeats(this.nodes, this.log, this.#watch, this.#companion?.forThread);
   }
@@ -124,15 +125,21 @@ export class Link {
     return (this.#companion as Companion).folders;
   }
 
-  /** diskId waits for the ID of the worker's disk, and throws if the disk can't be used. It is '' without a disk. */
-  async diskId(): Promise<string> {
-    return (await this.#companion?.diskId()) ?? '';
+  /** Only a worker with ports may use it. */
+  get ports(): Ports {
+    return (this.#companion as Companion).ports;
+  }
+
+  /** checkCompanion throws if the companion can't serve the worker's disk or its ports. It returns the disk's ID, or ''. */
+  async checkCompanion(): Promise<string> {
+    return (await this.#companion?.check()) ?? '';
   }
 
   /** close fails all calls, and ends the companion and the thread. These stay while an abandoned method keeps its folder. */
   async close(): Promise<void> {
     this.nodes.close();
     this.#watch?.close();
+    await this.#companion?.ports.stop();
     if (!this.#companion?.folders.deferUntilClosed(() => void this.#endCompanion())) await this.#endCompanion();
   }
 
@@ -347,7 +354,7 @@ export class Link {
     };
     const tries = { ...forever, tryMs: registerMs };
     const companion = await this.#companion?.name();
-    const disk = await this.diskId();
+    const disk = await this.checkCompanion();
     const declared = encode('WorkerClasses', { classes, unrecorded, ...(disk && { disk }) }).toString('base64');
     const headers = {
       ...this.#headers,
@@ -358,8 +365,14 @@ export class Link {
       ({ workerId: this.workerId } = await this.nodes.call('Register', request, tries, headers));
     } catch (error) {
       // Nodes of release 0.3.0 refuse an unknown option with this code, and can't name the option.
-      if (!disk || !hasCode(error, 'INVALID_ARGUMENT')) throw error;
-      throw new ClusterError(`a worker with a Folder was refused: ${messageOf(error)}`, (error as ClusterError).status);
+      const options = [disk && 'a Folder', classes.some(({ ports }) => ports) && 'a Port']
+        .filter(Boolean)
+        .join(' and ');
+      if (!options || !hasCode(error, 'INVALID_ARGUMENT')) throw error;
+      throw new ClusterError(
+        `a worker with ${options} was refused: ${messageOf(error)}`,
+        (error as ClusterError).status,
+      );
     }
     this.#companion?.setWorker(this.workerId, this.nodes.address);
   }

@@ -67,3 +67,32 @@ export function mayDeclareFolder(type: unknown): boolean {
   const hasWord = Function.prototype.toString.call(type).includes('sticky'); // codeOf is slow
   return (hasWord && constructsFolder(codeOf(type))) || mayDeclareFolder(Object.getPrototypeOf(type));
 }
+
+/** A field as classes and compilers write it, and `new` with a class. The groups have the field's name and the class. */
+const newField =
+  /(?<!\b(?:const|let|var)\s+|[\w$])([\w$]+)(?:\s*=|["']\s*,)\s*new\b\s*((?:\((?:[^()]|\([^()]*\))*\)|[\w$]+)(?:\s*\.\s*[\w$]+|\[[^\]]*\])*)\s*/g;
+const noOptions = /^(?:\(\s*(?:\{\s*\}\s*)?\)|(?!\())/;
+const onlyPortOptions = /^\(\s*\{\s*["']?grace\b["']?(?:[^{}(),]|\{[^{}]*\}|\([^()]*\))*,?\s*\}\s*,?\s*\)/;
+/** Bundlers add a number to a name, and minifiers choose a short one. */
+const renamedPort = /Port[$\d]*\W*$|(?<![\w$])[\w$]{1,3}[^\w$]*$/;
+
+function constructsPort(code: string): boolean {
+  return [...code.matchAll(newField)].some(({ 0: start, 1: field = '', 2: type = '', index }) => {
+    const options = code.slice(index + start.length);
+    const isRenamed = renamedPort.test(type);
+    if (onlyPortOptions.test(options)) return isRenamed;
+    if (!noOptions.test(options)) return false;
+    if (/\bPort(?:\$?\d+)?\W*$/.test(type)) return true;
+    const use = new RegExp(`this\\.${field}\\.start\\(\\s*\\[|listen\\(\\s*this\\.${field}\\.number\\b`);
+    return isRenamed && use.test(code);
+  });
+}
+
+/** mayDeclarePort reports whether the source text of a class or of a base class seems to construct a Port in a field. */
+export function mayDeclarePort(type: unknown): boolean {
+  const classes: unknown[] = [];
+  for (let level = type; typeof level === 'function'; level = Object.getPrototypeOf(level)) classes.push(level);
+  const hasWord = (level: unknown) => /Port|grace|\.start\(|\.number/.test(Function.prototype.toString.call(level));
+  // codeOf is slow. A minified base class can have the field, and only its subclass the use.
+  return classes.some(hasWord) && constructsPort(classes.map(codeOf).join('\n'));
+}
