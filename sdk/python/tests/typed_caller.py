@@ -56,6 +56,12 @@ class Archive(limpet.Stored[Message]):
 @app.stateful()
 class Workspace(limpet.Stored[Message]):
     folder = limpet.Folder(sticky="SOFT", wait="1m")
+    web = limpet.Port(grace="2m")
+
+    async def serve(self) -> str:
+        await self.web.start(["serve", self.folder.path], cwd=self.folder.path, env={"DATA": self.folder.path})
+        await self.web.start(["serve", assert_type(self.web.number, int)])  # type: ignore[list-item]
+        return assert_type(await limpet.create_url(Workspace, self.key, "web", user="ada"), str)
 
     async def look(self) -> None:
         assert_type(self.folder.path, Path)

@@ -70,8 +70,7 @@ class CompanionPorts:
         self._id: int = fields["id"]
         self._fields = fields
         self._grace_ms = {name: options.grace // _MILLISECOND for name, options in declared.items()}
-        self._latest_starts: dict[str, int] = {}  # the ID of each port's latest request
-        self._commands: dict[str, Command] = {}  # of the latest starts that have completed
+        self._starts: dict[str, tuple[int, Command]] = {}  # each port's latest completed start, with its ID
         self._unanswered: set[int] = set()
         self._refusal = ""
         self._closed: Future[Line] | None = None
@@ -90,13 +89,11 @@ class CompanionPorts:
         id = new_id()
 
         def note_command(_: Line) -> None:
-            if self._latest_starts[name] == id:
-                self._commands[name] = command
+            if name not in self._starts or self._starts[name][0] < id:
+                self._starts[name] = id, command
 
         line = {"start": {"id": id, "instance": self._id, "port": name, **command._asdict()}}
         with self._requests.lock:
-            self._latest_starts[name] = id
-            self._commands.pop(name, None)
             answered = self._ask(id, line, note_command)
         try:
             await _wait_for_success(answered)
@@ -145,7 +142,7 @@ class CompanionPorts:
     def describe(self) -> Line:
         ports = [
             {"name": name, "grace_ms": grace_ms, "number": self.numbers[name]}
-            | ({"start": self._commands[name]._asdict()} if name in self._commands else {})
+            | ({"start": self._starts[name][1]._asdict()} if name in self._starts else {})
             for name, grace_ms in self._grace_ms.items()
         ]
         return {**self._fields, "ports": ports, "is_ready": self.is_ready}
