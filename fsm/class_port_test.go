@@ -82,7 +82,7 @@ func (p *scenarioPlayer) describeRoute(name string) string {
 	}
 }
 
-const portMethods = storedMethods + "workflow c.limpet-load NONE limpet-load:key=input.key;turns;stored;timeout=1h\n"
+const portMethods = storedMethods + "workflow c.limpet-load NONE limpet-load:key=input.key;turns;stored;timeout=1h\nsleep 1s\n"
 
 // portWorker returns the line that starts a worker of the class c with one slot. options are added to those of its keys.
 func portWorker(name, options string, more ...string) string {
@@ -127,8 +127,8 @@ func TestTrafficIsUse(t *testing.T) {
 		rests("a load waits for its request", load, 3*s),
 	})
 	playWithRestores(t, portMethods+portWorker("one", "idle=20s")+idleKey("1"), []scenario{
-		{"a lost worker has no traffic", "traffic n1 c/1 ACTIVE\nlose one\n? route c/1 => none\ntraffic n1 c/1 ACTIVE\n? key c/1 => one idle\nattach one\n? route c/1 => one 1"},
-		{"a new instance has no traffic", "traffic n1 c/1 ACTIVE" + callOfFolder + "renew-fence r.a 1\ncomplete r.a\n? key c/1 => one idle\n? route c/1 => one 2"},
+		{"a lost worker has no traffic", "traffic n1 c/1 ACTIVE\nlose one\n? route c/1 => none\ntraffic n1 c/1 ACTIVE\n? key c/1 => one idle\nattach one\n? route c/1 => one 1000000"},
+		{"a new instance has no traffic", "traffic n1 c/1 ACTIVE" + callOfFolder + "renew-fence r.a 1000000\ncomplete r.a\n? key c/1 => one idle\n? route c/1 => one 1000001"},
 		{"an unknown key is ignored", "traffic n1 c/2 ACTIVE\n? result => ...true\n? key c/2 => none"},
 		{"a key opens again while its free run waits", "trigger slow c.a sticky=c/2\nstart slow.a\nsleep 20s\n? key c/1 => one freeing idle\ntraffic n1 c/1 ACTIVE\n? key c/1 => one busy"},
 		{"a key stays closed when its worker has the free run", "sleep 20s\ntraffic n1 c/1 ACTIVE\n? key c/1 => one freeing idle\nfree c/1\n? key c/1 => none"},
@@ -168,18 +168,18 @@ func TestLeavingKeyWaitsForOpenRequests(t *testing.T) {
 			? key c/1 => one freeing released`},
 		{"without a slot", "release-key c/1\ntrigger other c.a sticky=c/2\n? gets other.a => one ..."},
 		{"together with other keys", idleKey("2") + "traffic n1 c/2 QUIET\nstop one 20s\n? route c/2 => one leaving 10s\nsleep 10s\nfree c/1\nfree c/2\n? worker one => ... drained"},
-		{"while new calls wait for the next instance", "release-key c/1" + callOfFolder + "? r.a => QUEUED ...\ntraffic n1 c/1 NONE\nfree c/1\n? gets r.a => one cold 2"},
+		{"while new calls wait for the next instance", "release-key c/1" + callOfFolder + "? r.a => QUEUED ...\ntraffic n1 c/1 NONE\nfree c/1\n? gets r.a => one cold ..."},
 		{"and for its call", callOfFolder + "start r.a\nrelease-key c/1\nsleep 40s\ntraffic n1 c/1 ACTIVE\n? route c/1 => one leaving -10s\ncomplete r.a\n? key c/1 => one freeing released"},
 		{"not on a lost worker", "release-key c/1\nlose one\n? key c/1 => none"},
-		{"from the start of a second restart", "stop one 1h KEEP\nsleep 9s\nresume one\n? route c/1 => one 1\nstop one 1h KEEP\n? route c/1 => one leaving 30s"},
+		{"from the start of a second restart", "stop one 1h KEEP\nsleep 9s\nresume one\n? route c/1 => one 1000000\nstop one 1h KEEP\n? route c/1 => one leaving 30s"},
 	})
 }
 
 func TestEvictionOfKeysWithTraffic(t *testing.T) {
 	const third = "\ntrigger r c.a sticky=c/3\n"
 	playWithRestores(t, portMethods+portWorker("one", "max=2")+idleKey("1")+idleKey("2"), []scenario{
-		{"takes the key without traffic", "traffic n1 c/1 ACTIVE" + third + "? frees => c/2:2:evicted..."},
-		{"takes the key with the older traffic", "traffic n1 c/1 ACTIVE\ntraffic n1 c/1 NONE" + third + "? frees => c/2:2:evicted..."},
+		{"takes the key without traffic", "traffic n1 c/1 ACTIVE" + third + "? frees => c/2:...:evicted..."},
+		{"takes the key with the older traffic", "traffic n1 c/1 ACTIVE\ntraffic n1 c/1 NONE" + third + "? frees => c/2:...:evicted..."},
 		{"takes one key with a silent answer", "traffic n1 c/1 QUIET\ntraffic n1 c/2 QUIET" + third + `
 			sleep 25s
 			? key c/1 => one finishing evicted
@@ -205,7 +205,7 @@ func TestEvictionOfKeysWithTraffic(t *testing.T) {
 			trigger a c.limpet-load sticky=c/1
 			trigger b c.limpet-load sticky=c/2
 			complete a.limpet-load
-			? route c/1 => one 1
+			? route c/1 => one 1000000
 			traffic n1 c/1 ACTIVE
 			traffic n1 c/1 NONE
 			? key c/1 => one freeing evicted`},

@@ -28,6 +28,7 @@ func newPlayerForLists(t *testing.T) *scenarioPlayer {
 	for _, folder := range []string{"x", "y"} {
 		p.playLines("trigger filled c.a sticky=c/"+folder+"-files", "folder filled.a CREATE "+folder, "commit filled.a destroy")
 	}
+	p.playText("pause keeper\n" + strings.TrimSuffix(portMethods, "sleep 1s\n") + portWorker("server", "idle=1h") + idleKey("served") + idleKey("also-served"))
 	return p
 }
 
@@ -40,7 +41,12 @@ func listCommands(p *scenarioPlayer) []fsm.Command {
 	schedule := func(name string) *limpetv1.ScheduleSpec {
 		return &limpetv1.ScheduleSpec{Id: p.id(name), Workflow: "w", Due: 300}
 	}
+	traffic := func(key string) *limpetv1.KeyTraffic {
+		b, _ := p.m.Peek().Binding(testKeyID("c/" + key))
+		return &limpetv1.KeyTraffic{TenantId: testTenant, Space: "c", Key: key, Fence: b.Fence, State: limpetv1.KeyTraffic_STATE_ACTIVE}
+	}
 	return []fsm.Command{
+		reportTraffic("n1", traffic("served"), traffic("served"), traffic("also-served")),
 		triggerCommand(run("new"), run("r"), run("newer")),
 		pushEvents(event("one"), event("one"), event("two")),
 		putLogs(&limpetv1.LogLine{TaskRunId: r, Message: "1"}, &limpetv1.LogLine{TaskRunId: r, Message: "2"}, &limpetv1.LogLine{TaskRunId: s, Message: "3"}),
@@ -146,6 +152,9 @@ func (p *scenarioPlayer) describeObjects() []string {
 	}
 	for k := range v.ResidentKeys(testKeyID(""), "") {
 		out = append(out, k.ID.Name()+": "+p.answerQuery([]string{"state", k.ID.Name()}))
+	}
+	for b := range v.Bindings(testTenant, "") {
+		out = append(out, b.ID.Name()+": "+p.answerQuery([]string{"key", b.ID.Name()}))
 	}
 	for _, x := range v.Schedules(testTenant) {
 		out = append(out, fmt.Sprintf("schedule %s: %d", p.nameOf(string(x.ID)), x.Due))

@@ -261,6 +261,7 @@ const (
 	OpDeleteTopic      = "delete-topic"
 	OpReleaseKey       = "release-key"
 	OpReleaseStickyKey = "release-sticky-key"
+	OpReportTraffic    = "report-traffic"
 	OpDiscardState     = "discard-state" // cancel the free run Run
 	OpRenewFence       = "renew-fence"
 	OpRestoreTask      = "restore-task"   // queue a durable task that has left its worker

@@ -220,12 +220,15 @@ func keyLimitName(v state.View, r *state.Run) string {
 // eachKeyDeadline calls yield with the times at which open bindings must close. It returns false if yield does.
 func eachKeyDeadline(v state.View, yield func(string, state.Instant) bool) bool {
 	for b := range v.Bindings(tenant, "") {
+		if end := trafficDeadline(v, b); end != 0 && !yield("the end of the traffic of key "+b.ID.Name(), end) {
+			return false
+		}
 		w, ok := v.Worker(b.Worker)
 		if b.End != 0 || !ok || w.Lease.State == state.LeaseLost {
 			continue
 		}
 		o, earliest := keyOptionsOf(v, b.Worker), idleTimeAfterReturn(v, b)
-		if idle := cmp.Or(o.idle, b.TTL); idle != 0 && !v.KeyHasRuns(b.ID) && !yield("the end of the idle time of key "+b.ID.Name(), max(earliest, b.IdleSince.Add(idle))) {
+		if idle := cmp.Or(o.idle, b.TTL); idle != 0 && !v.IsInUse(b) && !yield("the end of the idle time of key "+b.ID.Name(), max(earliest, b.IdleSince.Add(idle))) {
 			return false
 		}
 		if o.age != 0 && !yield("the end of the age of key "+b.ID.Name(), max(earliest, b.Since.Add(o.age))) {
@@ -259,7 +262,7 @@ func workerForNewKey(v state.View, t *state.TaskRun, diskWait time.Duration) sta
 	keys, idle, mayWait := map[state.WorkerID]int{}, map[state.WorkerID]bool{}, false
 	for b := range v.Bindings(tenant, "") {
 		keys[b.Worker]++
-		idle[b.Worker] = idle[b.Worker] || !v.KeyHasRuns(b.ID)
+		idle[b.Worker] = idle[b.Worker] || !v.IsInUse(b)
 		mayWait = mayWait || b.End != 0
 	}
 	var evicting state.WorkerID

@@ -71,7 +71,7 @@ func requiredOperations() []string {
 		history.OpTrigger, history.OpCancel, history.OpCancelAll, history.OpCancelTasks, history.OpReplay, history.OpEvent, history.OpRead, history.OpDrain, history.OpResume,
 		history.OpRelease, history.OpMove, history.OpSetWorkflow, history.OpSettings, history.OpPutKey, history.OpAudit, history.OpRevokeToken, history.OpIssueToken, history.OpBackup, history.OpPutFilter, history.OpDeleteFilter, history.OpPutWebhook, history.OpDeleteWebhook, history.OpCallWebhook, history.OpPutSchedule, history.OpToggleSchedule, history.OpDeleteSchedule, history.OpPutRateLimit, history.OpDeleteRateLimit, history.OpPauseRateLimit, history.OpResumeRateLimit, history.OpReleaseKey, history.OpReleaseStickyKey, history.OpRestoreTask, history.OpPauseWorkflow, history.OpCreateTenant, history.OpSecondTenant, history.OpDeleteTenant, history.OpDeleteWorkflow, history.OpRegisterWorkflow,
 		history.OpHandOver, history.OpRenewFence, history.OpLeave, history.OpLabel, history.OpExit, history.OpPublish, history.OpUpload, history.OpResetTopic, history.OpDeleteTopic,
-		history.OpImportKey, history.OpUploadItems, history.OpDeleteKey, history.OpLimitState, history.OpParkKeys, history.OpLoadKeys, history.OpForgetDisk,
+		history.OpImportKey, history.OpUploadItems, history.OpDeleteKey, history.OpLimitState, history.OpParkKeys, history.OpLoadKeys, history.OpForgetDisk, history.OpReportTraffic,
 		history.OpStarted, history.OpCompleted, history.OpFailed, history.OpFailedWithoutRetry, history.OpCancelled, history.OpExtend, history.OpReleaseSlots, history.OpLog, history.OpStream,
 	}
 }
@@ -137,7 +137,7 @@ func planWithAllOperations(seed uint64) *sim.Plan {
 		p.Steps = append(p.Steps, sim.Step{For: 16 * s, Operation: sim.TakeMethodSteps}, sim.Step{At: s, For: 16 * s, Operation: sim.ParkOften}, sim.Step{Operation: sim.UseStoredLists})
 		if p.StoreClass(); seed%8 == 5 {
 			p.DeclareFolder(history.Soft)
-			p.Steps = append(p.Steps, sim.Step{At: s, For: 16 * s, Operation: sim.UseFolders})
+			p.Steps = append(p.Steps, sim.Step{At: s, For: 16 * s, Operation: sim.UseFolders}, sim.Step{At: s, For: 16 * s, Operation: sim.UsePorts})
 		}
 	}
 	// Freeze the workers, so that they don't connect to another node before the leader has noticed that their node is

@@ -111,12 +111,15 @@ func (in *workerProcess) labels() []*limpetv1.Label {
 
 // classes returns the classes that the process declares.
 func (in *workerProcess) classes() []*limpetv1.WorkerClass {
-	if in.class == nil && in.disk == nil {
+	if in.class == nil && in.disk == nil && !in.world.plan.hasPorts() {
 		return nil
 	}
 	declared := &limpetv1.WorkerClass{Space: keySpace}
 	if c := in.class; c != nil {
 		declared.Version, declared.NeverEvicts, declared.KeepsUntilIdle = c.Version, c.NeverEvicts, c.KeepsUntilIdle
+	}
+	if in.world.plan.hasPorts() {
+		declared.Ports = &limpetv1.PortOptions{}
 	}
 	switch in.plan.Folder {
 	case history.Soft:

@@ -27,7 +27,7 @@ func NamedPlans() []Named {
 	for i, worker := range slices.Repeat([]string{"w2", "w3", "w1"}, 3) {
 		deploys = append(deploys, Step{At: time.Duration(3+2*i) * s, For: 100 * time.Millisecond, Operation: WorkerCrash, Targets: []string{worker}})
 	}
-	return slices.Concat(diskPlans(), rareCasePlans(), overloadPlans(), folderPlans(), []Named{
+	return slices.Concat(diskPlans(), rareCasePlans(), overloadPlans(), folderPlans(), trafficPlans(), []Named{
 		{"leader-isolated-with-its-workers", []Step{
 			{At: 4 * s, For: 6 * s, Operation: IsolateLeader},
 			{At: 4 * s, For: 6 * s, Operation: WorkerCut, Targets: []string{"w1", "n2", "n3"}},

@@ -243,6 +243,7 @@ type lastSeen struct {
 
 	replacements map[string]state.Seq          // when imports and deletions of stored keys have succeeded, by call
 	diskWaits    map[state.KeyID]state.Instant // since when keys without a worker have waited for their disk
+	traffic      map[state.KeyID]*seenTraffic
 }
 
 func newLastSeen() lastSeen {
@@ -315,6 +316,7 @@ func (d *entryDiff) recordChanges() {
 			d.previous.runs[r.ID] = r
 		}
 	}
+	d.checkTraffic()
 	d.recordKeysLeavingDisks()
 	d.recordBindings()
 	d.recordFilters()

@@ -57,6 +57,7 @@ func (w *world) operatorCalls(host string) map[Operation]func(Step) {
 		ParkOften:       func(s Step) { w.parkOften(host, s.For) },
 		EraseOften:      func(s Step) { w.eraseOften(host, s.For) },
 		UseFolders:      func(s Step) { w.useFolders(host, s.For) },
+		UsePorts:        func(s Step) { w.usePorts(host, s.For) },
 		ProbeLostDisk:   func(s Step) { w.probeLostDisk(host, s.For) },
 		ProbeFullDisk:   func(s Step) { w.probeFullDisk(host, s.For) },
 		Backup:          func(Step) { w.saveAndCheckBackup(host) },

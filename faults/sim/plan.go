@@ -143,6 +143,7 @@ const (
 	ParkOften       Operation = "park-often"        // use further stored keys now and then, and park and load keys, for the time For
 	EraseOften      Operation = "erase-often"       // the setting erase-within is short for the time For
 	UseFolders      Operation = "use-folders"       // call and release keys, and forget disks, for the time For; the workers need DeclareFolder
+	UsePorts        Operation = "use-ports"         // report traffic for the keys of a stored class, for the time For; the workers then declare ports
 	ProbeLostDisk   Operation = "probe-lost-disk"   // measure how long SOFT keys wait for a lost disk; the workers need DeclareFolder
 	ProbeFullDisk   Operation = "probe-full-disk"   // like ProbeLostDisk, for keys whose disk has no room
 	Restore         Operation = "restore"           // create a backup, and restore it after the time For; only folders are checked afterwards
@@ -250,6 +251,7 @@ func NewPlan(seed uint64) *Plan {
 	randomizer{rand.New(rand.NewPCG(seed, 14))}.addSlowDisks(p)   //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 30))}.addDamage(p)      //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 31))}.addFolders(p)     //nolint:gosec // repeatable on purpose
+	randomizer{rand.New(rand.NewPCG(seed, 32))}.addPorts(p)       //nolint:gosec // repeatable on purpose
 	p.Sort()
 	return p
 }
