@@ -10,10 +10,13 @@ import (
 	"reflect"
 	"regexp"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat"
@@ -21,6 +24,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
 	"github.com/limpet-dev/limpet/internal/naming"
+	"github.com/limpet-dev/limpet/internal/workerport"
 )
 
 // The limits of the cluster for the options of a class.
@@ -124,6 +128,7 @@ type class struct {
 	stateType   reflect.Type // nil unless the class is stored
 	lists       []listField
 	folder      *folderField // nil unless the class has a [Folder]
+	ports       []portField
 	methods     []*methodSettings
 	problems    []error
 }
@@ -139,11 +144,12 @@ func NewClass[T Stateful](c *Client, name string, newInstance func() T, options 
 		client: c, name: name, options: options, newInstance: func() Stateful { return newInstance() },
 		hasSave: t.Implements(reflect.TypeFor[Saver]()), stateType: stateTypeOf(t),
 	}
-	var listProblem, folderProblem error
+	var listProblem, folderProblem, portProblem error
 	cls.lists, listProblem = findListFields(t, cls.stateType != nil)
 	cls.folder, folderProblem = findFolderField(t, cls.stateType != nil)
+	cls.ports, portProblem = findPortFields(t)
 	cls.problems = []error{
-		checkName("the name", name), checkHooks(t, cls.stateType != nil), cls.checkStorage(), listProblem, folderProblem,
+		checkName("the name", name), checkHooks(t, cls.stateType != nil), cls.checkStorage(), listProblem, folderProblem, portProblem,
 		checkOption("MaxKeys", options.MaxKeys, 1, maxKeysOfClass),
 		checkOption("Idle", options.Idle, time.Second, maxIdleOfClass),
 		checkOption("Age", options.Age, time.Second, maxAgeOfClass),
@@ -156,7 +162,11 @@ func NewClass[T Stateful](c *Client, name string, newInstance func() T, options 
 	if newInstance == nil {
 		cls.problems = append(cls.problems, errors.New("newInstance is nil: must be a function that returns a new instance"))
 	}
-	return &Class[T]{cls}
+	typed := &Class[T]{cls}
+	if cls.hasPorts() {
+		addLoadMethod(typed)
+	}
+	return typed
 }
 
 // Name returns the name of the class.
@@ -180,6 +190,7 @@ func (c *class) workerOptions() *limpetv1.WorkerClass {
 	o := c.options
 	declared := &limpetv1.WorkerClass{
 		Version: int32(o.Version), NeverEvicts: o.NeverEvict, KeepsUntilIdle: o.OnStop == KeepUntilIdle, Folder: c.folderOptions(),
+		Ports: c.portOptions(),
 	}
 	for _, m := range c.methods {
 		if m.isShared {
@@ -207,6 +218,7 @@ func (c *class) configureFreeWorkflow(free *workflow) {
 	free.newFeatures = usedFeatures(map[string]bool{
 		"Unrecorded": c.options.Unrecorded, "NeverEvict": o.GetNeverEvicts(), "OnStop": o.GetKeepsUntilIdle(), "Version": o.GetVersion() != 0,
 		"WithShared": len(o.GetSharedMethods()) > 0, "WithAtMostOnce": len(o.GetAtMostOnceMethods()) > 0, "Folder": c.folder != nil,
+		"Port": c.hasPorts(),
 	})
 }
 
@@ -327,6 +339,15 @@ func executeOnce(run handler) handler {
 // A call fails at once if its argument doesn't fit In, or has an unknown field. An error or a panic of fn fails the attempt,
 // and keeps the instance. By default, there are no retries, and an attempt can take 60 seconds.
 func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Context, In) (Out, error), opts ...MethodOption) *Method[In, Out] {
+	if name == limpetv1.LoadMethod {
+		c.problems = append(c.problems, fmt.Errorf("the name of a method is %q, which nodes call to load a key for its ports: choose another name", name))
+	} else {
+		declareMethod(c, name, fn, opts...)
+	}
+	return NewCaller[In, Out](c.client, c.name, name)
+}
+
+func declareMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Context, In) (Out, error), opts ...MethodOption) {
 	m := &methodSettings{workflow: newWorkflow(c.client, c.name+"."+name)}
 	WithStickyKey(c.name, "input.key").applyToWorkflow(m.workflow)
 	warn := c.client.changeWarning(m.workflow.request.GetName())
@@ -363,7 +384,6 @@ func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Con
 		_, err := decodeArgument[In](call, nil)
 		return err
 	}
-	return NewCaller[In, Out](c.client, c.name, name)
 }
 
 func (c *class) addMethod(name string, m *methodSettings) {
@@ -475,18 +495,31 @@ func (w *Worker) declareClasses(ctx context.Context, r *compat.WorkerRegisterReq
 	return metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderClasses, string(encoded)), err
 }
 
+// explainRefusedClasses adds the likely cause to the refusal of a registration. Nodes of release 0.3.0 refuse the unknown fields
+// for folders and ports, and can't name them.
+func (w *Worker) explainRefusedClasses(err error) error {
+	used := usedFeatures(map[string]bool{"Folder": w.disk != nil, "Port": w.ports != nil})
+	if len(used) > 0 && status.Code(err) == codes.InvalidArgument && strings.Contains(err.Error(), limpetv1.HeaderClasses) {
+		return fmt.Errorf("a class has a %s, which nodes up to release 0.3.0 refuse: %w", strings.Join(used, " or a "), err)
+	}
+	return err
+}
+
 // addClasses checks the classes of the worker, and adds a key space and a set of instances for each.
 func (w *Worker) addClasses() error {
 	for _, c := range w.classes {
 		err := errors.Join(c.problems...)
-		if len(c.methods) == 0 {
-			err = errors.Join(err, errors.New("the class has no methods: add one with NewMethod"))
+		if len(c.methods) == 0 && err == nil {
+			err = errors.New("the class has no methods: add one with NewMethod, or declare a Port")
 		}
 		if _, taken := w.keySpaces[c.name]; taken {
 			err = errors.Join(err, fmt.Errorf("worker %q has another class or key space with this name", w.name))
 		}
 		if err != nil {
 			return fmt.Errorf("limpet: class %q: %w", c.name, err)
+		}
+		if c.hasPorts() && w.ports == nil {
+			w.ports = workerport.NewHost(w.client.cfg.warningLogger().With("worker", w.name))
 		}
 		set := newInstanceSet(w, c)
 		w.instances[c.name] = set

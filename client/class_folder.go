@@ -7,13 +7,9 @@ import (
 	"fmt"
 	"os"
 	"reflect"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/jsontype"
@@ -32,9 +28,6 @@ const (
 	// defaultFolderWait outlasts a drain, so that a restart of the worker loses no folder.
 	defaultFolderWait = 40 * time.Second
 	maxFolderWait     = 24 * time.Hour
-	// folderSweepInterval replaces sweepInterval for a class with a folder, because another worker of the disk may be waiting for
-	// the lock of an instance whose key has left.
-	folderSweepInterval = 3 * time.Second
 )
 
 // Folder is a directory for each key of a stored class, on the disk of a worker; see [WithDisk]. It has the files that the key's
@@ -93,15 +86,11 @@ func findFolderField(t reflect.Type, isStored bool) (folder *folderField, _ erro
 			continue
 		}
 		found, err := readFolderTags(f)
-		switch _, nilEmbedded := reflect.Zero(t).FieldByIndexErr(f.Index); {
+		switch unsettable := checkSettable(t, f); {
 		case !isStored:
 			err = errors.New("the class stores nothing: embed limpet.Stored")
-		case f.Type.Kind() == reflect.Pointer:
-			err = errors.New("the field is a pointer: remove the *")
-		case nilEmbedded != nil:
-			err = errors.New("the field is in an embedded pointer: embed the struct itself")
-		case !f.IsExported():
-			err = errors.New("the field must be exported")
+		case unsettable != nil:
+			err = unsettable
 		case folder != nil:
 			err = fmt.Errorf("the class also has the folder %s, but the limit is one: use subdirectories", folder.name)
 		}
@@ -111,6 +100,19 @@ func findFolderField(t reflect.Type, isStored bool) (folder *folderField, _ erro
 		folder = found
 	}
 	return folder, nil
+}
+
+// checkSettable returns an error unless the worker can set the field f in a new instance of the struct t.
+func checkSettable(t reflect.Type, f reflect.StructField) error {
+	switch _, nilEmbedded := reflect.Zero(t).FieldByIndexErr(f.Index); {
+	case f.Type.Kind() == reflect.Pointer:
+		return errors.New("the field is a pointer: remove the *")
+	case nilEmbedded != nil:
+		return errors.New("the field is in an embedded pointer: embed the struct itself")
+	case !f.IsExported():
+		return errors.New("the field must be exported")
+	}
+	return nil
 }
 
 func readFolderTags(f reflect.StructField) (_ *folderField, err error) {
@@ -189,15 +191,6 @@ func (w *Worker) cleanDisk(ctx context.Context) {
 	cleaning.Go(func() { w.disk.Run(ctx) })
 	<-ctx.Done()
 	waitAtMost(&cleaning, shutdownTimeout)
-}
-
-// explainRefusedFolder adds the likely cause to the refusal of a registration. Nodes of release 0.3.0 refuse the unknown fields
-// for folders, and can't name them.
-func (w *Worker) explainRefusedFolder(err error) error {
-	if w.disk != nil && status.Code(err) == codes.InvalidArgument && strings.Contains(err.Error(), limpetv1.HeaderClasses) {
-		return fmt.Errorf("a class has a Folder, which nodes up to release 0.3.0 refuse: %w", err)
-	}
-	return err
 }
 
 // heldFolder is a folder that stays locked while its instance or one of its shared methods uses it. Its methods accept nil.

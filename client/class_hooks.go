@@ -43,7 +43,11 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, sta
 	if err == nil {
 		err = s.openFolder(task, e, fence)
 	}
+	if err == nil {
+		err = s.openPorts(e, fence)
+	}
 	if err != nil {
+		s.removeInstance(e) // releases the folder
 		task.times.addSince(loadPart, began)
 		return err
 	}
@@ -53,6 +57,7 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, sta
 		instance.instance().Key, instance.instance().Fence = e.key, fence
 		e.instance, e.fence, e.state = instance, fence, state
 		s.bindFolder(e)
+		s.bindPorts(e)
 		if err := s.attachState(e); err != nil {
 			return err
 		}
@@ -185,9 +190,11 @@ func (s *instanceSet) close(e *instanceEntry) {
 	}
 }
 
-// removeInstance removes the instance of an entry, calls its Close method, and then releases its folder.
+// removeInstance removes the instance of an entry, calls its Close method, closes its ports, and then releases its folder.
 func (s *instanceSet) removeInstance(e *instanceEntry) {
 	defer e.folder.release()
+	defer e.ports.Store(nil)
+	defer e.closePorts()
 	closer, ok := e.instance.(io.Closer)
 	if e.state != nil {
 		defer s.logStrayChange(e.key, e.state, "a hook or a goroutine")

@@ -14,6 +14,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
+	"github.com/limpet-dev/limpet/internal/workerport"
 )
 
 const (
@@ -38,12 +39,12 @@ const (
 //  1. Cancel the key's attempts with a lower fence, and take the key's lock.
 //  2. Compare the fences. An attempt with a lower fence than the instance fails. An instance with a lower fence is closed.
 //  3. Save earlier changes that this method could lose, or follow the stored version (class_commit.go).
-//  4. Load an instance if there is none (class_hooks.go). The load may need a new fence (class_fences.go), and a
-//     folder (class_folder.go).
+//  4. Load an instance if there is none (class_hooks.go). The load may need a new fence (class_fences.go), a
+//     folder (class_folder.go), and ports (class_port.go).
 //  5. Run the method. Then a stored class commits or rolls back, and a method with [WithSave] saves.
 //
-// A free run takes the lock, saves the instance, and closes it. class_stale.go and class_stop.go handle the instances that get
-// no free run.
+// A free run takes the lock, drains the ports, saves the instance, and closes it. class_stale.go and class_stop.go handle the
+// instances that get no free run.
 //
 // Invariants:
 //
@@ -101,6 +102,8 @@ type instanceEntry struct {
 	reported <-chan struct{}
 	// folder is set while the instance of a class with a folder exists. It is protected like instance.
 	folder *heldFolder
+	// ports is set while the instance of a class with ports exists. Only the holder of the lock changes it.
+	ports atomic.Pointer[workerport.Instance]
 	// hasWarnedSize is true if the instance has logged that its state is almost full. The lock protects it.
 	hasWarnedSize bool
 	// calls counts the calls of a stored class's instance, without shared calls. The lock protects it.
@@ -179,8 +182,8 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 	return out, err
 }
 
-// prepareInstance makes sure that the entry has an instance for an attempt, and admits shared calls to this instance. It updates
-// key if it reads the state from a node.
+// prepareInstance makes sure that the entry has an instance for an attempt, and admits shared calls and requests to this instance.
+// It updates key if it reads the state from a node.
 func (s *instanceSet) prepareInstance(task *taskContext, e *instanceEntry, key *assignedKey, withSave bool) (err error) {
 	fence := s.renewals.find(key.Key, key.Fence).current
 	if e.instance != nil && e.fence > fence {
@@ -206,6 +209,7 @@ func (s *instanceSet) prepareInstance(task *taskContext, e *instanceEntry, key *
 			return err
 		}
 	}
+	e.admitRequests()
 	e.gate.open(loadedInstance{e.instance, e.fence, e.state, e.folder})
 	return context.Cause(task) // if Load has outlasted the attempt, the next attempt can use the instance
 }
@@ -309,7 +313,11 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 		if e.instance != nil && e.fence > key.Fence { // a late free run must not drop newer state
 			return nil
 		}
-		if e.gate.shut(0); ctx.Err() != nil {
+		e.gate.shut(0)
+		if e.fence == key.Fence {
+			s.drainPorts(ctx, e)
+		}
+		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 		reason := reasonHigherFence
@@ -339,13 +347,15 @@ func (s *instanceSet) dropIfStalled(ctx context.Context, key FreedKey) error {
 		return context.Cause(ctx)
 	}
 	s.mu.Lock()
-	defer s.mu.Unlock()
 	e := s.entries[key.Key]
 	if e == nil || e.users == 0 || e.callFence.Load() > key.Fence { // a late free run must not drop newer state
+		s.mu.Unlock()
 		return nil
 	}
 	delete(s.entries, key.Key)
 	s.reportUnsaved(e, s.log.Error, "its method doesn't return", true)
+	s.mu.Unlock()
+	e.closePorts()
 	return NonRetryable(fmt.Errorf("%s is dropped without being saved: its method doesn't return", s.title(e)))
 }
 

@@ -17,6 +17,9 @@ import (
 const (
 	// sweepInterval is the time between two searches for instances whose keys have left the worker.
 	sweepInterval = time.Minute
+	// quickSweepInterval replaces sweepInterval for a class with a folder or a port. An instance whose key has left still holds the
+	// lock for which another worker of the disk may be waiting, and its servers still run.
+	quickSweepInterval = 3 * time.Second
 	// sweepTimeout limits the wait for the cluster in such a search, because a call may be waiting for it.
 	sweepTimeout = 5 * time.Second
 	// maxKeysPerSweepCall is the number of keys that a node checks in one call.
@@ -105,11 +108,13 @@ func (s *instanceSet) beginAttempt(task *taskContext, key string, fence int64) (
 // ends.
 func (s *instanceSet) sweepRegularly(ctx context.Context) {
 	interval, unusedFor := sweepInterval, cmp.Or(s.class.options.Idle, defaultKeyIdle)
-	if s.class.folder != nil {
-		interval, unusedFor = folderSweepInterval, time.Second // the free run of a deleted key gets a head start
+	if s.class.needsQuickSweeps() {
+		interval, unusedFor = quickSweepInterval, time.Second // the free run of a deleted key gets a head start
 	}
 	repeatUntilDone(ctx, interval, func() { s.sweep(ctx, unusedFor) })
 }
+
+func (c *class) needsQuickSweeps() bool { return c.folder != nil || c.hasPorts() }
 
 // sweep asks the cluster about the instances that have had no call for unusedFor, and closes those whose keys have left.
 func (s *instanceSet) sweep(ctx context.Context, unusedFor time.Duration) {
@@ -122,14 +127,12 @@ func (s *instanceSet) sweep(ctx context.Context, unusedFor time.Duration) {
 	for keys := range slices.Chunk(append(s.unusedKeys(unusedFor), s.renewals.list(s.class.name)...), maxKeysPerSweepCall) {
 		stale, err := s.findStaleKeys(ctx, keys)
 		if err != nil {
-			if ctx.Err() == nil && s.class.folder == nil { // the sweeps of folders are too frequent for the log
+			if ctx.Err() == nil && !s.class.needsQuickSweeps() { // quick sweeps are too frequent for the log
 				s.log.Warn("limpet: failed to check which keys have left this worker", "error", err)
 			}
 			return
 		}
-		for _, key := range stale {
-			s.closeIfUnused(key)
-		}
+		closeEach(s.class, stale, s.closeIfUnused)
 	}
 }
 

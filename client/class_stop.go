@@ -50,6 +50,7 @@ func (w *Worker) beginClassStop(ctx context.Context) *classStop {
 		}
 	}
 	c := &classStop{worker: w, deadline: time.Now().Add(w.drainTimeout)}
+	w.stopDeadline.Store(&c.deadline)
 	c.ctx, c.cancel = context.WithCancel(ctx)
 	return c
 }
@@ -156,6 +157,7 @@ func (s *instanceSet) rescue(ctx context.Context, key string) {
 func (c *classStop) finishRescues(listenErr error) {
 	defer c.cancel()
 	if errors.Is(listenErr, member.ErrKilledByTest) {
+		c.worker.killPorts()
 		return
 	}
 	c.startRescues()
@@ -169,13 +171,15 @@ func (c *classStop) closeInstances() error {
 		set.stop()
 		unsaved += set.unsavedInStop.Load()
 	}
+	c.worker.killPorts() // a load that is still running must start no process
 	if unsaved == 0 {
 		return nil
 	}
 	return fmt.Errorf("%w: %d on worker %q", ErrUnsavedKeys, unsaved, c.worker.name)
 }
 
-// stop closes all instances without Save. An instance whose method is still running is closed when the method returns.
+// stop closes all instances without Save. An instance whose method is still running is closed when the method returns,
+// but its ports are closed now.
 func (s *instanceSet) stop() {
 	s.mu.Lock()
 	s.stopped = true
@@ -184,9 +188,8 @@ func (s *instanceSet) stop() {
 	for _, e := range entries {
 		s.reportUnsaved(e, s.log.Error, reasonStopped, true)
 	}
-	for _, key := range s.unusedKeys(0) {
-		s.closeIfUnused(key)
-	}
+	closeEach(s.class, s.unusedKeys(0), s.closeIfUnused)
+	closeEach(s.class, entries, (*instanceEntry).closePorts)
 }
 
 // UnsavedInstances returns how many instances the worker has dropped although a method had run since their last Save. The

@@ -11,12 +11,14 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/workerport"
 )
 
 // The limits of the cluster for a ticket.
 const (
 	maxTicketUserBytes     = 256
 	maxTicketTTL           = time.Hour
+	maxURLTTL              = 7 * 24 * time.Hour
 	maxTicketRate          = 1000
 	maxTicketArgumentBytes = 1 << 20
 )
@@ -35,7 +37,7 @@ func (m *Method[In, Out]) names() (class, method string, problem error) {
 
 var errNilMethod = errors.New("the method is nil: must be a result of NewMethod or NewCaller")
 
-// TicketOptions describes the rights of a ticket. It needs User, and a method or Watch.
+// TicketOptions describes the rights of a ticket. It needs User, and a method, a port or Watch.
 type TicketOptions struct {
 	// User is the user's name or ID, with 1 to 256 bytes. Methods read it with [User].
 	User string
@@ -43,6 +45,8 @@ type TicketOptions struct {
 	Methods []AnyMethod
 	// Watch lets the user watch the key. The class must be stored.
 	Watch bool
+	// Ports contains up to 8 names of the class's ports, which the user can reach under /api/v1/port/; see [Port].
+	Ports []string
 	// TTL is the life of the ticket, from one second to one hour. The default is 10 minutes. A ticket never outlives the
 	// client's token.
 	TTL time.Duration
@@ -71,15 +75,21 @@ func (o TicketOptions) request(class, key string) (*limpetv1.CreateTicketRequest
 	problems := []error{
 		checkName("the name of the class", class), checkKey(key), checkOption("TTL", o.TTL, time.Second, maxTicketTTL),
 		checkOption("RequestsPerSecond", o.RequestsPerSecond, 1, maxTicketRate), checkOption("MaxArgumentBytes", o.MaxArgumentBytes, 1, maxTicketArgumentBytes),
+		checkUser(o.User),
 	}
-	if o.User == "" || input.Text("User", o.User, maxTicketUserBytes) != nil {
-		problems = append(problems, fmt.Errorf("the option User is %.300q: must be a text of 1 to %d bytes without NUL", o.User, maxTicketUserBytes))
+	if len(o.Ports) > limpetv1.MaxPorts {
+		problems = append(problems, fmt.Errorf("the option Ports has %d names: the limit is %d", len(o.Ports), limpetv1.MaxPorts))
 	}
-	if len(o.Methods) == 0 && !o.Watch {
-		problems = append(problems, errors.New("the ticket would allow nothing: set Methods or Watch"))
+	for i, name := range o.Ports {
+		if err := workerport.CheckName(name); err != nil {
+			problems = append(problems, fmt.Errorf("item %d of Ports: %w", i, err))
+		}
+	}
+	if len(o.Methods) == 0 && len(o.Ports) == 0 && !o.Watch {
+		problems = append(problems, errors.New("the ticket would allow nothing: set Methods, Ports or Watch"))
 	}
 	request := &limpetv1.CreateTicketRequest{
-		Space: class, Key: key, User: o.User, Watch: o.Watch, TtlMs: o.TTL.Milliseconds(),
+		Space: class, Key: key, User: o.User, Watch: o.Watch, Ports: o.Ports, TtlMs: o.TTL.Milliseconds(),
 		RequestsPerSecond: int32(o.RequestsPerSecond), MaxArgumentBytes: int32(o.MaxArgumentBytes),
 	}
 	for i, m := range o.Methods {
@@ -96,6 +106,42 @@ func (o TicketOptions) request(class, key string) (*limpetv1.CreateTicketRequest
 		request.Methods = append(request.Methods, name)
 	}
 	return request, errors.Join(problems...)
+}
+
+func checkUser(user string) error {
+	if user == "" || input.Text("User", user, maxTicketUserBytes) != nil {
+		return fmt.Errorf("the option User is %.300q: must be a text of 1 to %d bytes without NUL", user, maxTicketUserBytes)
+	}
+	return nil
+}
+
+// URLOptions describes the URL of a port. It needs User.
+type URLOptions struct {
+	// User is the user's name or ID, with 1 to 256 bytes. The server gets it in the header Limpet-User.
+	User string
+	// TTL is the life of the URL and of its connections, from one second to 7 days. The default is 12 hours. A URL never outlives
+	// the client's token.
+	TTL time.Duration
+}
+
+// CreateURL returns the address at which a browser opens one [Port] of a key as a page, with an origin of its own. The address
+// contains a ticket, so anybody who has it can use this port. The cluster stores nothing and loads nothing, and refuses unless it
+// has the setting port-domain.
+func (c *Client) CreateURL(ctx context.Context, class, key, port string, o URLOptions) (string, error) {
+	err := errors.Join(
+		checkName("the name of the class", class), checkKey(key), workerport.CheckName(port),
+		checkUser(o.User), checkOption("TTL", o.TTL, time.Second, maxURLTTL),
+	)
+	if err != nil {
+		return "", fmt.Errorf("limpet: create a URL: %w", err)
+	}
+	request := &limpetv1.CreateUrlRequest{Space: class, Key: key, Port: port, User: o.User, TtlMs: o.TTL.Milliseconds()}
+	var res *limpetv1.CreateUrlResponse
+	err = c.call(ctx, "create a URL", func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+		res, err = limpetv1.NewMemberClient(conn).CreateUrl(ctx, request)
+		return err
+	})
+	return res.GetUrl(), explainOldCluster(err)
 }
 
 // User returns the user in the ticket that has started the call to which ctx belongs, in a method or hook of any class. It

@@ -42,6 +42,9 @@ func WithCleanup(free func(ctx context.Context, run EndedRun) error) WorkflowOpt
 // isUsedBy reports whether an attempt uses the state of the run.
 func (r EndedRun) isUsedBy(e *execution) bool { return e.run == r.ID }
 
+// cleanupTimeout limits an attempt. It is long, because it includes the wait for tasks that were cancelled.
+const cleanupTimeout = time.Hour
+
 // newCleanupWorkflow returns a workflow with one task, which calls free when no attempt on its worker uses the state that
 // the input names.
 func newCleanupWorkflow[In any](c *Client, name, task string, isUsedBy func(In, *execution) bool, free func(context.Context, In) error) *workflow {
@@ -53,7 +56,7 @@ func newCleanupWorkflow[In any](c *Client, name, task string, isUsedBy func(In, 
 		return struct{}{}, free(ctx, in)
 	})
 	t.Retries = cleanupRetries
-	t.Timeout = time.Hour.String() // long, because it includes the wait for tasks that were cancelled
+	t.Timeout = cleanupTimeout.String()
 	w.request.Tasks = append(w.request.Tasks, t)
 	return w
 }

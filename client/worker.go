@@ -25,6 +25,7 @@ import (
 	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/workerdisk"
+	"github.com/limpet-dev/limpet/internal/workerport"
 )
 
 const (
@@ -58,6 +59,8 @@ type Worker struct {
 	// diskPath is empty, and disk is nil, unless a class has a folder. Run opens the disk.
 	diskPath string
 	disk     *workerdisk.Disk
+	// ports is nil unless a class has a port.
+	ports *workerport.Host
 
 	// isReloadDue is nil except in a fake cluster; see [member.ReloadsKey].
 	isReloadDue func(instance any, callNumber int) bool
@@ -72,6 +75,8 @@ type Worker struct {
 	steps          *stepStream // for the steps of durable tasks
 	// drainAnsweredAt is the time at which a node has last reported the progress of the drain, or at which the drain began.
 	drainAnsweredAt atomic.Pointer[time.Time]
+	// stopDeadline is the end of the drain timeout, or nil before the stop.
+	stopDeadline atomic.Pointer[time.Time]
 
 	mu              sync.Mutex
 	id              string
@@ -252,7 +257,7 @@ func (w *Worker) Run(ctx context.Context) error {
 		if setUp.Err() != nil {
 			return nil // stopped before the worker was registered
 		}
-		return w.explainRefusedFolder(err)
+		return w.explainRefusedClasses(err)
 	}
 	w.log.Info("worker registered", "id", w.ID(), "slots", w.slots, "gossip", w.member.Name() != "")
 	var loops sync.WaitGroup
@@ -270,6 +275,9 @@ func (w *Worker) Run(ctx context.Context) error {
 	}
 	if w.disk != nil {
 		loops.Go(func() { w.cleanDisk(workerCtx) })
+	}
+	if w.ports != nil {
+		loops.Go(func() { w.keepTunnels(workerCtx) })
 	}
 	var err error
 	isRejected := false

@@ -26,6 +26,10 @@
 //
 // A class with a [limpet.Folder] gets its folders on a temporary disk, even if the worker has [limpet.WithDisk]. They outlast
 // releases, restarts and kills, and are removed with their key, or at the end of the test.
+//
+// A class with a [limpet.Port] runs its real servers on loopback, so its tests need real time. [limpet.Client.CreateURL] loads the key,
+// and returns the server's own address, http://127.0.0.1:NUMBER/. No node is in between, so requests get no headers of Limpet, and
+// don't start an ended process again.
 package limpettest
 
 import (

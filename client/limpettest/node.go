@@ -17,6 +17,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/taskerror"
+	"github.com/limpet-dev/limpet/internal/tunnel"
 	"github.com/limpet-dev/limpet/internal/workerdisk"
 )
 
@@ -50,6 +51,8 @@ type node struct {
 	folderOptions  map[string]*limpetv1.FolderOptions // by space
 	deletedFolders map[string]bool                    // the IDs of the folders that the worker must remove
 	disk           *workerdisk.Disk                   // of the latest worker; nil unless a class has a folder
+
+	tunnels map[string]*tunnel.Session // by the ID of the worker
 
 	process                 int // number of the worker's latest registration
 	isListening, isDraining bool
@@ -109,7 +112,7 @@ func newNode() *node {
 		runs: map[string]*run{}, children: map[childName]*run{}, fences: map[keyName]int64{},
 		warmFences: map[keyName]int64{}, classOptions: map[string]*limpetv1.ClassOptions{},
 		stored: map[keyName]*storedKey{}, eventLogs: map[keyName]*eventLog{}, now: time.Now().Round(0),
-		deletedFolders: map[string]bool{},
+		deletedFolders: map[string]bool{}, tunnels: map[string]*tunnel.Session{},
 	}
 }
 

@@ -21,7 +21,7 @@ func isReloadDue(instance any, callNumber int) bool {
 
 // hasOnlyStoredData reports whether t consists of [limpet.Stored] and stored lists.
 func hasOnlyStoredData(t reflect.Type) bool {
-	if t.Kind() != reflect.Struct {
+	if t.Kind() != reflect.Struct || t == reflect.TypeFor[limpet.Port]() { // a reload would end the port's process
 		return false
 	}
 	if t.PkgPath() == reflect.TypeFor[limpet.Instance]().PkgPath() {

@@ -13,6 +13,7 @@ import (
 	"io"
 	"log/slog"
 	"maps"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -160,7 +161,15 @@ func (s *tunnelSet) serve(ctx context.Context, addr string) (openedAt time.Time,
 		return openedAt, nil, err
 	}
 	openedAt = time.Now()
-	return openedAt, nil, session.Serve(s.Handle)
+	return openedAt, nil, session.Serve(s.handle)
+}
+
+// handle passes on the requests for this registration. Fences repeat after a restore, so they alone identify no instance.
+func (s *tunnelSet) handle(ctx context.Context, request *limpetv1.PortRequest) (*limpetv1.PortAnswer, net.Conn) {
+	if request.GetWorkerId() != s.id {
+		return &limpetv1.PortAnswer{Outcome: limpetv1.PortAnswer_NO_INSTANCE}, nil
+	}
+	return s.Handle(ctx, request)
 }
 
 // open exchanges the first messages, and returns the name of the node.
