@@ -1,4 +1,4 @@
-// Package weborigin decides whether the origin of a web page is in a list.
+// Package weborigin decides whether the origin of a web page is in a list, and names the origins of ports.
 package weborigin
 
 import (
@@ -9,7 +9,10 @@ import (
 )
 
 // List contains the allowed origins. The zero value allows none.
-type List struct{ patterns []*regexp.Regexp }
+type List struct {
+	patterns []*regexp.Regexp
+	sources  []string
+}
 
 // originPattern has groups for the scheme, a wildcard for subdomains, the host and the port.
 var originPattern = regexp.MustCompile(`^([a-z][a-z0-9+.-]*)://(\*\.)?([a-z0-9_-]+(?:\.[a-z0-9_-]+)*|\[[0-9a-f:]+\])(?::([1-9]\d{0,4}|\*))?/?$`)
@@ -22,6 +25,7 @@ func (l *List) Add(origin string) error {
 	origin = strings.ToLower(strings.TrimSpace(origin))
 	if origin == "*" {
 		l.patterns = append(l.patterns, regexp.MustCompile(`^[!-~]+$`))
+		l.sources = append(l.sources, origin)
 		return nil
 	}
 	parts := originPattern.FindStringSubmatch(origin)
@@ -29,6 +33,9 @@ func (l *List) Add(origin string) error {
 		return ErrInvalid
 	}
 	scheme, subdomains, host, port := parts[1], parts[2], parts[3], parts[4]
+	if !strings.ContainsAny(host, "[_") {
+		l.sources = append(l.sources, strings.TrimSuffix(origin, "/"))
+	}
 	if subdomains != "" {
 		subdomains = `(?:[a-z0-9_-]+\.)+`
 	}
@@ -43,6 +50,10 @@ func (l *List) Add(origin string) error {
 	l.patterns = append(l.patterns, regexp.MustCompile("^"+regexp.QuoteMeta(scheme)+"://"+subdomains+regexp.QuoteMeta(host)+port+"$"))
 	return nil
 }
+
+// PolicySources returns the origins as sources for a Content-Security-Policy. It omits IPv6 addresses and names with an underscore,
+// which a policy can't contain.
+func (l *List) PolicySources() []string { return l.sources }
 
 // Allows reports whether the value of a header Origin is in the list.
 func (l *List) Allows(origin string) bool {

@@ -90,6 +90,15 @@ func (v TicketVerifier) Verify(text string) (*Claims, time.Duration, error) {
 	return c, c.Expires.Sub(v.verifier.now()), nil
 }
 
+// CheckValid returns nil while a verified ticket is still valid; see [Verifier.CheckValid].
+func (v TicketVerifier) CheckValid(c *Claims) error {
+	err := v.verifier.CheckValid(c)
+	if refused, ok := errors.AsType[*Error](err); ok {
+		return InvalidTicketError(refused.Flaw)
+	}
+	return err
+}
+
 // ErrTicketExpired is the error for a ticket whose time is over.
 var ErrTicketExpired = unauthenticatedError(TokenExpired, "the ticket has expired; get a new one from your backend")
 
@@ -104,8 +113,8 @@ func InvalidTicketError(flaw Flaw) error {
 	return unauthenticatedError(flaw, "the ticket is not valid (%s); get a new one from your backend", flaw)
 }
 
-// isTicket reports whether a text claims to be a ticket.
-func isTicket(text string) bool {
+// IsTicket reports whether a text claims to be a ticket.
+func IsTicket(text string) bool {
 	var claims jwt.RegisteredClaims
 	_, _, err := jwt.NewParser().ParseUnverified(text, &claims)
 	return err == nil && claims.Issuer == TicketIssuer

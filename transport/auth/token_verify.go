@@ -253,7 +253,7 @@ func describeTokenError(token string, err error) error {
 			return unauthenticatedError(AlgorithmWrong, "malformed token: its alg must be ES256")
 		}
 		return unauthenticatedError(SignatureWrong, "bad signature: the token was changed, or was not signed with the key that it names")
-	case errors.Is(err, jwt.ErrTokenInvalidIssuer) && isTicket(token):
+	case errors.Is(err, jwt.ErrTokenInvalidIssuer) && IsTicket(token):
 		return unauthenticatedError(ClaimInvalid, "token not accepted: it is a ticket, which works only at the port for browsers; its claim url has the address")
 	default:
 		return unauthenticatedError(ClaimInvalid, "token not accepted: %s", detail)

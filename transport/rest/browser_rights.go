@@ -43,8 +43,8 @@ func (s *server) browserRoutes() []browserRoute {
 // checks runs.
 func (route browserRoute) checkRequest(r *http.Request, t *auth.Ticket) error {
 	if r.PathValue("run") == "" {
-		if !strings.EqualFold(r.PathValue("class"), t.Class) || r.PathValue("key") != t.Key {
-			return &httpError{http.StatusForbidden, fmt.Sprintf("the ticket is only for the class %q and the key %q", t.Class, t.Key)}
+		if err := checkTicketKey(t, r.PathValue("class"), r.PathValue("key")); err != nil {
+			return err
 		}
 		method := strings.ToLower(r.PathValue("method"))
 		switch {
@@ -72,6 +72,13 @@ func (route browserRoute) checkRequest(r *http.Request, t *auth.Ticket) error {
 		r.Body = http.MaxBytesReader(nil, r.Body, limit)
 	}
 	return q.err
+}
+
+func checkTicketKey(t *auth.Ticket, className, key string) error {
+	if !strings.EqualFold(className, t.Class) || key != t.Key {
+		return &httpError{http.StatusForbidden, fmt.Sprintf("the ticket is only for the class %q and the key %q", t.Class, t.Key)}
+	}
+	return nil
 }
 
 // checkLengths returns an error if a part of the request that the handlers parse is longer than a page needs. Parsing costs

@@ -71,11 +71,22 @@ func joinPrefixSlashes(escaped string) string {
 // rebinding: a foreign web page makes its own name resolve to this node, and reads the paths that need no token through
 // the browser of somebody inside the network. The attack does not work with IP addresses or localhost, so they are
 // always accepted.
+//
+// It also rejects the hosts and the origins of ports. So even a proxy that sends these hosts to the wrong port gives their pages
+// neither the API nor the dashboard.
 func (s *server) checkHost(next http.Handler) http.Handler {
-	if len(s.Hosts) == 0 {
-		return next
-	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch domain := s.Tickets.PortDomain; {
+		case domain.CanBePort(r.Host):
+			s.sendError(w, r, &httpError{http.StatusMisdirectedRequest, "only the port for browsers serves the hosts under port-domain; send them to the address in the setting browser"})
+			return
+		case domain.CanBePort(r.Header.Get("Origin")):
+			s.sendError(w, r, errPortOrigin)
+			return
+		case len(s.Hosts) == 0:
+			next.ServeHTTP(w, r)
+			return
+		}
 		host := r.Host
 		if h, _, err := net.SplitHostPort(host); err == nil {
 			host = h

@@ -21,7 +21,7 @@ const (
 	maxBrowserConnections = 25_000
 	// maxBrowserHeaderBytes leaves room for a ticket, a key, and the cookies that a proxy at the page's own address passes on.
 	maxBrowserHeaderBytes = 32 << 10
-	// browserSendBuffer limits the kernel's memory for a browser that doesn't read.
+	// browserSendBuffer limits the kernel's memory for a browser that doesn't read; see limitUnsentBytes.
 	browserSendBuffer = 64 << 10
 )
 
@@ -134,7 +134,7 @@ type smallBufferListener struct{ net.Listener }
 // Accept implements [net.Listener].
 func (l smallBufferListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
-	if tcp, ok := conn.(*net.TCPConn); ok {
+	if tcp, ok := conn.(*net.TCPConn); ok && limitUnsentBytes(tcp, browserSendBuffer) != nil {
 		_ = tcp.SetWriteBuffer(browserSendBuffer)
 	}
 	return conn, err

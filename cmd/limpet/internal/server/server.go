@@ -9,7 +9,7 @@
 //	dashboard.go                     the dashboard and its logins
 //	supervise.go                     the checks that a node makes of itself, and its reports to the service manager
 //	dev.go                           development clusters and the fault lab
-//	platform_*.go, timerslack_*.go   what differs between operating systems
+//	*_linux.go, platform_*.go        what differs between operating systems
 package server
 
 import (
