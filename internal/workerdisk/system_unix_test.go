@@ -3,10 +3,13 @@
 package workerdisk
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
+
+	"golang.org/x/sys/unix"
 )
 
 func TestDeletingFollowsNoLink(t *testing.T) {
@@ -81,5 +84,45 @@ func TestChildProcessDoesNotInheritTheLock(t *testing.T) {
 func TestFreeBytes(t *testing.T) {
 	if free, err := freeBytes(t.TempDir()); free == 0 || err != nil {
 		t.Errorf("got %d free bytes, and error %v", free, err)
+	}
+}
+
+// shareLock returns a copy of the folder's lock, as a supervisor has one.
+func shareLock(t *testing.T, f *Folder) *os.File {
+	t.Helper()
+	descriptor, err := unix.FcntlInt(f.LockFile().Fd(), unix.F_DUPFD_CLOEXEC, 0)
+	must(t, err)
+	return os.NewFile(uintptr(descriptor), "copy")
+}
+
+func TestSharedLockOutlastsItsFolder(t *testing.T) {
+	for name, end := range map[string]func(*Folder){
+		"failed first load": (*Folder).Close,
+		"close":             func(f *Folder) { must(t, f.Loaded(t.Context())); f.Close() },
+		"kill":              func(f *Folder) { f.dir.disk.Kill() },
+	} {
+		c, path := newCluster(), t.TempDir()
+		f := c.start(t, path).open(soft, "k")
+		shared := shareLock(t, f)
+		end(f)
+		successor := f.dir
+		successor.disk = c.start(t, path).Disk
+		if _, err := successor.tryLock(t.Context()); !errors.Is(err, errLocked) {
+			t.Errorf("%s: got error %v, want %v", name, err, errLocked)
+		}
+		must(t, shared.Close())
+		lock, err := waitForLock(t.Context(), func() (*fileLock, error) { return successor.tryLock(t.Context()) }, nil)
+		must(t, err)
+		lock.release()
+	}
+}
+
+func TestFolderWhoseLockWasSharedLeavesNothing(t *testing.T) {
+	w := newCluster().start(t, t.TempDir())
+	f := w.open(soft, "k")
+	must(t, shareLock(t, f).Close())
+	f.Close()
+	if _, err := os.Stat(f.dir.path()); err == nil || f.LockFile() != nil {
+		t.Error("the key's directory or its lock is left")
 	}
 }
