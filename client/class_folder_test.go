@@ -334,7 +334,7 @@ type (
 	}
 )
 
-func declareWithFolder[T any, P interface {
+func declareClass[T any, P interface {
 	*T
 	limpet.Stateful
 }](c *limpet.Client) limpet.WorkerOption {
@@ -345,12 +345,12 @@ func declareWithFolder[T any, P interface {
 
 func TestFolderOnTheWire(t *testing.T) {
 	for want, declare := range map[*limpetv1.FolderOptions]func(*limpet.Client) limpet.WorkerOption{
-		{Hard: true}: declareWithFolder[workspace],
-		{WaitMs: 40_000}: declareWithFolder[struct {
+		{Hard: true}: declareClass[workspace],
+		{WaitMs: 40_000}: declareClass[struct {
 			storesNothing
 			softFiles
 		}],
-		{}: declareWithFolder[struct {
+		{}: declareClass[struct {
 			storesNothing
 			limpet.Folder `sticky:"SOFT" wait:"0s"`
 		}],
@@ -385,45 +385,45 @@ func TestInvalidFoldersAreRejected(t *testing.T) {
 	t.Setenv("LIMPET_DISK", "")
 	c := limpettest.New(t).Client()
 	for want, declare := range map[string]func(*limpet.Client) limpet.WorkerOption{
-		"LIMPET_DISK": declareWithFolder[workspace],
-		"Folder in the field Files: the class stores nothing": declareWithFolder[struct {
+		"LIMPET_DISK": declareClass[workspace],
+		"Folder in the field Files: the class stores nothing": declareClass[struct {
 			limpet.Instance
 			softFiles
 		}],
-		`sticky is ""`: declareWithFolder[struct {
+		`sticky is ""`: declareClass[struct {
 			storesNothing
 			Files limpet.Folder
 		}],
-		`sticky is "soft"`: declareWithFolder[struct {
+		`sticky is "soft"`: declareClass[struct {
 			storesNothing
 			Files limpet.Folder `sticky:"soft"`
 		}],
-		`wait is "1s"`: declareWithFolder[struct {
+		`wait is "1s"`: declareClass[struct {
 			storesNothing
 			Files limpet.Folder `sticky:"HARD" wait:"1s"`
 		}],
-		`wait is "40"`: declareWithFolder[struct {
+		`wait is "40"`: declareClass[struct {
 			storesNothing
 			Files limpet.Folder `sticky:"SOFT" wait:"40"`
 		}],
-		`wait is "25h"`: declareWithFolder[struct {
+		`wait is "25h"`: declareClass[struct {
 			storesNothing
 			Files limpet.Folder `sticky:"SOFT" wait:"25h"`
 		}],
-		"the limit is one": declareWithFolder[struct {
+		"the limit is one": declareClass[struct {
 			storesNothing
 			softFiles
 			Other limpet.Folder `sticky:"SOFT"`
 		}],
-		"is a pointer": declareWithFolder[struct {
+		"is a pointer": declareClass[struct {
 			storesNothing
 			Files *limpet.Folder `sticky:"SOFT"`
 		}],
-		"embedded pointer": declareWithFolder[struct {
+		"embedded pointer": declareClass[struct {
 			storesNothing
 			*softFiles
 		}],
-		"exported": declareWithFolder[struct {
+		"exported": declareClass[struct {
 			storesNothing
 			files limpet.Folder `sticky:"SOFT"`
 		}],
@@ -438,7 +438,7 @@ func TestOnlyAClassWithAFolderNeedsAUsableDisk(t *testing.T) {
 	wantNoError(t, os.WriteFile(file, nil, 0o600))
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	for hasFolder, classes := range map[bool]limpet.WorkerOption{true: declareWithFolder[workspace](c), false: declareWithFolder[storesNothing](c)} {
+	for hasFolder, classes := range map[bool]limpet.WorkerOption{true: declareClass[workspace](c), false: declareClass[storesNothing](c)} {
 		w, err := limpet.NewWorker(c, "w", classes, limpet.WithDisk(file))
 		wantNoError(t, err)
 		if err := w.Run(ended); strings.Contains(fmt.Sprint(err), file) != hasFolder {

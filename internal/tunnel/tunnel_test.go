@@ -75,10 +75,10 @@ func newTunnel(t *testing.T, handle tunnel.Handler) *testTunnel {
 	return &testTunnel{opener, acceptor, a.isCut, served}
 }
 
-func check(t *testing.T, err error) {
-	t.Helper()
+func check(tb testing.TB, err error) {
+	tb.Helper()
 	if err != nil {
-		t.Fatal(err)
+		tb.Fatal(err)
 	}
 }
 
@@ -133,15 +133,15 @@ func onEachRoute(t *testing.T, takes time.Duration, test func(*testing.T, route)
 	}
 }
 
-func tcpPairs(t *testing.T) func() (net.Conn, net.Conn) {
-	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	check(t, err)
-	t.Cleanup(func() { _ = listener.Close() })
+func tcpPairs(tb testing.TB) func() (net.Conn, net.Conn) {
+	listener, err := new(net.ListenConfig).Listen(tb.Context(), "tcp", "127.0.0.1:0")
+	check(tb, err)
+	tb.Cleanup(func() { _ = listener.Close() })
 	return func() (net.Conn, net.Conn) {
-		near, dialErr := new(net.Dialer).DialContext(t.Context(), "tcp", listener.Addr().String())
+		near, dialErr := new(net.Dialer).DialContext(tb.Context(), "tcp", listener.Addr().String())
 		far, acceptErr := listener.Accept()
 		if err := errors.Join(dialErr, acceptErr); err != nil {
-			t.Error(err)
+			tb.Error(err)
 		}
 		return near, far
 	}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -40,6 +41,10 @@ type Node struct {
 	Calls chan Call
 	// Streams contains the assignment streams that workers have opened.
 	Streams chan *Stream
+	// Tunnels contains the tunnels that workers have opened.
+	Tunnels chan *Tunnel
+	// Connections counts the connections that the node has accepted at Addr.
+	Connections atomic.Int32
 
 	server         *grpc.Server
 	mu             sync.Mutex
@@ -77,7 +82,7 @@ func serve(tb testing.TB, ln net.Listener, addr string) *Node {
 	const many = 1000
 	n := &Node{
 		Addr: addr, Calls: make(chan Call, many), Streams: make(chan *Stream, many), queuedErrors: map[string][]error{},
-		resultRequests: make(chan resultRequest, many), stepStreams: make(chan *StepStream, many),
+		resultRequests: make(chan resultRequest, many), stepStreams: make(chan *StepStream, many), Tunnels: make(chan *Tunnel, many),
 	}
 	n.server = grpc.NewServer(grpc.UnaryInterceptor(n.unary))
 	compat.RegisterDispatcherServer(n.server, n)
@@ -88,7 +93,7 @@ func serve(tb testing.TB, ln net.Listener, addr string) *Node {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		_ = n.server.Serve(ln)
+		_ = n.server.Serve(countingListener{ln, &n.Connections})
 	}()
 	tb.Cleanup(func() {
 		n.Stop()
