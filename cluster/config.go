@@ -52,6 +52,8 @@ type Config struct {
 	BackupProblem func() string
 	// Watchers returns the number of a key's watchers at this node. It may be nil.
 	Watchers func(state.KeyID) int
+	// ServeRelay serves a connection that another node has opened with [Node.DialRelay], and returns when it breaks. It may be nil.
+	ServeRelay func(net.Conn)
 	// Connections returns the number of connections to those ports that have a valid token, and its limit. It may be nil.
 	Connections func() (used, limit int)
 

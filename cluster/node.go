@@ -167,7 +167,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 	}
 	if n.peerPort, err = peer.New(peer.Config{
 		Name: n.cfg.Name, Keys: n.keys.ClusterKeys(), Listener: ln, Advertise: n.cfg.PeerAdvertise, Dial: n.cfg.Network.Dial, Serve: n.servePeer, Log: n.log,
-		ServeValues: n.values.Serve, ServeRepair: n.serveRepair,
+		ServeValues: n.values.Serve, ServeRepair: n.serveRepair, ServeRelay: n.serveRelay,
 	}); err != nil {
 		return errors.Join(err, ln.Close())
 	}

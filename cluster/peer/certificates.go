@@ -25,6 +25,7 @@ const (
 	framesProtocol = "limpet-frames/2"
 	valuesProtocol = "limpet-values/1" // since level 9
 	repairProtocol = "limpet-repair/1" // since level 10
+	relayProtocol  = "limpet-relay/1"  // since level 10
 	// clusterProtocol is the prefix of an additional protocol that a dialer offers and no listener selects. It tells
 	// the listener the dialer's cluster. Earlier versions ignore it.
 	clusterProtocol = "limpet-cluster/"
@@ -154,7 +155,7 @@ func (id *identity) commonTLSConfig(purposes ...string) *tls.Config {
 // listenerConfig returns the TLS settings for an accepted connection. During the handshake, it stores the tag of the
 // dialer's cluster in cluster, if the dialer sends one.
 func (id *identity) listenerConfig(cluster *string) *tls.Config {
-	c := id.commonTLSConfig(raftProtocol, framesProtocol, valuesProtocol, repairProtocol)
+	c := id.commonTLSConfig(raftProtocol, framesProtocol, valuesProtocol, repairProtocol, relayProtocol)
 	// Don't use the standard check of client certificates. A client can send many possible issuers, and the check would
 	// try up to 100 of them, which needs much processor time.
 	c.ClientAuth, c.VerifyPeerCertificate = tls.RequireAnyClientCert, id.verifyCertificate //nolint:gosec // resumed sessions would skip this check, but SessionTicketsDisabled prevents them

@@ -40,12 +40,14 @@ type Config struct {
 	ServeValues func(conn net.Conn, from string)
 	// ServeRepair is like ServeValues, for a connection from [Port.DialRepair].
 	ServeRepair func(conn net.Conn, from string)
-	Log         hclog.Logger
+	// ServeRelay is like ServeValues, for a connection from [Port.DialRelay].
+	ServeRelay func(conn net.Conn, from string)
+	Log        hclog.Logger
 }
 
 // Port accepts and opens all connections between this node and others, except those for gossip. Both ends prove their
 // names and the cluster key by mutual TLS. The TLS application protocol determines whether a connection is used by Raft,
-// or carries frames or stored values. Port implements raft.StreamLayer.
+// or carries frames, stored values or relayed requests. Port implements raft.StreamLayer.
 type Port struct {
 	cfg        Config
 	identity   atomic.Pointer[identity]
@@ -183,6 +185,9 @@ func (p *Port) handleAccepted(conn *trackedConn, end func()) {
 		return
 	case repairProtocol:
 		p.cfg.ServeRepair(conn, s.name)
+		return
+	case relayProtocol:
+		p.cfg.ServeRelay(conn, s.name)
 		return
 	}
 	if !p.markAsRaftConn(conn) {
@@ -362,6 +367,11 @@ func (p *Port) DialValues(ctx context.Context, target raft.ServerAddress) (net.C
 // DialRepair is like DialValues, for a transfer in the other direction: this node asks for the other node's values.
 func (p *Port) DialRepair(ctx context.Context, target raft.ServerAddress) (net.Conn, error) {
 	return p.dialTarget(ctx, target, repairProtocol, handshakeTimeout)
+}
+
+// DialRelay is like DialValues, for the bytes of requests that the other node passes on to the ports of instances.
+func (p *Port) DialRelay(ctx context.Context, target raft.ServerAddress) (net.Conn, error) {
+	return p.dialTarget(ctx, target, relayProtocol, handshakeTimeout)
 }
 
 func (p *Port) dialTarget(ctx context.Context, target raft.ServerAddress, purpose string, silence time.Duration) (net.Conn, error) {

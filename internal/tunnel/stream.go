@@ -34,6 +34,15 @@ func (s *Stream) Read(p []byte) (int, error) {
 	return 0, s.netError(err)
 }
 
+// IsIdle reports whether the stream is open, and has no unread bytes. It doesn't block. No other goroutine may use the stream
+// meanwhile. A stream that isn't idle must be closed.
+func (s *Stream) IsIdle() bool {
+	_ = s.raw.SetReadDeadline(time.Unix(1, 0))
+	_, err := s.Read(nil)
+	_ = s.raw.SetReadDeadline(time.Time{})
+	return errors.Is(err, os.ErrDeadlineExceeded) && !s.raw.Session().IsClosed()
+}
+
 // Write blocks while the other end has a full window of unread bytes.
 func (s *Stream) Write(p []byte) (int, error) {
 	if s.isClosed.Load() {

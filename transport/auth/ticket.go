@@ -119,3 +119,13 @@ func IsTicket(text string) bool {
 	_, _, err := jwt.NewParser().ParseUnverified(text, &claims)
 	return err == nil && claims.Issuer == TicketIssuer
 }
+
+// LooksLikeCredential reports whether a text claims to be a token, a ticket or a dashboard session. It verifies nothing.
+func LooksLikeCredential(text string) bool {
+	if strings.Count(text, ".") != 2 {
+		return false
+	}
+	var claims jwt.RegisteredClaims
+	_, _, err := jwt.NewParser().ParseUnverified(text, &claims)
+	return err == nil && slices.Contains([]string{Issuer, TicketIssuer, SessionIssuer}, claims.Issuer)
+}

@@ -94,6 +94,9 @@ func AddWorkerClasses(ctx context.Context, d *call.Cluster, cmd *limpetv1.Regist
 		if err := cmp.Or(input.NotNegative(field+": version", c.GetVersion()), input.Names(field+": methods", methods)); err != nil {
 			return err
 		}
+		if err := checkPortOptions(d, field+": ", c); err != nil {
+			return err
+		}
 		if c.GetFolder() == nil {
 			continue
 		}
@@ -106,6 +109,24 @@ func AddWorkerClasses(ctx context.Context, d *call.Cluster, cmd *limpetv1.Regist
 		cmd.Disk = declared.GetDisk()
 	}
 	cmd.Classes = classes
+	return nil
+}
+
+// checkPortOptions returns an error if a class declares ports with invalid options, or before all nodes support them.
+func checkPortOptions(d *call.Cluster, prefix string, c *limpetv1.WorkerClass) error {
+	ports := c.GetPorts()
+	switch {
+	case ports == nil:
+		return nil
+	case len(ports.ProtoReflect().GetUnknown()) > 0:
+		return input.Invalid(prefix+"space", c.GetSpace(), "has an option of its ports that this version doesn't know", "upgrade the nodes")
+	}
+	if err := input.Range(prefix+"ports.keep_ms", ports.GetKeepMs(), 0, maxStoredMillis); err != nil {
+		return err
+	}
+	if err := d.Require(feature.Ports); err != nil {
+		return fmt.Errorf("class %q: %w", c.GetSpace(), err)
+	}
 	return nil
 }
 

@@ -28,6 +28,7 @@ type decodedRequest struct {
 	ctx         context.Context //nolint:containedctx // the context of the call, which gRPC doesn't pass to the codec
 	interceptor *interceptor
 	maxSize     int // size limit of the message, in bytes
+	isOpaque    bool
 	turn        readTurn
 }
 
@@ -35,6 +36,8 @@ type decodedRequest struct {
 type readRules struct {
 	maxSize    int  // size limit of a request, in bytes
 	takesTurns bool // the request waits for a readTurn
+	// isOpaque is true if decoding only copies bytes. A large request then needs no permit, which could delay a whole tunnel.
+	isOpaque bool
 }
 
 // decodeRequest decodes a request into msg. read is the function with which gRPC decodes the next
@@ -44,7 +47,7 @@ func (i *interceptor) decodeRequest(ctx context.Context, msg any, read func(any)
 	if !ok {
 		return read(msg)
 	}
-	r := &decodedRequest{Message: m, ctx: ctx, interceptor: i, maxSize: rules.maxSize}
+	r := &decodedRequest{Message: m, ctx: ctx, interceptor: i, maxSize: rules.maxSize, isOpaque: rules.isOpaque}
 	defer r.turn.end()
 	if rules.takesTurns {
 		if err := i.waitForTurn(ctx, &r.turn); err != nil {
@@ -80,7 +83,7 @@ func (r *decodedRequest) decode(with encoding.CodecV2, data mem.BufferSlice) err
 	if err := r.checkSize(size); err != nil {
 		return err
 	}
-	if size >= cpubudget.LargePayload {
+	if size >= cpubudget.LargePayload && !r.isOpaque {
 		end, err := r.waitForPermit(size)
 		defer end()
 		if err != nil {

@@ -22,6 +22,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/logs"
 	"github.com/limpet-dev/limpet/internal/netlimit"
+	"github.com/limpet-dev/limpet/internal/tunnel"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/metrics"
@@ -115,6 +116,9 @@ func (i *interceptor) wrapService(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
 		}
 		if acceptsLargeMessages(desc.ServiceName, m.StreamName) {
 			rules.maxMessageSize = readLimitFactor * i.maxMessage
+		}
+		if method == limpetv1.Member_OpenTunnel_FullMethodName {
+			rules.maxMessageSize, rules.isOpaque = tunnel.MaxMessageBytes, true
 		}
 		m.Handler = func(srv any, stream grpc.ServerStream) error {
 			return i.serveStream(srv, stream, method, rules, handler)
@@ -214,6 +218,7 @@ type streamRules struct {
 	cost           auth.Cost
 	maxMessageSize int // size limit of each received message, in bytes
 	bidirectional  bool
+	isOpaque       bool // see readRules
 }
 
 // serveStream serves one call of a streaming method.
@@ -305,7 +310,7 @@ func (s *streamWithContext) SendMsg(m any) error {
 // RecvMsg receives a message, and returns an error if the message is larger than the limit.
 func (s *streamWithContext) RecvMsg(m any) error {
 	receive := func() error {
-		rules := readRules{maxSize: s.rules.maxMessageSize}
+		rules := readRules{maxSize: s.rules.maxMessageSize, isOpaque: s.rules.isOpaque}
 		return s.interceptor.decodeRequest(s.ctxWithoutWork, m, s.ServerStream.RecvMsg, rules)
 	}
 	if s.rules.bidirectional {

@@ -31,6 +31,8 @@ type Metrics struct {
 	Watchers prometheus.Gauge
 	// BrowserConnections has the connections to the port for browsers, or nil while the port is off.
 	BrowserConnections atomic.Pointer[netlimit.Pool]
+	// Ports counts the requests for the ports of instances.
+	Ports *Ports
 	// Dispatched counts the assignments that were sent to workers, including repetitions.
 	Dispatched prometheus.Counter
 	// Batches counts the batches of task runs that were sent to workers.
@@ -86,6 +88,7 @@ func New(version string) *Metrics {
 		}
 		return 0
 	})
+	m.Ports = m.newPorts()
 	m.Dispatched = m.newCounter("limpet_dispatched_total", "Task runs sent to workers, including repetitions.")
 	m.Batches = m.newCounter("limpet_batches_total", "Batches of task runs sent to workers.")
 	m.Cancels = m.newCounter("limpet_cancels_total", "Cancellations of task runs sent to workers.")

@@ -2,17 +2,55 @@ package rest
 
 import (
 	"cmp"
+	"net/http"
 	"net/url"
 	"strings"
 
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/metrics"
+	"github.com/limpet-dev/limpet/transport/port"
 )
 
 const (
 	portPrefix    = "/api/v1/port/"
+	portRoute     = portPrefix + "{class}/{key}/{port}/{path...}"
 	portRouteHint = "use " + portPrefix + "CLASS/KEY/PORT/PATH with an escaped key"
 )
+
+// servePort forwards a request with a token to the port of an instance. It ignores the dashboard's cookie, because any page could
+// make a browser send it.
+func (s *server) servePort(w http.ResponseWriter, r *http.Request) {
+	to, err := s.admitToPort(r)
+	if err == nil {
+		s.Ports.Forward(w, r, to)
+		return
+	}
+	s.Metrics.Ports.CountRequest(metrics.PortRefused)
+	h := w.Header()
+	port.MarkRefused(h)
+	h.Set("X-Content-Type-Options", "nosniff")
+	h.Set("Cache-Control", "no-store")
+	s.sendError(w, r, err)
+}
+
+func (s *server) admitToPort(r *http.Request) (port.Request, error) {
+	if why := s.Outside(); why != "" {
+		return port.Request{}, apierror.Unavailable("%s", why)
+	}
+	r.Pattern = portRoute
+	claims, err := s.verifyToken(r)
+	if err != nil {
+		return port.Request{}, err
+	}
+	p, err := parsePortPath(port.RawPath(r.URL))
+	return port.Request{
+		Key: state.NewKeyID(claims.Tenant, p.class, p.key), Port: p.port, Path: p.rest, Prefix: p.prefix,
+		CheckCaller: func() error { return s.Verifier.CheckValid(claims) },
+	}, err
+}
 
 // portPath is the path of a request for a port.
 type portPath struct {

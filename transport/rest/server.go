@@ -117,7 +117,16 @@ func New(cfg Config) http.Handler {
 	mux := http.NewServeMux()
 	patterns := s.registerRoutes(mux.HandleFunc)
 	mux.HandleFunc("/", s.notFound)
-	return s.limitRequests(s.recordRequests(s.Metrics.Routes(patterns...), s.checkHost(s.keepPath(mux))))
+	calls := s.limitRequests(s.recordRequests(s.Metrics.Routes(patterns...), s.checkHost(s.keepPath(mux))))
+	ports := s.checkHost(http.HandlerFunc(s.servePort))
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !strings.HasPrefix(port.RawPath(r.URL), portPrefix) {
+			calls.ServeHTTP(w, r)
+			return
+		}
+		ports.ServeHTTP(w, r) // without a limit for the body, without cleaning the path, and with metrics of its own
+		netlimit.FromContext(r.Context()).WaitTurn()
+	})
 }
 
 func newServer(cfg Config) *server {

@@ -158,6 +158,11 @@ func (m *memberService) FindStaleKeys(ctx context.Context, r *limpetv1.FindStale
 	return &limpetv1.FindStaleKeysResponse{Keys: stale}, nil
 }
 
+// OpenTunnel carries the connections to the ports of the calling worker's instances.
+func (m *memberService) OpenTunnel(stream limpetv1.Member_OpenTunnelServer) error {
+	return m.cfg.Ports.ServeTunnel(stream)
+}
+
 // These two calls of the libraries contain messages of Hatchet's protocol. [class.Service] implements the others.
 
 // PutClassWorkflow registers a method or the free workflow of a class with options. Unlike PutWorkflow, it refuses a workflow

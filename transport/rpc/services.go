@@ -23,6 +23,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
+	"github.com/limpet-dev/limpet/transport/port"
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
@@ -49,6 +50,8 @@ type Config struct {
 	// MaxAwaitedRuns limits how many runs all result streams of this node together wait for. 0 means as many as fit
 	// into an eighth of the memory.
 	MaxAwaitedRuns int
+	// Ports receives the tunnels of workers.
+	Ports *port.Gateway
 	// Tickets is empty if the cluster has no port for browsers.
 	Tickets class.TicketConfig
 }

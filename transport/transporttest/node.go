@@ -26,6 +26,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
+	"github.com/limpet-dev/limpet/transport/port"
 	"github.com/limpet-dev/limpet/transport/rpc"
 	"github.com/limpet-dev/limpet/transport/session"
 )
@@ -38,6 +39,8 @@ type Node struct {
 	Hub      *session.Hub
 	Metrics  *metrics.Metrics
 	Verifier *auth.Verifier
+	// Gateway forwards requests to the ports of instances. It relays through the other nodes.
+	Gateway *port.Gateway
 	// Connections contains the connections to the node's gRPC port.
 	Connections *netlimit.Pool
 	// CatchUpWaits counts the calls that a real node would delay after its start, until its state has caught up.
@@ -70,6 +73,7 @@ func newNode(tb testing.TB, c *Cluster, name string) *Node {
 	n.Hub = session.NewHub(session.Config{
 		Backend: n, Metrics: n.Metrics, Logger: logger, MaxMessage: c.cfg.MaxMessage, RedeliverAfter: c.cfg.RedeliverAfter, Wall: c.Wall,
 	})
+	n.Gateway = port.New(port.Config{Backend: n, Hub: n.Hub, Metrics: n.Metrics, Logger: logger, Peers: n})
 	handlers, buffer := 4, 32<<10 // tests start thousands of nodes, so these are small
 	if _, isBenchmark := tb.(*testing.B); isBenchmark {
 		handlers, buffer = 0, 1<<20
@@ -81,7 +85,7 @@ func newNode(tb testing.TB, c *Cluster, name string) *Node {
 	rpc.New(rpc.Config{
 		Backend: n, Hub: n.Hub, Metrics: n.Metrics, Logger: logger, MaxMessage: c.cfg.MaxMessage,
 		RegisterTimeout: c.cfg.RegisterTimeout, MaxAwaitedRuns: c.cfg.MaxAwaitedRuns,
-		Tickets: c.Tickets(),
+		Tickets: c.Tickets(), Ports: n.Gateway,
 		Leading: func() bool { return n == c.Nodes[0] },
 	}).Register(n.server)
 	if c.cfg.Services != nil {
@@ -109,7 +113,30 @@ func newNode(tb testing.TB, c *Cluster, name string) *Node {
 func (n *Node) Stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
+	n.Gateway.Stop()
 	n.server.Stop(ctx)
+}
+
+// RelayNodes implements [port.Peers].
+func (n *Node) RelayNodes() (names []string) {
+	for _, other := range n.cluster.Nodes {
+		if other != n {
+			names = append(names, string(other.name))
+		}
+	}
+	return names
+}
+
+// DialRelay implements [port.Peers].
+func (n *Node) DialRelay(_ context.Context, name string) (net.Conn, error) {
+	for _, other := range n.cluster.Nodes {
+		if string(other.name) == name && !other.IsUnreachable.Load() {
+			ours, its := net.Pipe()
+			go other.Gateway.ServeRelay(its)
+			return ours, nil
+		}
+	}
+	return nil, fmt.Errorf("node %q is unreachable", name)
 }
 
 // HeartbeatCount returns how often the node was told that a worker is alive.

@@ -57,6 +57,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/dashboard"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
+	"github.com/limpet-dev/limpet/transport/port"
 	"github.com/limpet-dev/limpet/transport/rest"
 	"github.com/limpet-dev/limpet/transport/rpc"
 	"github.com/limpet-dev/limpet/transport/session"
@@ -124,6 +125,7 @@ type program struct {
 	log            hclog.Logger
 	node           *cluster.Node
 	hub            *session.Hub
+	gateway        atomic.Pointer[port.Gateway] // nil until the node is open
 	metrics        *metrics.Metrics
 	conns          *netlimit.Pool // connections to --grpc and --http
 	grpc           *grpcserver.Server
@@ -222,6 +224,11 @@ func newProgram(s *Settings, options *Options, abort *abortTimer, tail *logs.Tai
 	cfg.BackupProblem = p.backupProblem
 	cfg.Decide, cfg.Sink, cfg.Logger = scheduler.Decide, &p.effectSink, log
 	cfg.Watchers = p.effectSink.countWatchers
+	cfg.ServeRelay = func(conn net.Conn) {
+		if g := p.gateway.Load(); g != nil {
+			g.ServeRelay(conn)
+		}
+	}
 	cfg.BootstrapCommand = p.bootstrapCommand
 	cfg.OnIsolated = func(isolated bool) {
 		if h := p.effectSink.currentHub(); h != nil {
@@ -291,6 +298,8 @@ func (p *program) createServers() {
 	p.metrics.AddNodeMetrics(p.node, p.conns)
 	p.hub = session.NewHub(session.Config{Keys: p.keys, Backend: b, Metrics: p.metrics, Logger: p.log.Named("session"), MaxMessage: p.settings.MaxMessage, Wall: p.node.Wall})
 	p.effectSink.setHub(p.hub)
+	gateway := port.New(port.Config{Backend: b, Hub: p.hub, Metrics: p.metrics, Logger: p.log.Named("port"), Budget: p.budget, Peers: p.node, Memory: p.memory.Bytes})
+	p.gateway.Store(gateway)
 	p.grpc = grpcserver.NewServer(grpcserver.ServerConfig{
 		Verifier: verifier, Metrics: p.metrics, Logger: p.log.Named("grpc"), MaxMessage: p.settings.MaxMessage, EndStreams: p.hub.Shutdown,
 		Budget: p.budget, OutsideReason: p.node.Outside, WaitCaughtUp: p.node.CaughtUp, TLS: p.tlsConfig(tlsfiles.RequireCertificate, "h2"),
@@ -298,7 +307,7 @@ func (p *program) createServers() {
 	tickets := class.TicketConfig{URL: p.settings.BrowserURL, PortDomain: p.settings.portDomain, Keys: p.keys, Now: p.wallClock}
 	rpc.New(rpc.Config{
 		Backend: b, Hub: p.hub, Metrics: p.metrics, Logger: p.log.Named("rpc"), MaxMessage: p.settings.MaxMessage,
-		Membership: p.node.Membership, Keys: p.keys, Tickets: tickets,
+		Membership: p.node.Membership, Keys: p.keys, Tickets: tickets, Ports: gateway,
 		Leading: p.node.Leading, ReportWaits: p.node.ReportWaits,
 	}).Register(p.grpc)
 	p.calls = classstats.NewRecorder(p.node, p.wallClock(), p.node.Wall, p.metrics.CountCall)
@@ -311,7 +320,7 @@ func (p *program) createServers() {
 	p.grpc.RegisterHealth(p.node.Ready)
 	p.ui = p.newDashboard(verifier)
 	httpConfig := rest.Config{
-		Budget: p.budget, Hub: p.hub, Tickets: tickets, Dashboard: p.ui, Explain: operators.Explain, Keys: p.keys, Membership: p.node.Membership, MaxMessage: p.settings.MaxMessage,
+		Budget: p.budget, Hub: p.hub, Tickets: tickets, Ports: gateway, Dashboard: p.ui, Explain: operators.Explain, Keys: p.keys, Membership: p.node.Membership, MaxMessage: p.settings.MaxMessage,
 		Hosts: p.settings.HTTPHosts, MetricsNames: metrics.VisibleNames(p.settings.MetricsNames), LastLines: p.logTail.Lines, Settings: func() []byte { return p.settings.Format(true) },
 		Backend: b, Verifier: verifier, Metrics: p.metrics, Ready: p.node.Ready, Checks: p.node.Checks, Outside: p.node.Outside, CaughtUp: p.node.CaughtUp, Version: p.options.Version, Logger: p.log.Named("http"),
 	}
@@ -408,16 +417,16 @@ func (p *program) run(ctx context.Context) error {
 
 // openPorts opens the ports for callers, and serves them if all could be opened.
 func (p *program) openPorts(ctx context.Context) error {
-	type port struct {
+	type listenedPort struct {
 		setting, address string
 		serve            func(net.Listener) error
 	}
-	ports := []port{
+	ports := []listenedPort{
 		{"grpc", p.settings.GRPC, func(l net.Listener) error { return p.grpc.Serve(p.conns.Listener(l)) }},
 		{"http", p.settings.HTTP, func(l net.Listener) error { return p.http.Serve(p.httpListener(p.conns.Listener(l))) }},
 	}
 	if p.browser != nil {
-		ports = append(ports, port{"browser", p.settings.Browser, p.serveBrowsers})
+		ports = append(ports, listenedPort{"browser", p.settings.Browser, p.serveBrowsers})
 	}
 	var listeners []net.Listener
 	for _, x := range ports {
@@ -467,6 +476,7 @@ func (p *program) stop() error {
 		case <-ctx.Done():
 		}
 	}()
+	p.gateway.Load().Stop() // before gRPC, which would wait for the tunnels
 	const calls = 3 * time.Second
 	short, done := context.WithTimeout(ctx, calls)
 	defer done()

@@ -15,6 +15,8 @@ func limitUnsentBytes(conn *net.TCPConn, limit int) error {
 		return err
 	}
 	var optionErr error
-	err = raw.Control(func(fd uintptr) { optionErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, limit) })
+	err = raw.Control(func(fd uintptr) {
+		optionErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, limit)
+	})
 	return cmp.Or(err, optionErr)
 }

@@ -1,0 +1,179 @@
+package port
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/metrics"
+)
+
+// ErrorHeader marks an error of Limpet, because a server can send the same statuses. Its value is a [metrics.PortOutcome] in upper
+// case. Servers can't set it.
+const ErrorHeader = "Limpet-Error"
+
+// MarkRefused marks the answer to a request that was refused before [Gateway.Forward].
+func MarkRefused(h http.Header) { h.Set(ErrorHeader, strings.ToUpper(metrics.PortRefused.String())) }
+
+// failure is an error for a caller.
+type failure struct {
+	status  int
+	outcome metrics.PortOutcome
+	// text is for all callers. detail can name workers and quote the server's output, so callers with a ticket don't get it.
+	text, detail string
+	retryAfter   time.Duration
+}
+
+// Error implements the error interface.
+func (f *failure) Error() string {
+	if f.detail == "" {
+		return f.text
+	}
+	return f.text + ": " + f.detail
+}
+
+// retryAfterWait is the time after which a caller that has waited in vain should return. The load goes on meanwhile.
+const retryAfterWait = 5 * time.Second
+
+// After these errors, the server has not seen the request.
+var (
+	errStopping    = unavailableError("this node is shutting down; use another node")
+	errNoLeader    = unavailableError("this node can't reach a leader, so it doesn't know the key's instance; try again, or use another node")
+	errFutileLoads = &failure{
+		status: http.StatusBadGateway, outcome: metrics.PortLoadFailed, text: "the key's instance could not be loaded",
+		detail: fmt.Sprintf("%d loads have completed, but the worker has no instance with ports; see the worker's log", maxFutileLoads),
+	}
+)
+
+// After these errors, the server may have acted on the request.
+var (
+	errInstanceGone = cutError("the key's instance has ended before it has answered")
+	errKeyLeaves    = cutError("the key leaves its worker, and its server has not answered within the port's grace")
+	errCutOff       = cutError(fmt.Sprintf("this node has had no leader for %v, so it has closed its connections; use another node", MaxStaleness))
+	errNodeStopped  = cutError("this node has shut down before the server has answered")
+	errCallerLeft   = &failure{status: http.StatusServiceUnavailable, outcome: metrics.PortCancelled, text: "the request was cancelled, or its ticket has ended"}
+	errBadBody      = &failure{status: http.StatusBadRequest, outcome: metrics.PortCancelled, text: "the body of the request is incomplete or malformed"}
+)
+
+func unavailableError(text string) error {
+	return &failure{status: http.StatusServiceUnavailable, outcome: metrics.PortUnavailable, text: text}
+}
+
+func cutError(text string) error {
+	return &failure{status: http.StatusBadGateway, outcome: metrics.PortCut, text: text}
+}
+
+// isCut reports whether the node has ended a connection on purpose.
+func isCut(err error) bool {
+	f, ok := errors.AsType[*failure](err)
+	return ok && (f.outcome == metrics.PortCut || f.outcome == metrics.PortRefused)
+}
+
+func invalidCallerError(err error) error {
+	return &failure{status: http.StatusUnauthorized, outcome: metrics.PortRefused, text: "the token or ticket is no longer valid", detail: err.Error()}
+}
+
+func timeoutError(reason string) error {
+	return &failure{
+		status: http.StatusServiceUnavailable, outcome: metrics.PortUnavailable, retryAfter: retryAfterWait,
+		text: fmt.Sprintf("the key's instance was not ready within %d seconds", MaxWait/time.Second), detail: reason,
+	}
+}
+
+func loadError(run state.RunID, message string) error {
+	return &failure{status: http.StatusBadGateway, outcome: metrics.PortLoadFailed, text: "the key's instance could not be loaded (run " + string(run) + ")", detail: message}
+}
+
+func serverError(detail string) error {
+	return &failure{status: http.StatusBadGateway, outcome: metrics.PortServerFailed, text: "the port's server has failed", detail: input.Clean(detail)}
+}
+
+func unknownPortError(name string, ports []*limpetv1.PortStatus) error {
+	names := make([]string, len(ports))
+	for i, p := range ports {
+		names[i] = p.GetName()
+	}
+	return &failure{
+		status: http.StatusNotFound, outcome: metrics.PortNotFound,
+		text: fmt.Sprintf("the class has no port %q", input.Shorten(name)), detail: input.Shorten("use one of: " + strings.Join(names, ", ")),
+	}
+}
+
+func tooManyError(holder string, limit int) error {
+	return &failure{
+		status: http.StatusTooManyRequests, outcome: metrics.PortTooMany,
+		text: fmt.Sprintf("%s already has %d open requests and WebSockets at this node; close some of them", holder, limit),
+	}
+}
+
+func nodeFullError(limit int) error {
+	return &failure{
+		status: http.StatusServiceUnavailable, outcome: metrics.PortTooMany,
+		text: "this node has too many connections to ports", detail: fmt.Sprintf("the limit is %d; use another node", limit),
+	}
+}
+
+// failureOf converts an error of any package.
+func failureOf(err error) *failure {
+	if f, ok := errors.AsType[*failure](err); ok {
+		return f
+	}
+	f := &failure{status: apierror.HTTPStatus(err), detail: input.ShortenError(err.Error()), retryAfter: apierror.RetryAfter(err)}
+	switch f.status {
+	case http.StatusNotFound:
+		f.outcome, f.text = metrics.PortNotFound, "no worker has registered this class with ports"
+	case http.StatusServiceUnavailable, http.StatusTooManyRequests:
+		f.status, f.outcome, f.text = http.StatusServiceUnavailable, metrics.PortUnavailable, "the cluster can't load the key now"
+	default:
+		f.outcome, f.text = metrics.PortRefused, "the cluster has refused the request"
+	}
+	return f
+}
+
+// sendError sends an error in the form of the HTTP API.
+func (g *Gateway) sendError(w http.ResponseWriter, r *http.Request, to *Request, err error) {
+	f := failureOf(err)
+	g.metrics.CountRequest(f.outcome)
+	g.cfg.Logger.Debug("request for a port", "class", to.Key.Space(), "port", to.Port, "status", f.status, "error", f.text)
+	var item struct {
+		Description string `json:"description"`
+		Reason      string `json:"reason"`
+	}
+	item.Description, item.Reason = f.Error(), strings.ToUpper(f.outcome.String())
+	if to.IsPublic {
+		item.Description = f.text
+	}
+	h := w.Header()
+	h.Set(ErrorHeader, item.Reason)
+	h.Set("Content-Type", "application/json")
+	h.Set("X-Content-Type-Options", "nosniff")
+	h.Set("Cache-Control", "no-store")
+	if f.status == http.StatusServiceUnavailable || f.status == http.StatusTooManyRequests {
+		h.Set("Retry-After", strconv.Itoa(int((cmp.Or(f.retryAfter, time.Second)+time.Second-1)/time.Second)))
+	}
+	if r.ContentLength != 0 {
+		closeAfterAnswer(w, r)
+		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(lastReadTimeout))
+	}
+	w.WriteHeader(f.status)
+	_ = json.NewEncoder(w).Encode(map[string]any{"errors": []any{item}}) //nolint:errchkjson // the caller may have left
+}
+
+// lastReadTimeout limits the time for which net/http reads the rest of a body that nobody needs.
+const lastReadTimeout = time.Second
+
+// closeAfterAnswer keeps the unread rest of a body from being taken for the caller's next request.
+func closeAfterAnswer(w http.ResponseWriter, r *http.Request) {
+	if r.ProtoMajor == 1 {
+		w.Header().Set("Connection", "close")
+	}
+}

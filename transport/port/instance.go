@@ -1,0 +1,260 @@
+package port
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// Connections belong to an instance, and not to a key. A request finds them by the fence in the current state, so it can't get
+// a connection to an earlier instance.
+
+const (
+	// maxIdleTime is shorter than the keep-alive time of common servers, which is 2 s or more. If a server closed a connection
+	// just as a request arrives, the request would fail, because the node never repeats it.
+	maxIdleTime = 1500 * time.Millisecond
+	// maxIdleConns limits the idle connections to one instance.
+	maxIdleConns = 256
+
+	// An instance stops being active after quietTime without traffic. With open answers or WebSockets, more bytes are likely,
+	// so it takes quietTimeWhileOpen.
+	quietTime          = time.Second
+	quietTimeWhileOpen = 5 * time.Second
+	// slowDialTime is the time from which a dial counts as traffic, because the worker is then starting the server. Quick dials
+	// don't count, or each try during a load would cost two reports.
+	slowDialTime = 500 * time.Millisecond
+)
+
+// instanceID identifies an instance.
+type instanceID struct {
+	key    state.KeyID
+	worker state.WorkerID
+	fence  int64
+}
+
+func (id instanceID) matches(found fsm.Instance) bool {
+	return found.Worker == id.worker && found.Fence == id.fence
+}
+
+func (id instanceID) request(port string) *limpetv1.PortRequest {
+	return &limpetv1.PortRequest{WorkerId: string(id.worker), Space: id.key.Space(), Key: id.key.Key(), Fence: id.fence, Port: port}
+}
+
+// instance is an instance that this node uses, or has reported as used.
+type instance struct {
+	id instanceID
+	// life ends when the node forgets the instance.
+	life context.Context //nolint:containedctx // ends the dials
+	end  context.CancelFunc
+	// lastTraffic is the time of the latest byte, or 0 before the first request.
+	lastTraffic atomic.Int64
+	// isActive is true if the upkeep knows of the current traffic.
+	isActive atomic.Bool
+
+	exchanges map[*exchange]struct{}
+	idle      []*serverConn // the longest idle first
+	dials     int
+	dialsFrom time.Duration // since when dials has not been 0
+	via       string        // the node that has relayed the latest connection, or ""
+	grace     time.Duration // the longest among the ports in use
+
+	reported   limpetv1.KeyTraffic_State // or unknownTraffic
+	reportedAt time.Duration
+}
+
+// beginDial returns the instance with an ID, and the node to ask first. The caller must call endDial.
+func (g *Gateway) beginDial(id instanceID) (inst *instance, via string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if inst = g.instances[id]; inst == nil {
+		inst = &instance{id: id, exchanges: map[*exchange]struct{}{}}
+		inst.life, inst.end = context.WithCancel(context.Background())
+		g.instances[id] = inst
+	}
+	if inst.dials++; inst.dials == 1 {
+		inst.dialsFrom = g.now()
+	}
+	return inst, inst.via
+}
+
+func (g *Gateway) endDial(inst *instance) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	inst.dials--
+}
+
+// reuseConn gives x an idle connection to an instance. It returns false if there is none.
+func (g *Gateway) reuseConn(x *exchange, id instanceID) bool {
+	for g.attachIdleConn(x, id) {
+		conn := x.conn.Load()
+		if conn.stream.IsIdle() { // otherwise, the server has closed it, or has sent bytes that are no answer to x
+			return true
+		}
+		g.detach(x, false)
+		_ = conn.stream.Close()
+	}
+	return false
+}
+
+func (g *Gateway) attachIdleConn(x *exchange, id instanceID) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	inst := g.instances[id]
+	if inst == nil {
+		return false
+	}
+	for i, conn := range slices.Backward(inst.idle) {
+		if conn.port == x.to.Port {
+			inst.idle = slices.Delete(inst.idle, i, i+1)
+			g.attach(x, conn)
+			return true
+		}
+	}
+	return false
+}
+
+// attach gives x a connection, and lets the upkeep see it. The caller must hold mu.
+func (g *Gateway) attach(x *exchange, conn *serverConn) {
+	inst := conn.inst
+	x.conn.Store(conn)
+	inst.exchanges[x] = struct{}{}
+	if conn.grace > inst.grace {
+		inst.grace = conn.grace
+		if inst.reported != limpetv1.KeyTraffic_STATE_NONE {
+			inst.reported = unknownTraffic // the cluster must learn the longer grace
+		}
+	}
+	conn.hasSent.Store(false)
+	conn.recordTraffic(g.now())
+	if inst.life.Err() != nil {
+		x.cut(errInstanceGone)
+	}
+}
+
+// detach ends the use of the connection of x. It reports whether it has kept the connection for another request; otherwise, the
+// caller must close it.
+func (g *Gateway) detach(x *exchange, isReusable bool) (isKept bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	conn := x.conn.Load()
+	inst := conn.inst
+	delete(inst.exchanges, x)
+	if !isReusable || len(inst.idle) >= maxIdleConns || inst.life.Err() != nil {
+		return false
+	}
+	conn.idleSince = g.now()
+	inst.idle = append(inst.idle, conn)
+	return true
+}
+
+// checkCurrent returns an error unless the bytes that an instance has sent until now can be passed on.
+func (g *Gateway) checkCurrent(id instanceID, now time.Duration) error {
+	if !g.isFresh(now) {
+		return errCutOff
+	}
+	if found, ok := fsm.FindInstance(g.cfg.Backend.View(), id.key); !ok || !id.matches(found) {
+		return errInstanceGone
+	}
+	return nil
+}
+
+// checkInstance ends the connections of an instance that must end, and returns its traffic. It returns false if the instance is gone.
+// view must have the present time, and be newer than the instance.
+func (g *Gateway) checkInstance(inst *instance, view state.View, checksCallers bool) (traffic limpetv1.KeyTraffic_State, exists bool) {
+	found, exists := fsm.FindInstance(view, inst.id.key)
+	exists = exists && inst.id.matches(found)
+	now := g.now()
+	var cutAll error
+	switch {
+	case !exists:
+		cutAll = errInstanceGone
+	case !g.isFresh(now):
+		cutAll = errCutOff
+	}
+	isEnding := cutAll != nil || found.IsLeaving || g.stopping.Err() != nil
+	exchanges, expired, isDialingSlowly := g.inspect(inst, now, isEnding, exists)
+	for _, conn := range expired {
+		_ = conn.stream.Close()
+	}
+	var awaiting, answers, sockets int
+	for _, x := range exchanges {
+		why := cutAll
+		if why == nil && isEnding {
+			why = g.findReasonToCut(x, view, found, now)
+		}
+		if why == nil && checksCallers {
+			why = x.checkCaller()
+		}
+		switch phase := x.phase.Load(); {
+		case why != nil:
+			x.cut(why)
+		case phase == awaitsAnswer:
+			awaiting++
+		case phase == copiesAnswer:
+			answers++
+		default:
+			sockets++
+		}
+	}
+	limit, last := quietTime, time.Duration(inst.lastTraffic.Load())
+	if answers+sockets > 0 {
+		limit = quietTimeWhileOpen
+	}
+	switch {
+	case isEnding && awaiting+answers == 0:
+		return limpetv1.KeyTraffic_STATE_NONE, exists
+	case awaiting > 0 || isDialingSlowly || (last != 0 && now-last < limit):
+		return limpetv1.KeyTraffic_STATE_ACTIVE, exists
+	case answers > 0:
+		return limpetv1.KeyTraffic_STATE_QUIET, exists
+	}
+	return limpetv1.KeyTraffic_STATE_NONE, exists
+}
+
+// inspect returns the exchanges of an instance, and removes the idle connections that the caller must close. It forgets an instance
+// that doesn't exist in the same step, so that no exchange can join it unseen.
+func (g *Gateway) inspect(inst *instance, now time.Duration, isEnding, exists bool) (exchanges []*exchange, expired []*serverConn, isDialingSlowly bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !exists {
+		g.forget(inst)
+	}
+	exchanges = make([]*exchange, 0, len(inst.exchanges))
+	for x := range inst.exchanges {
+		exchanges = append(exchanges, x)
+	}
+	for _, conn := range inst.idle {
+		if isEnding || now-conn.idleSince >= maxIdleTime {
+			expired = append(expired, conn)
+		}
+	}
+	inst.idle = slices.Delete(inst.idle, 0, len(expired))
+	return exchanges, expired, inst.dials > 0 && now-inst.dialsFrom >= slowDialTime
+}
+
+// forget removes an instance. The caller must hold mu.
+func (g *Gateway) forget(inst *instance) {
+	inst.end()
+	delete(g.instances, inst.id)
+}
+
+// findReasonToCut returns nil if x can go on although its key leaves or this node stops.
+func (g *Gateway) findReasonToCut(x *exchange, view state.View, found fsm.Instance, now time.Duration) error {
+	phase, conn := x.phase.Load(), x.conn.Load()
+	switch {
+	case g.stopping.Err() != nil && (phase == isWebSocket || now >= time.Duration(g.upkeep.stopDeadline.Load())):
+		return errNodeStopped
+	case !found.IsLeaving:
+		return nil
+	case phase == isWebSocket || view.Now() >= fsm.PortDeadline(view, x.to.Key, conn.grace):
+		return errKeyLeaves
+	case found.End == state.KeyIdle && phase == copiesAnswer && now-time.Duration(conn.lastTraffic.Load()) >= quietTime:
+		return errKeyLeaves // it has been silent for the key's whole idle time
+	}
+	return nil
+}
