@@ -44,6 +44,9 @@ A stored class with "guarded" in its name also has the method ring. It is like r
 the variable WITHOUT_OPTIONS is set.
 
 A stored class with "folder" in its name has a SOFT folder.
+
+A class with "ports" in its name has the ports web and own. It is plain, or stored with a folder. With "portsidle", it
+has idle 2s. The caller's operation "url" returns the address for port and user, and "ticket" also accepts ports.
 """
 
 import contextlib
@@ -119,6 +122,12 @@ def step(do, text="", call=None, steps=()):
 
     write NAME      creates an empty file in the folder  path                appends the folder's path to "values"
     files           appends "new" if the folder is new, or else "kept", and then the sorted names of its files
+
+    A class with ports has three more steps. With a folder, it has only the first, and the folder is the default of cwd.
+
+    serve JSON      starts the process of the port web, with "arguments", "env" and optionally "cwd"
+    connect         connects to that port, and appends "connected" to KEY.events
+    listen          answers requests at the port own with "KEY FENCE", in the worker's process, until close
 
     TypeScript's blobs are alternately a Buffer and a Uint8Array. TypeScript and Go invert a blob in place.
 

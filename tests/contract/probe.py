@@ -551,6 +551,37 @@ def add_folder(base):
     return FolderProbe
 
 
+def add_ports(base):
+    class PortProbe(base):
+        web, own = limpet.Port(), limpet.Port()
+        _server = None
+
+        async def close(self) -> None:
+            if self._server:
+                self._server.close()
+            await super().close()
+
+        async def _do(self, do, text, call, result):
+            match do:
+                case "serve":
+                    folder = {"cwd": self.folder.path} if hasattr(self, "folder") else {}
+                    await self.web.start(**(folder | json.loads(text)))
+                case "connect":
+                    (await asyncio.open_connection("127.0.0.1", self.web.number))[1].close()
+                    note(self.key, "connected")
+                case "listen":
+                    self._server = await asyncio.start_server(self._answer, "127.0.0.1", self.own.number)
+                case _:
+                    await super()._do(do, text, call, result)
+
+        async def _answer(self, reader, writer):
+            with contextlib.closing(writer):
+                await reader.readuntil(b"\r\n\r\n")
+                writer.write(f"HTTP/1.0 200 OK\r\n\r\n{self.key} {self.fence}".encode())
+
+    return PortProbe
+
+
 def add_ring(base):
     class GuardedProbe(base):
         @limpet.method(timer_only="WITHOUT_OPTIONS" not in os.environ)
@@ -577,6 +608,9 @@ def declare(name):
         base = add_ring(base)
     if "folder" in name:
         base = add_folder(base)
+    if "ports" in name:
+        options |= {"idle": "2s"} if "idle" in name else {}
+        base = add_ports(base)
     return app.stateful(name=name, **options)(type(name, (base,), {}))
 
 
@@ -622,9 +656,12 @@ async def answer(request):
         case "unwatch":
             return await watchers.pop(request["watcher"]).__aexit__(None, None, None)
         case "ticket":
-            names = "user", "methods", "watch", "ttl", "requests_per_second", "max_argument_bytes"
+            names = "user", "methods", "watch", "ports", "ttl", "requests_per_second", "max_argument_bytes"
             options = {name: request[name] for name in names if name in request}
             return await limpet.create_ticket(declare(request["class"]), request["key"], **options)
+        case "url":
+            cls = declare(request["class"])
+            return await limpet.create_url(cls, request["key"], request["port"], user=request["user"])
         case "start" | "attach":
             if request["op"] == "start":
                 call = await limpet.start(method_of(request), request["argument"])

@@ -36,6 +36,8 @@ type request struct {
 	User           string          `json:"user,omitempty"`
 	Methods        []string        `json:"methods,omitempty"`
 	Watch          bool            `json:"watch,omitempty"`
+	Port           string          `json:"port,omitempty"`
+	Ports          []string        `json:"ports,omitempty"`
 
 	TTL               string `json:"ttl,omitempty"`
 	RequestsPerSecond int    `json:"requests_per_second,omitempty"`
@@ -118,6 +120,8 @@ func (c *caller) answer(ctx context.Context, r request) (any, error) {
 		return true, nil
 	case "ticket":
 		return c.createTicket(ctx, r)
+	case "url":
+		return c.client.CreateURL(ctx, qualify(r.Class), r.Key, r.Port, limpet.URLOptions{User: r.User})
 	case "result":
 		return call.Result(ctx)
 	case "instance":

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
@@ -29,9 +30,10 @@ type storedProbe struct {
 	Lines limpet.StoredList[string] `json:"lines"`
 	Notes limpet.StoredList[string] `json:"notes"`
 
-	client  *limpet.Client
-	version *int
-	folder  func() limpet.Folder // nil unless the class has a folder
+	client   *limpet.Client
+	version  *int
+	folder   func() limpet.Folder              // nil unless the class has a folder
+	usePorts func(context.Context, step) error // nil unless the class has ports
 }
 
 type folderProbe struct {
@@ -97,7 +99,9 @@ type storedResult struct {
 }
 
 // plain returns a probe for the steps that all classes have.
-func (p *storedProbe) plain() *probe { return &probe{Instance: p.Instance, client: p.client} }
+func (p *storedProbe) plain() *probe {
+	return &probe{Instance: p.Instance, client: p.client, usePorts: p.usePorts}
+}
 
 func (p *storedProbe) beginHook(hook string) error {
 	lines, err := json.Marshal(append([]string{}, p.State.Lines...))

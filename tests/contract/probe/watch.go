@@ -43,7 +43,7 @@ func (c *caller) createTicket(ctx context.Context, r request) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	options := limpet.TicketOptions{User: r.User, Watch: r.Watch, TTL: ttl, RequestsPerSecond: r.RequestsPerSecond, MaxArgumentBytes: r.MaxArgumentBytes}
+	options := limpet.TicketOptions{User: r.User, Watch: r.Watch, Ports: r.Ports, TTL: ttl, RequestsPerSecond: r.RequestsPerSecond, MaxArgumentBytes: r.MaxArgumentBytes}
 	for _, name := range r.Methods {
 		options.Methods = append(options.Methods, c.method(request{Class: r.Class, Method: name}))
 	}

@@ -57,6 +57,7 @@ type probe struct {
 	client   *limpet.Client
 	isFenced bool
 	version  *int
+	usePorts func(context.Context, step) error // nil unless the class has ports
 
 	mu    sync.Mutex // shared methods use the lines too
 	lines []string
@@ -268,6 +269,8 @@ func (p *probe) do(ctx limpet.Context, s step, out *result) error {
 		out.Ratio = math.NaN()
 	case "large":
 		out.Large = strings.Repeat("x", 5_000_000)
+	case "serve", "connect", "listen":
+		return p.usePorts(ctx, s)
 	case "later":
 		go p.later(ctx, s)
 	default:
@@ -345,6 +348,9 @@ func addLiveMethods[T limpet.Stateful, Out any](class *limpet.Class[T], run, pee
 }
 
 func declare(c *limpet.Client, name string) limpet.AnyClass {
+	if strings.Contains(name, "ports") {
+		return declarePorts(c, name)
+	}
 	if strings.HasPrefix(name, "stored") && os.Getenv("NOT_STORED") == "" {
 		return declareStored(c, name)
 	}

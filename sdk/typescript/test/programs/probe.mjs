@@ -1,6 +1,8 @@
 // The probe of the TypeScript library. tests/contract/driver.py describes its modes and steps.
 import { once } from 'node:events';
 import { appendFileSync, existsSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { createServer } from 'node:http';
+import { connect } from 'node:net';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -150,6 +152,19 @@ async function execute(instance, own, { do: action, text, call, steps = [] }, re
       return put([instance.folder.path]);
     case 'files':
       return put([instance.folder.isNew ? 'new' : 'kept', ...readdirSync(instance.folder.path).sort()]);
+    case 'serve': {
+      const { arguments: command, ...options } = JSON.parse(text);
+      return instance.web.start(command, { cwd: instance.folder?.path, ...options });
+    }
+    case 'connect': {
+      const socket = connect(instance.web.number, '127.0.0.1');
+      await once(socket, 'connect');
+      socket.destroy();
+      return note(key, 'connected');
+    }
+    case 'listen':
+      instance.server = createServer((_, answer) => answer.end(`${key} ${instance.fence}`));
+      return once(instance.server.listen(instance.own.number, '127.0.0.1'), 'listening');
     default:
       return own[action](text, call, result);
   }
@@ -493,6 +508,17 @@ function withFolder(Base) {
   };
 }
 
+function withPorts(Base) {
+  return class extends Base {
+    web = new limpet.Port();
+    own = new limpet.Port();
+    close() {
+      this.server?.close();
+      return super.close();
+    }
+  };
+}
+
 function declare(name) {
   if (classes.has(name)) return classes.get(name);
   const [type, options] =
@@ -505,6 +531,8 @@ function declare(name) {
   const hasLiveMethods = mode === 'caller' ? limpet.Stored : isLive(name);
   const declared = hasLiveMethods ? liveClass(type, options) : [type, options];
   if (name.includes('folder')) declared[0] = withFolder(declared[0]);
+  if (name.includes('ports')) declared[0] = withPorts(declared[0]);
+  if (name.includes('portsidle')) declared[1].idle = '2s';
   classes.set(name, app.stateful(...(name.includes('guarded') ? guardedClass(...declared) : declared)));
   return classes.get(name);
 }
@@ -541,10 +569,11 @@ const operations = {
     return { value: null, cursor: '', run_id: runId ?? '', method: '', text: '', missing: 0, status: '', ...update };
   },
   unwatch: ({ watcher }) => watchers.get(watcher).close(),
-  ticket({ class: name, key, user, methods, watch, ttl, ...request }) {
+  ticket({ class: name, key, user, methods, watch, ports, ttl, ...request }) {
     const limits = { requestsPerSecond: request.requests_per_second, maxArgumentBytes: request.max_argument_bytes };
-    return declare(name).createTicket(key, { user, methods, watch, ttl, ...limits });
+    return declare(name).createTicket(key, { user, methods, watch, ttl, ...limits, ...(ports && { ports }) });
   },
+  url: ({ class: name, key, port, user }) => declare(name).createUrl(key, port, { user }),
   nan: (request) => methodOf(request)({ ratio: Number.NaN }),
   start: async (request) => remember(await methodOf(request).start(request.argument), request.key),
   attach: async (request) => remember(await methodOf(request).attach(request.run), request.key),

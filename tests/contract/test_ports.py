@@ -1,0 +1,247 @@
+"""Scenarios for the ports of keys. A probe's class has the ports web and own if its name contains "ports".
+
+The scenarios read /proc, so they need Linux.
+"""
+
+import http.client
+import json
+import os
+import signal
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import quote, urlsplit
+
+import pytest
+from driver import WAIT_SECONDS, probe, step, unique_class, wait_until
+from limpet._base._settings import read_claims
+from test_companion import is_running, processes_of
+from test_live import begin_stop
+
+SERVER = [sys.executable, "-S", str(Path(__file__).with_name("port_server.py"))]
+IDLE_SECONDS = 2
+
+
+class Answer(NamedTuple):
+    status: int
+    headers: http.client.HTTPMessage
+    text: str
+
+    def facts(self):
+        assert self.status == 200, self.text
+        return json.loads(self.text)
+
+
+def get(url, **headers):
+    """Connects to the URL's port on loopback, because not every resolver knows the names under localhost."""
+    parts = urlsplit(url)
+    connection = http.client.HTTPConnection("127.0.0.1", parts.port, timeout=WAIT_SECONDS)
+    try:
+        connection.request("GET", url.partition(parts.netloc)[2], headers={"Host": parts.netloc, **headers})
+        answer = connection.getresponse()
+        return Answer(answer.status, answer.headers, answer.read().decode())
+    finally:
+        connection.close()
+
+
+@pytest.fixture
+def request_to(bed, language):
+    """Returns a function that sends a request to a port of a key. A fake has only the address from create_url."""
+
+    def send(key, path="/", port="web"):
+        if not bed.has_nodes:
+            return get(bed.caller(language).ask("url", key.request("run"), port=port, user="ada") + path[1:])
+        url = f"{bed.cluster.url}/api/v1/port/{key.cls}/{quote(key.key, safe='')}/{port}{path}"
+        return get(url, Authorization=f"Bearer {bed.cluster.token}")
+
+    return send
+
+
+@pytest.fixture
+def threads():
+    with ThreadPoolExecutor(20) as pool:
+        yield pool
+
+
+@pytest.fixture
+def key(bed, language):
+    bed.shared_worker(language, "ports")
+    return bed.key_of("ports" + language)
+
+
+def serve(key, *arguments, program=SERVER, **options):
+    env = {"FILES": str(key.file("")), "KEY": key.key}
+    return step("serve", json.dumps({"arguments": [*program, *arguments], "env": env, **options}))
+
+
+def serve_in_next_load(key, *arguments, **options):
+    key.set_steps("load", serve(key, *arguments, **options))
+    return key
+
+
+def wait_for_end(*pids):
+    wait_until(lambda: not any(map(is_running, pids)), "the processes ended")
+
+
+def test_requests_load_their_key_once_and_reach_its_instance(bed, key, request_to, threads):
+    keys = [serve_in_next_load(one) for one in (key, bed.key_of(key.cls, f"{key.key}/ü ?"))] * 10
+    answers = list(threads.map(lambda one: request_to(one, "/a%2Fb//c?d=%20").facts(), keys))
+    assert [(one["env"]["KEY"], one["path"]) for one in answers] == [(one.key, "/a%2Fb//c?d=%20") for one in keys]
+    assert len({one["pid"] for one in answers}) == len({one["env"]["PORT"] for one in answers}) == 2
+    assert [one.events() for one in keys[:2]] == [["load"], ["load"]]
+
+
+def test_server_lives_from_load_until_after_close(bed, key, request_to):
+    first = request_to(serve_in_next_load(key)).facts()
+    key.set_steps("save", step("connect"))
+    serve_in_next_load(key)
+    assert bed.release(key) is None
+    assert request_to(key).facts()["pid"] != first["pid"] and not is_running(first["pid"])
+    assert key.events() == ["load", "save", "connected", "close", "terminated", "load"]
+
+
+def test_own_code_listens_without_start(one_caller, key, request_to):
+    key.set_steps("load", step("listen"))
+    assert request_to(key, port="own").text == f"{key.key} {one_caller.ask('call', key.request('run'))['fence']}"
+
+
+def test_method_replaces_the_process_which_gets_few_variables(one_caller, key, request_to, tmp_path):
+    first = request_to(serve_in_next_load(key)).facts()
+    one_caller.lines(key, "run", serve(key, cwd=str(tmp_path)))
+    second = request_to(key).facts()
+    assert not is_running(first["pid"]) and second["env"]["PORT"] == first["env"]["PORT"]
+    assert (first["cwd"], second["cwd"]) == (os.getcwd(), str(tmp_path.resolve()))
+    assert second["env"]["PATH"] == os.environ["PATH"]
+    # Python sets LC_CTYPE itself.
+    assert second["env"].keys() - {"HOME", "LANG", "LC_CTYPE"} == {"PATH", "PORT", "FILES", "KEY"}
+
+
+def test_failed_start_has_the_last_output(one_caller, key):
+    failing = serve(key, program=["sh", "-c", "echo no $KEY here >&2; exit 3"])
+    key.set_steps("load", serve(key), failing)
+    assert f"no {key.key} here" in one_caller.failure("call", key.request("run")).reason
+    assert key.events() == ["load", "terminated", "close"]
+    assert (
+        "missing-program"
+        in one_caller.failure("call", key.request("run", serve(key, program=["missing-program"]))).reason
+    )
+
+
+def test_failed_load_ends_its_server(one_caller, key):
+    key.set_steps("load", serve(key), step("fail", "no network"))
+    assert "no network" in one_caller.failure("call", key.request("run")).reason
+    assert key.events() == ["load", "close", "terminated"]
+
+
+def test_cancelled_call_ends_a_process_that_does_not_listen_yet(one_caller, key):
+    silent = serve(key, program=["sh", "-c", 'echo $$ >"$FILES"new; mv "$FILES"new "$FILES"pid; exec sleep 300'])
+    run = one_caller.ask("start", key.request("run", silent))
+    key.wait_for("pid")
+    one_caller.ask("cancel", run=run)
+    wait_for_end(int(key.file("pid").read_text()))
+    one_caller.lines(key, "run", serve(key), step("connect"))
+    assert key.events() == ["load", "connected"]
+
+
+def test_server_works_in_the_folder_and_ends_before_the_next_load(bed, language, request_to):
+    bed.shared_worker(language, "storedfolderports")
+    key = bed.key_of("storedfolderports" + language)
+    folder = request_to(serve_in_next_load(key)).facts()["cwd"]
+    Path(folder, "a").touch()
+    serve_in_next_load(key)
+    assert bed.release(key) is None
+    assert request_to(key).facts()["cwd"] == folder and Path(folder, "a").exists()
+    assert key.events() == ["load", "close", "terminated", "load"]
+
+
+@pytest.mark.needs_nodes
+def test_requests_that_reach_no_server_say_why(key, request_to):
+    key.file("fail-load").touch()
+    failed = request_to(key)
+    assert failed.status == 502 and "the store is down" in failed.text
+    key.file("fail-load").unlink()
+    unknown = wait_until(lambda: (answer := request_to(key, port="wbe")).status != 502 and answer, "the key loaded")
+    assert unknown.status == 404 and "own" in unknown.text and "web" in unknown.text
+
+
+@pytest.mark.needs_nodes
+def test_next_request_starts_a_crashed_server_again(key, request_to):
+    first = request_to(serve_in_next_load(key, "daemon")).facts()
+    os.kill(first["pid"], signal.SIGKILL)
+    wait_for_end(first["pid"], first["daemon"])
+    second = request_to(key).facts()
+    assert second["pid"] != first["pid"] and second["env"] == first["env"] and key.events() == ["load"]
+
+
+@pytest.mark.needs_nodes
+def test_urls_and_tickets_open_one_port(caller, key):
+    serve_in_next_load(key)
+    url = caller.ask("url", key.request("run"), port="web", user="ada")
+    assert key.events() == []
+    cookies = "; ".join(cookie.partition(";")[0] for cookie in get(url).headers.get_all("Set-Cookie"))
+    assert get(url.partition("?")[0], Cookie=cookies).facts()["user"] == "ada"
+    ticket = caller.ask("ticket", key.request("run"), user="bob", ports=["web"])
+    prefix = f"{read_claims(ticket)['url']}/api/v1/port/{key.cls}/{key.key}"
+    assert get(f"{prefix}/web/", Authorization=f"Bearer {ticket}").facts()["user"] == "bob"
+    assert get(f"{prefix}/own/", Authorization=f"Bearer {ticket}").status == 403
+
+
+@pytest.mark.needs_nodes
+def test_traffic_is_use(bed, language, request_to, threads):
+    key = serve_in_next_load(bed.key_of(unique_class("portsidle")))
+    with bed.worker(language, key.cls):
+        held = threads.submit(request_to, key, "/hold")
+        key.wait_for("held")
+        time.sleep(IDLE_SECONDS + 1)
+        assert request_to(key).status == 200  # a leaving key would let this request wait
+        key.file("go").touch()
+        wait_for_end(held.result().facts()["pid"])
+        assert key.events() == ["load", "answered", "save", "close", "terminated"]
+
+
+@pytest.mark.needs_nodes
+def test_stopping_worker_finishes_an_open_request(bed, language, request_to, threads):
+    key = serve_in_next_load(bed.key_of(unique_class("ports")))
+    with bed.worker(language, key.cls) as old:
+        held = threads.submit(request_to, key, "/hold")
+        key.wait_for("held")
+        serve_in_next_load(key)
+        with bed.worker(language, key.cls):
+            begin_stop(bed, old)
+            waiting = threads.submit(request_to, key)
+            key.file("go").touch()
+            assert held.result().facts()["pid"] != waiting.result().facts()["pid"]
+            assert key.events() == ["load", "answered", "save", "close", "terminated", "load"]
+            assert old.process.wait(WAIT_SECONDS) == 0
+
+
+@pytest.mark.needs_nodes
+@pytest.mark.parametrize("is_under_agent", [False, True], ids=["alone", "agent"])
+def test_killed_worker_leaves_no_process(bed, language, request_to, tmp_path, is_under_agent):
+    key = serve_in_next_load(bed.key_of(unique_class("ports")), "daemon")
+    # The shell records the ID of the worker's process, which an agent doesn't show.
+    command = ["sh", "-c", f'echo $$ >{tmp_path}/pid; exec "$@"', "sh", *probe(language)]
+    agent = [bed.cluster.program, "agent", "--data-dir", str(tmp_path / "agent"), "--no-gossip", "--"]
+    with bed.worker(language, key.cls, command=[*agent, *command] if is_under_agent else command):
+        first = request_to(key).facts()
+        serve_in_next_load(key)
+        os.kill(int((tmp_path / "pid").read_text()), signal.SIGKILL)
+        wait_for_end(first["pid"], first["daemon"])
+        if is_under_agent:  # it starts the worker again
+            assert request_to(key).facts()["pid"] != first["pid"]
+
+
+@pytest.mark.needs_nodes
+@pytest.mark.languages("python", "typescript")
+def test_instance_outlives_a_killed_companion(bed, language, request_to):
+    worker = bed.shared_worker(language, "storedfolderports")
+    key = serve_in_next_load(bed.key_of("storedfolderports" + language), "daemon")
+    first = request_to(key).facts()
+    [companion] = processes_of(worker)
+    os.kill(companion, signal.SIGKILL)
+    wait_for_end(first["pid"], first["daemon"])
+    second = request_to(key).facts()
+    assert second["pid"] != first["pid"] and (second["env"], second["cwd"]) == (first["env"], first["cwd"])
+    assert key.events() == ["load"]
