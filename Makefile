@@ -175,8 +175,9 @@ measure: ## run one measurement: NAME=sdks; without NAME, list them
 	go build -o $(CACHE)/bin/measure ./bench/measure
 	exec $(CACHE)/bin/measure -install "$(NAME)" $(ARGS)
 
-peer-bench: ## compare calls with Restate and NATS JetStream (Linux; 35 min)
+peer-bench: ## compare with Restate, NATS JetStream and nginx (Linux; 37 min)
 	$(MAKE) measure NAME=peers
+	$(if $(ARGS),,$(MAKE) measure NAME=ports)
 
 fmt: ## format the Go code
 	$(NEED) golangci-lint

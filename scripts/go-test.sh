@@ -29,7 +29,7 @@ central='/limpet/((fsm|scheduler)(/.*)?|cluster(/lease|/propose)?|transport(/adm
 
 # The tests of these packages start processes or use real time. All other packages are the group virtual-time, which
 # runs beside them only with a low priority.
-real_time='/(cmd/limpet|cmd/limpet/internal/server|tests/.*|faults/lab|client/agent|client/companion|client/internal/member|bench/ceiling|internal/(devcluster|gossipnet|tlsfiles|workerport))$'
+real_time='/(cmd/limpet|cmd/limpet/internal/server|tests/.*|faults/lab|client/agent|client/companion|client/internal/member|bench/ceiling|bench/measure/ports|internal/(devcluster|gossipnet|tlsfiles|workerport))$'
 
 # These packages use real time too, but their floods of calls or their builds fill all cores. They run alone.
 alone='/tests/(attack|packages)$'

@@ -23,7 +23,9 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
+	"github.com/limpet-dev/limpet/bench/measure/ports"
 	"github.com/limpet-dev/limpet/bench/measure/testbed"
 	"github.com/limpet-dev/limpet/internal/choice"
 )
@@ -39,6 +41,7 @@ func measurements() []measurement {
 		{"workloads", "the workloads of limpet bench, into bench/results (10 min)", "", measureWorkloads},
 		{"release", `runs per second beside a release: ARGS="-release 0.1.0"`, "", measureBesideRelease},
 		{"peers", "calls beside Restate and NATS JetStream (35 min)", "peers", measurePeers},
+		{"ports", "requests to a port, beside two nginx proxies (2 min)", "nginx=nginx-light", measurePorts},
 		{"sdks", "runs and calls with the Python and TypeScript SDKs (2 min)", "libraries", measureSDKs},
 		{"stored", "stored classes: calls, timers, large states (30 min, 45 GB)", "libraries", measureStored},
 		{"folders", "cold calls with a folder, and a start with 50,000 (2 min)", "libraries", measureFolders},
@@ -70,6 +73,12 @@ func run(ctx context.Context, args []string) error {
 	}
 	if len(args) == 1 && args[0] == folderWorkerCommand {
 		return runFolderWorker(ctx)
+	}
+	if len(args) == 2 && args[0] == ports.WorkerCommand {
+		return ports.RunWorker(ctx, args[1])
+	}
+	if len(args) == 1 && args[0] == ports.ServerCommand {
+		return ports.RunServer(ctx)
 	}
 	installs := len(args) > 0 && args[0] == "-install"
 	if installs {
@@ -169,4 +178,21 @@ func measurePeers(ctx context.Context, args []string) error {
 	cmd := exec.CommandContext(ctx, "unshare", append(isolated, args...)...) //nolint:gosec // the user's own flags
 	cmd.Stdout = os.Stdout
 	return showRun(cmd)
+}
+
+func measurePorts(ctx context.Context, args []string) error {
+	var o ports.Options
+	flags := newFlags()
+	routes, loads := choiceFlag(flags, "routes", ports.RouteNames()...), choiceFlag(flags, "loads", ports.LoadNames()...)
+	flags.IntVar(&o.Rounds, "rounds", 3, "number of rounds")
+	flags.DurationVar(&o.Duration, "duration", 1250*time.Millisecond, "duration of each measurement, after a warm-up of a fifth of it")
+	flags.StringVar(&o.ProfileDir, "profiles", "", "write CPU profiles of the nodes and the worker into this directory, from one more round")
+	if err := parse(flags, args, "rounds"); err != nil {
+		return err
+	}
+	if o.Duration <= 0 {
+		return fmt.Errorf("-duration is %v: must be positive", o.Duration)
+	}
+	o.Routes, o.Loads = *routes, *loads
+	return ports.Run(ctx, o, os.Stdout, os.Stderr)
 }

@@ -33,7 +33,7 @@ var ErrClosed = errors.New("the instance's ports are closed")
 type timing struct {
 	// stopGrace is the time between SIGTERM and SIGKILL.
 	stopGrace time.Duration
-	// closeTimeout limits the wait for a process that can't be killed, such as one that hangs in a network file system.
+	// closeTimeout limits the wait for a process that can't be killed, such as a process that hangs in a network file system.
 	closeTimeout time.Duration
 	// restorePatience limits the wait for a number that a supervisor of the previous companion still holds.
 	restorePatience time.Duration

@@ -52,7 +52,7 @@ type greeting struct {
 // runServer greets each connection, and then echoes its bytes. It exits after the byte "!". The options are:
 //
 //	stubborn   ignore SIGTERM
-//	children   start one child in the group, and one that has left the session and lost its parent
+//	children   start one child in the group, and another child outside the session, whose parent ends
 //	flood      write 64 MiB before listening
 //	gate       create the file "waiting", and listen only when the file "open" exists
 //	fragile    exit before listening if the file "broken" exists
