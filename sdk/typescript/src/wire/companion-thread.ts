@@ -44,8 +44,8 @@ export interface Notice {
 interface PortState {
   name: string;
   number?: number;
-  /** The command of the latest start that has succeeded. */
-  start?: Line;
+  /** The command of the latest start, if that has succeeded. */
+  start?: Line | undefined;
 }
 
 /** PortsState is an element of `instances` in the first line of a new companion. */
@@ -160,6 +160,8 @@ export function supervise(load: (name: string) => unknown, port: MessagePort, la
       const cancelled = portRequests.get(line.cancel_start);
       if (cancelled) cancelled.isCancelled = true;
       if (instance && (line.ports_ready || line.drain_ports)) instance.is_ready = !line.drain_ports;
+      const replaced = line.start ? instance?.ports.find((one) => one.name === fields.port) : undefined;
+      if (replaced) replaced.start = undefined;
       if (line.close_ports) instances.delete(id);
       if (line.close_ports || line.ports_ready) {
         // A repeated drain would undo ports_ready, and a repeated start would follow the close.
