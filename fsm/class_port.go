@@ -73,6 +73,18 @@ func PortDeadline(v state.View, id state.KeyID, grace time.Duration) state.Insta
 	return portDeadline(v, b, grace)
 }
 
+// GraceLeft returns the longest time for which a key with traffic still waits for its open requests. It returns false unless
+// the key is leaving.
+func GraceLeft(v state.View, b *state.Binding) (left time.Duration, isLeaving bool) {
+	if b.Traffic == nil || b.LeavingSince == 0 {
+		return 0, false
+	}
+	for _, n := range b.Traffic.Nodes {
+		left = max(left, portDeadline(v, b, n.Grace).Sub(v.Now()))
+	}
+	return left, true
+}
+
 func portDeadline(v state.View, b *state.Binding, grace time.Duration) state.Instant {
 	since := cmp.Or(b.LeavingSince, v.Now()) // an idle key of a draining worker isn't settled before a report arrives
 	if w, isKnown := v.Worker(b.Worker); isKnown && w.DrainBy != 0 {

@@ -170,6 +170,7 @@ func classOf(w *limpetv1.WorkflowInfo) string {
 }
 
 // listMethods returns the sorted methods of each class. If a class has workers, it omits the methods that they no longer have.
+// The list of a class with only ports is empty.
 func listMethods(ctx context.Context, a limpetv1.AdminClient) (map[string][]string, error) {
 	res, err := a.ListWorkflows(ctx, &limpetv1.ListWorkflowsRequest{})
 	registered, served := map[string][]string{}, map[string][]string{}
@@ -185,8 +186,9 @@ func listMethods(ctx context.Context, a limpetv1.AdminClient) (map[string][]stri
 		}
 	}
 	maps.Copy(registered, served)
-	for _, methods := range registered {
+	for class, methods := range registered {
 		slices.Sort(methods)
+		registered[class] = slices.DeleteFunc(methods, func(name string) bool { return name == limpetv1.LoadMethod })
 	}
 	return registered, err
 }
@@ -198,6 +200,8 @@ func unknownMethodError(ctx context.Context, a limpetv1.AdminClient, m methodCal
 	}
 	methods, hasClass := classes[m.class]
 	switch {
+	case hasClass && len(methods) == 0:
+		err = fmt.Errorf("the class %s has only ports, and no method to call; send requests to /api/v1/port/%s/KEY/PORT/", m.class, m.class)
 	case hasClass:
 		err = fmt.Errorf("the class %s has no method %q; %s", m.class, m.method, offerNames(m.method, "methods", methods))
 	case len(classes) > 0:

@@ -197,6 +197,9 @@ func methodRow(m *limpetv1.MethodInfo) []string {
 	if m.GetTimerOnly() {
 		notes = append(notes, "only for timers")
 	}
+	if m.GetName() == limpetv1.LoadMethod {
+		notes = append(notes, "loads keys for ports")
+	}
 	if m.GetPaused() {
 		notes = append(notes, "paused")
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 )
 
-// showClassKeyPage prints the key of a class on a terminal: its worker, its state, lists and timers, and its calls.
+// showClassKeyPage prints the key of a class on a terminal: its worker, its ports, its state, lists and timers, and its calls.
 func (c *client) showClassKeyPage(p *keyPage) error {
 	k := p.GetInUse().GetKey()
 	c.printField("key", output.Key(p.usage().GetKey().GetName()))
@@ -15,7 +15,7 @@ func (c *client) showClassKeyPage(p *keyPage) error {
 	case k.GetWorker() != "":
 		c.printField("worker", fmt.Sprintf("%s (%s, %s), for %s", orDash(k.GetWorkerName()), output.ShortID(k.GetWorker()), k.GetWorkerStatus(), formatAge(k.GetSinceMs())))
 		c.printField("instance", describeInstance(k))
-		c.printField("leaves", describeLeaving(k, "call"))
+		c.printField("leaves", describeLeaving(p, "call"))
 		if !p.GetIsStoredClass() { // the class may use a store of its own, which checks the fence
 			c.printField("saved", describeSaving(p))
 			c.printField("fence", fmt.Sprint(k.GetFence()))
@@ -23,14 +23,14 @@ func (c *client) showClassKeyPage(p *keyPage) error {
 	case k != nil:
 		c.printField("instance", "not in memory; waiting for a worker")
 	case p.exists():
-		c.printField("instance", "not in memory; its next call loads it")
+		c.printField("instance", "not in memory; its next "+p.nounForUse()+" loads it")
 	default:
-		c.printField("instance", "not in memory; its next call creates it")
+		c.printField("instance", "not in memory; its next "+p.nounForUse()+" creates it")
 	}
 	c.showDeparture(p.GetLeft())
 	c.printField("calls", countUnfinishedRuns(p))
 	c.showClassFields(p)
-	for _, show := range []func(*keyPage) error{c.showStoredKey, c.showUnfinishedRuns, c.showFinishedRuns} {
+	for _, show := range []func(*keyPage) error{c.showKeyPorts, c.showStoredKey, c.showUnfinishedRuns, c.showFinishedRuns} {
 		if err := show(p); err != nil {
 			return err
 		}

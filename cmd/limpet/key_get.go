@@ -33,6 +33,9 @@ unfinished and latest calls. SPACE is the class. Each finished call shows how lo
 method and in save. The state, the lists and the timers need a token of the role client or operate. -o wide adds details, such
 as the key's fence.
 
+An instance's ports show their numbers on the worker, their processes, and their connections, which include those that the
+nodes keep for later requests. A call of limpet-load has loaded the key for a request.
+
 For a sticky key of a workflow, the command shows its worker and its runs.
 
 The exit code is 3 if the key has no worker, no unfinished run and no stored data. The command then still prints the key's
@@ -60,7 +63,15 @@ type keyPage struct {
 	hasMoreFinished bool
 }
 
-func (p *keyPage) isOfClass() bool { return len(p.GetMethods()) > 0 }
+func (p *keyPage) isOfClass() bool { return len(p.GetMethods()) > 0 || p.GetHasPorts() }
+
+// nounForUse names the things that load the key.
+func (p *keyPage) nounForUse() string {
+	if p.GetHasPorts() {
+		return "call or request"
+	}
+	return "call"
+}
 
 func (p *keyPage) exists() bool {
 	return p.GetInUse() != nil || p.GetStored() != nil || p.GetHidesStored()
@@ -108,7 +119,7 @@ func (c *client) getKey(ctx context.Context, a limpetv1.AdminClient, name string
 // unknownKeyError returns the error for a key without a worker, stored data or runs.
 func unknownKeyError(ctx context.Context, a limpetv1.AdminClient, page *keyPage) error {
 	if page.isOfClass() {
-		return fmt.Errorf("the key %q has no state and no calls in the cluster; its first call creates it", page.name)
+		return fmt.Errorf("the key %q has no state and no calls in the cluster; its first %s creates it", page.name, page.nounForUse())
 	}
 	if typo := describeMistypedClass(ctx, a, page.name); typo != "" {
 		return errors.New(typo)
@@ -148,7 +159,10 @@ func (p *keyPage) usage() *limpetv1.GetStickyKeyResponse {
 func (p *keyPage) facts() map[string]any {
 	facts := messageToMap(p.usage())
 	described := messageToMap(p.DescribeKeyResponse)
-	for _, name := range []string{"left", "methods", "is_stored_class", "hides_stored", "events", "latest_events", "watchers", "lacks_watchers", "near_limits", "folder"} {
+	for _, name := range []string{
+		"left", "methods", "is_stored_class", "hides_stored", "events", "latest_events", "watchers", "lacks_watchers", "near_limits", "folder",
+		"has_ports", "ports", "ports_error",
+	} {
 		facts[name] = described[name]
 	}
 	facts["finished_runs"] = messageToMap(&limpetv1.ListRunsResponse{Runs: p.finished})["runs"]

@@ -24,7 +24,7 @@ func (c *client) showKeyPage(p *keyPage) error {
 	case k != nil:
 		c.printField("state", k.GetState()+"; the worker that gets its next task holds the key")
 	case p.isOfClass():
-		c.printField("state", "not in memory; its next call loads it")
+		c.printField("state", "not in memory; its next "+p.nounForUse()+" loads it")
 	default:
 		c.printField("state", "unbound; no worker holds it, and it has no unfinished run")
 	}
@@ -32,6 +32,9 @@ func (c *client) showKeyPage(p *keyPage) error {
 	c.showClassFields(p)
 	c.printField("runs", countUnfinishedRuns(p))
 	if err := c.showUnfinishedRuns(p); err != nil {
+		return err
+	}
+	if err := c.showKeyPorts(p); err != nil {
 		return err
 	}
 	if err := c.showStoredKey(p); err != nil {
@@ -45,6 +48,10 @@ func (c *client) showKeyPage(p *keyPage) error {
 
 // showClassFields prints the lines that only the key of a class has.
 func (c *client) showClassFields(p *keyPage) {
+	c.printField("traffic", describeTraffic(p.GetInUse().GetKey().GetTraffic()))
+	if p.GetPortsError() != "" {
+		c.printField("ports", "not shown: "+p.GetPortsError())
+	}
 	c.showKeyFolder(p.GetFolder())
 	c.printField("methods", strings.Join(p.GetMethods(), ", "))
 	if p.GetEvents() > 0 {
@@ -80,18 +87,21 @@ func (c *client) showBoundKey(p *keyPage) {
 	c.printField("state", describeKeyState(k))
 	c.printField("worker", fmt.Sprintf("%s (%s, lease %s), for %s", orDash(k.GetWorkerName()), k.GetWorker(), k.GetWorkerStatus(), formatAge(k.GetSinceMs())))
 	c.printField("fence", fmt.Sprint(k.GetFence()))
-	c.printField("leaves", describeLeaving(k, "run"))
+	c.printField("leaves", describeLeaving(p, "run"))
 	c.printField("saved", describeSaving(p))
 	c.printField("free run", k.GetFreeRun())
 }
 
 // describeLeaving returns when a key leaves its worker, or "" if it is leaving already. noun is "run" or "call".
-func describeLeaving(k *limpetv1.StickyKeyInfo, noun string) string {
+func describeLeaving(p *keyPage, noun string) string {
+	k := p.GetInUse().GetKey()
 	switch limit := formatTimeLimit(k.GetIdleLimitSeconds()); {
 	case k.GetClosingReason() != "":
 		return ""
 	case k.GetWorkerLost():
 		return "when the worker has been away for " + limit + ", or earlier if a " + noun + " can't wait for the worker"
+	case p.GetHasPorts():
+		return "after " + limit + " without " + noun + "s or traffic"
 	default:
 		return "after " + limit + " without " + noun + "s"
 	}
@@ -229,13 +239,15 @@ func (c *client) finishedCallRow(r *limpetv1.RunInfo) []string {
 	}
 }
 
-// starterOf returns the timer or the user of a ticket that has started a call, or a dash.
+// starterOf returns the timer, the user of a ticket or the request that has started a call, or a dash.
 func starterOf(call *limpetv1.CallInfo) string {
 	switch {
 	case call.GetTimer() != "":
 		return "timer " + call.GetTimer()
 	case call.GetUser() != "":
 		return "user " + call.GetUser()
+	case call.GetMethod() == limpetv1.LoadMethod:
+		return "port request"
 	}
 	return "-"
 }

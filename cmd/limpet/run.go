@@ -416,9 +416,12 @@ const maxArgumentWidth = 400
 // showCall prints the lines of `limpet run get` for a run that calls a method, or frees a key of a class.
 func (c *client) showCall(res *limpetv1.GetRunResponse) {
 	call, key := res.GetRun().GetCall(), output.Key(res.GetRun().GetStickyKey())
-	if call.GetMethod() == "" {
+	switch call.GetMethod() {
+	case "":
 		c.printLine("the key %s leaves memory; reason: %s", key, cmp.Or(call.GetFreeReason(), "unknown"))
-	} else {
+	case limpetv1.LoadMethod:
+		c.printLine("load of the key %s, for a request at one of its ports", key)
+	default:
 		c.printLine("call of the method %s on the key %s", call.GetMethod(), key)
 	}
 	if code := res.GetRun().GetRefusal(); code != "" {

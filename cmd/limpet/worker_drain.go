@@ -138,7 +138,11 @@ func (c *client) reportDrainProgress(d *limpetv1.DrainInfo) {
 		_, _ = fmt.Fprintln(c.io.err, "  "+describeBlocker(b))
 	}
 	for _, k := range d.GetKeyBlockers()[:min(len(d.GetKeyBlockers()), maxNamedBlockers)] {
-		_, _ = fmt.Fprintf(c.io.err, "  key %q is %s\n", k.GetName(), input.Line(k.GetState()))
+		state := input.Line(k.GetState())
+		if k.GetTraffic() != nil {
+			state += ": " + describeTraffic(k.GetTraffic())
+		}
+		_, _ = fmt.Fprintf(c.io.err, "  key %q is %s\n", k.GetName(), state)
 	}
 }
 
@@ -200,8 +204,8 @@ func (c *client) showDrain(d *limpetv1.DrainInfo) error {
 		return err
 	}
 	c.printLine("")
-	err := c.printTable("KEY STATE FREE-RUN", rows(d.GetKeyBlockers(), func(k *limpetv1.DrainKey) []string {
-		return []string{output.Key(k.GetName()), k.GetState(), orDash(k.GetFreeRun())}
+	err := c.printTable("KEY STATE FREE-RUN *TRAFFIC", rows(d.GetKeyBlockers(), func(k *limpetv1.DrainKey) []string {
+		return []string{output.Key(k.GetName()), k.GetState(), orDash(k.GetFreeRun()), orDash(describeTraffic(k.GetTraffic()))}
 	}))
 	if more := d.GetKeys() - int64(len(d.GetKeyBlockers())); err == nil && more > 0 {
 		return c.printNote("... and %d more keys; to list them, use `limpet key list --worker WORKER`", more)

@@ -30,7 +30,7 @@ const (
 )
 
 var callGuides = map[cause.Code]callGuide{ //nolint:gochecknoglobals // a table that is never changed
-	cause.KeyClosing:    {clears: "the running calls of the key have ended, and the worker has closed its instance"},
+	cause.KeyClosing:    {clears: "the running calls and open requests of the key have ended, and the worker has closed its instance"},
 	cause.WorkerSuspect: {clears: "the worker reconnects, or counts as lost; then the call starts again, unless its method is at_most_once"},
 	cause.WorkersAtMax: {
 		summary: "there is no room for its key: {2 worker has|workers have} reached max_keys of the class {1q}",

@@ -157,6 +157,9 @@ func closingFacts(v state.View, b *state.Binding) (out []string) {
 	if n := v.CountKeyRuns(b.ID, state.KeyStaying); n > 0 {
 		out = append(out, fmt.Sprintf("%d call(s) must end on this worker first", n))
 	}
+	if b.LeavingSince != 0 {
+		out = append(out, trafficFacts(v, b)...)
+	}
 	if r, ok := v.Run(b.FreeRun); ok {
 		out = append(out, fmt.Sprintf("the worker must close the instance first; that is run %s, which is %s", r.ID, r.Status))
 	}

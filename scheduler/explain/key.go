@@ -3,6 +3,7 @@ package explain
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -92,6 +93,9 @@ func (x Explainer) bindingFacts(v state.View, b *state.Binding, kind classKind) 
 		leaves = []string{"when the draining worker has freed other keys"}
 	default:
 		leaves = []string{"after " + idle + " without " + kind.runNoun() + "s"}
+		if w.Class(b.ID.Space()).Ports != nil {
+			leaves[0] += " or traffic"
+		}
 		if options.Age > 0 {
 			leaves[0] += ", or at the age of " + say.Duration(options.Age)
 		}
@@ -107,7 +111,11 @@ func (x Explainer) bindingFacts(v state.View, b *state.Binding, kind classKind) 
 		saved = kind.savingText()
 	}
 	holder := fmt.Sprintf("%s (%s) has held the key for %s", workerName(v, w.ID), w.StatusText(), roundedText(v.Now().Sub(b.Since)))
-	return slices.Concat(facts("worker", holder), facts("leaves", leaves...), facts("saved", saved))
+	var traffic []string
+	if b.End == 0 { // otherwise, leaves has it
+		traffic = trafficFacts(v, b)
+	}
+	return slices.Concat(facts("worker", holder), facts("traffic", traffic...), facts("leaves", leaves...), facts("saved", saved))
 }
 
 // WhyNotSaved returns why no free run would save the state of a key if it left its worker now, or "" if one would.
@@ -172,13 +180,13 @@ func keysOfWorkerFacts(v state.View, w *state.Worker) []*limpetv1.ExplainedFact 
 	return out
 }
 
-// keysInUseFacts describes the first keys of a worker that are not idle.
+// keysInUseFacts describes the first keys of a worker that are not idle, or have open requests.
 func keysInUseFacts(v state.View, w *state.Worker, kinds map[string]classKind) []string {
 	return firstFacts(func(yield func(string) bool) {
 		for b := range v.BindingsOn(w.ID, state.BindingBusy) {
 			text := fmt.Sprintf("key %q has %d started and %d waiting run(s)", b.ID.Name(), v.CountKeyRuns(b.ID, state.KeyStaying), countWaitingRuns(v, b.ID))
 			if kinds[b.ID.Space()] != noClass {
-				text = fmt.Sprintf("key %q: %s", b.ID.Name(), callsFact(v, b.ID))
+				text = keyInUseFact(v, b)
 			} else if r, ok := v.Run(b.FreeRun); ok {
 				text += fmt.Sprintf("; its free run %s is %s", r.ID, r.Status)
 			}
@@ -186,7 +194,27 @@ func keysInUseFacts(v state.View, w *state.Worker, kinds map[string]classKind) [
 				return
 			}
 		}
+		if !w.HasPorts() {
+			return
+		}
+		for b := range v.BindingsOn(w.ID, state.BindingIdle) {
+			if b.Phase != state.BindingIdle || (b.Traffic != nil && !yield(keyInUseFact(v, b))) {
+				return
+			}
+		}
 	})
+}
+
+// keyInUseFact describes the calls and the requests of a class's key. Without either, the key waits for its free run.
+func keyInUseFact(v state.View, b *state.Binding) string {
+	uses := trafficFacts(v, b)
+	if v.KeyHasRuns(b.ID) {
+		uses = slices.Insert(uses, 0, callsFact(v, b.ID))
+	}
+	if len(uses) == 0 {
+		uses = closingFacts(v, b)
+	}
+	return fmt.Sprintf("key %q: %s", b.ID.Name(), strings.Join(uses, "; "))
 }
 
 // PlanDrainUntilIdle is like [Explainer.PlanDrain] for a drain during which the worker serves its sticky keys until they

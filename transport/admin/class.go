@@ -134,8 +134,9 @@ func (c *classCensus) find(name string) (state.Class, bool) {
 }
 
 func (c *classCensus) classInfo(class state.Class, room classstats.Room, backlog classstats.Backlog, stats *classstats.Stats) *limpetv1.ClassInfo {
+	methods := slices.DeleteFunc(class.MethodNames(), func(name string) bool { return name == limpetv1.LoadMethod })
 	out := &limpetv1.ClassInfo{
-		Name: class.Name, Stored: class.IsStored, Methods: class.MethodNames(), Workers: int32(room.Workers),
+		Name: class.Name, Stored: class.IsStored, Methods: methods, Workers: int32(room.Workers),
 		Room: keyRoom(class.Name, room), Calls: c.callStats(&stats.Total), UnfinishedCalls: int64(backlog.Calls),
 	}
 	for w := range c.view.WorkersOfClass(c.tenant, class.Name) {

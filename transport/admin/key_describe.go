@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
@@ -20,7 +21,10 @@ import (
 // These constants limit the events on the page of a key.
 const maxListedKeyEvents, maxListedEventBytes = 10, 1000
 
-// DescribeKey returns where a key is or why it has left its worker, its stored data, its watchers and events, and the
+// describePortsTimeout limits how long a frozen worker delays the page of its key.
+const describePortsTimeout = time.Second
+
+// DescribeKey returns where a key is or why it has left its worker, its stored data, its watchers and events, its ports, and the
 // methods of its class.
 func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyRequest) (*limpetv1.DescribeKeyResponse, error) {
 	tenant, err := call.Tenant(ctx)
@@ -46,8 +50,10 @@ func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyReques
 		return nil, err
 	}
 	found, isClass := all.Find(id.Space())
-	found.Methods = slices.DeleteFunc(found.Methods, func(m state.Method) bool { return m.Version.TimerOnly }) // screens offer to call the others
-	out := &limpetv1.DescribeKeyResponse{Methods: found.MethodNames(), IsStoredClass: found.IsStored, Folder: keyFolderInfo(v, id)}
+	hasPorts := slices.ContainsFunc(found.Methods, isLoadMethod)
+	// Screens offer to call the remaining methods.
+	found.Methods = slices.DeleteFunc(found.Methods, func(m state.Method) bool { return m.Version.TimerOnly || isLoadMethod(m) })
+	out := &limpetv1.DescribeKeyResponse{Methods: found.MethodNames(), IsStoredClass: found.IsStored, Folder: keyFolderInfo(v, id), HasPorts: hasPorts}
 	if id != asked {
 		out.ExactName = id.Name()
 	}
@@ -76,6 +82,9 @@ func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyReques
 			return nil, err
 		}
 	}
+	if err := s.addPorts(ctx, v, id, out); err != nil {
+		return nil, err
+	}
 	if _, isBound := v.Binding(id); !isBound {
 		if out.Left, err = s.findDeparture(ctx, v, id, isClass, found.IsStored); err != nil {
 			return nil, err
@@ -100,6 +109,36 @@ func (s *Service) addWatchers(ctx context.Context, id state.KeyID, out *limpetv1
 	}
 	return cpubudget.Wait(ctx, func() error {
 		out.Watchers, out.LacksWatchers = s.cfg.CountWatchers(ctx, id)
+		return nil
+	})
+}
+
+func isLoadMethod(m state.Method) bool { return m.Name == limpetv1.LoadMethod }
+
+// addPorts adds the ports of the key's instance. If its worker doesn't answer, it adds the reason, because an operator needs
+// the rest of the page above all then.
+func (s *Service) addPorts(ctx context.Context, v state.View, id state.KeyID, out *limpetv1.DescribeKeyResponse) error {
+	instance, ok := fsm.FindInstance(v, id)
+	if !ok {
+		return nil
+	}
+	if out.HasPorts = instance.HasPorts; !instance.HasPorts || s.cfg.DescribePorts == nil {
+		return nil
+	}
+	return cpubudget.Wait(ctx, func() error {
+		ctx, cancel := context.WithTimeout(ctx, describePortsTimeout)
+		defer cancel()
+		ports, err := s.cfg.DescribePorts(ctx, id)
+		switch {
+		case err != nil && ctx.Err() != nil:
+			out.PortsError = "the worker hasn't answered within " + describePortsTimeout.String()
+		case err != nil:
+			out.PortsError = input.Line(err.Error())
+		case len(ports) == 0:
+			out.PortsError = "the worker has no loaded instance at the moment"
+		default:
+			out.Ports = ports
+		}
 		return nil
 	})
 }

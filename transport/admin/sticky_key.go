@@ -46,7 +46,7 @@ func stickyKeyInfo(v state.View, id state.KeyID, reasons *waitReasonCache) *limp
 	}
 	out.State, out.Worker, out.WorkerStatus, out.WorkerLost = call.BindingState(b), string(b.Worker), "unknown", true
 	out.Warm, out.Fence, out.ClosingReason, out.FreeRun = v.IsWarm(b), b.Fence, b.ReportedEnd().String(), string(b.FreeRun)
-	out.SinceMs = nanosToMillis(v.Wall() - int64(v.Now().Sub(b.Since)))
+	out.SinceMs, out.Traffic = nanosToMillis(v.Wall()-int64(v.Now().Sub(b.Since))), call.TrafficInfo(v, b)
 	if b.Phase == state.BindingIdle {
 		out.IdleSeconds = v.Now().Sub(b.IdleSince).Seconds()
 	}

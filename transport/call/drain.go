@@ -187,7 +187,7 @@ func drainKeys(view state.View, w *state.Worker, limit int) (out []*limpetv1.Dra
 			if isPastIdleKeys := from == state.BindingIdle && b.Phase != from; len(out) == limit || isPastIdleKeys {
 				break
 			}
-			out = append(out, &limpetv1.DrainKey{Name: b.ID.Name(), State: BindingState(b), FreeRun: string(b.FreeRun)})
+			out = append(out, &limpetv1.DrainKey{Name: b.ID.Name(), State: BindingState(b), FreeRun: string(b.FreeRun), Traffic: TrafficInfo(view, b)})
 		}
 	}
 	return out

@@ -35,6 +35,15 @@ func BindingState(b *state.Binding) string {
 	return "busy"
 }
 
+// TrafficInfo returns nil unless a node has reported requests at the ports of the key.
+func TrafficInfo(v state.View, b *state.Binding) *limpetv1.TrafficInfo {
+	if b.Traffic == nil {
+		return nil
+	}
+	left, isLeaving := fsm.GraceLeft(v, b)
+	return &limpetv1.TrafficInfo{Active: b.Traffic.IsActive(), Leaving: isLeaving, GraceSeconds: left.Seconds()}
+}
+
 // IsKeyLimit reports whether a concurrency limit declares the sticky key of its workflow.
 func IsKeyLimit(l *limpetv1.Concurrency) bool {
 	return strings.HasPrefix(l.GetName(), limpetv1.StickyKeyPrefix)

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -77,6 +78,7 @@ func UnknownMethodError(ctx context.Context, view state.View, tenant state.Tenan
 		return err
 	}
 	var classes, methods []string
+	hasPorts := false
 	for w := range view.Workflows(tenant) {
 		v := view.MustVersion(w.Latest)
 		name, ok := v.CallableMethod()
@@ -84,9 +86,16 @@ func UnknownMethodError(ctx context.Context, view state.View, tenant state.Tenan
 			continue
 		}
 		classes = append(classes, v.KeySpace)
-		if strings.EqualFold(v.KeySpace, class) && !v.TimerOnly && len(methods) < maxNamesInHint {
+		switch {
+		case !strings.EqualFold(v.KeySpace, class):
+		case name == limpetv1.LoadMethod:
+			hasPorts = true
+		case !v.TimerOnly && len(methods) < maxNamesInHint:
 			methods = append(methods, name)
 		}
+	}
+	if len(methods) == 0 && hasPorts {
+		return apierror.NotFound("method", method, "the class has only ports, and no method to call", "send requests to /api/v1/port/CLASS/KEY/PORT/")
 	}
 	if len(methods) == 0 {
 		return apierror.NotFound("class", class, "no class with this name is registered", HintForUnknownName(class, classes))

@@ -9,6 +9,8 @@ export const hostile = `<img src=x onerror=alert(1)> "it's" \u202egpj.exe ${'x'.
 export const busyKey = 'assistant/conv-17';
 export const leftKey = 'assistant/conv-4';
 export const largeKey = 'assistant/conv-2210';
+/** A key with ports, which only traffic keeps busy. */
+export const portKey = 'kernel/ada';
 /** A key whose name, state, timer, log and error contain HTML. */
 export const hostileKey = `assistant/a/../b?c#d%2F ${hostile}`;
 
@@ -52,10 +54,11 @@ const finishedCalls = () => [
   call(30, leftKey, '', 2400, [0.5, 0, 0, 31], { freeReason: 'evicted' }),
   call(31, leftKey, 'ask', 2700, [0.7, 38, 710, 0.4]),
   call(33, leftKey, 'ask', 2800, [0.7, 0, 0.2, 0], { error: 'try again in 3 seconds', refusal: 'too_fast' }),
+  { ...call(34, portKey, 'limpet-load', 182, [1.2, 2800, 0.1, 0]), workflow: 'kernel.limpet-load' },
   call(32, hostileKey, 'ask', 50, [1, 2, 3, 0], { error: hostile, user: hostile }),
 ];
 export const calls = () => [...openCalls(), ...finishedCalls()];
-export const [waitingCall, failedCall, slowCall, freeRun, refusedCall] = [2, 4, 6, 7, 33].map(id);
+export const [waitingCall, failedCall, slowCall, freeRun, refusedCall, loadCall] = [2, 4, 6, 7, 33, 34].map(id);
 
 export function listCalls(q) {
   const runs = calls().filter((r) => (q.stickyKey ? r.stickyKey === q.stickyKey : r.workflow === q.workflow) && (!q.status || q.status.includes(r.status)));
@@ -120,15 +123,24 @@ const published = (values) => ({
 const disk = (more) => ({ id: '4f1c09be5d2a47c8a0e3b6917f52d8c4', status: 'live', workers: ['agents-1', 'agents-2'], workerCount: 2, hardKeys: '212', softKeys: '0', lastWorker: '', lostMs: '0', ...more });
 const lostDisk = () => disk({ status: 'lost', workers: [], workerCount: 0, lastWorker: 'agents-1', lostMs: ago(1900) });
 
+const ports = [['debug', 27_113, 'NONE', 0, 0], ['jupyter', 20_417, 'RUNNING', 0, 14], ['preview', 24_980, 'ENDED', 3, 0], ['a'.repeat(32), 21_002, 'STARTING', 1, 0]]
+  .map(([name, number, process, restarts, connections]) => ({ name, number, graceMs: '30000', process: `PROCESS_${process}`, restarts, connections }));
+const withTraffic = ({ key, ...more }, traffic, changes) => ({ ...more, key: { ...key, traffic, ...changes } });
+
 export function describeKey(name) {
   const known = classes.find((c) => name.startsWith(`${c.name}/`));
   const data = {
     [busyKey]: { folder: { hard: false, waitMs: '40000', disk: disk() }, ...published([{ typing: 'ann' }, { line: 'It left the warehouse today.' }]), inUse: inMemory(name, openCalls()), stored: stored(conversation, [timer('digest', 'summarize', { failures: 3, retryUnixMs: ago(-16), runId: failedCall }), timer('goodbye', 'ask', { argument: '"Anything else?"' })]) },
     [leftKey]: { folder: { hard: true, waitMs: '0', disk: lostDisk() }, left: { reason: 'evicted', text: 'it made room for another key', atMs: ago(2399), ...holder, freeRun: id(30), error: '' }, stored: stored(conversation, [], [list('messages')]) },
+    [portKey]: { hasPorts: true, ports, inUse: withTraffic(inMemory(name, []), { active: true }, { state: 'busy' }) },
+    [`${portKey}-frozen`]: {
+      hasPorts: true, methods: [], portsError: "the worker hasn't answered within 1s",
+      inUse: withTraffic(inMemory(name, []), { active: true, leaving: true, graceSeconds: 24 }, { state: 'closing', closingReason: 'drained' }),
+    },
     [largeKey]: { stored: stored(largeState), nearLimits: [{ limit: 'bytes', used: '860000', max: '1048576', largestField: 'lines' }] },
     [hostileKey]: { folder: { hard: true, waitMs: '0', disk: { ...lostDisk(), lastWorker: hostile } }, ...published([hostile]), inUse: inMemory(name, []), stored: stored({ [hostile]: hostile }, [timer(hostile, 'ask', { argument: JSON.stringify(hostile), problem: hostile })], [list(hostile)]) },
   }[name];
-  return { inUse: null, left: null, stored: null, hidesStored: false, nearLimits: [], latestEvents: [], methods: known?.methods ?? [], isStoredClass: Boolean(known?.stored), ...data };
+  return { inUse: null, left: null, stored: null, hidesStored: false, nearLimits: [], latestEvents: [], ports: [], methods: known?.methods ?? [], isStoredClass: Boolean(known?.stored), ...data };
 }
 
 /** The reasons in the answer of Explain for the key with waiting calls. */

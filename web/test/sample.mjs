@@ -339,7 +339,7 @@ export const answers = {
   GetWorker: (q) => {
     const w = workers.find((x) => x.id === q.worker || x.name === q.worker) ?? workers[1];
     const blockers = [{ runId: id(3), workflow: 'train-model', taskRunId: id(503), task: 'train', status: 'RUNNING', endsInSeconds: 310 }, { runId: id(5), workflow: 'train-model', taskRunId: '', task: '', status: 'QUEUED', endsInSeconds: -1 }];
-    return { worker: w, drain: w.mode === 'draining' ? { drained: false, deadlineSeconds: 338, etaSeconds: 310, blockers, keys: '1', keyBlockers: [{ name: 'chat/17', state: 'closing' }] } : null, pins: pins.filter((p) => p.worker === w.id).slice(0, 20), morePins: true };
+    return { worker: w, drain: w.mode === 'draining' ? { drained: false, deadlineSeconds: 338, etaSeconds: 310, blockers, keys: '2', keyBlockers: [{ name: 'chat/17', state: 'closing' }, { name: 'kernel/ada', state: 'closing', traffic: { active: true, leaving: true, graceSeconds: 24 } }] } : null, pins: pins.filter((p) => p.worker === w.id).slice(0, 20), morePins: true };
   },
   ListPins: (q) => ({ pins: pins.filter((p) => !q.worker || p.workerName === q.worker).slice(0, q.limit || 50), more: false, next: '' }),
   ListStickyKeys: listKeys,

@@ -6586,7 +6586,8 @@ type StickyKeyInfo struct {
 	Name  string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Space string `protobuf:"bytes,2,opt,name=space,proto3" json:"space,omitempty"`
 	Key   string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	// idle: it has no unfinished run. busy: it has some. closing: it is leaving its worker. unbound: no worker holds it.
+	// idle: it has no unfinished run and no active traffic. busy: it has either. closing: it is leaving its worker. unbound: no
+	// worker holds it.
 	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
 	// ID of the worker that holds the key.
 	Worker     string `protobuf:"bytes,5,opt,name=worker,proto3" json:"worker,omitempty"`
@@ -6600,7 +6601,7 @@ type StickyKeyInfo struct {
 	Fence int64 `protobuf:"varint,9,opt,name=fence,proto3" json:"fence,omitempty"`
 	// Time at which the worker got the key.
 	SinceMs int64 `protobuf:"varint,10,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
-	// Time since the end of the last run; 0 unless the key is idle.
+	// Time since the end of the last run or traffic; 0 unless the key is idle.
 	IdleSeconds float64 `protobuf:"fixed64,11,opt,name=idle_seconds,json=idleSeconds,proto3" json:"idle_seconds,omitempty"`
 	// Time without an unfinished run, after which the key is freed.
 	IdleLimitSeconds float64 `protobuf:"fixed64,12,opt,name=idle_limit_seconds,json=idleLimitSeconds,proto3" json:"idle_limit_seconds,omitempty"`
@@ -6614,7 +6615,9 @@ type StickyKeyInfo struct {
 	// For an unbound key: code of the reason why its oldest run waits, such as NO_ROOM_FOR_KEY. Empty if it is unknown.
 	WaitsFor string `protobuf:"bytes,17,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
 	// True if the worker is lost, has stopped or has drained. It gets no free runs, but may return.
-	WorkerLost    bool `protobuf:"varint,18,opt,name=worker_lost,json=workerLost,proto3" json:"worker_lost,omitempty"`
+	WorkerLost bool `protobuf:"varint,18,opt,name=worker_lost,json=workerLost,proto3" json:"worker_lost,omitempty"`
+	// Unset unless a node has reported requests at the key's ports.
+	Traffic       *TrafficInfo `protobuf:"bytes,19,opt,name=traffic,proto3" json:"traffic,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6773,6 +6776,13 @@ func (x *StickyKeyInfo) GetWorkerLost() bool {
 		return x.WorkerLost
 	}
 	return false
+}
+
+func (x *StickyKeyInfo) GetTraffic() *TrafficInfo {
+	if x != nil {
+		return x.Traffic
+	}
+	return nil
 }
 
 type KeySpaceCount struct {
@@ -7148,7 +7158,7 @@ type DescribeKeyResponse struct {
 	Stored *StoredKeyInfo `protobuf:"bytes,3,opt,name=stored,proto3" json:"stored,omitempty"`
 	// True if the key has stored data that the caller's role must not read.
 	HidesStored bool `protobuf:"varint,4,opt,name=hides_stored,json=hidesStored,proto3" json:"hides_stored,omitempty"`
-	// The methods of the key's class, in alphabetical order; empty if its space is not a class.
+	// The methods that callers can use, in alphabetical order; empty if the key's space is not a class, or has only ports.
 	Methods []string `protobuf:"bytes,5,rep,name=methods,proto3" json:"methods,omitempty"`
 	// True if the class is a stored class.
 	IsStoredClass bool `protobuf:"varint,6,opt,name=is_stored_class,json=isStoredClass,proto3" json:"is_stored_class,omitempty"`
@@ -7164,7 +7174,13 @@ type DescribeKeyResponse struct {
 	// Up to 10 of the events, the newest first. Empty if the caller's role must not read stored data.
 	LatestEvents []*KeyEventInfo `protobuf:"bytes,12,rep,name=latest_events,json=latestEvents,proto3" json:"latest_events,omitempty"`
 	// Unset unless the first load of a folder has completed for the key.
-	Folder        *KeyFolderInfo `protobuf:"bytes,13,opt,name=folder,proto3" json:"folder,omitempty"`
+	Folder *KeyFolderInfo `protobuf:"bytes,13,opt,name=folder,proto3" json:"folder,omitempty"`
+	// True if the class declares a port. While a worker holds the key, that worker's version of the class counts.
+	HasPorts bool `protobuf:"varint,14,opt,name=has_ports,json=hasPorts,proto3" json:"has_ports,omitempty"`
+	// The ports of the key's instance, ordered by name, as its worker reports them. Empty without an instance.
+	Ports []*PortStatus `protobuf:"bytes,15,rep,name=ports,proto3" json:"ports,omitempty"`
+	// The reason why ports is empty although a worker holds the key.
+	PortsError    string `protobuf:"bytes,16,opt,name=ports_error,json=portsError,proto3" json:"ports_error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7288,6 +7304,27 @@ func (x *DescribeKeyResponse) GetFolder() *KeyFolderInfo {
 		return x.Folder
 	}
 	return nil
+}
+
+func (x *DescribeKeyResponse) GetHasPorts() bool {
+	if x != nil {
+		return x.HasPorts
+	}
+	return false
+}
+
+func (x *DescribeKeyResponse) GetPorts() []*PortStatus {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *DescribeKeyResponse) GetPortsError() string {
+	if x != nil {
+		return x.PortsError
+	}
+	return ""
 }
 
 // KeyFolderInfo describes the folder of a key.
@@ -12288,7 +12325,7 @@ var File_limpet_v1_admin_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x15limpet/v1/admin.proto\x12\tlimpet.v1\x1a\x15limpet/v1/class.proto\x1a\x17limpet/v1/command.proto\x1a\x17limpet/v1/explain.proto\x1a\x16limpet/v1/member.proto\x1a\x18limpet/v1/overview.proto\x1a\x18limpet/v1/settings.proto\x1a\x16limpet/v1/stored.proto\"e\n" +
+	"\x15limpet/v1/admin.proto\x12\tlimpet.v1\x1a\x15limpet/v1/class.proto\x1a\x17limpet/v1/command.proto\x1a\x17limpet/v1/explain.proto\x1a\x16limpet/v1/member.proto\x1a\x18limpet/v1/overview.proto\x1a\x14limpet/v1/port.proto\x1a\x18limpet/v1/settings.proto\x1a\x16limpet/v1/stored.proto\"e\n" +
 	"\x17GetClusterStatusRequest\x12%\n" +
 	"\x0ewithout_hashes\x18\x01 \x01(\bR\rwithoutHashes\x12#\n" +
 	"\rwith_problems\x18\x02 \x01(\bR\fwithProblems\"\x92\x05\n" +
@@ -12861,7 +12898,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\aworkers\x18\x05 \x03(\v2\x19.limpet.v1.WorkerKeySpaceR\aworkers\x12!\n" +
 	"\fmore_workers\x18\x06 \x01(\bR\vmoreWorkers\x12\x14\n" +
 	"\x05bound\x18\a \x01(\x03R\x05bound\x12\x18\n" +
-	"\aunbound\x18\b \x01(\x03R\aunbound\"\x9b\x04\n" +
+	"\aunbound\x18\b \x01(\x03R\aunbound\"\xcd\x04\n" +
 	"\rStickyKeyInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05space\x18\x02 \x01(\tR\x05space\x12\x10\n" +
@@ -12883,7 +12920,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\fwaiting_runs\x18\x10 \x01(\x03R\vwaitingRuns\x12\x1b\n" +
 	"\twaits_for\x18\x11 \x01(\tR\bwaitsFor\x12\x1f\n" +
 	"\vworker_lost\x18\x12 \x01(\bR\n" +
-	"workerLost\"9\n" +
+	"workerLost\x120\n" +
+	"\atraffic\x18\x13 \x01(\v2\x16.limpet.v1.TrafficInfoR\atraffic\"9\n" +
 	"\rKeySpaceCount\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x12\n" +
 	"\x04keys\x18\x02 \x01(\x03R\x04keys\"\xe4\x02\n" +
@@ -12911,7 +12949,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\rfree_workflow\x18\x04 \x01(\tR\ffreeWorkflow\x12\x1b\n" +
 	"\tnot_saved\x18\x05 \x01(\tR\bnotSaved\"(\n" +
 	"\x12DescribeKeyRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xb4\x04\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\x9f\x05\n" +
 	"\x13DescribeKeyResponse\x126\n" +
 	"\x06in_use\x18\x01 \x01(\v2\x1f.limpet.v1.GetStickyKeyResponseR\x05inUse\x12+\n" +
 	"\x04left\x18\x02 \x01(\v2\x17.limpet.v1.KeyDepartureR\x04left\x120\n" +
@@ -12928,7 +12966,11 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	" \x01(\x03R\bwatchers\x12%\n" +
 	"\x0elacks_watchers\x18\v \x01(\bR\rlacksWatchers\x12<\n" +
 	"\rlatest_events\x18\f \x03(\v2\x17.limpet.v1.KeyEventInfoR\flatestEvents\x120\n" +
-	"\x06folder\x18\r \x01(\v2\x18.limpet.v1.KeyFolderInfoR\x06folder\"u\n" +
+	"\x06folder\x18\r \x01(\v2\x18.limpet.v1.KeyFolderInfoR\x06folder\x12\x1b\n" +
+	"\thas_ports\x18\x0e \x01(\bR\bhasPorts\x12+\n" +
+	"\x05ports\x18\x0f \x03(\v2\x15.limpet.v1.PortStatusR\x05ports\x12\x1f\n" +
+	"\vports_error\x18\x10 \x01(\tR\n" +
+	"portsError\"u\n" +
 	"\rKeyFolderInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04hard\x18\x02 \x01(\bR\x04hard\x12\x17\n" +
@@ -13560,35 +13602,37 @@ var file_limpet_v1_admin_proto_goTypes = []any{
 	(*RefusalCount)(nil),               // 169: limpet.v1.RefusalCount
 	(*RunPoint)(nil),                   // 170: limpet.v1.RunPoint
 	(*CallTimes)(nil),                  // 171: limpet.v1.CallTimes
-	(*StoredKeyInfo)(nil),              // 172: limpet.v1.StoredKeyInfo
-	(*KeyEventInfo)(nil),               // 173: limpet.v1.KeyEventInfo
-	(*ImportedKey)(nil),                // 174: limpet.v1.ImportedKey
-	(*ListPart)(nil),                   // 175: limpet.v1.ListPart
-	(*TenantLimits)(nil),               // 176: limpet.v1.TenantLimits
-	(*ListSettingsRequest)(nil),        // 177: limpet.v1.ListSettingsRequest
-	(*ChangeSettingsRequest)(nil),      // 178: limpet.v1.ChangeSettingsRequest
-	(*GetOverviewRequest)(nil),         // 179: limpet.v1.GetOverviewRequest
-	(*ListEventsRequest)(nil),          // 180: limpet.v1.ListEventsRequest
-	(*ListLogsRequest)(nil),            // 181: limpet.v1.ListLogsRequest
-	(*ListClassesRequest)(nil),         // 182: limpet.v1.ListClassesRequest
-	(*GetClassRequest)(nil),            // 183: limpet.v1.GetClassRequest
-	(*ReadListRequest)(nil),            // 184: limpet.v1.ReadListRequest
-	(*ExplainRequest)(nil),             // 185: limpet.v1.ExplainRequest
-	(*ListWaitingRequest)(nil),         // 186: limpet.v1.ListWaitingRequest
-	(*PlanDrainRequest)(nil),           // 187: limpet.v1.PlanDrainRequest
-	(*PlanRunRequest)(nil),             // 188: limpet.v1.PlanRunRequest
-	(*ListSettingsResponse)(nil),       // 189: limpet.v1.ListSettingsResponse
-	(*ChangeSettingsResponse)(nil),     // 190: limpet.v1.ChangeSettingsResponse
-	(*GetOverviewResponse)(nil),        // 191: limpet.v1.GetOverviewResponse
-	(*ListEventsResponse)(nil),         // 192: limpet.v1.ListEventsResponse
-	(*ListLogsResponse)(nil),           // 193: limpet.v1.ListLogsResponse
-	(*ListClassesResponse)(nil),        // 194: limpet.v1.ListClassesResponse
-	(*GetClassResponse)(nil),           // 195: limpet.v1.GetClassResponse
-	(*ReadListResponse)(nil),           // 196: limpet.v1.ReadListResponse
-	(*Explanation)(nil),                // 197: limpet.v1.Explanation
-	(*ListWaitingResponse)(nil),        // 198: limpet.v1.ListWaitingResponse
-	(*PlanDrainResponse)(nil),          // 199: limpet.v1.PlanDrainResponse
-	(*PlanRunResponse)(nil),            // 200: limpet.v1.PlanRunResponse
+	(*TrafficInfo)(nil),                // 172: limpet.v1.TrafficInfo
+	(*StoredKeyInfo)(nil),              // 173: limpet.v1.StoredKeyInfo
+	(*KeyEventInfo)(nil),               // 174: limpet.v1.KeyEventInfo
+	(*PortStatus)(nil),                 // 175: limpet.v1.PortStatus
+	(*ImportedKey)(nil),                // 176: limpet.v1.ImportedKey
+	(*ListPart)(nil),                   // 177: limpet.v1.ListPart
+	(*TenantLimits)(nil),               // 178: limpet.v1.TenantLimits
+	(*ListSettingsRequest)(nil),        // 179: limpet.v1.ListSettingsRequest
+	(*ChangeSettingsRequest)(nil),      // 180: limpet.v1.ChangeSettingsRequest
+	(*GetOverviewRequest)(nil),         // 181: limpet.v1.GetOverviewRequest
+	(*ListEventsRequest)(nil),          // 182: limpet.v1.ListEventsRequest
+	(*ListLogsRequest)(nil),            // 183: limpet.v1.ListLogsRequest
+	(*ListClassesRequest)(nil),         // 184: limpet.v1.ListClassesRequest
+	(*GetClassRequest)(nil),            // 185: limpet.v1.GetClassRequest
+	(*ReadListRequest)(nil),            // 186: limpet.v1.ReadListRequest
+	(*ExplainRequest)(nil),             // 187: limpet.v1.ExplainRequest
+	(*ListWaitingRequest)(nil),         // 188: limpet.v1.ListWaitingRequest
+	(*PlanDrainRequest)(nil),           // 189: limpet.v1.PlanDrainRequest
+	(*PlanRunRequest)(nil),             // 190: limpet.v1.PlanRunRequest
+	(*ListSettingsResponse)(nil),       // 191: limpet.v1.ListSettingsResponse
+	(*ChangeSettingsResponse)(nil),     // 192: limpet.v1.ChangeSettingsResponse
+	(*GetOverviewResponse)(nil),        // 193: limpet.v1.GetOverviewResponse
+	(*ListEventsResponse)(nil),         // 194: limpet.v1.ListEventsResponse
+	(*ListLogsResponse)(nil),           // 195: limpet.v1.ListLogsResponse
+	(*ListClassesResponse)(nil),        // 196: limpet.v1.ListClassesResponse
+	(*GetClassResponse)(nil),           // 197: limpet.v1.GetClassResponse
+	(*ReadListResponse)(nil),           // 198: limpet.v1.ReadListResponse
+	(*Explanation)(nil),                // 199: limpet.v1.Explanation
+	(*ListWaitingResponse)(nil),        // 200: limpet.v1.ListWaitingResponse
+	(*PlanDrainResponse)(nil),          // 201: limpet.v1.PlanDrainResponse
+	(*PlanRunResponse)(nil),            // 202: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
@@ -13637,210 +13681,212 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	76,  // 43: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
 	77,  // 44: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
 	78,  // 45: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
-	76,  // 46: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	46,  // 47: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
-	80,  // 48: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
-	84,  // 49: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
-	172, // 50: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	165, // 51: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
-	173, // 52: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
-	83,  // 53: limpet.v1.DescribeKeyResponse.folder:type_name -> limpet.v1.KeyFolderInfo
-	97,  // 54: limpet.v1.KeyFolderInfo.disk:type_name -> limpet.v1.DiskInfo
-	76,  // 55: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	174, // 56: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
-	175, // 57: limpet.v1.UploadListPartRequest.part:type_name -> limpet.v1.ListPart
-	97,  // 58: limpet.v1.ListDisksResponse.disks:type_name -> limpet.v1.DiskInfo
-	102, // 59: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
-	102, // 60: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	102, // 61: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	109, // 62: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
-	109, // 63: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	109, // 64: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	116, // 65: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
-	116, // 66: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	116, // 67: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	116, // 68: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	125, // 69: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
-	125, // 70: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
-	130, // 71: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
-	130, // 72: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	130, // 73: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	130, // 74: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	139, // 75: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
-	146, // 76: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
-	146, // 77: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
-	151, // 78: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
-	176, // 79: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
-	176, // 80: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	151, // 81: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	176, // 82: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	151, // 83: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	151, // 84: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	160, // 85: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	160, // 86: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	0,   // 87: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
-	6,   // 88: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
-	8,   // 89: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
-	10,  // 90: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
-	177, // 91: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
-	178, // 92: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
-	179, // 93: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
-	180, // 94: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
-	12,  // 95: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
-	15,  // 96: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
-	18,  // 97: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
-	20,  // 98: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
-	31,  // 99: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
-	33,  // 100: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
-	27,  // 101: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
-	29,  // 102: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
-	35,  // 103: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
-	35,  // 104: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
-	35,  // 105: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
-	39,  // 106: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
-	48,  // 107: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
-	48,  // 108: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
-	181, // 109: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
-	52,  // 110: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
-	54,  // 111: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
-	56,  // 112: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
-	41,  // 113: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
-	58,  // 114: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
-	61,  // 115: limpet.v1.Admin.ForgetStep:input_type -> limpet.v1.ForgetStepRequest
-	63,  // 116: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
-	65,  // 117: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
-	67,  // 118: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
-	70,  // 119: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
-	72,  // 120: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
-	74,  // 121: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
-	79,  // 122: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
-	87,  // 123: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
-	81,  // 124: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
-	85,  // 125: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
-	182, // 126: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
-	183, // 127: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
-	89,  // 128: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
-	184, // 129: limpet.v1.Admin.ReadList:input_type -> limpet.v1.ReadListRequest
-	91,  // 130: limpet.v1.Admin.UploadListPart:input_type -> limpet.v1.UploadListPartRequest
-	93,  // 131: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
-	95,  // 132: limpet.v1.Admin.ListDisks:input_type -> limpet.v1.ListDisksRequest
-	98,  // 133: limpet.v1.Admin.ForgetDisk:input_type -> limpet.v1.ForgetDiskRequest
-	185, // 134: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
-	186, // 135: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
-	187, // 136: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
-	188, // 137: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
-	114, // 138: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
-	117, // 139: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
-	119, // 140: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
-	121, // 141: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
-	100, // 142: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
-	103, // 143: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
-	105, // 144: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
-	107, // 145: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
-	110, // 146: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
-	112, // 147: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
-	128, // 148: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
-	131, // 149: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
-	133, // 150: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
-	135, // 151: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
-	123, // 152: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
-	126, // 153: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
-	137, // 154: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
-	140, // 155: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
-	142, // 156: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
-	149, // 157: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
-	152, // 158: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
-	154, // 159: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
-	156, // 160: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
-	144, // 161: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
-	147, // 162: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
-	158, // 163: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
-	161, // 164: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
-	163, // 165: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
-	1,   // 166: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
-	7,   // 167: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
-	9,   // 168: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
-	11,  // 169: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
-	189, // 170: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
-	190, // 171: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
-	191, // 172: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
-	192, // 173: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
-	13,  // 174: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
-	16,  // 175: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
-	19,  // 176: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
-	21,  // 177: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
-	32,  // 178: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
-	34,  // 179: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
-	28,  // 180: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
-	30,  // 181: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
-	45,  // 182: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
-	36,  // 183: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
-	38,  // 184: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
-	40,  // 185: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
-	49,  // 186: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
-	49,  // 187: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
-	193, // 188: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
-	53,  // 189: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
-	55,  // 190: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
-	57,  // 191: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
-	42,  // 192: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
-	59,  // 193: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
-	62,  // 194: limpet.v1.Admin.ForgetStep:output_type -> limpet.v1.ForgetStepResponse
-	64,  // 195: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
-	66,  // 196: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
-	68,  // 197: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
-	71,  // 198: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
-	73,  // 199: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
-	75,  // 200: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
-	80,  // 201: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
-	88,  // 202: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
-	82,  // 203: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
-	86,  // 204: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
-	194, // 205: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
-	195, // 206: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
-	90,  // 207: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
-	196, // 208: limpet.v1.Admin.ReadList:output_type -> limpet.v1.ReadListResponse
-	92,  // 209: limpet.v1.Admin.UploadListPart:output_type -> limpet.v1.UploadListPartResponse
-	94,  // 210: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
-	96,  // 211: limpet.v1.Admin.ListDisks:output_type -> limpet.v1.ListDisksResponse
-	99,  // 212: limpet.v1.Admin.ForgetDisk:output_type -> limpet.v1.ForgetDiskResponse
-	197, // 213: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
-	198, // 214: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
-	199, // 215: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
-	200, // 216: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
-	115, // 217: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
-	118, // 218: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
-	120, // 219: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
-	122, // 220: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
-	101, // 221: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
-	104, // 222: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
-	106, // 223: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
-	108, // 224: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
-	111, // 225: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
-	113, // 226: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
-	129, // 227: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
-	132, // 228: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
-	134, // 229: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
-	136, // 230: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
-	124, // 231: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
-	127, // 232: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
-	138, // 233: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
-	141, // 234: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
-	143, // 235: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
-	150, // 236: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
-	153, // 237: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
-	155, // 238: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
-	157, // 239: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
-	145, // 240: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
-	148, // 241: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
-	159, // 242: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
-	162, // 243: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
-	164, // 244: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
-	166, // [166:245] is the sub-list for method output_type
-	87,  // [87:166] is the sub-list for method input_type
-	87,  // [87:87] is the sub-list for extension type_name
-	87,  // [87:87] is the sub-list for extension extendee
-	0,   // [0:87] is the sub-list for field type_name
+	172, // 46: limpet.v1.StickyKeyInfo.traffic:type_name -> limpet.v1.TrafficInfo
+	76,  // 47: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	46,  // 48: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
+	80,  // 49: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
+	84,  // 50: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
+	173, // 51: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	165, // 52: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
+	174, // 53: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
+	83,  // 54: limpet.v1.DescribeKeyResponse.folder:type_name -> limpet.v1.KeyFolderInfo
+	175, // 55: limpet.v1.DescribeKeyResponse.ports:type_name -> limpet.v1.PortStatus
+	97,  // 56: limpet.v1.KeyFolderInfo.disk:type_name -> limpet.v1.DiskInfo
+	76,  // 57: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	176, // 58: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
+	177, // 59: limpet.v1.UploadListPartRequest.part:type_name -> limpet.v1.ListPart
+	97,  // 60: limpet.v1.ListDisksResponse.disks:type_name -> limpet.v1.DiskInfo
+	102, // 61: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
+	102, // 62: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	102, // 63: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	109, // 64: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
+	109, // 65: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	109, // 66: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	116, // 67: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
+	116, // 68: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	116, // 69: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	116, // 70: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	125, // 71: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
+	125, // 72: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
+	130, // 73: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
+	130, // 74: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	130, // 75: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	130, // 76: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	139, // 77: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
+	146, // 78: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
+	146, // 79: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
+	151, // 80: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
+	178, // 81: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
+	178, // 82: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	151, // 83: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	178, // 84: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	151, // 85: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	151, // 86: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	160, // 87: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	160, // 88: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	0,   // 89: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
+	6,   // 90: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
+	8,   // 91: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
+	10,  // 92: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
+	179, // 93: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
+	180, // 94: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
+	181, // 95: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
+	182, // 96: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
+	12,  // 97: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
+	15,  // 98: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
+	18,  // 99: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
+	20,  // 100: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
+	31,  // 101: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
+	33,  // 102: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
+	27,  // 103: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
+	29,  // 104: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
+	35,  // 105: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
+	35,  // 106: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
+	35,  // 107: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
+	39,  // 108: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
+	48,  // 109: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
+	48,  // 110: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
+	183, // 111: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
+	52,  // 112: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
+	54,  // 113: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
+	56,  // 114: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
+	41,  // 115: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
+	58,  // 116: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
+	61,  // 117: limpet.v1.Admin.ForgetStep:input_type -> limpet.v1.ForgetStepRequest
+	63,  // 118: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
+	65,  // 119: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
+	67,  // 120: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
+	70,  // 121: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
+	72,  // 122: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
+	74,  // 123: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
+	79,  // 124: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
+	87,  // 125: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
+	81,  // 126: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
+	85,  // 127: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
+	184, // 128: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
+	185, // 129: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
+	89,  // 130: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
+	186, // 131: limpet.v1.Admin.ReadList:input_type -> limpet.v1.ReadListRequest
+	91,  // 132: limpet.v1.Admin.UploadListPart:input_type -> limpet.v1.UploadListPartRequest
+	93,  // 133: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
+	95,  // 134: limpet.v1.Admin.ListDisks:input_type -> limpet.v1.ListDisksRequest
+	98,  // 135: limpet.v1.Admin.ForgetDisk:input_type -> limpet.v1.ForgetDiskRequest
+	187, // 136: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
+	188, // 137: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
+	189, // 138: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
+	190, // 139: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
+	114, // 140: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
+	117, // 141: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
+	119, // 142: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
+	121, // 143: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
+	100, // 144: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
+	103, // 145: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
+	105, // 146: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
+	107, // 147: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
+	110, // 148: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
+	112, // 149: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
+	128, // 150: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
+	131, // 151: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
+	133, // 152: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
+	135, // 153: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
+	123, // 154: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
+	126, // 155: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
+	137, // 156: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
+	140, // 157: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
+	142, // 158: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
+	149, // 159: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
+	152, // 160: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
+	154, // 161: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
+	156, // 162: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
+	144, // 163: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
+	147, // 164: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
+	158, // 165: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
+	161, // 166: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
+	163, // 167: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
+	1,   // 168: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
+	7,   // 169: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
+	9,   // 170: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
+	11,  // 171: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
+	191, // 172: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
+	192, // 173: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
+	193, // 174: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
+	194, // 175: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
+	13,  // 176: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
+	16,  // 177: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
+	19,  // 178: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
+	21,  // 179: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
+	32,  // 180: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
+	34,  // 181: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
+	28,  // 182: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
+	30,  // 183: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
+	45,  // 184: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
+	36,  // 185: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
+	38,  // 186: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
+	40,  // 187: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
+	49,  // 188: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
+	49,  // 189: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
+	195, // 190: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
+	53,  // 191: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
+	55,  // 192: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
+	57,  // 193: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
+	42,  // 194: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
+	59,  // 195: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
+	62,  // 196: limpet.v1.Admin.ForgetStep:output_type -> limpet.v1.ForgetStepResponse
+	64,  // 197: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
+	66,  // 198: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
+	68,  // 199: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
+	71,  // 200: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
+	73,  // 201: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
+	75,  // 202: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
+	80,  // 203: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
+	88,  // 204: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
+	82,  // 205: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
+	86,  // 206: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
+	196, // 207: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
+	197, // 208: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
+	90,  // 209: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
+	198, // 210: limpet.v1.Admin.ReadList:output_type -> limpet.v1.ReadListResponse
+	92,  // 211: limpet.v1.Admin.UploadListPart:output_type -> limpet.v1.UploadListPartResponse
+	94,  // 212: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
+	96,  // 213: limpet.v1.Admin.ListDisks:output_type -> limpet.v1.ListDisksResponse
+	99,  // 214: limpet.v1.Admin.ForgetDisk:output_type -> limpet.v1.ForgetDiskResponse
+	199, // 215: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
+	200, // 216: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
+	201, // 217: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
+	202, // 218: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
+	115, // 219: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
+	118, // 220: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
+	120, // 221: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
+	122, // 222: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
+	101, // 223: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
+	104, // 224: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
+	106, // 225: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
+	108, // 226: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
+	111, // 227: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
+	113, // 228: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
+	129, // 229: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
+	132, // 230: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
+	134, // 231: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
+	136, // 232: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
+	124, // 233: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
+	127, // 234: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
+	138, // 235: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
+	141, // 236: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
+	143, // 237: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
+	150, // 238: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
+	153, // 239: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
+	155, // 240: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
+	157, // 241: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
+	145, // 242: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
+	148, // 243: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
+	159, // 244: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
+	162, // 245: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
+	164, // 246: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
+	168, // [168:247] is the sub-list for method output_type
+	89,  // [89:168] is the sub-list for method input_type
+	89,  // [89:89] is the sub-list for extension type_name
+	89,  // [89:89] is the sub-list for extension extendee
+	0,   // [0:89] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_admin_proto_init() }
@@ -13853,6 +13899,7 @@ func file_limpet_v1_admin_proto_init() {
 	file_limpet_v1_explain_proto_init()
 	file_limpet_v1_member_proto_init()
 	file_limpet_v1_overview_proto_init()
+	file_limpet_v1_port_proto_init()
 	file_limpet_v1_settings_proto_init()
 	file_limpet_v1_stored_proto_init()
 	file_limpet_v1_admin_proto_msgTypes[31].OneofWrappers = []any{}

@@ -92,7 +92,7 @@ func (x StreamedCall_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use StreamedCall_Kind.Descriptor instead.
 func (StreamedCall_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{21, 0}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{22, 0}
 }
 
 type GetNodesRequest struct {
@@ -663,7 +663,9 @@ type DrainKey struct {
 	// idle, busy or closing.
 	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	// ID of the unfinished run that frees the state of the key; empty if there is none.
-	FreeRun       string `protobuf:"bytes,3,opt,name=free_run,json=freeRun,proto3" json:"free_run,omitempty"`
+	FreeRun string `protobuf:"bytes,3,opt,name=free_run,json=freeRun,proto3" json:"free_run,omitempty"`
+	// Unset unless a node has reported requests at the key's ports.
+	Traffic       *TrafficInfo `protobuf:"bytes,4,opt,name=traffic,proto3" json:"traffic,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -719,6 +721,77 @@ func (x *DrainKey) GetFreeRun() string {
 	return ""
 }
 
+func (x *DrainKey) GetTraffic() *TrafficInfo {
+	if x != nil {
+		return x.Traffic
+	}
+	return nil
+}
+
+// TrafficInfo describes the requests at the ports of a key.
+type TrafficInfo struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if a request awaits its answer, or bytes flow. Then the key is busy. False if the open answers are silent.
+	Active bool `protobuf:"varint,1,opt,name=active,proto3" json:"active,omitempty"`
+	// True if the key is leaving its worker, and waits for these requests.
+	Leaving bool `protobuf:"varint,2,opt,name=leaving,proto3" json:"leaving,omitempty"`
+	// For a leaving key: time until the open requests are cut.
+	GraceSeconds  float64 `protobuf:"fixed64,3,opt,name=grace_seconds,json=graceSeconds,proto3" json:"grace_seconds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TrafficInfo) Reset() {
+	*x = TrafficInfo{}
+	mi := &file_limpet_v1_member_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TrafficInfo) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TrafficInfo) ProtoMessage() {}
+
+func (x *TrafficInfo) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TrafficInfo.ProtoReflect.Descriptor instead.
+func (*TrafficInfo) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *TrafficInfo) GetActive() bool {
+	if x != nil {
+		return x.Active
+	}
+	return false
+}
+
+func (x *TrafficInfo) GetLeaving() bool {
+	if x != nil {
+		return x.Leaving
+	}
+	return false
+}
+
+func (x *TrafficInfo) GetGraceSeconds() float64 {
+	if x != nil {
+		return x.GraceSeconds
+	}
+	return 0
+}
+
 // DrainBlocker is an unfinished task run or pinned run that a drain waits for.
 type DrainBlocker struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -736,7 +809,7 @@ type DrainBlocker struct {
 
 func (x *DrainBlocker) Reset() {
 	*x = DrainBlocker{}
-	mi := &file_limpet_v1_member_proto_msgTypes[9]
+	mi := &file_limpet_v1_member_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -748,7 +821,7 @@ func (x *DrainBlocker) String() string {
 func (*DrainBlocker) ProtoMessage() {}
 
 func (x *DrainBlocker) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[9]
+	mi := &file_limpet_v1_member_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -761,7 +834,7 @@ func (x *DrainBlocker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainBlocker.ProtoReflect.Descriptor instead.
 func (*DrainBlocker) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{9}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DrainBlocker) GetRunId() string {
@@ -818,7 +891,7 @@ type FencedKey struct {
 
 func (x *FencedKey) Reset() {
 	*x = FencedKey{}
-	mi := &file_limpet_v1_member_proto_msgTypes[10]
+	mi := &file_limpet_v1_member_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -830,7 +903,7 @@ func (x *FencedKey) String() string {
 func (*FencedKey) ProtoMessage() {}
 
 func (x *FencedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[10]
+	mi := &file_limpet_v1_member_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -843,7 +916,7 @@ func (x *FencedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FencedKey.ProtoReflect.Descriptor instead.
 func (*FencedKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *FencedKey) GetSpace() string {
@@ -878,7 +951,7 @@ type FindStaleKeysRequest struct {
 
 func (x *FindStaleKeysRequest) Reset() {
 	*x = FindStaleKeysRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[11]
+	mi := &file_limpet_v1_member_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -890,7 +963,7 @@ func (x *FindStaleKeysRequest) String() string {
 func (*FindStaleKeysRequest) ProtoMessage() {}
 
 func (x *FindStaleKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[11]
+	mi := &file_limpet_v1_member_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -903,7 +976,7 @@ func (x *FindStaleKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindStaleKeysRequest.ProtoReflect.Descriptor instead.
 func (*FindStaleKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{11}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *FindStaleKeysRequest) GetWorkerId() string {
@@ -930,7 +1003,7 @@ type FindStaleKeysResponse struct {
 
 func (x *FindStaleKeysResponse) Reset() {
 	*x = FindStaleKeysResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[12]
+	mi := &file_limpet_v1_member_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -942,7 +1015,7 @@ func (x *FindStaleKeysResponse) String() string {
 func (*FindStaleKeysResponse) ProtoMessage() {}
 
 func (x *FindStaleKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[12]
+	mi := &file_limpet_v1_member_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -955,7 +1028,7 @@ func (x *FindStaleKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindStaleKeysResponse.ProtoReflect.Descriptor instead.
 func (*FindStaleKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{12}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *FindStaleKeysResponse) GetKeys() []*FencedKey {
@@ -976,7 +1049,7 @@ type FindStaleAttemptsRequest struct {
 
 func (x *FindStaleAttemptsRequest) Reset() {
 	*x = FindStaleAttemptsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[13]
+	mi := &file_limpet_v1_member_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -988,7 +1061,7 @@ func (x *FindStaleAttemptsRequest) String() string {
 func (*FindStaleAttemptsRequest) ProtoMessage() {}
 
 func (x *FindStaleAttemptsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[13]
+	mi := &file_limpet_v1_member_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1001,7 +1074,7 @@ func (x *FindStaleAttemptsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindStaleAttemptsRequest.ProtoReflect.Descriptor instead.
 func (*FindStaleAttemptsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FindStaleAttemptsRequest) GetWorkerId() string {
@@ -1029,7 +1102,7 @@ type RunningAttempt struct {
 
 func (x *RunningAttempt) Reset() {
 	*x = RunningAttempt{}
-	mi := &file_limpet_v1_member_proto_msgTypes[14]
+	mi := &file_limpet_v1_member_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1041,7 +1114,7 @@ func (x *RunningAttempt) String() string {
 func (*RunningAttempt) ProtoMessage() {}
 
 func (x *RunningAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[14]
+	mi := &file_limpet_v1_member_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1054,7 +1127,7 @@ func (x *RunningAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunningAttempt.ProtoReflect.Descriptor instead.
 func (*RunningAttempt) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RunningAttempt) GetTaskRunId() string {
@@ -1081,7 +1154,7 @@ type FindStaleAttemptsResponse struct {
 
 func (x *FindStaleAttemptsResponse) Reset() {
 	*x = FindStaleAttemptsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[15]
+	mi := &file_limpet_v1_member_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1093,7 +1166,7 @@ func (x *FindStaleAttemptsResponse) String() string {
 func (*FindStaleAttemptsResponse) ProtoMessage() {}
 
 func (x *FindStaleAttemptsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[15]
+	mi := &file_limpet_v1_member_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1106,7 +1179,7 @@ func (x *FindStaleAttemptsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindStaleAttemptsResponse.ProtoReflect.Descriptor instead.
 func (*FindStaleAttemptsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *FindStaleAttemptsResponse) GetAttempts() []*RunningAttempt {
@@ -1129,7 +1202,7 @@ type RenewFenceRequest struct {
 
 func (x *RenewFenceRequest) Reset() {
 	*x = RenewFenceRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[16]
+	mi := &file_limpet_v1_member_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1141,7 +1214,7 @@ func (x *RenewFenceRequest) String() string {
 func (*RenewFenceRequest) ProtoMessage() {}
 
 func (x *RenewFenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[16]
+	mi := &file_limpet_v1_member_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1154,7 +1227,7 @@ func (x *RenewFenceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewFenceRequest.ProtoReflect.Descriptor instead.
 func (*RenewFenceRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RenewFenceRequest) GetWorkerId() string {
@@ -1188,7 +1261,7 @@ type RenewFenceResponse struct {
 
 func (x *RenewFenceResponse) Reset() {
 	*x = RenewFenceResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[17]
+	mi := &file_limpet_v1_member_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1200,7 +1273,7 @@ func (x *RenewFenceResponse) String() string {
 func (*RenewFenceResponse) ProtoMessage() {}
 
 func (x *RenewFenceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[17]
+	mi := &file_limpet_v1_member_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1213,7 +1286,7 @@ func (x *RenewFenceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewFenceResponse.ProtoReflect.Descriptor instead.
 func (*RenewFenceResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{17}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RenewFenceResponse) GetFence() int64 {
@@ -1235,7 +1308,7 @@ type GetPlaceRequest struct {
 
 func (x *GetPlaceRequest) Reset() {
 	*x = GetPlaceRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[18]
+	mi := &file_limpet_v1_member_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1247,7 +1320,7 @@ func (x *GetPlaceRequest) String() string {
 func (*GetPlaceRequest) ProtoMessage() {}
 
 func (x *GetPlaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[18]
+	mi := &file_limpet_v1_member_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1260,7 +1333,7 @@ func (x *GetPlaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlaceRequest.ProtoReflect.Descriptor instead.
 func (*GetPlaceRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{18}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GetPlaceRequest) GetIdentity() string {
@@ -1295,7 +1368,7 @@ type GetPlaceResponse struct {
 
 func (x *GetPlaceResponse) Reset() {
 	*x = GetPlaceResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[19]
+	mi := &file_limpet_v1_member_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1307,7 +1380,7 @@ func (x *GetPlaceResponse) String() string {
 func (*GetPlaceResponse) ProtoMessage() {}
 
 func (x *GetPlaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[19]
+	mi := &file_limpet_v1_member_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1320,7 +1393,7 @@ func (x *GetPlaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlaceResponse.ProtoReflect.Descriptor instead.
 func (*GetPlaceResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{19}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetPlaceResponse) GetHeld() bool {
@@ -1382,7 +1455,7 @@ type StreamCallsRequest struct {
 
 func (x *StreamCallsRequest) Reset() {
 	*x = StreamCallsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[20]
+	mi := &file_limpet_v1_member_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1467,7 @@ func (x *StreamCallsRequest) String() string {
 func (*StreamCallsRequest) ProtoMessage() {}
 
 func (x *StreamCallsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[20]
+	mi := &file_limpet_v1_member_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1480,7 @@ func (x *StreamCallsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamCallsRequest.ProtoReflect.Descriptor instead.
 func (*StreamCallsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{20}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StreamCallsRequest) GetCalls() []*StreamedCall {
@@ -1435,7 +1508,7 @@ type StreamedCall struct {
 
 func (x *StreamedCall) Reset() {
 	*x = StreamedCall{}
-	mi := &file_limpet_v1_member_proto_msgTypes[21]
+	mi := &file_limpet_v1_member_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1447,7 +1520,7 @@ func (x *StreamedCall) String() string {
 func (*StreamedCall) ProtoMessage() {}
 
 func (x *StreamedCall) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[21]
+	mi := &file_limpet_v1_member_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1460,7 +1533,7 @@ func (x *StreamedCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamedCall.ProtoReflect.Descriptor instead.
 func (*StreamedCall) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{21}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *StreamedCall) GetId() uint64 {
@@ -1518,7 +1591,7 @@ type StreamCallsResponse struct {
 
 func (x *StreamCallsResponse) Reset() {
 	*x = StreamCallsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[22]
+	mi := &file_limpet_v1_member_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1530,7 +1603,7 @@ func (x *StreamCallsResponse) String() string {
 func (*StreamCallsResponse) ProtoMessage() {}
 
 func (x *StreamCallsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[22]
+	mi := &file_limpet_v1_member_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1543,7 +1616,7 @@ func (x *StreamCallsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamCallsResponse.ProtoReflect.Descriptor instead.
 func (*StreamCallsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{22}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *StreamCallsResponse) GetAnswers() []*StreamedAnswer {
@@ -1585,7 +1658,7 @@ type StreamedAnswer struct {
 
 func (x *StreamedAnswer) Reset() {
 	*x = StreamedAnswer{}
-	mi := &file_limpet_v1_member_proto_msgTypes[23]
+	mi := &file_limpet_v1_member_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1597,7 +1670,7 @@ func (x *StreamedAnswer) String() string {
 func (*StreamedAnswer) ProtoMessage() {}
 
 func (x *StreamedAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[23]
+	mi := &file_limpet_v1_member_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1610,7 +1683,7 @@ func (x *StreamedAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamedAnswer.ProtoReflect.Descriptor instead.
 func (*StreamedAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{23}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *StreamedAnswer) GetId() uint64 {
@@ -1660,7 +1733,7 @@ type StartCallRequest struct {
 
 func (x *StartCallRequest) Reset() {
 	*x = StartCallRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[24]
+	mi := &file_limpet_v1_member_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1672,7 +1745,7 @@ func (x *StartCallRequest) String() string {
 func (*StartCallRequest) ProtoMessage() {}
 
 func (x *StartCallRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[24]
+	mi := &file_limpet_v1_member_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1685,7 +1758,7 @@ func (x *StartCallRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartCallRequest.ProtoReflect.Descriptor instead.
 func (*StartCallRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{24}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *StartCallRequest) GetTrigger() []byte {
@@ -1711,7 +1784,7 @@ type StartCallResponse struct {
 
 func (x *StartCallResponse) Reset() {
 	*x = StartCallResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[25]
+	mi := &file_limpet_v1_member_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1723,7 +1796,7 @@ func (x *StartCallResponse) String() string {
 func (*StartCallResponse) ProtoMessage() {}
 
 func (x *StartCallResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[25]
+	mi := &file_limpet_v1_member_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1736,7 +1809,7 @@ func (x *StartCallResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartCallResponse.ProtoReflect.Descriptor instead.
 func (*StartCallResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{25}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StartCallResponse) GetRunId() string {
@@ -1755,7 +1828,7 @@ type GetCallRequest struct {
 
 func (x *GetCallRequest) Reset() {
 	*x = GetCallRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[26]
+	mi := &file_limpet_v1_member_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1767,7 +1840,7 @@ func (x *GetCallRequest) String() string {
 func (*GetCallRequest) ProtoMessage() {}
 
 func (x *GetCallRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[26]
+	mi := &file_limpet_v1_member_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1780,7 +1853,7 @@ func (x *GetCallRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallRequest.ProtoReflect.Descriptor instead.
 func (*GetCallRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{26}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetCallRequest) GetRunId() string {
@@ -1812,7 +1885,7 @@ type GetCallResponse struct {
 
 func (x *GetCallResponse) Reset() {
 	*x = GetCallResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[27]
+	mi := &file_limpet_v1_member_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1824,7 +1897,7 @@ func (x *GetCallResponse) String() string {
 func (*GetCallResponse) ProtoMessage() {}
 
 func (x *GetCallResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[27]
+	mi := &file_limpet_v1_member_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1837,7 +1910,7 @@ func (x *GetCallResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallResponse.ProtoReflect.Descriptor instead.
 func (*GetCallResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{27}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetCallResponse) GetWorkflow() string {
@@ -1901,7 +1974,7 @@ type PutTextRequest struct {
 
 func (x *PutTextRequest) Reset() {
 	*x = PutTextRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[28]
+	mi := &file_limpet_v1_member_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1913,7 +1986,7 @@ func (x *PutTextRequest) String() string {
 func (*PutTextRequest) ProtoMessage() {}
 
 func (x *PutTextRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[28]
+	mi := &file_limpet_v1_member_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1926,7 +1999,7 @@ func (x *PutTextRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutTextRequest.ProtoReflect.Descriptor instead.
 func (*PutTextRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{28}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PutTextRequest) GetTaskRunId() string {
@@ -1963,7 +2036,7 @@ type TextChunk struct {
 
 func (x *TextChunk) Reset() {
 	*x = TextChunk{}
-	mi := &file_limpet_v1_member_proto_msgTypes[29]
+	mi := &file_limpet_v1_member_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1975,7 +2048,7 @@ func (x *TextChunk) String() string {
 func (*TextChunk) ProtoMessage() {}
 
 func (x *TextChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[29]
+	mi := &file_limpet_v1_member_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1988,7 +2061,7 @@ func (x *TextChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TextChunk.ProtoReflect.Descriptor instead.
 func (*TextChunk) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{29}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *TextChunk) GetIndex() int64 {
@@ -2020,7 +2093,7 @@ type PutTextResponse struct {
 
 func (x *PutTextResponse) Reset() {
 	*x = PutTextResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[30]
+	mi := &file_limpet_v1_member_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2032,7 +2105,7 @@ func (x *PutTextResponse) String() string {
 func (*PutTextResponse) ProtoMessage() {}
 
 func (x *PutTextResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[30]
+	mi := &file_limpet_v1_member_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2045,7 +2118,7 @@ func (x *PutTextResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutTextResponse.ProtoReflect.Descriptor instead.
 func (*PutTextResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{30}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{31}
 }
 
 type ReportWaitsRequest struct {
@@ -2059,7 +2132,7 @@ type ReportWaitsRequest struct {
 
 func (x *ReportWaitsRequest) Reset() {
 	*x = ReportWaitsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[31]
+	mi := &file_limpet_v1_member_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2071,7 +2144,7 @@ func (x *ReportWaitsRequest) String() string {
 func (*ReportWaitsRequest) ProtoMessage() {}
 
 func (x *ReportWaitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[31]
+	mi := &file_limpet_v1_member_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2084,7 +2157,7 @@ func (x *ReportWaitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportWaitsRequest.ProtoReflect.Descriptor instead.
 func (*ReportWaitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{31}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ReportWaitsRequest) GetWorkerId() string {
@@ -2115,7 +2188,7 @@ type CallWait struct {
 
 func (x *CallWait) Reset() {
 	*x = CallWait{}
-	mi := &file_limpet_v1_member_proto_msgTypes[32]
+	mi := &file_limpet_v1_member_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2127,7 +2200,7 @@ func (x *CallWait) String() string {
 func (*CallWait) ProtoMessage() {}
 
 func (x *CallWait) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[32]
+	mi := &file_limpet_v1_member_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2140,7 +2213,7 @@ func (x *CallWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallWait.ProtoReflect.Descriptor instead.
 func (*CallWait) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{32}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CallWait) GetTaskRunId() string {
@@ -2173,7 +2246,7 @@ type ReportWaitsResponse struct {
 
 func (x *ReportWaitsResponse) Reset() {
 	*x = ReportWaitsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[33]
+	mi := &file_limpet_v1_member_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2185,7 +2258,7 @@ func (x *ReportWaitsResponse) String() string {
 func (*ReportWaitsResponse) ProtoMessage() {}
 
 func (x *ReportWaitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[33]
+	mi := &file_limpet_v1_member_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2198,7 +2271,7 @@ func (x *ReportWaitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportWaitsResponse.ProtoReflect.Descriptor instead.
 func (*ReportWaitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{33}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ReportWaitsResponse) GetCircles() []*Circle {
@@ -2220,7 +2293,7 @@ type Circle struct {
 
 func (x *Circle) Reset() {
 	*x = Circle{}
-	mi := &file_limpet_v1_member_proto_msgTypes[34]
+	mi := &file_limpet_v1_member_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2232,7 +2305,7 @@ func (x *Circle) String() string {
 func (*Circle) ProtoMessage() {}
 
 func (x *Circle) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[34]
+	mi := &file_limpet_v1_member_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2245,7 +2318,7 @@ func (x *Circle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Circle.ProtoReflect.Descriptor instead.
 func (*Circle) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{34}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Circle) GetWait() *CallWait {
@@ -2273,7 +2346,7 @@ type PutClassWorkflowRequest struct {
 
 func (x *PutClassWorkflowRequest) Reset() {
 	*x = PutClassWorkflowRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[35]
+	mi := &file_limpet_v1_member_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2285,7 +2358,7 @@ func (x *PutClassWorkflowRequest) String() string {
 func (*PutClassWorkflowRequest) ProtoMessage() {}
 
 func (x *PutClassWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[35]
+	mi := &file_limpet_v1_member_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2298,7 +2371,7 @@ func (x *PutClassWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutClassWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*PutClassWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{35}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PutClassWorkflowRequest) GetWorkflow() []byte {
@@ -2323,7 +2396,7 @@ type PutClassWorkflowResponse struct {
 
 func (x *PutClassWorkflowResponse) Reset() {
 	*x = PutClassWorkflowResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[36]
+	mi := &file_limpet_v1_member_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2335,7 +2408,7 @@ func (x *PutClassWorkflowResponse) String() string {
 func (*PutClassWorkflowResponse) ProtoMessage() {}
 
 func (x *PutClassWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[36]
+	mi := &file_limpet_v1_member_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2348,7 +2421,7 @@ func (x *PutClassWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutClassWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*PutClassWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{36}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{37}
 }
 
 type CommitCallRequest struct {
@@ -2366,7 +2439,7 @@ type CommitCallRequest struct {
 
 func (x *CommitCallRequest) Reset() {
 	*x = CommitCallRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[37]
+	mi := &file_limpet_v1_member_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2378,7 +2451,7 @@ func (x *CommitCallRequest) String() string {
 func (*CommitCallRequest) ProtoMessage() {}
 
 func (x *CommitCallRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[37]
+	mi := &file_limpet_v1_member_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2391,7 +2464,7 @@ func (x *CommitCallRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitCallRequest.ProtoReflect.Descriptor instead.
 func (*CommitCallRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{37}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CommitCallRequest) GetTaskRunId() string {
@@ -2437,7 +2510,7 @@ type CommitCallResponse struct {
 
 func (x *CommitCallResponse) Reset() {
 	*x = CommitCallResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[38]
+	mi := &file_limpet_v1_member_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2449,7 +2522,7 @@ func (x *CommitCallResponse) String() string {
 func (*CommitCallResponse) ProtoMessage() {}
 
 func (x *CommitCallResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[38]
+	mi := &file_limpet_v1_member_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2462,7 +2535,7 @@ func (x *CommitCallResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitCallResponse.ProtoReflect.Descriptor instead.
 func (*CommitCallResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{38}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{39}
 }
 
 type LoadStepsRequest struct {
@@ -2483,7 +2556,7 @@ type LoadStepsRequest struct {
 
 func (x *LoadStepsRequest) Reset() {
 	*x = LoadStepsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[39]
+	mi := &file_limpet_v1_member_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2495,7 +2568,7 @@ func (x *LoadStepsRequest) String() string {
 func (*LoadStepsRequest) ProtoMessage() {}
 
 func (x *LoadStepsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[39]
+	mi := &file_limpet_v1_member_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2508,7 +2581,7 @@ func (x *LoadStepsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStepsRequest.ProtoReflect.Descriptor instead.
 func (*LoadStepsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{39}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *LoadStepsRequest) GetTaskRunId() string {
@@ -2569,7 +2642,7 @@ type LoadStepsResponse struct {
 
 func (x *LoadStepsResponse) Reset() {
 	*x = LoadStepsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[40]
+	mi := &file_limpet_v1_member_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2581,7 +2654,7 @@ func (x *LoadStepsResponse) String() string {
 func (*LoadStepsResponse) ProtoMessage() {}
 
 func (x *LoadStepsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[40]
+	mi := &file_limpet_v1_member_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2594,7 +2667,7 @@ func (x *LoadStepsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStepsResponse.ProtoReflect.Descriptor instead.
 func (*LoadStepsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{40}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *LoadStepsResponse) GetIsStale() bool {
@@ -2640,7 +2713,7 @@ type PutStepRequest struct {
 
 func (x *PutStepRequest) Reset() {
 	*x = PutStepRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[41]
+	mi := &file_limpet_v1_member_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2652,7 +2725,7 @@ func (x *PutStepRequest) String() string {
 func (*PutStepRequest) ProtoMessage() {}
 
 func (x *PutStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[41]
+	mi := &file_limpet_v1_member_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2665,7 +2738,7 @@ func (x *PutStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutStepRequest.ProtoReflect.Descriptor instead.
 func (*PutStepRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{41}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PutStepRequest) GetTaskRunId() string {
@@ -2716,7 +2789,7 @@ type PutStepResponse struct {
 
 func (x *PutStepResponse) Reset() {
 	*x = PutStepResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[42]
+	mi := &file_limpet_v1_member_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2728,7 +2801,7 @@ func (x *PutStepResponse) String() string {
 func (*PutStepResponse) ProtoMessage() {}
 
 func (x *PutStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[42]
+	mi := &file_limpet_v1_member_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2741,7 +2814,7 @@ func (x *PutStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutStepResponse.ProtoReflect.Descriptor instead.
 func (*PutStepResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{42}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PutStepResponse) GetIsStale() bool {
@@ -2772,7 +2845,7 @@ type ReportUnusedStepsRequest struct {
 
 func (x *ReportUnusedStepsRequest) Reset() {
 	*x = ReportUnusedStepsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[43]
+	mi := &file_limpet_v1_member_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2784,7 +2857,7 @@ func (x *ReportUnusedStepsRequest) String() string {
 func (*ReportUnusedStepsRequest) ProtoMessage() {}
 
 func (x *ReportUnusedStepsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[43]
+	mi := &file_limpet_v1_member_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2797,7 +2870,7 @@ func (x *ReportUnusedStepsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportUnusedStepsRequest.ProtoReflect.Descriptor instead.
 func (*ReportUnusedStepsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{43}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ReportUnusedStepsRequest) GetTaskRunId() string {
@@ -2836,7 +2909,7 @@ type ReportUnusedStepsResponse struct {
 
 func (x *ReportUnusedStepsResponse) Reset() {
 	*x = ReportUnusedStepsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[44]
+	mi := &file_limpet_v1_member_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2848,7 +2921,7 @@ func (x *ReportUnusedStepsResponse) String() string {
 func (*ReportUnusedStepsResponse) ProtoMessage() {}
 
 func (x *ReportUnusedStepsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[44]
+	mi := &file_limpet_v1_member_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2861,7 +2934,7 @@ func (x *ReportUnusedStepsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportUnusedStepsResponse.ProtoReflect.Descriptor instead.
 func (*ReportUnusedStepsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{44}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{45}
 }
 
 type LoadChildKeysRequest struct {
@@ -2878,7 +2951,7 @@ type LoadChildKeysRequest struct {
 
 func (x *LoadChildKeysRequest) Reset() {
 	*x = LoadChildKeysRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[45]
+	mi := &file_limpet_v1_member_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2890,7 +2963,7 @@ func (x *LoadChildKeysRequest) String() string {
 func (*LoadChildKeysRequest) ProtoMessage() {}
 
 func (x *LoadChildKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[45]
+	mi := &file_limpet_v1_member_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2903,7 +2976,7 @@ func (x *LoadChildKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadChildKeysRequest.ProtoReflect.Descriptor instead.
 func (*LoadChildKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{45}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *LoadChildKeysRequest) GetTaskRunId() string {
@@ -2947,7 +3020,7 @@ type LoadChildKeysResponse struct {
 
 func (x *LoadChildKeysResponse) Reset() {
 	*x = LoadChildKeysResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[46]
+	mi := &file_limpet_v1_member_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2959,7 +3032,7 @@ func (x *LoadChildKeysResponse) String() string {
 func (*LoadChildKeysResponse) ProtoMessage() {}
 
 func (x *LoadChildKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[46]
+	mi := &file_limpet_v1_member_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2972,7 +3045,7 @@ func (x *LoadChildKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadChildKeysResponse.ProtoReflect.Descriptor instead.
 func (*LoadChildKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{46}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *LoadChildKeysResponse) GetIsStale() bool {
@@ -3008,7 +3081,7 @@ type ChildKeyInfo struct {
 
 func (x *ChildKeyInfo) Reset() {
 	*x = ChildKeyInfo{}
-	mi := &file_limpet_v1_member_proto_msgTypes[47]
+	mi := &file_limpet_v1_member_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3020,7 +3093,7 @@ func (x *ChildKeyInfo) String() string {
 func (*ChildKeyInfo) ProtoMessage() {}
 
 func (x *ChildKeyInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[47]
+	mi := &file_limpet_v1_member_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3033,7 +3106,7 @@ func (x *ChildKeyInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChildKeyInfo.ProtoReflect.Descriptor instead.
 func (*ChildKeyInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{47}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ChildKeyInfo) GetWorkflow() string {
@@ -3060,7 +3133,7 @@ type LoadStateRequest struct {
 
 func (x *LoadStateRequest) Reset() {
 	*x = LoadStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[48]
+	mi := &file_limpet_v1_member_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3072,7 +3145,7 @@ func (x *LoadStateRequest) String() string {
 func (*LoadStateRequest) ProtoMessage() {}
 
 func (x *LoadStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[48]
+	mi := &file_limpet_v1_member_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3085,7 +3158,7 @@ func (x *LoadStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStateRequest.ProtoReflect.Descriptor instead.
 func (*LoadStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{48}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *LoadStateRequest) GetWorkerId() string {
@@ -3118,7 +3191,7 @@ type LoadStateResponse struct {
 
 func (x *LoadStateResponse) Reset() {
 	*x = LoadStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[49]
+	mi := &file_limpet_v1_member_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3130,7 +3203,7 @@ func (x *LoadStateResponse) String() string {
 func (*LoadStateResponse) ProtoMessage() {}
 
 func (x *LoadStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[49]
+	mi := &file_limpet_v1_member_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3143,7 +3216,7 @@ func (x *LoadStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStateResponse.ProtoReflect.Descriptor instead.
 func (*LoadStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{49}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *LoadStateResponse) GetVersion() string {
@@ -3193,7 +3266,7 @@ type LoadItemsRequest struct {
 
 func (x *LoadItemsRequest) Reset() {
 	*x = LoadItemsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[50]
+	mi := &file_limpet_v1_member_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3205,7 +3278,7 @@ func (x *LoadItemsRequest) String() string {
 func (*LoadItemsRequest) ProtoMessage() {}
 
 func (x *LoadItemsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[50]
+	mi := &file_limpet_v1_member_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3218,7 +3291,7 @@ func (x *LoadItemsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadItemsRequest.ProtoReflect.Descriptor instead.
 func (*LoadItemsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{50}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *LoadItemsRequest) GetTaskRunId() string {
@@ -3282,7 +3355,7 @@ type LoadItemsResponse struct {
 
 func (x *LoadItemsResponse) Reset() {
 	*x = LoadItemsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[51]
+	mi := &file_limpet_v1_member_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3294,7 +3367,7 @@ func (x *LoadItemsResponse) String() string {
 func (*LoadItemsResponse) ProtoMessage() {}
 
 func (x *LoadItemsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[51]
+	mi := &file_limpet_v1_member_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3307,7 +3380,7 @@ func (x *LoadItemsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadItemsResponse.ProtoReflect.Descriptor instead.
 func (*LoadItemsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{51}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *LoadItemsResponse) GetIsStale() bool {
@@ -3334,7 +3407,7 @@ type GetFolderRequest struct {
 
 func (x *GetFolderRequest) Reset() {
 	*x = GetFolderRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[52]
+	mi := &file_limpet_v1_member_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3346,7 +3419,7 @@ func (x *GetFolderRequest) String() string {
 func (*GetFolderRequest) ProtoMessage() {}
 
 func (x *GetFolderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[52]
+	mi := &file_limpet_v1_member_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3359,7 +3432,7 @@ func (x *GetFolderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFolderRequest.ProtoReflect.Descriptor instead.
 func (*GetFolderRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{52}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GetFolderRequest) GetWorkerId() string {
@@ -3395,7 +3468,7 @@ type GetFolderResponse struct {
 
 func (x *GetFolderResponse) Reset() {
 	*x = GetFolderResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[53]
+	mi := &file_limpet_v1_member_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3407,7 +3480,7 @@ func (x *GetFolderResponse) String() string {
 func (*GetFolderResponse) ProtoMessage() {}
 
 func (x *GetFolderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[53]
+	mi := &file_limpet_v1_member_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3420,7 +3493,7 @@ func (x *GetFolderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFolderResponse.ProtoReflect.Descriptor instead.
 func (*GetFolderResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{53}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GetFolderResponse) GetIsStale() bool {
@@ -3476,7 +3549,7 @@ type PutFolderRequest struct {
 
 func (x *PutFolderRequest) Reset() {
 	*x = PutFolderRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[54]
+	mi := &file_limpet_v1_member_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3488,7 +3561,7 @@ func (x *PutFolderRequest) String() string {
 func (*PutFolderRequest) ProtoMessage() {}
 
 func (x *PutFolderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[54]
+	mi := &file_limpet_v1_member_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3501,7 +3574,7 @@ func (x *PutFolderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutFolderRequest.ProtoReflect.Descriptor instead.
 func (*PutFolderRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{54}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *PutFolderRequest) GetWorkerId() string {
@@ -3535,7 +3608,7 @@ type PutFolderResponse struct {
 
 func (x *PutFolderResponse) Reset() {
 	*x = PutFolderResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[55]
+	mi := &file_limpet_v1_member_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3547,7 +3620,7 @@ func (x *PutFolderResponse) String() string {
 func (*PutFolderResponse) ProtoMessage() {}
 
 func (x *PutFolderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[55]
+	mi := &file_limpet_v1_member_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3560,7 +3633,7 @@ func (x *PutFolderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutFolderResponse.ProtoReflect.Descriptor instead.
 func (*PutFolderResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{55}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *PutFolderResponse) GetIsStale() bool {
@@ -3585,7 +3658,7 @@ type CheckFoldersRequest struct {
 
 func (x *CheckFoldersRequest) Reset() {
 	*x = CheckFoldersRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[56]
+	mi := &file_limpet_v1_member_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3597,7 +3670,7 @@ func (x *CheckFoldersRequest) String() string {
 func (*CheckFoldersRequest) ProtoMessage() {}
 
 func (x *CheckFoldersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[56]
+	mi := &file_limpet_v1_member_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3610,7 +3683,7 @@ func (x *CheckFoldersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFoldersRequest.ProtoReflect.Descriptor instead.
 func (*CheckFoldersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{56}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *CheckFoldersRequest) GetWorkerId() string {
@@ -3653,7 +3726,7 @@ type LocalFolder struct {
 
 func (x *LocalFolder) Reset() {
 	*x = LocalFolder{}
-	mi := &file_limpet_v1_member_proto_msgTypes[57]
+	mi := &file_limpet_v1_member_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3665,7 +3738,7 @@ func (x *LocalFolder) String() string {
 func (*LocalFolder) ProtoMessage() {}
 
 func (x *LocalFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[57]
+	mi := &file_limpet_v1_member_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3678,7 +3751,7 @@ func (x *LocalFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalFolder.ProtoReflect.Descriptor instead.
 func (*LocalFolder) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{57}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *LocalFolder) GetSpace() string {
@@ -3716,7 +3789,7 @@ type CheckFoldersResponse struct {
 
 func (x *CheckFoldersResponse) Reset() {
 	*x = CheckFoldersResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[58]
+	mi := &file_limpet_v1_member_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3728,7 +3801,7 @@ func (x *CheckFoldersResponse) String() string {
 func (*CheckFoldersResponse) ProtoMessage() {}
 
 func (x *CheckFoldersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[58]
+	mi := &file_limpet_v1_member_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3741,7 +3814,7 @@ func (x *CheckFoldersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFoldersResponse.ProtoReflect.Descriptor instead.
 func (*CheckFoldersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{58}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CheckFoldersResponse) GetHome() string {
@@ -3783,7 +3856,7 @@ type ReadListRequest struct {
 
 func (x *ReadListRequest) Reset() {
 	*x = ReadListRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[59]
+	mi := &file_limpet_v1_member_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3795,7 +3868,7 @@ func (x *ReadListRequest) String() string {
 func (*ReadListRequest) ProtoMessage() {}
 
 func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[59]
+	mi := &file_limpet_v1_member_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3808,7 +3881,7 @@ func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListRequest.ProtoReflect.Descriptor instead.
 func (*ReadListRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{59}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ReadListRequest) GetSpace() string {
@@ -3868,7 +3941,7 @@ type ReadListResponse struct {
 
 func (x *ReadListResponse) Reset() {
 	*x = ReadListResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[60]
+	mi := &file_limpet_v1_member_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3880,7 +3953,7 @@ func (x *ReadListResponse) String() string {
 func (*ReadListResponse) ProtoMessage() {}
 
 func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[60]
+	mi := &file_limpet_v1_member_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3893,7 +3966,7 @@ func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListResponse.ProtoReflect.Descriptor instead.
 func (*ReadListResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{60}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ReadListResponse) GetItems() []string {
@@ -3935,7 +4008,7 @@ type GetStateRequest struct {
 
 func (x *GetStateRequest) Reset() {
 	*x = GetStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[61]
+	mi := &file_limpet_v1_member_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3947,7 +4020,7 @@ func (x *GetStateRequest) String() string {
 func (*GetStateRequest) ProtoMessage() {}
 
 func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[61]
+	mi := &file_limpet_v1_member_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3960,7 +4033,7 @@ func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateRequest.ProtoReflect.Descriptor instead.
 func (*GetStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{61}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetStateRequest) GetSpace() string {
@@ -3987,7 +4060,7 @@ type GetStateResponse struct {
 
 func (x *GetStateResponse) Reset() {
 	*x = GetStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[62]
+	mi := &file_limpet_v1_member_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3999,7 +4072,7 @@ func (x *GetStateResponse) String() string {
 func (*GetStateResponse) ProtoMessage() {}
 
 func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[62]
+	mi := &file_limpet_v1_member_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4012,7 +4085,7 @@ func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateResponse.ProtoReflect.Descriptor instead.
 func (*GetStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{62}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *GetStateResponse) GetStored() *StoredKeyInfo {
@@ -4043,7 +4116,7 @@ type ListStatesRequest struct {
 
 func (x *ListStatesRequest) Reset() {
 	*x = ListStatesRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[63]
+	mi := &file_limpet_v1_member_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4055,7 +4128,7 @@ func (x *ListStatesRequest) String() string {
 func (*ListStatesRequest) ProtoMessage() {}
 
 func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[63]
+	mi := &file_limpet_v1_member_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4068,7 +4141,7 @@ func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesRequest.ProtoReflect.Descriptor instead.
 func (*ListStatesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{63}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListStatesRequest) GetSpace() string {
@@ -4131,7 +4204,7 @@ type ListStatesResponse struct {
 
 func (x *ListStatesResponse) Reset() {
 	*x = ListStatesResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[64]
+	mi := &file_limpet_v1_member_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4143,7 +4216,7 @@ func (x *ListStatesResponse) String() string {
 func (*ListStatesResponse) ProtoMessage() {}
 
 func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[64]
+	mi := &file_limpet_v1_member_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4156,7 +4229,7 @@ func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesResponse.ProtoReflect.Descriptor instead.
 func (*ListStatesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{64}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListStatesResponse) GetKeys() []*StoredKeyInfo {
@@ -4224,11 +4297,16 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\fkey_blockers\x18\b \x03(\v2\x13.limpet.v1.DrainKeyR\vkeyBlockers\x12/\n" +
 	"\bkey_mode\x18\t \x01(\x0e2\x14.limpet.v1.DrainKeysR\akeyMode\x12!\n" +
 	"\funsaved_keys\x18\n" +
-	" \x01(\x03R\vunsavedKeys\"O\n" +
+	" \x01(\x03R\vunsavedKeys\"\x81\x01\n" +
 	"\bDrainKey\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x19\n" +
-	"\bfree_run\x18\x03 \x01(\tR\afreeRun\"\xb5\x01\n" +
+	"\bfree_run\x18\x03 \x01(\tR\afreeRun\x120\n" +
+	"\atraffic\x18\x04 \x01(\v2\x16.limpet.v1.TrafficInfoR\atraffic\"d\n" +
+	"\vTrafficInfo\x12\x16\n" +
+	"\x06active\x18\x01 \x01(\bR\x06active\x12\x18\n" +
+	"\aleaving\x18\x02 \x01(\bR\aleaving\x12#\n" +
+	"\rgrace_seconds\x18\x03 \x01(\x01R\fgraceSeconds\"\xb5\x01\n" +
 	"\fDrainBlocker\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x1e\n" +
@@ -4527,7 +4605,7 @@ func file_limpet_v1_member_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_member_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
+var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
 var file_limpet_v1_member_proto_goTypes = []any{
 	(StreamedCall_Kind)(0),            // 0: limpet.v1.StreamedCall.Kind
 	(*GetNodesRequest)(nil),           // 1: limpet.v1.GetNodesRequest
@@ -4539,181 +4617,183 @@ var file_limpet_v1_member_proto_goTypes = []any{
 	(*DrainWorkerResponse)(nil),       // 7: limpet.v1.DrainWorkerResponse
 	(*DrainInfo)(nil),                 // 8: limpet.v1.DrainInfo
 	(*DrainKey)(nil),                  // 9: limpet.v1.DrainKey
-	(*DrainBlocker)(nil),              // 10: limpet.v1.DrainBlocker
-	(*FencedKey)(nil),                 // 11: limpet.v1.FencedKey
-	(*FindStaleKeysRequest)(nil),      // 12: limpet.v1.FindStaleKeysRequest
-	(*FindStaleKeysResponse)(nil),     // 13: limpet.v1.FindStaleKeysResponse
-	(*FindStaleAttemptsRequest)(nil),  // 14: limpet.v1.FindStaleAttemptsRequest
-	(*RunningAttempt)(nil),            // 15: limpet.v1.RunningAttempt
-	(*FindStaleAttemptsResponse)(nil), // 16: limpet.v1.FindStaleAttemptsResponse
-	(*RenewFenceRequest)(nil),         // 17: limpet.v1.RenewFenceRequest
-	(*RenewFenceResponse)(nil),        // 18: limpet.v1.RenewFenceResponse
-	(*GetPlaceRequest)(nil),           // 19: limpet.v1.GetPlaceRequest
-	(*GetPlaceResponse)(nil),          // 20: limpet.v1.GetPlaceResponse
-	(*StreamCallsRequest)(nil),        // 21: limpet.v1.StreamCallsRequest
-	(*StreamedCall)(nil),              // 22: limpet.v1.StreamedCall
-	(*StreamCallsResponse)(nil),       // 23: limpet.v1.StreamCallsResponse
-	(*StreamedAnswer)(nil),            // 24: limpet.v1.StreamedAnswer
-	(*StartCallRequest)(nil),          // 25: limpet.v1.StartCallRequest
-	(*StartCallResponse)(nil),         // 26: limpet.v1.StartCallResponse
-	(*GetCallRequest)(nil),            // 27: limpet.v1.GetCallRequest
-	(*GetCallResponse)(nil),           // 28: limpet.v1.GetCallResponse
-	(*PutTextRequest)(nil),            // 29: limpet.v1.PutTextRequest
-	(*TextChunk)(nil),                 // 30: limpet.v1.TextChunk
-	(*PutTextResponse)(nil),           // 31: limpet.v1.PutTextResponse
-	(*ReportWaitsRequest)(nil),        // 32: limpet.v1.ReportWaitsRequest
-	(*CallWait)(nil),                  // 33: limpet.v1.CallWait
-	(*ReportWaitsResponse)(nil),       // 34: limpet.v1.ReportWaitsResponse
-	(*Circle)(nil),                    // 35: limpet.v1.Circle
-	(*PutClassWorkflowRequest)(nil),   // 36: limpet.v1.PutClassWorkflowRequest
-	(*PutClassWorkflowResponse)(nil),  // 37: limpet.v1.PutClassWorkflowResponse
-	(*CommitCallRequest)(nil),         // 38: limpet.v1.CommitCallRequest
-	(*CommitCallResponse)(nil),        // 39: limpet.v1.CommitCallResponse
-	(*LoadStepsRequest)(nil),          // 40: limpet.v1.LoadStepsRequest
-	(*LoadStepsResponse)(nil),         // 41: limpet.v1.LoadStepsResponse
-	(*PutStepRequest)(nil),            // 42: limpet.v1.PutStepRequest
-	(*PutStepResponse)(nil),           // 43: limpet.v1.PutStepResponse
-	(*ReportUnusedStepsRequest)(nil),  // 44: limpet.v1.ReportUnusedStepsRequest
-	(*ReportUnusedStepsResponse)(nil), // 45: limpet.v1.ReportUnusedStepsResponse
-	(*LoadChildKeysRequest)(nil),      // 46: limpet.v1.LoadChildKeysRequest
-	(*LoadChildKeysResponse)(nil),     // 47: limpet.v1.LoadChildKeysResponse
-	(*ChildKeyInfo)(nil),              // 48: limpet.v1.ChildKeyInfo
-	(*LoadStateRequest)(nil),          // 49: limpet.v1.LoadStateRequest
-	(*LoadStateResponse)(nil),         // 50: limpet.v1.LoadStateResponse
-	(*LoadItemsRequest)(nil),          // 51: limpet.v1.LoadItemsRequest
-	(*LoadItemsResponse)(nil),         // 52: limpet.v1.LoadItemsResponse
-	(*GetFolderRequest)(nil),          // 53: limpet.v1.GetFolderRequest
-	(*GetFolderResponse)(nil),         // 54: limpet.v1.GetFolderResponse
-	(*PutFolderRequest)(nil),          // 55: limpet.v1.PutFolderRequest
-	(*PutFolderResponse)(nil),         // 56: limpet.v1.PutFolderResponse
-	(*CheckFoldersRequest)(nil),       // 57: limpet.v1.CheckFoldersRequest
-	(*LocalFolder)(nil),               // 58: limpet.v1.LocalFolder
-	(*CheckFoldersResponse)(nil),      // 59: limpet.v1.CheckFoldersResponse
-	(*ReadListRequest)(nil),           // 60: limpet.v1.ReadListRequest
-	(*ReadListResponse)(nil),          // 61: limpet.v1.ReadListResponse
-	(*GetStateRequest)(nil),           // 62: limpet.v1.GetStateRequest
-	(*GetStateResponse)(nil),          // 63: limpet.v1.GetStateResponse
-	(*ListStatesRequest)(nil),         // 64: limpet.v1.ListStatesRequest
-	(*ListStatesResponse)(nil),        // 65: limpet.v1.ListStatesResponse
-	(DrainKeys)(0),                    // 66: limpet.v1.DrainKeys
-	(*ClassOptions)(nil),              // 67: limpet.v1.ClassOptions
-	(*Commit)(nil),                    // 68: limpet.v1.Commit
-	(*MethodStep)(nil),                // 69: limpet.v1.MethodStep
-	(*LateStep)(nil),                  // 70: limpet.v1.LateStep
-	(*StepName)(nil),                  // 71: limpet.v1.StepName
-	(*StateField)(nil),                // 72: limpet.v1.StateField
-	(*ListInfo)(nil),                  // 73: limpet.v1.ListInfo
-	(*FolderChange)(nil),              // 74: limpet.v1.FolderChange
-	(*StoredKeyInfo)(nil),             // 75: limpet.v1.StoredKeyInfo
-	(*WatchKeyRequest)(nil),           // 76: limpet.v1.WatchKeyRequest
-	(*CreateTicketRequest)(nil),       // 77: limpet.v1.CreateTicketRequest
-	(*CreateUrlRequest)(nil),          // 78: limpet.v1.CreateUrlRequest
-	(*TunnelData)(nil),                // 79: limpet.v1.TunnelData
-	(*WatchKeyResponse)(nil),          // 80: limpet.v1.WatchKeyResponse
-	(*CreateTicketResponse)(nil),      // 81: limpet.v1.CreateTicketResponse
-	(*CreateUrlResponse)(nil),         // 82: limpet.v1.CreateUrlResponse
+	(*TrafficInfo)(nil),               // 10: limpet.v1.TrafficInfo
+	(*DrainBlocker)(nil),              // 11: limpet.v1.DrainBlocker
+	(*FencedKey)(nil),                 // 12: limpet.v1.FencedKey
+	(*FindStaleKeysRequest)(nil),      // 13: limpet.v1.FindStaleKeysRequest
+	(*FindStaleKeysResponse)(nil),     // 14: limpet.v1.FindStaleKeysResponse
+	(*FindStaleAttemptsRequest)(nil),  // 15: limpet.v1.FindStaleAttemptsRequest
+	(*RunningAttempt)(nil),            // 16: limpet.v1.RunningAttempt
+	(*FindStaleAttemptsResponse)(nil), // 17: limpet.v1.FindStaleAttemptsResponse
+	(*RenewFenceRequest)(nil),         // 18: limpet.v1.RenewFenceRequest
+	(*RenewFenceResponse)(nil),        // 19: limpet.v1.RenewFenceResponse
+	(*GetPlaceRequest)(nil),           // 20: limpet.v1.GetPlaceRequest
+	(*GetPlaceResponse)(nil),          // 21: limpet.v1.GetPlaceResponse
+	(*StreamCallsRequest)(nil),        // 22: limpet.v1.StreamCallsRequest
+	(*StreamedCall)(nil),              // 23: limpet.v1.StreamedCall
+	(*StreamCallsResponse)(nil),       // 24: limpet.v1.StreamCallsResponse
+	(*StreamedAnswer)(nil),            // 25: limpet.v1.StreamedAnswer
+	(*StartCallRequest)(nil),          // 26: limpet.v1.StartCallRequest
+	(*StartCallResponse)(nil),         // 27: limpet.v1.StartCallResponse
+	(*GetCallRequest)(nil),            // 28: limpet.v1.GetCallRequest
+	(*GetCallResponse)(nil),           // 29: limpet.v1.GetCallResponse
+	(*PutTextRequest)(nil),            // 30: limpet.v1.PutTextRequest
+	(*TextChunk)(nil),                 // 31: limpet.v1.TextChunk
+	(*PutTextResponse)(nil),           // 32: limpet.v1.PutTextResponse
+	(*ReportWaitsRequest)(nil),        // 33: limpet.v1.ReportWaitsRequest
+	(*CallWait)(nil),                  // 34: limpet.v1.CallWait
+	(*ReportWaitsResponse)(nil),       // 35: limpet.v1.ReportWaitsResponse
+	(*Circle)(nil),                    // 36: limpet.v1.Circle
+	(*PutClassWorkflowRequest)(nil),   // 37: limpet.v1.PutClassWorkflowRequest
+	(*PutClassWorkflowResponse)(nil),  // 38: limpet.v1.PutClassWorkflowResponse
+	(*CommitCallRequest)(nil),         // 39: limpet.v1.CommitCallRequest
+	(*CommitCallResponse)(nil),        // 40: limpet.v1.CommitCallResponse
+	(*LoadStepsRequest)(nil),          // 41: limpet.v1.LoadStepsRequest
+	(*LoadStepsResponse)(nil),         // 42: limpet.v1.LoadStepsResponse
+	(*PutStepRequest)(nil),            // 43: limpet.v1.PutStepRequest
+	(*PutStepResponse)(nil),           // 44: limpet.v1.PutStepResponse
+	(*ReportUnusedStepsRequest)(nil),  // 45: limpet.v1.ReportUnusedStepsRequest
+	(*ReportUnusedStepsResponse)(nil), // 46: limpet.v1.ReportUnusedStepsResponse
+	(*LoadChildKeysRequest)(nil),      // 47: limpet.v1.LoadChildKeysRequest
+	(*LoadChildKeysResponse)(nil),     // 48: limpet.v1.LoadChildKeysResponse
+	(*ChildKeyInfo)(nil),              // 49: limpet.v1.ChildKeyInfo
+	(*LoadStateRequest)(nil),          // 50: limpet.v1.LoadStateRequest
+	(*LoadStateResponse)(nil),         // 51: limpet.v1.LoadStateResponse
+	(*LoadItemsRequest)(nil),          // 52: limpet.v1.LoadItemsRequest
+	(*LoadItemsResponse)(nil),         // 53: limpet.v1.LoadItemsResponse
+	(*GetFolderRequest)(nil),          // 54: limpet.v1.GetFolderRequest
+	(*GetFolderResponse)(nil),         // 55: limpet.v1.GetFolderResponse
+	(*PutFolderRequest)(nil),          // 56: limpet.v1.PutFolderRequest
+	(*PutFolderResponse)(nil),         // 57: limpet.v1.PutFolderResponse
+	(*CheckFoldersRequest)(nil),       // 58: limpet.v1.CheckFoldersRequest
+	(*LocalFolder)(nil),               // 59: limpet.v1.LocalFolder
+	(*CheckFoldersResponse)(nil),      // 60: limpet.v1.CheckFoldersResponse
+	(*ReadListRequest)(nil),           // 61: limpet.v1.ReadListRequest
+	(*ReadListResponse)(nil),          // 62: limpet.v1.ReadListResponse
+	(*GetStateRequest)(nil),           // 63: limpet.v1.GetStateRequest
+	(*GetStateResponse)(nil),          // 64: limpet.v1.GetStateResponse
+	(*ListStatesRequest)(nil),         // 65: limpet.v1.ListStatesRequest
+	(*ListStatesResponse)(nil),        // 66: limpet.v1.ListStatesResponse
+	(DrainKeys)(0),                    // 67: limpet.v1.DrainKeys
+	(*ClassOptions)(nil),              // 68: limpet.v1.ClassOptions
+	(*Commit)(nil),                    // 69: limpet.v1.Commit
+	(*MethodStep)(nil),                // 70: limpet.v1.MethodStep
+	(*LateStep)(nil),                  // 71: limpet.v1.LateStep
+	(*StepName)(nil),                  // 72: limpet.v1.StepName
+	(*StateField)(nil),                // 73: limpet.v1.StateField
+	(*ListInfo)(nil),                  // 74: limpet.v1.ListInfo
+	(*FolderChange)(nil),              // 75: limpet.v1.FolderChange
+	(*StoredKeyInfo)(nil),             // 76: limpet.v1.StoredKeyInfo
+	(*WatchKeyRequest)(nil),           // 77: limpet.v1.WatchKeyRequest
+	(*CreateTicketRequest)(nil),       // 78: limpet.v1.CreateTicketRequest
+	(*CreateUrlRequest)(nil),          // 79: limpet.v1.CreateUrlRequest
+	(*TunnelData)(nil),                // 80: limpet.v1.TunnelData
+	(*WatchKeyResponse)(nil),          // 81: limpet.v1.WatchKeyResponse
+	(*CreateTicketResponse)(nil),      // 82: limpet.v1.CreateTicketResponse
+	(*CreateUrlResponse)(nil),         // 83: limpet.v1.CreateUrlResponse
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
-	66, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
+	67, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
 	8,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
-	10, // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
+	11, // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
 	9,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
-	66, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
-	11, // 6: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
-	11, // 7: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
-	15, // 8: limpet.v1.FindStaleAttemptsRequest.attempts:type_name -> limpet.v1.RunningAttempt
-	15, // 9: limpet.v1.FindStaleAttemptsResponse.attempts:type_name -> limpet.v1.RunningAttempt
-	22, // 10: limpet.v1.StreamCallsRequest.calls:type_name -> limpet.v1.StreamedCall
-	0,  // 11: limpet.v1.StreamedCall.kind:type_name -> limpet.v1.StreamedCall.Kind
-	24, // 12: limpet.v1.StreamCallsResponse.answers:type_name -> limpet.v1.StreamedAnswer
-	30, // 13: limpet.v1.PutTextRequest.chunks:type_name -> limpet.v1.TextChunk
-	33, // 14: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
-	35, // 15: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
-	33, // 16: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
-	67, // 17: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
-	68, // 18: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
-	69, // 19: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
-	69, // 20: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
-	70, // 21: limpet.v1.PutStepRequest.late:type_name -> limpet.v1.LateStep
-	69, // 22: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
-	71, // 23: limpet.v1.ReportUnusedStepsRequest.steps:type_name -> limpet.v1.StepName
-	48, // 24: limpet.v1.LoadChildKeysResponse.children:type_name -> limpet.v1.ChildKeyInfo
-	72, // 25: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
-	73, // 26: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
-	11, // 27: limpet.v1.GetFolderRequest.key:type_name -> limpet.v1.FencedKey
-	11, // 28: limpet.v1.PutFolderRequest.key:type_name -> limpet.v1.FencedKey
-	74, // 29: limpet.v1.PutFolderRequest.change:type_name -> limpet.v1.FolderChange
-	58, // 30: limpet.v1.CheckFoldersRequest.folders:type_name -> limpet.v1.LocalFolder
-	75, // 31: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	75, // 32: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
-	1,  // 33: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
-	4,  // 34: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
-	6,  // 35: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
-	12, // 36: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
-	14, // 37: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
-	17, // 38: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
-	19, // 39: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
-	21, // 40: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
-	1,  // 41: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
-	25, // 42: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
-	27, // 43: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
-	29, // 44: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
-	32, // 45: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
-	36, // 46: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
-	38, // 47: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
-	40, // 48: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
-	42, // 49: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
-	44, // 50: limpet.v1.Member.ReportUnusedSteps:input_type -> limpet.v1.ReportUnusedStepsRequest
-	46, // 51: limpet.v1.Member.LoadChildKeys:input_type -> limpet.v1.LoadChildKeysRequest
-	49, // 52: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
-	51, // 53: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
-	53, // 54: limpet.v1.Member.GetFolder:input_type -> limpet.v1.GetFolderRequest
-	55, // 55: limpet.v1.Member.PutFolder:input_type -> limpet.v1.PutFolderRequest
-	57, // 56: limpet.v1.Member.CheckFolders:input_type -> limpet.v1.CheckFoldersRequest
-	60, // 57: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
-	62, // 58: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
-	64, // 59: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
-	76, // 60: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
-	77, // 61: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
-	78, // 62: limpet.v1.Member.CreateUrl:input_type -> limpet.v1.CreateUrlRequest
-	79, // 63: limpet.v1.Member.OpenTunnel:input_type -> limpet.v1.TunnelData
-	2,  // 64: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	5,  // 65: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	7,  // 66: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	13, // 67: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	16, // 68: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
-	18, // 69: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
-	20, // 70: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	23, // 71: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
-	2,  // 72: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
-	26, // 73: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
-	28, // 74: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
-	31, // 75: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
-	34, // 76: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
-	37, // 77: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
-	39, // 78: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
-	41, // 79: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
-	43, // 80: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
-	45, // 81: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
-	47, // 82: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
-	50, // 83: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
-	52, // 84: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
-	54, // 85: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
-	56, // 86: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
-	59, // 87: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
-	61, // 88: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
-	63, // 89: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
-	65, // 90: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
-	80, // 91: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
-	81, // 92: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
-	82, // 93: limpet.v1.Member.CreateUrl:output_type -> limpet.v1.CreateUrlResponse
-	79, // 94: limpet.v1.Member.OpenTunnel:output_type -> limpet.v1.TunnelData
-	64, // [64:95] is the sub-list for method output_type
-	33, // [33:64] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	67, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
+	10, // 6: limpet.v1.DrainKey.traffic:type_name -> limpet.v1.TrafficInfo
+	12, // 7: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
+	12, // 8: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
+	16, // 9: limpet.v1.FindStaleAttemptsRequest.attempts:type_name -> limpet.v1.RunningAttempt
+	16, // 10: limpet.v1.FindStaleAttemptsResponse.attempts:type_name -> limpet.v1.RunningAttempt
+	23, // 11: limpet.v1.StreamCallsRequest.calls:type_name -> limpet.v1.StreamedCall
+	0,  // 12: limpet.v1.StreamedCall.kind:type_name -> limpet.v1.StreamedCall.Kind
+	25, // 13: limpet.v1.StreamCallsResponse.answers:type_name -> limpet.v1.StreamedAnswer
+	31, // 14: limpet.v1.PutTextRequest.chunks:type_name -> limpet.v1.TextChunk
+	34, // 15: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
+	36, // 16: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
+	34, // 17: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
+	68, // 18: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
+	69, // 19: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
+	70, // 20: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
+	70, // 21: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
+	71, // 22: limpet.v1.PutStepRequest.late:type_name -> limpet.v1.LateStep
+	70, // 23: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
+	72, // 24: limpet.v1.ReportUnusedStepsRequest.steps:type_name -> limpet.v1.StepName
+	49, // 25: limpet.v1.LoadChildKeysResponse.children:type_name -> limpet.v1.ChildKeyInfo
+	73, // 26: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
+	74, // 27: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
+	12, // 28: limpet.v1.GetFolderRequest.key:type_name -> limpet.v1.FencedKey
+	12, // 29: limpet.v1.PutFolderRequest.key:type_name -> limpet.v1.FencedKey
+	75, // 30: limpet.v1.PutFolderRequest.change:type_name -> limpet.v1.FolderChange
+	59, // 31: limpet.v1.CheckFoldersRequest.folders:type_name -> limpet.v1.LocalFolder
+	76, // 32: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	76, // 33: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
+	1,  // 34: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
+	4,  // 35: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
+	6,  // 36: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
+	13, // 37: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
+	15, // 38: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
+	18, // 39: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
+	20, // 40: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
+	22, // 41: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
+	1,  // 42: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
+	26, // 43: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
+	28, // 44: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
+	30, // 45: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
+	33, // 46: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
+	37, // 47: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
+	39, // 48: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
+	41, // 49: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
+	43, // 50: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
+	45, // 51: limpet.v1.Member.ReportUnusedSteps:input_type -> limpet.v1.ReportUnusedStepsRequest
+	47, // 52: limpet.v1.Member.LoadChildKeys:input_type -> limpet.v1.LoadChildKeysRequest
+	50, // 53: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
+	52, // 54: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
+	54, // 55: limpet.v1.Member.GetFolder:input_type -> limpet.v1.GetFolderRequest
+	56, // 56: limpet.v1.Member.PutFolder:input_type -> limpet.v1.PutFolderRequest
+	58, // 57: limpet.v1.Member.CheckFolders:input_type -> limpet.v1.CheckFoldersRequest
+	61, // 58: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
+	63, // 59: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
+	65, // 60: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
+	77, // 61: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
+	78, // 62: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
+	79, // 63: limpet.v1.Member.CreateUrl:input_type -> limpet.v1.CreateUrlRequest
+	80, // 64: limpet.v1.Member.OpenTunnel:input_type -> limpet.v1.TunnelData
+	2,  // 65: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 66: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 67: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	14, // 68: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	17, // 69: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
+	19, // 70: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
+	21, // 71: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	24, // 72: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	2,  // 73: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
+	27, // 74: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
+	29, // 75: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
+	32, // 76: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
+	35, // 77: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
+	38, // 78: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
+	40, // 79: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
+	42, // 80: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
+	44, // 81: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
+	46, // 82: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
+	48, // 83: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
+	51, // 84: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
+	53, // 85: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
+	55, // 86: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
+	57, // 87: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
+	60, // 88: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
+	62, // 89: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
+	64, // 90: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
+	66, // 91: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
+	81, // 92: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
+	82, // 93: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
+	83, // 94: limpet.v1.Member.CreateUrl:output_type -> limpet.v1.CreateUrlResponse
+	80, // 95: limpet.v1.Member.OpenTunnel:output_type -> limpet.v1.TunnelData
+	65, // [65:96] is the sub-list for method output_type
+	34, // [34:65] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_member_proto_init() }
@@ -4731,7 +4811,7 @@ func file_limpet_v1_member_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_member_proto_rawDesc), len(file_limpet_v1_member_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   65,
+			NumMessages:   66,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

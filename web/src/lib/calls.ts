@@ -17,8 +17,15 @@ export function runTitle({ call, workflow, finishedMs }: RunInfo): string {
   return `${num(finishedMs) ? 'left' : 'leaving'} memory${call.freeReason ? ` (${call.freeReason})` : ''}`;
 }
 
-/** Returns the timer or the user that has started a call, or ''. */
-export const startedBy = (call?: CallInfo | null): string => (call?.timer ? `timer ${call.timer}` : call?.user ? `user ${call.user}` : '');
+/** Nodes call this method to load a key for a request at one of its ports. */
+export const loadMethod = 'limpet-load';
+
+/** Returns the timer, the user or the request that has started a call, or ''. */
+export function startedBy(call?: CallInfo | null): string {
+  if (call?.timer) return `timer ${call.timer}`;
+  if (call?.user) return `user ${call.user}`;
+  return call?.method === loadMethod ? 'port request' : '';
+}
 
 function isJson(text: string): boolean {
   try {

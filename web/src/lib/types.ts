@@ -6,6 +6,7 @@ export type * from '../api/limpet/v1/class';
 export type * from '../api/limpet/v1/explain';
 export type * from '../api/limpet/v1/member';
 export type * from '../api/limpet/v1/overview';
+export type { PortStatus } from '../api/limpet/v1/port';
 export type * from '../api/limpet/v1/settings';
 export type { ListInfo, StateField, StoredKeyInfo, TimerInfo } from '../api/limpet/v1/stored';
 

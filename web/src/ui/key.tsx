@@ -2,8 +2,8 @@
 import type { ComponentChildren } from 'preact';
 import { count, num } from '../lib/format';
 import { href } from '../lib/route';
-import type { KeyRoom as Room, StickyKeyInfo, WorkerKeySpace } from '../lib/types';
-import { Figure, Slots } from './parts';
+import type { KeyRoom as Room, StickyKeyInfo, TrafficInfo, WorkerKeySpace } from '../lib/types';
+import { Figure, Left, Slots } from './parts';
 import { Status } from './status';
 import { WorkerName } from './worker';
 
@@ -27,6 +27,12 @@ export function KeyRoom({ s, children }: { s: WorkerKeySpace; children: Componen
 export function KeyHolder({ k }: { k: StickyKeyInfo | WorkerKeySpace }) {
   const status = k.workerStatus.replace(/^live(, ?)?/, '').split(',')[0];
   return <span class="holder"><WorkerName id={k.worker} name={k.workerName} /> {status && <Status value={status} />}</span>;
+}
+
+/** The effect of the requests at the ports of a key. `at` is the time of the answer. */
+export function Traffic({ traffic, at }: { traffic: TrafficInfo; at: number }) {
+  if (traffic.leaving) return <>open requests must end first; they are cut in <Left seconds={traffic.graceSeconds} at={at} /></>;
+  return <>{traffic.active ? 'requests keep the key busy' : 'open requests are silent, so they don’t keep the key busy'}</>;
 }
 
 function Usage({ room }: { room: Room }) {

@@ -1,7 +1,7 @@
 // The page of a class: whether it has enough workers, where its calls spend their time, and its notable keys.
 import type { ComponentChildren } from 'preact';
 import { useState } from 'preact/hooks';
-import { parts, splitKey } from '../lib/calls';
+import { loadMethod, parts, splitKey } from '../lib/calls';
 import { cli } from '../lib/cli';
 import { bytes, count, duration, fineDuration, num, percent, plural, rate } from '../lib/format';
 import { useLive } from '../lib/live';
@@ -152,7 +152,7 @@ const methodColumns: Column<MethodInfo>[] = [
     title: 'Method', class: 'main', cell: (m) => (
       <>
         <a href={href(['workflows', m.workflow])}>{m.name}</a> {m.paused && <Status value="paused" />}
-        <small class="muted">{[m.shared && 'shared', m.timerOnly && 'only for timers', `timeout ${duration(m.timeoutSeconds * 1000)}`, m.retries && plural(m.retries, 'retry', 'retries')].filter(Boolean).join(', ')}</small>
+        <small class="muted">{[m.shared && 'shared', m.timerOnly && 'only for timers', m.name === loadMethod && 'loads keys for ports', `timeout ${duration(m.timeoutSeconds * 1000)}`, m.retries && plural(m.retries, 'retry', 'retries')].filter(Boolean).join(', ')}</small>
       </>
     ),
   },

@@ -9,13 +9,14 @@ import { href } from '../lib/route';
 import type { DescribeKeyResponse, GetStickyKeyResponse, KeyDeparture, KeyFolderInfo, StickyKeyInfo } from '../lib/types';
 import { ask } from '../ui/dialog';
 import { DiskId, DiskWorkers } from '../ui/disk';
-import { KeyHolder } from '../ui/key';
+import { KeyHolder, Traffic } from '../ui/key';
 import { Ago, Card, Empty, Facts, Head, Lasting, Pending } from '../ui/parts';
 import { Status } from '../ui/status';
 import { sentence, Why } from '../ui/why';
 import { WorkerName } from '../ui/worker';
 import { CallForm } from './callform';
 import { KeyEvents } from './keyevents';
+import { KeyPorts } from './keyports';
 import { FinishedRuns, KeyRuns } from './keyruns';
 import { StoredList } from './keylist';
 import { NearLimit, StoredState, Timers } from './keystate';
@@ -39,10 +40,11 @@ export function Key({ name }: { name: string }) {
   const title = <bdi class="key">{name}</bdi>;
   if (!space || !key) return <><Head title={title} /><Empty icon="key" title="This is not the name of a key">Write the class, a slash and the key, such as <code>chat/17</code>. <a href={href(['classes'])}>Show all classes</a></Empty></>;
   if (!data || exactName) return <><Head title={title} cli={cli('key get', [name])} /><Pending error={error} /></>;
-  const { inUse, left, stored, methods } = data;
+  const { inUse, left, stored, methods, hasPorts } = data;
   const k = inUse?.key;
   const hasData = Boolean(stored || data.hidesStored);
-  const isClass = methods.length > 0 || hasData;
+  const isClass = methods.length > 0 || hasPorts || hasData;
+  const use = hasPorts ? 'call or request' : 'call';
   const isUnknown = !isClass && !k && !left;
   return (
     <>
@@ -55,13 +57,13 @@ export function Key({ name }: { name: string }) {
         {hasData && may('operate') && <button type="button" onClick={() => remove(name, data.folder)}>Delete…</button>}
       </Head>
       {error && <Pending error={error} />}
-      {data.nearLimits.map((use) => <NearLimit key={use.limit} use={use} />)}
+      {data.nearLimits.map((limit) => <NearLimit key={limit.limit} use={limit} />)}
       <div class={isClass ? 'split key-page' : 'stack'}>
         <Card class="whereabouts">
           {isUnknown ? <Empty icon="search" title={`No class is named ${space}`}>No worker holds this key either. Check the spelling, or start the worker of the class. <a href={href(['classes'])}>Show all classes</a></Empty>
-            : inUse && k?.worker ? <Holder k={k} inUse={inUse} isClass={isClass} at={at} />
+            : inUse && k?.worker ? <Holder k={k} inUse={inUse} isClass={isClass} hasPorts={hasPorts} at={at} />
               : left ? <Departure left={left} isClass={isClass} />
-                : <p>No worker holds this key{k ? ' yet.' : `. ${hasData ? 'The next call loads its stored state.' : 'A call creates its instance on a worker.'}`}</p>}
+                : <p>No worker holds this key{k ? ' yet.' : `. ${hasData ? `The next ${use} loads its stored state.` : `A ${use} creates its instance on a worker.`}`}</p>}
         </Card>
         {isClass && (
           <div class="stack beside">
@@ -73,6 +75,7 @@ export function Key({ name }: { name: string }) {
           </div>
         )}
         <div class="stack">
+          {(data.ports.length > 0 || data.portsError) && <KeyPorts ports={data.ports} error={data.portsError} />}
           {inUse && k && inUse.runs.length > 0 && (
             <Card class="flush" title={isClass ? 'Running and waiting calls' : 'Unfinished runs'} note={`${count(k.startedRuns)} started, ${count(k.waitingRuns)} not started`}>
               {inUse.runs.some((r) => r.waitsFor) && <div class="inset"><Why id={name} kind="key" isQuiet /></div>}
@@ -100,7 +103,7 @@ function KeyStatus({ k, isClass }: { k?: StickyKeyInfo | null; isClass: boolean 
   return <Status value={k.state} label={isClass ? (k.worker ? `in memory, ${k.state}` : 'waiting for a worker') : undefined} />;
 }
 
-function Holder({ k, inUse, isClass, at }: { k: StickyKeyInfo; inUse: GetStickyKeyResponse; isClass: boolean; at: number }) {
+function Holder({ k, inUse, isClass, hasPorts, at }: { k: StickyKeyInfo; inUse: GetStickyKeyResponse; isClass: boolean; hasPorts: boolean; at: number }) {
   const run = isClass ? 'call' : 'run';
   return (
     <Facts rows={[
@@ -109,7 +112,8 @@ function Holder({ k, inUse, isClass, at }: { k: StickyKeyInfo; inUse: GetStickyK
       ['Warm', !isClass && !k.workerLost && (k.warm ? 'yes' : 'not until a task has completed on this worker')],
       ['Fence', !isClass && <code>{k.fence}</code>],
       ['Idle for', k.state === 'idle' && <Lasting seconds={k.idleSeconds} at={at} />],
-      ['Leaves after', !k.closingReason && `${duration(k.idleLimitSeconds * 1000)} without ${k.workerLost ? `its worker, or when a ${run} can’t wait` : `${run}s`}`],
+      ['Traffic', k.traffic && <Traffic traffic={k.traffic} at={at} />],
+      ['Leaves after', !k.closingReason && `${duration(k.idleLimitSeconds * 1000)} without ${k.workerLost ? `its worker, or when a ${run} can’t wait` : `${run}s${hasPorts ? ' or traffic' : ''}`}`],
       ['Saved by', !isClass && (inUse.notSaved ? `nothing, because ${inUse.notSaved}` : <a href={href(['workflows', inUse.freeWorkflow])}>{inUse.freeWorkflow}</a>)],
     ]} />
   );
@@ -141,9 +145,9 @@ function Departure({ left, isClass }: { left: KeyDeparture; isClass: boolean }) 
   );
 }
 
-function release(name: string, { freeWorkflow, notSaved }: GetStickyKeyResponse, { methods, isStoredClass, folder }: DescribeKeyResponse): void {
-  const text = methods.length
-    ? `${notSaved ? `The instance can’t be saved, because ${notSaved}.` : 'Running calls finish first. Then the instance is saved and leaves memory.'} ${isStoredClass ? 'The stored state stays. ' : ''}The next call loads the key on ${folder ? 'a worker of its disk' : 'any worker'}.`
+function release(name: string, { freeWorkflow, notSaved }: GetStickyKeyResponse, { methods, isStoredClass, folder, hasPorts }: DescribeKeyResponse): void {
+  const text = methods.length || hasPorts
+    ? `${notSaved ? `The instance can’t be saved, because ${notSaved}.` : `Running calls ${hasPorts ? 'and open requests finish first, and WebSockets are closed' : 'finish first'}. Then the instance is saved and leaves memory.`} ${isStoredClass ? 'The stored state stays. ' : ''}The next call ${hasPorts ? 'or request ' : ''}loads the key on ${folder ? 'a worker of its disk' : 'any worker'}.`
     : `${notSaved ? `Nothing saves the state of the key, because ${notSaved}.` : `Started runs finish first. Then ${freeWorkflow} saves the state.`} The next run starts cold, on any worker.`;
   ask({
     title: 'Release the key from its worker?', text, act: 'Release', danger: Boolean(notSaved), fields: [{ name: 'reason', label: 'Reason' }],

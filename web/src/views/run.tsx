@@ -1,6 +1,6 @@
 import { useMemo } from 'preact/hooks';
 import { call, may } from '../lib/api';
-import { member, runTitle, splitKey, startedBy } from '../lib/calls';
+import { loadMethod, member, runTitle, splitKey, startedBy } from '../lib/calls';
 import { cli } from '../lib/cli';
 import { bytes, clock, duration, errorText, num, plural, pretty, shortId, shortTaskId, stamp } from '../lib/format';
 import { useLarge, useLive, type Feed } from '../lib/live';
@@ -201,18 +201,20 @@ function Call({ data: { run, input }, t }: { data: RunDetails; t: TaskRunInfo })
   const method = run.call?.method;
   const hasEnded = num(run.finishedMs) > 0;
   const isUnrecorded = run.refusesRetry && !run.call?.timer;
+  const hasValues = Boolean(method) && method !== loadMethod;
   const [argument, result] = useMemo(() => [member(input, 'input'), member(t.output, 'output')], [input, t.output]);
   return (
     <div class="split">
       <div class="stack">
         {isUnrecorded && <p class="notice info"><Icon name="info" /><span>The class doesn’t record its calls, so the history keeps no argument, result, error, log or value of a step.</span></p>}
+        {method === loadMethod && <p class="notice info"><Icon name="info" /><span>This call only loads the key, for a request at one of its ports. The request itself leaves no run.</span></p>}
         {t.error && <TextCard title={run.refusal ? 'Reason' : 'Error'} text={errorText(t.error)} class={run.refusal ? '' : 'error'} />}
         {hasEnded ? <Card title="Time" note={<Took r={run} />} class="all-times"><CallTimes call={run.call} /></Card>
           : run.waitsFor && <Card title="Why the call waits"><Why id={t.id} kind="task" /></Card>}
-        {method && (argument || !isUnrecorded) && <TextCard title="Argument" text={argument} />}
+        {hasValues && (argument || !isUnrecorded) && <TextCard title="Argument" text={argument} />}
         {t.steps > 0 && <DurableSteps run={run} t={t} />}
         <Streamed t={t} />
-        {method && run.status === 'COMPLETED' && (result || !isUnrecorded) && <TextCard title="Result" text={result} />}
+        {hasValues && run.status === 'COMPLETED' && (result || !isUnrecorded) && <TextCard title="Result" text={result} />}
         <EarlierAttempts t={t} />
       </div>
       <Card>

@@ -10,7 +10,7 @@ import { Copy } from '../ui/copy';
 import { ask } from '../ui/dialog';
 import { DiskId } from '../ui/disk';
 import { Icon } from '../ui/icons';
-import { KeyName, KeyRoom } from '../ui/key';
+import { KeyName, KeyRoom, Traffic } from '../ui/key';
 import { Card, Facts, Head, Lasting, Left, Pending, Slots } from '../ui/parts';
 import { Status } from '../ui/status';
 import { Table } from '../ui/table';
@@ -142,7 +142,7 @@ function DrainPanel({ d, at }: { d: DrainInfo; at: number }) {
                 <span class="muted"> {b.endsInSeconds >= 0 ? `ends in ${duration(b.endsInSeconds * 1000)} at the latest` : 'no timeout'}</span>
               </li>
             ))}
-            {d.keyBlockers?.slice(0, 20).map((k) => <li key={k.name}><Status value={k.state} bare /> <KeyName name={k.name} /></li>)}
+            {d.keyBlockers?.slice(0, 20).map((k) => <li key={k.name}><Status value={k.state} bare /> <KeyName name={k.name} />{k.traffic && <span class="muted"> <Traffic traffic={k.traffic} at={at} /></span>}</li>)}
           </ul>
         </>
       )}

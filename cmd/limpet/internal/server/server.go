@@ -314,7 +314,7 @@ func (p *program) createServers() {
 	operators := admin.New(admin.Config{
 		Backend: b, Hub: p.hub, Leaver: p.node, Snapshots: p.node, GRPCAddress: p.settings.Broadcast, ServerURL: p.settings.ServerURL, Version: p.options.Version, Now: p.wallClock, Keys: p.keys,
 		Explainer: explain.Explainer{}, LeaderSettles: p.node.Settles, Timeline: p.timeline, Nodes: p.node.QuickStatus, Logger: p.log.Named("admin"),
-		Calls: p.calls, CountWatchers: p.node.CountWatchers, IsInGossip: p.node.IsInWorkerGossip,
+		Calls: p.calls, CountWatchers: p.node.CountWatchers, DescribePorts: gateway.Describe, IsInGossip: p.node.IsInWorkerGossip,
 	})
 	limpetv1.RegisterAdminServer(p.grpc, operators)
 	p.grpc.RegisterHealth(p.node.Ready)

@@ -451,6 +451,13 @@ export interface DrainKey {
   name: string;
   state: string;
   freeRun: string;
+  traffic?: TrafficInfo;
+}
+
+export interface TrafficInfo {
+  active: boolean;
+  leaving: boolean;
+  graceSeconds: number;
 }
 
 export interface FindStaleKeysRequest {
@@ -1381,6 +1388,12 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [1, 'name', 'string', 'single'],
     [2, 'state', 'string', 'single'],
     [3, 'freeRun', 'string', 'single'],
+    [4, 'traffic', 'TrafficInfo', 'optional'],
+  ],
+  TrafficInfo: [
+    [1, 'active', 'bool', 'single'],
+    [2, 'leaving', 'bool', 'single'],
+    [3, 'graceSeconds', 'double', 'single'],
   ],
   FindStaleKeysRequest: [
     [1, 'workerId', 'string', 'single'],

@@ -22,7 +22,7 @@ import type {
   PlanRunRequest,
   PlanRunResponse,
 } from "./explain";
-import type { DrainInfo, ReadListRequest, ReadListResponse } from "./member";
+import type { DrainInfo, ReadListRequest, ReadListResponse, TrafficInfo } from "./member";
 import type {
   GetOverviewRequest,
   GetOverviewResponse,
@@ -32,6 +32,7 @@ import type {
   ListLogsResponse,
   RunPoint,
 } from "./overview";
+import type { PortStatus } from "./port";
 import type {
   ChangeSettingsRequest,
   ChangeSettingsResponse,
@@ -1174,7 +1175,10 @@ export interface StickyKeyInfo {
   name: string;
   space: string;
   key: string;
-  /** idle: it has no unfinished run. busy: it has some. closing: it is leaving its worker. unbound: no worker holds it. */
+  /**
+   * idle: it has no unfinished run and no active traffic. busy: it has either. closing: it is leaving its worker. unbound: no
+   * worker holds it.
+   */
   state: string;
   /** ID of the worker that holds the key. */
   worker: string;
@@ -1190,7 +1194,7 @@ export interface StickyKeyInfo {
   fence: string;
   /** Time at which the worker got the key. */
   sinceMs: string;
-  /** Time since the end of the last run; 0 unless the key is idle. */
+  /** Time since the end of the last run or traffic; 0 unless the key is idle. */
   idleSeconds: number;
   /** Time without an unfinished run, after which the key is freed. */
   idleLimitSeconds: number;
@@ -1205,6 +1209,8 @@ export interface StickyKeyInfo {
   waitsFor: string;
   /** True if the worker is lost, has stopped or has drained. It gets no free runs, but may return. */
   workerLost: boolean;
+  /** Unset unless a node has reported requests at the key's ports. */
+  traffic?: TrafficInfo | undefined;
 }
 
 export interface KeySpaceCount {
@@ -1275,7 +1281,7 @@ export interface DescribeKeyResponse {
     | undefined;
   /** True if the key has stored data that the caller's role must not read. */
   hidesStored: boolean;
-  /** The methods of the key's class, in alphabetical order; empty if its space is not a class. */
+  /** The methods that callers can use, in alphabetical order; empty if the key's space is not a class, or has only ports. */
   methods: string[];
   /** True if the class is a stored class. */
   isStoredClass: boolean;
@@ -1291,7 +1297,15 @@ export interface DescribeKeyResponse {
   /** Up to 10 of the events, the newest first. Empty if the caller's role must not read stored data. */
   latestEvents: KeyEventInfo[];
   /** Unset unless the first load of a folder has completed for the key. */
-  folder?: KeyFolderInfo | undefined;
+  folder?:
+    | KeyFolderInfo
+    | undefined;
+  /** True if the class declares a port. While a worker holds the key, that worker's version of the class counts. */
+  hasPorts: boolean;
+  /** The ports of the key's instance, ordered by name, as its worker reports them. Empty without an instance. */
+  ports: PortStatus[];
+  /** The reason why ports is empty although a worker holds the key. */
+  portsError: string;
 }
 
 /** KeyFolderInfo describes the folder of a key. */

@@ -122,6 +122,18 @@ export interface DrainKey {
   state: string;
   /** ID of the unfinished run that frees the state of the key; empty if there is none. */
   freeRun: string;
+  /** Unset unless a node has reported requests at the key's ports. */
+  traffic?: TrafficInfo | undefined;
+}
+
+/** TrafficInfo describes the requests at the ports of a key. */
+export interface TrafficInfo {
+  /** True if a request awaits its answer, or bytes flow. Then the key is busy. False if the open answers are silent. */
+  active: boolean;
+  /** True if the key is leaving its worker, and waits for these requests. */
+  leaving: boolean;
+  /** For a leaving key: time until the open requests are cut. */
+  graceSeconds: number;
 }
 
 /** DrainBlocker is an unfinished task run or pinned run that a drain waits for. */
