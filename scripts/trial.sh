@@ -78,6 +78,14 @@ folders) # 200 git checkouts under faults, and cleaning up (4 min)
 	. tests/sdk/driver/env.sh
 	PYTHONPATH=$PYTHONPATH:$cache/pytest "$python" -m pytest -v -p no:cacheprovider --basetemp "$cache/folders" tests/contract/folder_trial.py "$@"
 	;;
+ports) # Vite, Jupyter, Playwright, git and OpenAI's client at ports
+	need limpet uv node chromium git=git
+	scripts/port-trial.sh programs "$@"
+	;;
+ports-load) # 2 GB each way, stalled readers and 5,000 WebSockets
+	need limpet uv node
+	scripts/port-trial.sh load "$@"
+	;;
 dashboard-load) # the dashboard with 10,000 workers and 100,000 runs
 	need limpet typescript chromium
 	scripts/lint.sh web
