@@ -30,6 +30,7 @@ type batch struct {
 var batches = sync.Pool{New: func() any { return new(batch) }} //nolint:gochecknoglobals // all tunnels share the batches
 
 // MessageStream is either end of Member.OpenTunnel. Send must not use the message after it has returned, because the bytes are reused.
+// Recv can reuse the bytes of the previous message.
 type MessageStream interface {
 	Send(*limpetv1.TunnelData) error
 	Recv() (*limpetv1.TunnelData, error)

@@ -118,7 +118,7 @@ func (i *interceptor) wrapService(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
 			rules.maxMessageSize = readLimitFactor * i.maxMessage
 		}
 		if method == limpetv1.Member_OpenTunnel_FullMethodName {
-			rules.maxMessageSize, rules.isOpaque = tunnel.MaxMessageBytes, true
+			rules.maxMessageSize, rules.isTunnel = tunnel.MaxMessageBytes, true
 		}
 		m.Handler = func(srv any, stream grpc.ServerStream) error {
 			return i.serveStream(srv, stream, method, rules, handler)
@@ -218,7 +218,7 @@ type streamRules struct {
 	cost           auth.Cost
 	maxMessageSize int // size limit of each received message, in bytes
 	bidirectional  bool
-	isOpaque       bool // see readRules
+	isTunnel       bool
 }
 
 // serveStream serves one call of a streaming method.
@@ -292,6 +292,7 @@ type streamWithContext struct {
 	ctxWithoutWork context.Context //nolint:containedctx // decoding gets a permit of its own
 	conn           responseReceiver
 	releasePermit  func()
+	tunnel         tunnelDecoder
 }
 
 // SendMsg sends a message. The message counts as unread until the client has read it. If the stream has a permit,
@@ -310,7 +311,11 @@ func (s *streamWithContext) SendMsg(m any) error {
 // RecvMsg receives a message, and returns an error if the message is larger than the limit.
 func (s *streamWithContext) RecvMsg(m any) error {
 	receive := func() error {
-		rules := readRules{maxSize: s.rules.maxMessageSize, isOpaque: s.rules.isOpaque}
+		rules := readRules{maxSize: s.rules.maxMessageSize}
+		if s.rules.isTunnel {
+			s.tunnel.release()
+			rules.tunnel = &s.tunnel
+		}
 		return s.interceptor.decodeRequest(s.ctxWithoutWork, m, s.ServerStream.RecvMsg, rules)
 	}
 	if s.rules.bidirectional {
