@@ -13,6 +13,7 @@ import {
   type Chunk,
   currentCall,
   currentUser,
+  Port,
   RetryAfterError,
   Stateful,
   Stored,
@@ -116,6 +117,32 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
       await waitFor('the close or a warning', () => count('closed a') > 0 || count("can't check which keys") === loads);
     }
     assert.match(frozen.output, /closed a\n.*closed b\n/s);
+  });
+
+  test('a stop ends the server of an instance whose method never returns', async (t) => {
+    const [server, hangs] = [fileURLToPath(new URL('programs/server.mjs', import.meta.url)), new Gate()];
+    class Site extends Stateful {
+      web = new Port();
+      override load() {
+        return this.web.start([process.execPath, server, this.key]);
+      }
+      hang() {
+        hangs.open();
+        return new Promise(() => {});
+      }
+    }
+    const app = newApp();
+    const sites = app.stateful(Site);
+    const worker = await startWorker(t, app, { drainTimeout: '1s' });
+    const url = `${cluster.url}/api/v1/port/${app.hatchet.config.namespace}site/k/web/`;
+    const answer = await fetch(url, { headers: { authorization: `Bearer ${cluster.token}` } });
+    const { pid, args } = (await answer.json()) as { pid: number; args: string[] };
+    assert.deepEqual(args, ['k']);
+    assert.match(await sites.createUrl('k', 'web', { user: 'ada' }), /^http:\/\/\w+\.localhost:\d+\/\?limpet-ticket=/);
+    await sites.key('k').hang.start();
+    await hangs.opened;
+    await worker.stop();
+    assert.throws(() => process.kill(pid, 0), { code: 'ESRCH' });
   });
 
   test('a program with only classes loads nothing of the SDK, and a caller exits by itself', async (t) => {

@@ -1,12 +1,8 @@
 // The declaration of a folder, its life around load and close, and the companion's lines. The contract has the ordinary cases.
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
-import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { createServer, type Socket } from 'node:net';
-import { tmpdir } from 'node:os';
-import { join, resolve } from 'node:path';
-import { createInterface } from 'node:readline';
-import { type TestContext, test } from 'node:test';
+import { existsSync } from 'node:fs';
+import { test } from 'node:test';
 import { App, Folder, type FolderOptions, NonRetryableError, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { keepAlive } from '../dist/base/waiting.js';
@@ -16,21 +12,9 @@ import { define } from '../dist/declare.js';
 import { findFolder } from '../dist/folder.js';
 import { Instances } from '../dist/instances/instances.js';
 import { mayDeclareFolder } from '../dist/state/guesses/source-text.js';
-import { Link } from '../dist/wire/link.js';
+import { playCompanions, settings, setVariable, startLink } from './played-companion.mjs';
 import { captureWarnings, type Loose } from './scripted.mjs';
 import { Gate, settle } from './support.mjs';
-
-const settings = {
-  token: 'token',
-  addresses: ['127.0.0.1:1'],
-  url: '',
-  tls: undefined,
-  namespace: '',
-  isUnderAgent: false,
-  logLevel: undefined,
-  hasHealthServer: false,
-};
-const silent = { debug() {}, info() {}, warn() {}, error() {} };
 
 class Base extends Stored<object> {
   look() {}
@@ -38,12 +22,6 @@ class Base extends Stored<object> {
 
 function policyOf(type: Loose, warn: (message: string) => void = assert.fail) {
   return findFolder(define(type, type.prototype instanceof Stored ? ({ state: {} } as Loose) : {}), { warn });
-}
-
-function setVariable(t: TestContext, name: string, value: string) {
-  const { env } = process;
-  process.env = { ...env, [name]: value };
-  t.after(() => Object.assign(process, { env }));
 }
 
 test('the options of a folder are checked', () => {
@@ -336,16 +314,7 @@ test('a lost lock interrupts the running code, and closes the instance', async (
   }
 });
 
-/** startLink starts a link with a disk. Its companion is a program with the given text. */
-function startLink(t: TestContext, program: (directory: string) => string): [Link, string] {
-  const directory = mkdtempSync(join(tmpdir(), 'limpet-'));
-  writeFileSync(join(directory, 'limpet'), program(directory), { mode: 0o755 });
-  setVariable(t, 'LIMPET_BIN', join(directory, 'limpet'));
-  const link = new Link(settings, silent);
-  link.start({ workerName: 'w', watchesWorker: false, disk: { path: '/disk', classes: [{ space: 's', hard: true }] } });
-  t.after(() => link.close().then(() => rmSync(directory, { recursive: true })));
-  return [link, directory];
-}
+const jobs = { workerName: 'w', watchesWorker: false, disk: { path: '/disk', classes: [{ space: 's', hard: true }] } };
 
 for (const [script, problem] of [
   ['exit 3', /folders need `limpet companion`, but .* status 3/],
@@ -353,27 +322,13 @@ for (const [script, problem] of [
   [`echo '{"name": "n", "disk_error": "permission denied"}'`, /the disk \/disk: permission denied/],
 ] as const) {
   test(`a worker without the ID of its disk says why: ${script}`, async (t) => {
-    const [link] = startLink(t, () => `#!/bin/sh\n${script}\n`);
+    const [link] = startLink(t, jobs, () => `#!/bin/sh\n${script}\n`);
     await assert.rejects(keepAlive(link.checkCompanion()), problem);
   });
 }
 
 test('the next companion gets the locks and the unanswered lines', async (t) => {
-  // The test plays each companion through a socket, and ends the process by closing it.
-  const [link, directory] = startLink(
-    t,
-    (place) => `#!${process.execPath}
-      const socket = require('node:net').connect(${JSON.stringify(resolve(place, 'socket'))});
-      process.stdin.pipe(socket).on('close', () => process.exit()).pipe(process.stdout);`,
-  );
-  const server = createServer().listen(join(directory, 'socket'));
-  t.after(() => server.close());
-  const accept = async () => {
-    const [socket] = (await once(server, 'connection')) as [Socket];
-    const lines = createInterface(socket)[Symbol.asyncIterator]();
-    const read = async () => JSON.parse((await lines.next()).value);
-    return { read, write: (line: object) => socket.write(`${JSON.stringify(line)}\n`), end: () => socket.end() };
-  };
+  const { link, accept } = playCompanions(t, jobs);
   const lost = new Gate();
   const beginOpen = async (key: string, { signal } = new AbortController()) => {
     const opening = link.folders.open('s', { key, fence: 7 }, signal, lost.open);

@@ -6,6 +6,7 @@ import {
   Folder,
   type InstanceInfo,
   type ListPage,
+  Port,
   Stateful,
   Stored,
   StoredList,
@@ -231,3 +232,28 @@ class Workspace extends Stored<object> {
 const workspaces = app.stateful(Workspace, { state: {} });
 app.worker('w', { classes: [workspaces], disk: process.env.DISK });
 expectType<'look'>()('look' as keyof ReturnType<typeof workspaces.key>);
+
+class Site extends Stateful {
+  web = new Port();
+  api = new Port({ grace: '2m' });
+  other = { number: 1 };
+  override async load() {
+    expectType<number>()(this.web.number);
+    await this.web.start(['node', 'app.js'], { cwd: '/srv', env: process.env });
+    // @ts-expect-error: there is no shell
+    await this.web.start('node app.js');
+    // @ts-expect-error: the worker chooses the number
+    this.web.number = 80;
+  }
+}
+
+const sites = app.stateful(Site);
+app.worker('w', { classes: [sites] });
+expectType<string>()(await sites.createUrl('k', 'web', { user: 'ada', ttl: '1d' }));
+await sites.createTicket('k', { user: 'ada', ports: ['web', 'api'] });
+// @ts-expect-error: the field is no port
+sites.createUrl('k', 'other', { user: 'ada' });
+// @ts-expect-error: a URL needs a user
+sites.createUrl('k', 'web', {});
+// @ts-expect-error: the class has no ports
+workspaces.createTicket('k', { user: 'ada', ports: ['web'] });
