@@ -44,6 +44,8 @@ class Handler(BaseHTTPRequestHandler):
         body = json.dumps({**process, "path": self.path, "user": self.headers["Limpet-User"]}).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
+        if daemon:  # these servers get killed, and a request on a pooled connection would then fail
+            self.send_header("Connection", "close")
         self.end_headers()
         self.wfile.write(body)
 

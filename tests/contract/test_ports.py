@@ -3,10 +3,12 @@
 The scenarios read /proc, so they need Linux.
 """
 
+import contextlib
 import http.client
 import json
 import os
 import signal
+import socket
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -156,6 +158,15 @@ def test_server_works_in_the_folder_and_ends_before_the_next_load(bed, language,
     assert key.events() == ["load", "close", "terminated", "load"]
 
 
+def test_deleted_key_loses_its_server(bed, language, one_caller, request_to):
+    bed.shared_worker(language, "storedfolderports")
+    key = bed.key_of("storedfolderports" + language)
+    first = request_to(serve_in_next_load(key)).facts()
+    assert one_caller.ask("delete", key.request("run")) is True
+    wait_for_end(first["pid"])
+    assert request_to(serve_in_next_load(key)).facts()["cwd"] != first["cwd"]
+
+
 @pytest.mark.needs_nodes
 def test_requests_that_reach_no_server_say_why(key, request_to):
     key.file("fail-load").touch()
@@ -245,3 +256,45 @@ def test_instance_outlives_a_killed_companion(bed, language, request_to):
     second = request_to(key).facts()
     assert second["pid"] != first["pid"] and (second["env"], second["cwd"]) == (first["env"], first["cwd"])
     assert key.events() == ["load"]
+
+
+@pytest.mark.slow
+@pytest.mark.needs_nodes
+@pytest.mark.languages("python", "typescript")
+def test_instance_that_loses_its_number_is_saved_and_replaced(bed, language, one_caller, request_to):
+    key = serve_in_next_load(bed.key_of(unique_class("ports")), "daemon")
+    with bed.worker(language, key.cls) as worker, socket.socket(type=socket.SOCK_DGRAM) as rival:
+        first = request_to(key).facts()
+        one_caller.lines(key, "run", step("add", "unsaved"))
+        serve_in_next_load(key)
+
+        def take_number():
+            with contextlib.suppress(OSError):
+                rival.bind(("127.0.0.1", int(first["env"]["PORT"])))
+                return True
+
+        [companion] = processes_of(worker)
+        worker.process.send_signal(signal.SIGSTOP)  # delays the next companion
+        os.kill(companion, signal.SIGKILL)
+        wait_until(take_number, "the number was free")
+        worker.process.send_signal(signal.SIGCONT)
+        assert request_to(key).facts()["env"]["PORT"] != first["env"]["PORT"]
+        assert key.events() == ["load", "save", "close", "load"] and one_caller.lines(key, "run") == ["unsaved"]
+
+
+@pytest.mark.slow
+@pytest.mark.needs_nodes
+def test_worker_that_returns_after_its_loss_ends_the_stale_server(bed, language, request_to):
+    key = serve_in_next_load(bed.key_of(unique_class("ports")))
+    with bed.worker(language, key.cls) as old:
+        first = request_to(key).facts()
+        serve_in_next_load(key)
+        with bed.worker(language, key.cls):
+            old.process.send_signal(signal.SIGSTOP)
+            wait_until(lambda: bed.ask("worker", "get", old.id)["worker"]["lease"] == "lost", "the lease ended")
+            second = request_to(key).facts()
+            assert second["pid"] != first["pid"] and is_running(first["pid"])
+            old.process.send_signal(signal.SIGCONT)
+            wait_for_end(first["pid"])
+            assert request_to(key).facts()["pid"] == second["pid"]
+            assert key.events() == ["load", "load", "close", "terminated"]

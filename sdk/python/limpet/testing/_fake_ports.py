@@ -1,6 +1,7 @@
 """The ports of a `FakeCluster`: real processes on loopback, without a proxy in front of them, and without restarts."""
 
 import asyncio
+import atexit
 import contextlib
 import os
 import random
@@ -29,6 +30,7 @@ class FakePorts:
         self._reservations = {name: _reserve_number() for name in names}
         self.numbers: dict[str, int] = {name: one.getsockname()[1] for name, one in self._reservations.items()}
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        atexit.register(self.kill)  # the program can end without closing its cluster
 
     async def start(self, name: str, command: Command) -> None:
         while earlier := self._processes.get(name):
@@ -74,6 +76,7 @@ class FakePorts:
 
     def kill(self) -> None:
         """Closes the ports at once, as the death of a worker does."""
+        atexit.unregister(self.kill)
         self.is_closed, self.is_ready = True, False
         for name, process in list(self._processes.items()):
             self._kill(name, process)
