@@ -115,10 +115,10 @@ func (f *fixture) refusal(port string, want limpetv1.PortAnswer_Outcome) *limpet
 	return answer
 }
 
-func (f *fixture) status(port string) *limpetv1.PortStatus {
+func (f *fixture) webStatus() *limpetv1.PortStatus {
 	f.t.Helper()
 	ports := f.refusal("", limpetv1.PortAnswer_DESCRIBED).GetPorts()
-	return ports[slices.IndexFunc(ports, func(p *limpetv1.PortStatus) bool { return p.GetName() == port })]
+	return ports[slices.IndexFunc(ports, func(p *limpetv1.PortStatus) bool { return p.GetName() == "web" })]
 }
 
 // listen plays the instance's own code. Its connections wait in the listener's queue.
@@ -194,7 +194,7 @@ func TestRequestReachesOnlyItsReadyInstance(t *testing.T) {
 	}
 	f.connect("web")
 	must(t, f.connect("web").Close())
-	if got := f.status("web"); got.GetConnections() != 1 || got.GetGraceMs() != 60_000 || got.GetProcess() != limpetv1.PortStatus_PROCESS_NONE {
+	if got := f.webStatus(); got.GetConnections() != 1 || got.GetGraceMs() != 60_000 || got.GetProcess() != limpetv1.PortStatus_PROCESS_NONE {
 		t.Errorf("got %v", got)
 	}
 	if got := f.refusal("Web", limpetv1.PortAnswer_UNKNOWN_PORT).GetPorts(); len(got) != 2 || got[0].GetName() != "api" {

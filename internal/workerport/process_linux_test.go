@@ -68,7 +68,7 @@ func (f *fixture) crash() greeting {
 
 func (f *fixture) awaitProcess(want limpetv1.PortStatus_Process) {
 	f.t.Helper()
-	testkit.WaitFor(f.t, want.String(), func() bool { return f.status("web").GetProcess() == want })
+	testkit.WaitFor(f.t, want.String(), func() bool { return f.webStatus().GetProcess() == want })
 }
 
 func (f *fixture) touch(name string) {
@@ -197,7 +197,7 @@ func TestCloseGivesAllDescendantsTheGrace(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	hello := f.start("children")
-	closed := inBackground(func() error { f.Close(); return nil })
+	closed := inBackground(func() bool { f.Close(); return true })
 	for _, pid := range hello.Children {
 		f.awaitFile(fmt.Sprint("term-", pid))
 	}
@@ -313,7 +313,7 @@ func TestRequestsStartAnEndedProcessOnce(t *testing.T) {
 		})
 	}
 	requests.Wait()
-	if got := f.status("web"); got.GetRestarts() != 1 || got.GetProcess() != limpetv1.PortStatus_PROCESS_RUNNING {
+	if got := f.webStatus(); got.GetRestarts() != 1 || got.GetProcess() != limpetv1.PortStatus_PROCESS_RUNNING {
 		t.Errorf("got %v, want one restart", got)
 	}
 }
@@ -456,7 +456,7 @@ func TestRestoredPortStartsItsProcessForARequest(t *testing.T) {
 	go old.Close()
 	f := newFixture(t, PortSpec{Name: "web", Number: old.Number("web"), Started: new(old.server())})
 	wantEnded(t, first.PID)
-	if got := f.status("web"); got.GetProcess() != limpetv1.PortStatus_PROCESS_ENDED || int(got.GetNumber()) != old.Number("web") {
+	if got := f.webStatus(); got.GetProcess() != limpetv1.PortStatus_PROCESS_ENDED || int(got.GetNumber()) != old.Number("web") {
 		t.Errorf("got %v", got)
 	}
 	f.greet()

@@ -66,7 +66,7 @@ func Run(ctx context.Context, o Options, out, log io.Writer) error {
 	setting := fmt.Sprintf("Measured %s on %d cores (%s), load average %.1f before the start. Rounds: %d. Each measurement takes %v.",
 		time.Now().Format(time.DateOnly), m.Cores, m.CPU, m.Load1, o.Rounds, o.Duration)
 	if slices.Contains(o.Routes, nginx) {
-		version, err := exec.CommandContext(ctx, nginxProgram(), "-v").CombinedOutput() //nolint:gosec // the program is nginx
+		version, err := exec.CommandContext(ctx, nginxProgram(), "-v").CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("run nginx -v: %w", err)
 		}
