@@ -129,6 +129,7 @@ func (o objects) add(document string) error {
 	kinds := map[string]any{
 		"v1 ConfigMap": &corev1.ConfigMap{}, "v1 Service": &corev1.Service{}, "apps/v1 StatefulSet": &appsv1.StatefulSet{},
 		"policy/v1 PodDisruptionBudget": &policyv1.PodDisruptionBudget{}, "networking.k8s.io/v1 NetworkPolicy": &networkingv1.NetworkPolicy{},
+		"networking.k8s.io/v1 Ingress":                                     &networkingv1.Ingress{},
 		"admissionregistration.k8s.io/v1 ValidatingAdmissionPolicy":        &admissionv1.ValidatingAdmissionPolicy{},
 		"admissionregistration.k8s.io/v1 ValidatingAdmissionPolicyBinding": &admissionv1.ValidatingAdmissionPolicyBinding{},
 	}
@@ -291,6 +292,9 @@ func TestInvalidValuesAreRefused(t *testing.T) {
 		"upgradeGuard: false":                 "upgradeGuard",
 		"antiAffinity: none":                  "antiAffinity",
 		"image: {repository: r, digest: abc}": "digest",
+		"ingress: {host: a.example}":          "host",
+		"ingress: {enabled: true}":            "browser-url",
+		"ingress: {enabled: true}\nsettings: {browser: ':8889', browser-url: 'https://a.example/live'}": "port-domain",
 	} {
 		if _, _, err := render(t, values); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got the error %v, want one that names the value", values, err)
@@ -410,6 +414,45 @@ func TestPortForBrowsersIsReachable(t *testing.T) {
 	open := get[*networkingv1.NetworkPolicy](t, all, "NetworkPolicy/limpet").Spec.Ingress[0].Ports
 	if last := ports[len(ports)-1]; last.Port != 8889 || !slices.ContainsFunc(open, func(p networkingv1.NetworkPolicyPort) bool { return *p.Port == last.TargetPort }) {
 		t.Errorf("the service has the ports %v, and the network policy %v", ports, open)
+	}
+}
+
+func TestIngressLeadsTheHostsOfBrowsersToTheirPort(t *testing.T) {
+	page, err := os.ReadFile("../../docs/cluster/kubernetes.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, section, _ := strings.Cut(string(page), "## Let browsers in\n")
+	_, rest, _ := strings.Cut(section, "```yaml\n")
+	fromManual, _, _ := strings.Cut(rest, "```")
+	const on = "ingress: {enabled: true, tlsSecret: s}\nsettings: {browser: '0.0.0.0:8889', "
+	for values, want := range map[string][]string{
+		fromManual: {"live.example.com", "*.example-ports.com"},
+		on + "browser-url: 'https://a.example:8443/', browser-origins: ['https://b.example']}": {"a.example"},
+		on + "browser-url: 'https://a.example/live', port-domain: Ports.Example}":              {"*.ports.example"},
+	} {
+		all, _, err := render(t, values)
+		if err != nil {
+			t.Fatal(err)
+		}
+		agree(t, all)
+		checkSettings(t, get[*corev1.ConfigMap](t, all, "ConfigMap/limpet").Data["limpet.yaml"])
+		ingress := get[*networkingv1.Ingress](t, all, "Ingress/limpet").Spec
+		var hosts []string
+		for _, rule := range ingress.Rules {
+			hosts = append(hosts, rule.Host)
+			to := rule.HTTP.Paths[0].Backend.Service
+			ports := get[*corev1.Service](t, all, "Service/"+to.Name).Spec.Ports
+			if !slices.ContainsFunc(ports, func(p corev1.ServicePort) bool { return p.Name == to.Port.Name && p.Port == 8889 }) {
+				t.Errorf("%s leads to %v, which is not the port for browsers", rule.Host, to)
+			}
+		}
+		if !slices.Equal(hosts, want) || !slices.Equal(ingress.TLS[0].Hosts, want) {
+			t.Errorf("%s: got the hosts %q, and with TLS %q, want %q", values, hosts, ingress.TLS[0].Hosts, want)
+		}
+	}
+	if all, _, err := render(t, `settings: {browser: "0.0.0.0:8889", port-domain: a.example}`); err != nil || all["Ingress/limpet"] != nil {
+		t.Errorf("without ingress.enabled: got the error %v, or an ingress", err)
 	}
 }
 

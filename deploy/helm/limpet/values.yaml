@@ -31,6 +31,16 @@ broadcastAddress: ""
 # With the setting browser, the service and the network policy get the port for browsers.
 settings: {}
 
+# An ingress for the port for browsers. Its hosts are the host of the setting browser-url, and all hosts under the setting port-domain.
+# See "Let browsers in" in docs/cluster/kubernetes.md.
+ingress:
+  enabled: false
+  # The default is the default ingress class of the Kubernetes cluster.
+  className: ""
+  # The secret with a certificate for these hosts. Leave it empty if the controller has the certificate.
+  tlsSecret: ""
+  annotations: {}
+
 storage:
   # Stored classes can use a third of this size. Choose 50Gi or more for production, before you install: see "Size of the volumes"
   # in docs/cluster/kubernetes.md. The default stays, because Kubernetes refuses an upgrade that changes the size.

@@ -17,8 +17,8 @@ IDLE_TIMEOUT = 20  # seconds; replaces the timeouts of one hour
 
 
 def configuration(kind: str, cluster: Cluster, address: str) -> str:
-    """Returns the configuration from the page. Only its addresses and its long timeouts are replaced."""
-    (text,) = re.findall(rf"```{kind.removesuffix('-http')}\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    """Returns the first configuration from the page. Only its addresses and its long timeouts are replaced."""
+    text = re.findall(rf"```{kind.removesuffix('-http')}\n(.*?)```", PAGE.read_text(), re.DOTALL)[0]
     if kind == "haproxy-http":  # the page describes these changes
         text = text.replace("mode tcp", "mode http").replace(":7077", ":7077 proto h2")
     for node in NODES:
