@@ -21,7 +21,7 @@ table() {
 	shards 1 attacks-and-packages "$sdks package-tools" 'make go-test ARGS="--release --only alone --shard K/N"'
 	shards 6 race "$sdks" 'make go-test ARGS="--race --shard K/N"'
 	shards 5 bugs "" 'make bugs ARGS="-shard K/N"'
-	shards 1 dashboard "$sdks" 'make suite NAME=dashboard'
+	shards 1 dashboard "$sdks" 'make suite NAME=dashboard ; make suite NAME=pages'
 	shards 1 examples "$sdks" 'make suite NAME=examples ; make suite NAME=tabs'
 	shards 1 language-model "$sdks" 'make suite NAME=examples ARGS=--model'
 	shards 1 conversation "$sdks" 'make suite NAME=conversation'

@@ -33,6 +33,10 @@ dashboard) # the tour, all actions, and pictures into .cache/ui
 	tour_dashboard
 	scripts/node-test.sh dashboard --test-concurrency 1 web/test/browser.mjs web/test/actions.mjs
 	;;
+pages) # the ports of keys in Chromium, also behind nginx: an honest page and a hostile one
+	need limpet typescript web-tools chromium nginx=nginx-light
+	scripts/node-test.sh pages "$@" web/test/pages.mjs
+	;;
 examples) # the examples chat, browser, interpreter and postgres
 	need limpet uv curl=curl pg_lsclusters=postgresql chromium
 	scripts/example-test.sh "$@"
