@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/weborigin"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/port"
 )
 
 // The port for browsers is public. It accepts only tickets, and serves four routes with the handlers of the HTTP port.
@@ -52,12 +53,17 @@ type browserServer struct {
 	preflights *rate.Limiter
 	// frameAncestors is the Content-Security-Policy that lists the pages which can embed a port's page.
 	frameAncestors string
+	toGateway      func(http.ResponseWriter, *http.Request, port.Request)
 }
 
 // NewBrowser returns the handler for the port for browsers. Only pages from the given origins can use it.
 func NewBrowser(cfg Config, origins weborigin.List) http.Handler {
+	return newBrowser(cfg, origins, cfg.Ports.Forward)
+}
+
+func newBrowser(cfg Config, origins weborigin.List, toGateway func(http.ResponseWriter, *http.Request, port.Request)) http.Handler {
 	b := &browserServer{server: newServer(cfg), origins: origins, tickets: cfg.Verifier.ForTickets(), preflights: rate.NewLimiter(maxPreflightRate, maxPreflightRate)}
-	b.isForBrowsers = true
+	b.isForBrowsers, b.toGateway = true, toGateway
 	b.frameAncestors = strings.Join(append([]string{"frame-ancestors 'self'"}, origins.PolicySources()...), " ")
 	mux := http.NewServeMux()
 	var patterns []string
@@ -72,7 +78,7 @@ func NewBrowser(cfg Config, origins weborigin.List) http.Handler {
 		switch {
 		case b.Tickets.PortDomain.Contains(r.Host): // first, so that no path of such a host reaches the API
 			pages.ServeHTTP(w, r)
-		case strings.HasPrefix(input.EscapedPath(r.URL), portPrefix):
+		case strings.HasPrefix(port.RawPath(r.URL), portPrefix):
 			ports.ServeHTTP(w, r)
 		default:
 			calls.ServeHTTP(w, r)

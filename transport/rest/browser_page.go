@@ -12,7 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/weborigin"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/class"
@@ -72,7 +71,7 @@ func (b *browserServer) servePage(w http.ResponseWriter, r *http.Request) error 
 	}
 
 	label, _ := b.Tickets.PortDomain.Label(r.Host)
-	origin, path := b.Tickets.PageOrigin(label), input.EscapedPath(r.URL)
+	origin, path := b.Tickets.PageOrigin(label), port.RawPath(r.URL)
 	tickets := cutParameter(r.URL, class.URLTicketParameter, func(string) bool { return true })
 	switch {
 	case !strings.HasPrefix(path, "/"):
@@ -150,9 +149,9 @@ func (b *browserServer) exchangeTicket(w http.ResponseWriter, r *http.Request, l
 // wantedPath returns the path of a request with its query, as the caller has escaped them.
 func wantedPath(r *http.Request) string {
 	if r.URL.RawQuery == "" {
-		return input.EscapedPath(r.URL)
+		return port.RawPath(r.URL)
 	}
-	return input.EscapedPath(r.URL) + "?" + r.URL.RawQuery
+	return port.RawPath(r.URL) + "?" + r.URL.RawQuery
 }
 
 // redirectToEntryPage lets the browser open the path of r once through the entry page. Each redirect has a cookie of its own,

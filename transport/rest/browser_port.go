@@ -1,17 +1,15 @@
 package rest
 
 import (
-	"context"
 	"fmt"
 	"net/http"
 	"net/url"
 	"slices"
-	"strings"
-	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/metrics"
 	"github.com/limpet-dev/limpet/transport/port"
 )
 
@@ -19,9 +17,6 @@ import (
 //
 // A ticket's requests_per_second and max_argument_bytes don't apply. They protect the log, which these requests don't enter,
 // and one page can load hundreds of files at once. The gateway limits the open connections of each user instead.
-
-// ticketCheckInterval is the longest time for which a connection outlives its ticket, or the revocation of the ticket's token.
-const ticketCheckInterval = time.Second
 
 // servePort forwards a request under portPrefix, if its ticket lists the port.
 func (b *browserServer) servePort(w http.ResponseWriter, r *http.Request) error {
@@ -46,7 +41,7 @@ func (b *browserServer) servePort(w http.ResponseWriter, r *http.Request) error 
 	if err != nil {
 		return err
 	}
-	path, err := parsePortPath(input.EscapedPath(r.URL))
+	path, err := parsePortPath(port.RawPath(r.URL))
 	if err != nil {
 		return err
 	}
@@ -70,7 +65,8 @@ func (b *browserServer) refuseUnlessServed(serve func(http.ResponseWriter, *http
 	return closeUnlessAdmitted(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if err := serve(w, r); err != nil {
 			h := w.Header()
-			h.Set("Limpet-Error", strings.ToUpper(strings.ReplaceAll(http.StatusText(statusOf(err)), " ", "_")))
+			port.MarkRefused(h)
+			b.Metrics.Ports.CountRequest(metrics.PortRefused)
 			// The URL can contain a ticket. With an opaque origin and without a referrer, no page of the same host can read it.
 			h.Add("Content-Security-Policy", "sandbox; default-src 'none'")
 			h.Set("Referrer-Policy", "no-referrer")
@@ -84,19 +80,8 @@ func (b *browserServer) forward(w http.ResponseWriter, r *http.Request, claims *
 	b.keepConnection(w, r, claims)
 	w.Header().Del("Cache-Control") // the server and the gateway choose these two
 	w.Header().Del("X-Content-Type-Options")
-	ctx, cancel := context.WithCancelCause(auth.WithClaims(r.Context(), claims))
-	defer cancel(nil)
-	var check func()
-	check = func() {
-		if err := b.tickets.CheckValid(claims); err != nil {
-			cancel(err)
-		} else if ctx.Err() == nil {
-			time.AfterFunc(ticketCheckInterval, check)
-		}
-	}
-	defer time.AfterFunc(ticketCheckInterval, check).Stop()
-
 	t := claims.Ticket
 	to.Key, to.User, to.IsPublic = state.NewKeyID(claims.Tenant, t.Class, t.Key), t.User, true
-	b.Ports.Forward(w, r.WithContext(ctx), to)
+	to.CheckCaller = func() error { return b.tickets.CheckValid(claims) }
+	b.toGateway(w, r, to)
 }

@@ -472,6 +472,7 @@ func TestCreateTicketChecksItsRequestAndEndsWithItsToken(t *testing.T) {
 			`"methods":[],"watch":false`: "methods", `"methods":[""]`: "methods", `"methods":["*"]`: "methods", `"methods":["b.c"]`: "methods",
 			`"methods":[` + strings.Join(long, ",") + `]`: "methods", `"methods":[` + strings.Join(long[1:], ",") + `]`: "ticket",
 			`"ttl":"0s"`: "ttl", `"ttl":"999ms"`: "ttl", `"ttl":"61m"`: "ttl", `"ttl":600`: "ttl", `"method":"say"`: "body",
+			`"ports":["a-b"]`: "ports", `"ports":[""]`: "ports", `"ports":["1","2","3","4","5","6","7","8","9"]`: "ports",
 			`"requests_per_second":1001`: "requests_per_second", `"max_argument_bytes":-1`: "max_argument_bytes",
 		} {
 			wantError(t, b.do(http.MethodPost, "/api/v1/tickets", ticketBody(changes)), invalid(field))

@@ -19,3 +19,6 @@ func APIRoutePatterns() []string {
 	}
 	return out
 }
+
+// NewBrowserWithGateway is like [NewBrowser], with a function that replaces the gateway.
+var NewBrowserWithGateway = newBrowser

@@ -27,6 +27,13 @@ func TestSettingsOfThePortForBrowsers(t *testing.T) {
 		{"browser: 127.0.0.1:8889", "", "browser"},
 		{"browser: 127.0.0.1:8889\nbrowser-origins: a.example", "", "browser-origins"},
 		{origins + "browser: 127.0.0.1:8889\nbrowser-url: a.example", "", "browser-url"},
+		{"browser: 127.0.0.1:8889\nport-domain: localhost", "http://127.0.0.1:8889", ""},
+		{origins + "browser: 127.0.0.1:8889\nbrowser-url: https://live.a.example\nport-domain: Ports.A.example", "https://live.a.example", ""},
+		{"port-domain: localhost", "", "port-domain"},
+		{"browser: 127.0.0.1:8889\nport-domain: '*.localhost'", "", "port-domain"},
+		{"browser: 127.0.0.1:8889\nport-domain: ports.example", "", "port-domain"}, // without TLS
+		{"browser: 127.0.0.1:8889\nbrowser-url: https://live.a.example\nport-domain: a.example", "", "port-domain"},
+		{origins + "browser: 127.0.0.1:8889\nbrowser-url: https://live.test\nport-domain: example", "", "port-domain"},
 	} {
 		s, err := loadSettings(t, []string{"--data-dir", t.TempDir(), "--peer", "127.0.0.1:7078", "--gossip", "127.0.0.1:7946"}, local+c.file, nil)
 		if err == nil {
