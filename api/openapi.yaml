@@ -105,6 +105,21 @@ paths:
         "422": {$ref: "#/components/responses/FailedCall"}
         default: {$ref: "#/components/responses/Error"}
 
+  /api/v1/port/{class}/{key}/{port}/{path}:
+    summary: Forwards a request or a WebSocket to a port of a key's instance, and loads the instance if necessary.
+    description: >-
+      This route accepts any method, and a body of any size. The server gets the path behind the port's name and the query
+      unchanged, and the caller gets the server's answer. So the route lists no operations. It needs the role client.
+      The server doesn't get the token or cookies. Its answer can't set cookies, and can't run as a page or a script.
+      Errors of Limpet have the usual form and the header Limpet-Error: REFUSED, NOT_FOUND (404), TOO_MANY (429 or 503),
+      UNAVAILABLE (503, for example after 60 s without an instance), LOAD_FAILED, SERVER_FAILED and CUT (502), or CANCELLED.
+      After the last three, the server may have acted on the request.
+    parameters:
+      - {name: class, in: path, required: true, description: "The name of a class with ports, without regard to case.", schema: {type: string}}
+      - {name: key, in: path, required: true, description: "The key, with up to 256 bytes.", schema: {type: string}}
+      - {name: port, in: path, required: true, description: "The name of the port, as the class spells it.", schema: {type: string}}
+      - {name: path, in: path, required: true, description: "The server's path without its first slash. It can be empty, or contain slashes.", schema: {type: string}}
+
   /api/v1/calls/{run}:
     parameters: [{$ref: "#/components/parameters/run"}]
     get:

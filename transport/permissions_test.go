@@ -225,7 +225,7 @@ func TestPolicyAppliesToEveryCaller_Long(t *testing.T) {
 		page := dashboard.New(dashboard.Config{Node: d.node, Calls: d.node.Server(), Verifier: d.node.Verifier, Now: d.cluster.Wall})
 		defer page.Stop()
 		operators := admin.New(admin.Config{Backend: d.node, Hub: d.node.Hub, Now: time.Now, Explainer: explain.Explainer{}})
-		door := rest.New(rest.Config{Backend: d.node, Verifier: d.node.Verifier, Metrics: d.node.Metrics, Dashboard: page, Explain: operators.Explain})
+		door := rest.New(rest.Config{Backend: d.node, Verifier: d.node.Verifier, Metrics: d.node.Metrics, Dashboard: page, Explain: operators.Explain, Ports: d.node.Gateway})
 		for call := range auth.Calls() {
 			if strings.HasPrefix(call, "/") {
 				continue

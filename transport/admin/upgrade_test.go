@@ -37,6 +37,12 @@ func withFolder(ctx context.Context, disk string, folder *limpetv1.FolderOptions
 	return metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderClasses, string(header))
 }
 
+// withPorts adds the header with which a worker registers the class chat with ports.
+func withPorts(ctx context.Context) context.Context {
+	header, _ := proto.Marshal(&limpetv1.WorkerClasses{Classes: []*limpetv1.WorkerClass{{Space: "chat", Ports: &limpetv1.PortOptions{}}}})
+	return metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderClasses, string(header))
+}
+
 func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestClusterAt(t, state.FirstLevel)
@@ -52,6 +58,11 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 		}
 		watchKey := func() error {
 			stream, err := limpetv1.NewMemberClient(sdk.Conn).WatchKey(ctx, &limpetv1.WatchKeyRequest{Space: "chat", Key: "17"})
+			must(t)(stream, err)
+			return errorOf(stream.Recv())
+		}
+		openTunnel := func() error {
+			stream, err := limpetv1.NewMemberClient(sdk.Conn).OpenTunnel(ctx)
 			must(t)(stream, err)
 			return errorOf(stream.Recv())
 		}
@@ -112,6 +123,10 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 				WorkerName: "w", Labels: map[string]*compat.WorkerLabels{"limpet.key.chat": {StrValue: new("state=memory")}},
 			}))},
 			{feature.Folders, errorOf(limpetv1.NewMemberClient(sdk.Conn).CheckFolders(ctx, &limpetv1.CheckFoldersRequest{WorkerId: tokenID}))},
+			{feature.Ports, errorOf(sdk.Dispatcher.Register(withPorts(ctx), &compat.WorkerRegisterRequest{
+				WorkerName: "w", Labels: map[string]*compat.WorkerLabels{"limpet.key.chat": {StrValue: new("state=memory")}},
+			}))},
+			{feature.Ports, openTunnel()},
 			{feature.ValuesOnDisk, errorOf(a.ChangeSettings(ctx, &limpetv1.ChangeSettingsRequest{Settings: map[string]string{"erase-within": "1h"}}))},
 			{feature.MethodSteps, errorOf(limpetv1.NewMemberClient(sdk.Conn).LoadSteps(ctx, &limpetv1.LoadStepsRequest{TaskRunId: tokenID}))},
 			{feature.StepHistory, errorOf(limpetv1.NewMemberClient(sdk.Conn).PutStep(ctx, &limpetv1.PutStepRequest{

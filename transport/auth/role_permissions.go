@@ -311,17 +311,17 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 
 	"GET /api/v1/tenants/{tenant}": {AnyToken, Cheap},
 
-	"POST /api/v1/call/{workflow}":                {run, Sized},
-	"POST /api/v1/call/{class}/{key}/{method}":    {run, Sized},
-	"GET /api/v1/calls/{run}":                     {inspect, Sized},
-	"DELETE /api/v1/calls/{run}":                  {run, Sized},
-	"GET /api/v1/state/{class}/{key}":             {run, Sized},
-	"GET /api/v1/state/{class}":                   {run, Expensive},
-	"/api/v1/port/{class}/{key}/{port}/{path...}": {run, Cheap}, // with any method
-	"GET /api/v1/watch/{class}/{key}":             {run, Sized},
-	"POST /api/v1/tickets":                        {run, Sized},
-	"POST /api/v1/urls":                           {run, Sized},
-	"GET /api/v1/nodes":                           {run, Cheap},
+	"POST /api/v1/call/{workflow}":                 {run, Sized},
+	"POST /api/v1/call/{class}/{key}/{method}":     {run, Sized},
+	"GET /api/v1/calls/{run}":                      {inspect, Sized},
+	"DELETE /api/v1/calls/{run}":                   {run, Sized},
+	"GET /api/v1/state/{class}/{key}":              {run, Sized},
+	"GET /api/v1/state/{class}":                    {run, Expensive},
+	"ANY /api/v1/port/{class}/{key}/{port}/{path}": {run, Cheap}, // ANY stands for all methods
+	"GET /api/v1/watch/{class}/{key}":              {run, Sized},
+	"POST /api/v1/tickets":                         {run, Sized},
+	"POST /api/v1/urls":                            {run, Sized},
+	"GET /api/v1/nodes":                            {run, Cheap},
 
 	"GET /api/v1/tenants/{tenant}/worker":  {inspect, Expensive},
 	"GET /api/v1/workers/{worker}":         {AnyToken, Expensive},

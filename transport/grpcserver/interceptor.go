@@ -231,8 +231,8 @@ func (i *interceptor) serveStream(
 			err = i.panicError(method, p)
 		}
 		original := i.countRefusal(stream.Context(), method, err)
-		if err = apierror.StreamStatus(original); method == limpetv1.Member_WatchKey_FullMethodName {
-			err = apierror.Status(original) // only our own libraries watch keys, and they report a refusal at once
+		if err = apierror.StreamStatus(original); method == limpetv1.Member_WatchKey_FullMethodName || method == limpetv1.Member_OpenTunnel_FullMethodName {
+			err = apierror.Status(original) // only our own libraries open these streams, and they report a refusal
 		}
 		i.recordCall(rules.metrics, start, err, original)
 	}()

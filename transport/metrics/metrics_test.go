@@ -163,6 +163,9 @@ func TestSeriesStartAtZero(t *testing.T) {
 		"limpet_folder_loads_total":     {[]string{"other kept", "other new"}, false},
 		"limpet_folders_given_up_total": {[]string{"other missing", "other moved"}, false},
 
+		"limpet_port_bytes_total":    {[]string{"in", "out"}, false},
+		"limpet_port_requests_total": {nil, false},
+
 		"limpet_class_keys":                  {[]string{"other busy", "other idle", "other waiting"}, false},
 		"limpet_class_keys_needed":           {[]string{"other"}, false},
 		"limpet_class_key_room":              {[]string{"other"}, false},

@@ -59,13 +59,18 @@ func (g *Gateway) connect(x *exchange, key *keyUse) error {
 		}
 		// Both are read before the try. Otherwise, a load that ends during the try would count as futile, or wake nobody.
 		changed, loads := g.watchKey(key)
-		var err error
-		if worker, why, err = g.tryConnect(ctx, x); why == noObstacle {
+		began := g.now()
+		at, met, err := g.tryConnect(ctx, x)
+		if met == noObstacle {
 			if hasWaited {
 				g.wakeWaiters(key)
 			}
 			return err
 		}
+		if ctx.Err() != nil && g.now()-began < slowDialTime {
+			break // only the end of the wait has stopped this try, so the earlier obstacle is the reason
+		}
+		worker, why = at, met
 		switch {
 		case why == lacksTunnel || why == isSlow:
 		case loads.failed > before.failed:

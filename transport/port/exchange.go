@@ -8,6 +8,7 @@ import (
 	"io"
 	"log"
 	"maps"
+	"net"
 	"net/http"
 	"net/http/httputil"
 	"strconv"
@@ -418,11 +419,11 @@ func (*answerBody) Close() error { return nil }
 
 // upload is the body of a request, which a goroutine sends.
 type upload struct {
-	x                 *exchange
-	source            io.Reader
-	isTouched, isRead atomic.Bool
-	done              chan struct{}
-	err               error // valid when done is closed
+	x                            *exchange
+	source                       io.Reader
+	isTouched, isRead, isStopped atomic.Bool
+	done                         chan struct{}
+	err                          error // valid when done is closed
 }
 
 func (x *exchange) startUpload(out *http.Request) {
@@ -447,6 +448,9 @@ func (u *upload) Read(p []byte) (int, error) {
 		return 0, io.EOF
 	}
 	u.isTouched.Store(true)
+	if u.isStopped.Load() { // stop may not have seen isTouched, and then wouldn't interrupt this read
+		return 0, net.ErrClosed
+	}
 	n, err := u.source.Read(p)
 	switch {
 	case err == io.EOF: //nolint:errorlint // readers return exactly this value
@@ -479,7 +483,8 @@ func (u *upload) stop(w http.ResponseWriter) {
 	if u == nil {
 		return
 	}
-	if !u.isRead.Load() && u.x.wasSent() { // the body is read only after the headers were sent
+	u.isStopped.Store(true)
+	if u.isTouched.Load() && !u.isRead.Load() {
 		_ = http.NewResponseController(w).SetReadDeadline(time.Now())
 	}
 	<-u.done

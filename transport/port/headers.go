@@ -280,7 +280,7 @@ func mapLocation(location string, r *http.Request, to *Request, host string) (st
 	}
 	reached := RawPath(target)
 	if target.Host == "" && !strings.HasPrefix(reached, "/") {
-		current := RawPath(r.URL)
+		current := to.Prefix + to.Path
 		if reached != "" {
 			current = current[:strings.LastIndex(current, "/")+1]
 		}

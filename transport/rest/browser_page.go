@@ -100,7 +100,7 @@ func (b *browserServer) servePage(w http.ResponseWriter, r *http.Request) error 
 		redirectToEntryPage(w, r)
 		return nil
 	}
-	b.forward(w, r, claims, port.Request{Port: claims.Ticket.Page, Path: path, IsPage: true, OwnOrigin: origin, EditAnswer: editPageAnswer})
+	b.forward(w, r, claims, port.Request{Port: claims.Ticket.Page, Path: port.RawPath(r.URL), IsPage: true, OwnOrigin: origin, EditAnswer: editPageAnswer})
 	return nil
 }
 

@@ -93,7 +93,7 @@ func parseContract() (*apiContract, error) {
 	c.operations = map[string]operation{}
 	for path, item := range c.Paths {
 		for method, node := range item {
-			if method == "parameters" {
+			if method == "parameters" || method == "summary" || method == "description" {
 				continue
 			}
 			var op operation

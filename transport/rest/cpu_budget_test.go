@@ -55,7 +55,7 @@ func TestExpensiveCallsWaitForBudget(t *testing.T) {
 		}})
 		node := c.Nodes[0]
 		other := c.AddTenant(t, "other")
-		at := &busyNode{node: node, budget: budget, handler: rest.New(rest.Config{Backend: node, Verifier: node.Verifier, Metrics: node.Metrics, Budget: budget})}
+		at := &busyNode{node: node, budget: budget, handler: rest.New(rest.Config{Backend: node, Verifier: node.Verifier, Metrics: node.Metrics, Budget: budget, Ports: node.Gateway})}
 		as := func(who string, tenant state.TenantID, role auth.Role) *caller {
 			token := node.TokenOf(t, tenant, role)
 			claims, err := node.Verifier.Verify(token)

@@ -8,7 +8,8 @@ import (
 
 // AllRoutePatterns returns the method and path of every route, including those that need no token.
 func AllRoutePatterns() []string {
-	return (&server{Config: Config{Metrics: metrics.New("")}}).registerRoutes(func(string, func(http.ResponseWriter, *http.Request)) {})
+	patterns := (&server{Config: Config{Metrics: metrics.New("")}}).registerRoutes(func(string, func(http.ResponseWriter, *http.Request)) {})
+	return append(patterns, portRoute)
 }
 
 // APIRoutePatterns returns the method and path of every call that needs a token, and of the webhook route.

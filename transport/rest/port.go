@@ -16,7 +16,7 @@ import (
 
 const (
 	portPrefix    = "/api/v1/port/"
-	portRoute     = portPrefix + "{class}/{key}/{port}/{path...}"
+	portRoute     = "ANY " + portPrefix + "{class}/{key}/{port}/{path}" // its row in the policy
 	portRouteHint = "use " + portPrefix + "CLASS/KEY/PORT/PATH with an escaped key"
 )
 

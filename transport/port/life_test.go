@@ -1,0 +1,501 @@
+package port_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/port"
+	"github.com/limpet-dev/limpet/transport/transporttest"
+)
+
+func (f *fixture) takes(shortest, longest time.Duration, step func()) {
+	f.t.Helper()
+	testkit.TakesBetween(f.t, shortest, longest, step)
+}
+
+func (w *worker) loadSlowly(d time.Duration) {
+	w.change(func() { w.load = func() error { sleep(w.f.t.Context(), d); return nil } })
+}
+
+func TestManyRequestsAtTwoNodesLoadOnce(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		w, second := f.startWorker("w"), f.callerOf(f.cluster.Nodes[1])
+		w.loadSlowly(5 * time.Second)
+		f.takes(5*time.Second, 5*time.Second, func() {
+			var all []*callerSide
+			for i := range 100 {
+				all = append(all, map[bool]*caller{true: f.caller, false: second}[i < 50].get("/"))
+				synctest.Wait()
+			}
+			for _, c := range all {
+				c.wantOK("w a")
+			}
+		})
+		runs := 0
+		for range f.cluster.View().Runs(false) {
+			runs++
+		}
+		// Each request asks twice, and each node once more in each 100 ms.
+		if w.loads.Load() != 1 || runs > 1 || w.dials.Load() > 320 {
+			t.Errorf("got %d loads, %d runs and %d dials", w.loads.Load(), runs, w.dials.Load())
+		}
+		f.wantMetric("loads_total", 1)
+		f.wantMetric(`requests_total{outcome="answered"}`, 50)
+		f.wantMetric("connections", 0)
+	})
+}
+
+func TestEachKeyGetsItsOwnInstance(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		f.startWorker("w")
+		f.takes(0, 0, func() {
+			conn := f.connect()
+			for range 2 {
+				conn.send("GET", "/api/v1/port/shop/a/web").wantOK("w a")
+				conn.send("GET", "/api/v1/port/SHOP/a%2Fb/web/").wantOK("w a/b")
+			}
+		})
+		f.wantMetric("loads_total", 2)
+	})
+}
+
+func TestRequestPassesALongMethodThatHasLoadedTheInstance(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		w := f.startWorker("w")
+		w.loadSlowly(2 * time.Second)
+		w.change(func() { w.work = func() { sleep(f.t.Context(), time.Hour) } })
+		w.client.Trigger(f.t, &compatv1.TriggerWorkflowRequest{Name: "shop.work", Input: `{"key":"a"}`})
+		f.takes(2*time.Second, 2*time.Second+round, func() {
+			for _, c := range []*callerSide{f.get("/"), f.get("/"), f.get("/"), f.get("/"), f.get("/")} {
+				c.wantOK("w a")
+			}
+		})
+	})
+}
+
+func TestWithoutAWorkerRequestsWaitAndShareOneCall(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		f.takes(port.MaxWait, port.MaxWait, func() {
+			public := f.callerWith(f.node.Gateway, port.Request{IsPublic: true}).get("/")
+			if got := f.get("/").want(503, "UNAVAILABLE", "limpet explain").Header.Get("Retry-After"); got != "5" {
+				t.Errorf("Retry-After is %q", got)
+			}
+			if body, _ := io.ReadAll(public.want(503, "UNAVAILABLE", "").Body); strings.Contains(string(body), "worker") {
+				t.Errorf("a ticket gets details: %s", body)
+			}
+		})
+		time.Sleep(5 * time.Second)
+		left, waiting := f.get("/"), f.get("/")
+		time.Sleep(time.Second)
+		_ = left.Close()
+		f.wantMetric("connections", 1)
+		f.takes(0, round, func() {
+			f.startWorker("w")
+			waiting.wantOK("w a")
+		})
+		f.wantMetric("loads_total", 1)
+	})
+}
+
+func TestFailedLoadsAreReportedAndPaced(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		w := f.startWorker("w")
+		w.change(func() { w.load = func() error { return errors.New("no such repository") } })
+		f.takes(0, 0, func() { f.get("/").want(502, "LOAD_FAILED", "no such repository") })
+		f.takes(time.Second, time.Second+round, func() {
+			body, _ := io.ReadAll(f.callerWith(f.node.Gateway, port.Request{IsPublic: true}).get("/").want(502, "LOAD_FAILED", "").Body)
+			if strings.Contains(string(body), "repository") {
+				t.Errorf("a ticket gets details: %s", body)
+			}
+		})
+		w.change(func() { w.load = nil })
+		f.takes(time.Second, time.Second+round, func() { f.get("/").wantOK("w a") })
+		f.wantMetric("loads_total", 3)
+	})
+}
+
+func TestAnswersOfTheWorkerBecomeErrors(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		w := f.startWorker("w")
+		f.putMethod("chat", "say")
+		answerWith := func(a *limpetv1.PortAnswer) {
+			w.change(func() { w.answer = func(context.Context) *limpetv1.PortAnswer { return a } })
+		}
+		f.takes(0, 0, func() {
+			f.send("GET", "/api/v1/port/shop/a/wbe/").want(404, "NOT_FOUND", "one of: web")
+			f.send("GET", "/api/v1/port/shpo/a/web/").want(404, "NOT_FOUND", "shop")
+			f.send("GET", "/api/v1/port/chat/a/web/").want(404, "NOT_FOUND", "no ports")
+			answerWith(&limpetv1.PortAnswer{Outcome: limpetv1.PortAnswer_FAILED, Error: "last output"})
+			f.get("/").want(502, "SERVER_FAILED", "last output")
+		})
+		time.Sleep(time.Second)
+		answerWith(&limpetv1.PortAnswer{Outcome: limpetv1.PortAnswer_NO_INSTANCE})
+		f.takes(500*time.Millisecond, time.Second, func() { f.get("/").want(502, "LOAD_FAILED", "3 loads") })
+		f.wantMetric("loads_total", 4)
+	})
+}
+
+func TestAPageCostsTwoReports(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		w := f.startWorker("w")
+		f.get("/").wantOK("w a")
+		time.Sleep(20 * time.Second)
+		f.wantTraffic("")
+		before, dials, conn := f.cluster.View().Seq(), w.dials.Load(), f.connect()
+		for range 200 {
+			f.takes(0, 0, func() { conn.send("GET", prefix+"/file").wantOK("w a") })
+			time.Sleep(15 * time.Millisecond)
+			f.wantTraffic("n1 active")
+		}
+		time.Sleep(time.Second + round)
+		f.wantTraffic("")
+		time.Sleep(time.Minute)
+		if commands := f.cluster.View().Seq() - before; commands != 2 || w.dials.Load() != dials+1 || w.openConns.Load() != 0 {
+			t.Errorf("got %d commands, %d dials and %d open connections, want 2, 1 and 0", commands, w.dials.Load()-dials, w.openConns.Load())
+		}
+	})
+}
+
+func TestManyKeysShareTheirReports(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		const keys = 300 // more than fit into one report
+		f.startWorker("w").setUsualServer()
+		for i := range keys {
+			f.send("GET", fmt.Sprintf("/api/v1/port/shop/k%d/web/never", i))
+			time.Sleep(7 * time.Millisecond)
+		}
+		time.Sleep(5 * time.Second)
+		before := f.cluster.View().Seq()
+		time.Sleep(40 * time.Second)
+		if commands := f.cluster.View().Seq() - before; commands > 10 {
+			t.Errorf("the renewals took %d commands", commands)
+		}
+		for i := range keys {
+			if b, _ := f.cluster.View().Binding(f.key(fmt.Sprint("k", i))); !b.Traffic.IsActive() {
+				t.Fatalf("key %d isn't active", i)
+			}
+		}
+	})
+}
+
+func TestTrafficOfOpenConnections(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		f.startWorker("w").setUsualServer()
+		socket := f.openSocket()
+		time.Sleep(4 * time.Second)
+		f.wantTraffic("n1 active")
+		time.Sleep(time.Second + round)
+		f.wantTraffic("")
+		socket.wantEcho("\x81\x00")
+		time.Sleep(20 * time.Millisecond)
+		f.wantTraffic("n1 active")
+
+		f.openEvents()
+		time.Sleep(2 * time.Minute) // longer than a report counts, and than the timeouts of the HTTP port
+		f.wantTraffic("n1 quiet")
+		unanswered := f.get("/never")
+		time.Sleep(2 * time.Minute)
+		f.wantTraffic("n1 active")
+		_ = unanswered.Close()
+		time.Sleep(round)
+		f.wantTraffic("n1 quiet")
+		socket.wantEcho("\x81\x00")
+	})
+}
+
+func TestStartingServerKeepsItsKeyActive(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		w := f.startWorker("w")
+		f.get("/").wantOK("w a")
+		time.Sleep(5 * time.Second)
+		w.change(func() {
+			w.answer = func(ctx context.Context) *limpetv1.PortAnswer { sleep(ctx, 20*time.Second); return nil }
+		})
+		conn := f.get("/")
+		time.Sleep(time.Second)
+		f.wantTraffic("n1 active")
+		conn.wantOK("w a")
+	})
+}
+
+func TestIdleKeyLeavesDespiteOpenTabs(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		w := f.startWorker("w", "idle=10s")
+		w.setUsualServer()
+		socket, events := f.openSocket(), f.openEvents()
+		for range 10 {
+			time.Sleep(4 * time.Second)
+			socket.wantEcho("\x81\x01x")
+		}
+		f.takes(14*time.Second, 15*time.Second+2*round, func() { // each entry advances the test cluster's clock a little
+			wantBytes(f.t, socket.reader, goingAway)
+			wantBroken(f.t, events)
+		})
+		f.get("/").wantOK("w")
+		if w.loads.Load() != 2 {
+			t.Errorf("got %d loads, want 2", w.loads.Load())
+		}
+	})
+}
+
+func TestDrainClosesSocketsAndGivesRequestsTheirGrace(t *testing.T) {
+	for _, c := range []struct{ drain, wantGrace time.Duration }{{time.Minute, grace}, {6 * time.Second, 3 * time.Second}} {
+		inCluster(t, func(f *fixture) {
+			old := f.startWorker("old")
+			old.setUsualServer()
+			socket, inFrame, events := f.openSocket(), f.openSocket(), f.openEvents()
+			socket.wantEcho("\x82\x7e\x01\x00" + strings.Repeat("x", 256))
+			inFrame.wantEcho("\x82\x7e\x01\x00" + strings.Repeat("x", 255))
+			late, never := f.get("/late"), f.get("/never")
+			time.Sleep(round)
+			f.startWorker("new").setUsualServer()
+			f.drain(old, c.drain)
+			var next *callerSide
+			f.takes(c.wantGrace-round, c.wantGrace+round, func() {
+				next = f.send("POST", prefix+"/", "Content-Length: 0")
+				f.takes(0, round, func() {
+					wantBytes(f.t, socket.reader, goingAway)
+					if rest, _ := io.ReadAll(inFrame.reader); len(rest) > 0 {
+						t.Errorf("an unfinished frame ends with %q", rest)
+					}
+				})
+				late.wantOK("old")
+				never.want(502, "CUT", "")
+				wantBroken(f.t, events)
+			})
+			f.takes(0, round, func() { next.wantOK("new") })
+			f.wantMetric("cuts_total", 3)
+			if old.openConns.Load() != 0 {
+				t.Errorf("the old server keeps %d connections", old.openConns.Load())
+			}
+		})
+	}
+}
+
+func TestOpenTabDoesNotDelayADrain(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		old := f.startWorker("old")
+		old.setUsualServer()
+		f.openSocket()
+		f.get("/").wantOK("old")
+		f.startWorker("new")
+		f.drain(old, time.Minute)
+		f.takes(0, round, func() { f.get("/").wantOK("new a") })
+	})
+}
+
+func TestLostWorkerCannotAnswer(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		old, thawed := f.startWorker("old"), make(chan struct{})
+		old.setServer(func(c *serverSide) {
+			if c.URL.Path == "/events" {
+				c.write(eventsAnswer + "2\r\nhi\r\n")
+			}
+			<-thawed
+			if c.URL.Path == "/events" {
+				c.write("5\r\nstale\r\n0\r\n\r\n")
+			} else if c.URL.Path == "/stale" {
+				c.answer("stale")
+			}
+			c.awaitEnd()
+		})
+		events, stale, silent := f.openEvents(), f.get("/stale"), f.get("/silent")
+		synctest.Wait()
+		old.change(func() { old.answer = func(ctx context.Context) *limpetv1.PortAnswer { <-ctx.Done(); return nil } })
+		unsent := f.send("POST", prefix+"/", "Content-Length: 4")
+		unsent.write("body")
+		f.startWorker("new").setServer(func(c *serverSide) {
+			body, _ := io.ReadAll(c.Body)
+			c.answer("new " + string(body))
+		})
+		time.Sleep(time.Second + 50*time.Millisecond)
+		f.cluster.LoseLease(f.t, old.id, "frozen")
+		f.takes(0, 0, func() { // before the gateway's next round
+			close(thawed)
+			stale.want(502, "CUT", "")
+			wantBroken(f.t, events)
+		})
+		f.takes(0, 2*round, func() {
+			silent.want(502, "CUT", "")
+			unsent.wantOK("new body")
+		})
+	})
+}
+
+func TestElectionBreaksNothing(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		f.startWorker("w").setUsualServer()
+		socket := f.openSocket()
+		time.Sleep(30 * time.Second)
+		f.cluster.SetLeader(false)
+		f.node.Hub.SetIsolated(true)
+		cold := f.send("GET", "/api/v1/port/shop/b/web/")
+		for range 7 {
+			time.Sleep(time.Second)
+			f.takes(0, 0, func() {
+				socket.wantEcho("\x81\x00")
+				f.get("/").wantOK("w")
+			})
+		}
+		f.cluster.SetLeader(true)
+		f.node.Hub.SetIsolated(false)
+		f.takes(0, round, func() { cold.wantOK("w") })
+		time.Sleep(round)
+		f.wantTraffic("n1 active")
+		time.Sleep(time.Minute)
+		socket.wantEcho("\x81\x00")
+	})
+}
+
+func TestCutOffNodeStopsAfterTenSeconds(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		f.startWorker("w").setUsualServer()
+		socket, events, never := f.openSocket(), f.openEvents(), f.get("/never")
+		time.Sleep(20 * time.Second)
+		f.cluster.SetLeader(false)
+		f.takes(port.MaxStaleness-time.Second-round, port.MaxStaleness+round, func() {
+			wantBytes(f.t, socket.reader, goingAway)
+			wantBroken(f.t, events)
+			never.want(502, "CUT", "leader")
+		})
+		f.takes(call.LeaderTimeout, call.LeaderTimeout, func() { f.get("/").want(503, "UNAVAILABLE", "leader") })
+		waiting := f.get("/")
+		time.Sleep(5 * time.Second)
+		f.cluster.SetLeader(true)
+		f.takes(0, round, func() { waiting.wantOK("w") })
+		time.Sleep(5 * time.Second)
+		f.wantTraffic("")
+	})
+}
+
+func TestNodeThatLagsCatchesUpBeforeItsFirstRequest(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		old := f.startWorker("old")
+		f.get("/").wantOK("old a")
+		f.startWorker("new")
+		time.Sleep(time.Minute)
+		f.node.Lag()
+		f.cluster.LoseLease(f.t, old.id, "frozen")
+		f.takes(0, 0, func() { f.get("/").wantOK("new a") })
+	})
+}
+
+func TestStoppingNodeReleasesItsKeys(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		w := f.startWorkerWithoutTunnel("w")
+		opened := w.mustOpenTunnel(f.node)
+		w.setUsualServer()
+		socket, events, late := f.openSocket(), f.openEvents(), f.get("/late")
+		time.Sleep(grace/2 - 500*time.Millisecond)
+		w.loadSlowly(time.Hour)
+		waiting := f.send("GET", "/api/v1/port/shop/b/web/")
+		synctest.Wait()
+		f.takes(time.Second, time.Second+2*round, func() {
+			go f.node.Stop()
+			f.takes(0, round, func() {
+				waiting.want(503, "UNAVAILABLE", "shutting down")
+				f.get("/").want(503, "UNAVAILABLE", "shutting down")
+				wantBytes(f.t, socket.reader, goingAway)
+				_ = socket.Close()
+			})
+			late.wantOK("w")
+			wantBroken(f.t, events)
+			<-opened.Done()
+		})
+		f.wantTraffic("")
+	})
+}
+
+func TestConnectionsEndWithTheirToken(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		w := f.startWorker("w")
+		w.setUsualServer()
+		socket, events, never := f.openSocket(), f.openEvents(), f.get("/never")
+		w.loadSlowly(time.Hour)
+		waiting := f.send("GET", "/api/v1/port/shop/b/web/")
+		synctest.Wait()
+		f.revoke(f.token)
+		f.takes(0, time.Second+round, func() {
+			wantBytes(f.t, socket.reader, goingAway)
+			wantBroken(f.t, events)
+			never.want(http.StatusUnauthorized, "REFUSED", "")
+			waiting.want(http.StatusUnauthorized, "REFUSED", "")
+		})
+	})
+}
+
+func TestLimits(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		const room = port.MaxPerUser + 2
+		g := port.New(port.Config{Backend: f.node, Hub: f.node.Hub, Metrics: f.node.Metrics, Logger: hclog.NewNullLogger(), Peers: f.node, Memory: room * 128 << 10})
+		f.t.Cleanup(g.Stop)
+		w := f.startWorkerWithoutTunnel("w")
+		w.mustOpenTunnel(f.cluster.Nodes[1])
+		w.setUsualServer()
+		ada, bob := f.callerWith(g, port.Request{User: "ada", Prefix: prefix}), f.callerWith(g, port.Request{User: "bob", Prefix: prefix})
+		f.takes(0, 0, func() {
+			var last *callerSide
+			for range port.MaxPerUser {
+				last = ada.openSocket()
+			}
+			ada.get("/").want(429, "TOO_MANY", "512")
+			bob.openSocket()
+			bob.openSocket()
+			bob.get("/").want(503, "TOO_MANY", "514")
+			_ = last.Close()
+			f.wantMetric("connections", room-1)
+			ada.get("/").wantOK("w")
+		})
+	})
+}
+
+func TestWaitingRequestsCountForTheirKey(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		forward := func(key string) (int, error) {
+			w := httptest.NewRecorder()
+			f.node.Gateway.Forward(w, httptest.NewRequestWithContext(f.t.Context(), "GET", "/", nil), port.Request{Key: f.key(key), Port: "web", Path: "/"})
+			return w.Code, nil
+		}
+		r := (&http.Request{URL: &url.URL{}}).WithContext(f.t.Context())
+		for range port.MaxPerKey {
+			go f.node.Gateway.Forward(httptest.NewRecorder(), r, port.Request{Key: f.key("a"), Port: "web", Path: "/"})
+		}
+		synctest.Wait()
+		if status, _ := forward("a"); status != http.StatusTooManyRequests {
+			t.Errorf("got the status %d, want 429", status)
+		}
+		transporttest.Start(func() (int, error) { return forward("b") }).WantWaiting(f.t)
+	})
+}
+
+func TestDescribeLoadsNothingAndIsNoTraffic(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		w := f.startWorker("w")
+		other := f.cluster.Nodes[1].Gateway
+		if ports, err := other.Describe(f.t.Context(), f.key("a")); ports != nil || err != nil || w.loads.Load() != 0 {
+			t.Fatalf("without an instance: got %v and the error %v", ports, err)
+		}
+		f.get("/").wantOK("w a")
+		time.Sleep(5 * time.Second)
+		if ports, err := other.Describe(f.t.Context(), f.key("a")); len(ports) != 1 || err != nil {
+			t.Fatalf("got %v and the error %v", ports, err)
+		}
+		time.Sleep(round)
+		f.wantTraffic("")
+	})
+}
