@@ -36,7 +36,7 @@ model) # the formal model of pins and leases (2 min)
 	;;
 lab) # the fault lab's checks of invariants (root; 20 min)
 	need libraries
-	LIMPET_LAB=all go test -count=1 -timeout 50m -v -run 'TestScenarios|TestClasses' ./faults/lab
+	LIMPET_LAB=all go test -count=1 -timeout 50m -v -run 'TestScenarios|TestClasses|TestPorts' ./faults/lab
 	;;
 lab-classes) # classes under random faults, with Porcupine (root; 2 min)
 	need libraries

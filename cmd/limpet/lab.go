@@ -69,7 +69,7 @@ func newLabRun(io stdio) *cobra.Command {
 	f.StringVar(&cfg.Scenario, "scenario", "", "`NAME` of a scenario; see \"limpet lab list\"")
 	f.BoolVar(&random, "random", false, "inject random faults")
 	f.Uint64Var(&cfg.Seed, "seed", 1, "seed for the random faults; the same seed gives the same faults at about the same times")
-	f.DurationVar(&cfg.Duration, "duration", lab.DefaultDuration, "duration of the random faults, or of the scenarios classes, gossip and gossip-loss, which have their own defaults")
+	f.DurationVar(&cfg.Duration, "duration", lab.DefaultDuration, "duration of the random faults, or of the scenarios classes, ports, gossip and gossip-loss, which have their own defaults")
 	f.IntVar(&cfg.Nodes, "nodes", 3, "number of nodes: 3 or 5")
 	f.IntVar(&cfg.Workers, "workers", lab.DefaultWorkers, "number of workers, in ten processes; some scenarios have another default")
 	f.IntVar(&cfg.Clients, "clients", 8, "number of clients that start runs")

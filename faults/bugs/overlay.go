@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -57,6 +58,15 @@ func All() []Bug {
 		}
 	}
 	return all
+}
+
+// Simulated returns the bugs that the simulation can find. It forwards no requests to ports, so only the process lab finds
+// the bugs of the gateway.
+func Simulated() []Bug { return slices.DeleteFunc(All(), Bug.IsInGateway) }
+
+// IsInGateway reports whether the bug changes how a node forwards requests to ports.
+func (b Bug) IsInGateway() bool {
+	return slices.ContainsFunc(b.edits, func(e edit) bool { return strings.HasPrefix(e.file, "transport/port/") })
 }
 
 var packageClause = regexp.MustCompile(`(?m)^package \w+$`)

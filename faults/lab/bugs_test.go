@@ -58,7 +58,7 @@ func TestEveryBugIsCaught(t *testing.T) {
 		}
 		t.Run(bug.Name, func(t *testing.T) {
 			began := time.Now()
-			for _, how := range attemptFlags(bug.Name) {
+			for _, how := range attemptFlags(bug) {
 				by, first := tryBug(t, bug.Name, how)
 				if len(by) == 0 {
 					t.Logf("%s: not caught", strings.Join(how, " "))
@@ -77,16 +77,19 @@ func TestEveryBugIsCaught(t *testing.T) {
 }
 
 // attemptFlags returns the flags of `limpet lab run` for each attempt to find a bug.
-func attemptFlags(bug string) (out [][]string) {
+func attemptFlags(bug bugs.Bug) (out [][]string) {
+	if bug.IsInGateway() { // the first faults of the scenario must be enough
+		return [][]string{{"--scenario", "ports", "--duration", "1s"}}
+	}
 	nodes := "3"
-	if bug == "commit-with-two-of-five" {
+	if bug.Name == "commit-with-two-of-five" {
 		nodes = "5"
 	}
-	switch bug {
+	switch bug.Name {
 	case "stale-load-accepted", "parked-key-taken-for-absent", "list-append-twice", "parking-loses-lists":
 		out = append(out, []string{"--scenario", "classes", "--class", "stored", "--duration", runDuration.String()})
 	}
-	for _, name := range scenariosByBug[bug] {
+	for _, name := range scenariosByBug[bug.Name] {
 		out = append(out, []string{"--scenario", name})
 	}
 	for i := range *randomRunsPerBug {

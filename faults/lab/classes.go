@@ -132,13 +132,13 @@ func callClassesUnderFaults(ctx context.Context, l *Lab, _ *client) (string, err
 		return "", err
 	}
 	exits := make(chan error, 1)
-	go func() { exits <- r.watchWorkers(ctx) }()
+	go func() { exits <- l.watchWorkers(ctx) }()
 	played := r.play(ctx)
 	cancel()
 	calls, problems := r.clients.results()
 	markCallsInDrains(calls, l.history.History())
 	figures, judged := r.judge(calls)
-	return figures, errors.Join(played, <-exits, problems, judged, writeCalls(filepath.Join(l.dir, CallsFile), calls))
+	return figures, errors.Join(played, <-exits, problems, judged, writeLines(filepath.Join(l.dir, CallsFile), calls))
 }
 
 // play runs the four phases of the scenario.
@@ -227,12 +227,12 @@ func (r *classRun) startWorkers(ctx context.Context, storeURL string) error {
 }
 
 // watchWorkers returns when ctx ends, with an error for each worker process that has ended without a signal.
-func (r *classRun) watchWorkers(ctx context.Context) error {
+func (l *Lab) watchWorkers(ctx context.Context) error {
 	exits := map[*devcluster.Process]error{}
 	for sleep(ctx, pollInterval) == nil {
-		for _, w := range r.lab.workerProcesses {
+		for _, w := range l.workerProcesses {
 			if p := w.currentProcess(); !p.Running() && p.StopSignal() == 0 && exits[p] == nil {
-				exits[p] = fmt.Errorf("%s ended by itself at %v: %s", w.Name, r.lab.history.Since(time.Now()), describeExit(p.ExitCode()))
+				exits[p] = fmt.Errorf("%s ended by itself at %v: %s", w.Name, l.history.Since(time.Now()), describeExit(p.ExitCode()))
 			}
 		}
 	}

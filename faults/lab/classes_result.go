@@ -199,11 +199,12 @@ func longestWait(ofKey []history.ListCall) (began, longest time.Duration) {
 	return began, longest
 }
 
-func writeCalls(file string, calls []history.ListCall) error {
+// writeLines writes each record as a line of JSON.
+func writeLines[T any](file string, records []T) error {
 	var lines strings.Builder
 	encoder := json.NewEncoder(&lines)
-	for _, c := range calls {
-		if err := encoder.Encode(c); err != nil {
+	for _, record := range records {
+		if err := encoder.Encode(record); err != nil {
 			return fmt.Errorf("write %s: %w", file, err)
 		}
 	}

@@ -5,5 +5,6 @@
 // history and calls package check to find violated invariants. The history contains the tasks that the workers recorded
 // themselves, the calls of the clients, and the state changes from the log, which the lab replays. The second type
 // measures delays, for example the time until another worker starts the task of a killed worker, and compares them with
-// their limits. The scenario "classes" belongs to the second type, but also checks the answers that its clients got.
+// their limits. The scenarios "classes" and "ports" belong to the second type, but also check the answers that their
+// clients got.
 package lab

@@ -34,7 +34,7 @@ func (l *Lab) runMeasured(ctx context.Context) (*Report, error) {
 	h := l.history.History()
 	h.Sort()
 	r := l.newReport(l.scenario, h, l.violations)
-	r.Figures, r.Classes, r.StartedTasks, r.Late = figures, l.classResults, started, l.lateness()
+	r.Figures, r.Classes, r.Ports, r.StartedTasks, r.Late = figures, l.classResults, l.portResult, started, l.lateness()
 	if broken != nil {
 		r.Errors = []string{broken.Error()}
 	}

@@ -3,6 +3,7 @@ package lab
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -30,6 +31,12 @@ func (loopback) close()                                   {}
 // link is a connection between two hosts in one direction.
 type link struct{ from, to string }
 
+// partition is a time in which the hosts in a were cut off from the hosts in b, in one direction or in both.
+type partition struct {
+	a, b         []string
+	began, ended time.Time
+}
+
 // linkFaults contains the current faults of the network. It decides which packets are lost or delayed.
 type linkFaults struct {
 	mu        sync.Mutex
@@ -37,6 +44,7 @@ type linkFaults struct {
 	loss      map[string]float64       // host -> share of its packets that are lost, in both directions
 	delay     map[string]time.Duration // host -> delay of its packets, in both directions
 	rand      *rand.Rand
+	ended     []partition
 
 	passed, dropped atomic.Uint64
 }
@@ -82,7 +90,19 @@ func (w *linkFaults) disconnect(a, b []string, oneWay bool) (reconnect func()) {
 		}
 	}
 	w.addCuts(list, 1)
-	return func() { w.addCuts(list, -1) }
+	began := time.Now()
+	return func() {
+		w.mu.Lock()
+		w.ended = append(w.ended, partition{a, b, began, time.Now()})
+		w.mu.Unlock()
+		w.addCuts(list, -1)
+	}
+}
+
+func (w *linkFaults) endedPartitions() []partition {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Clone(w.ended)
 }
 
 func (w *linkFaults) addCuts(list []link, n int) {

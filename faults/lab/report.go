@@ -55,6 +55,8 @@ type Report struct {
 	Figures string `json:"figures,omitempty"`
 	// Classes contains the results of the scenario "classes" for each language.
 	Classes []ClassResult `json:"classes,omitempty"`
+	// Ports contains the results of the scenario "ports".
+	Ports *PortResult `json:"ports,omitempty"`
 
 	Violations []check.Violation `json:"violations"`
 	// Errors contains errors of the scenario and of the lab.
@@ -73,7 +75,7 @@ func (l *Lab) newReport(s Scenario, h history.History, violations []check.Violat
 		HasNamespaces: l.links != nil, LeftOut: l.leftOut, Finals: map[string]int{}, Calls: map[string]int{}, State: map[string]int{},
 		Faults: faultCounts(h), Violations: violations,
 	}
-	if measuresWithoutClients := s.measure != nil && s.Name != classesScenario; s.withoutClients || measuresWithoutClients {
+	if measuresWithoutClients := s.measure != nil && s.Name != classesScenario && s.Name != portsScenario; s.withoutClients || measuresWithoutClients {
 		r.Clients = 0
 	}
 	if r.Violations == nil {

@@ -144,6 +144,7 @@ type Lab struct {
 	// A measured scenario that calls a checker itself stores the results here, for the report.
 	violations   []check.Violation
 	classResults []ClassResult
+	portResult   *PortResult
 
 	mu sync.Mutex // protects workerProcesses and writes to the log
 }
@@ -260,7 +261,7 @@ func (l *Lab) prepare(useLoopback error) error {
 		}
 	}
 	old, _ := filepath.Glob(filepath.Join(dir, "*.log"))
-	for _, f := range append(old, filepath.Join(dir, CallsFile)) {
+	for _, f := range append(old, filepath.Join(dir, CallsFile), filepath.Join(dir, answersFile)) {
 		_ = os.Remove(f)
 	}
 	l.history = history.NewRecorder()

@@ -70,6 +70,7 @@ func Scenarios() []Scenario {
 		{Name: "rolling", Times: 5, measure: restartAll, About: "Restarts all nodes and then all agents under load. No run fails or changes its worker."},
 		{Name: "keys", Times: 100, measure: countWhileWorkersAreReplaced, About: "Counts runs by sticky key in the memory of workers, which are replaced while leaders die. No count is lost."},
 		{Name: classesScenario, Times: 1, Workers: 2, prefersNetwork: true, measure: callClassesUnderFaults, About: "Calls classes in three languages under random faults. No call is lost, repeated or reordered. Needs the repository, except for Go."},
+		{Name: portsScenario, Times: 1, Workers: 4, prefersNetwork: true, measure: askPortsUnderFaults, About: "Sends requests and WebSocket messages to the servers of keys under random faults. No other key and no old instance answers."},
 		{Name: "idle-keys", Times: 100, measure: killLeadersWithIdleKeys, About: "Measures how fast a new leader serves a warm key, while a million sticky keys are idle."},
 		{Name: "outage", Times: 2, measure: killAllNodesForLong, About: "Kills all nodes for 30 s. The program under an agent continues, and so do its HARD runs."},
 		{Name: "restore", Times: 2, measure: loseAndRestoreCluster, About: "Saves a backup under load, deletes all disks, and restores the backup. All saved runs end."},

@@ -36,7 +36,10 @@ type WorkerConfig struct {
 	// If Fragile is set, a basic worker exits after its first failed call.
 	Fragile bool
 	// If Class is set, the process contains one worker, which serves this kind of [listClass]. Store is the URL of its store.
+	// The kind "site" is [portClass].
 	Class, Store string
+	// If Server is set, the process is no worker, but the server of this instance of [portClass].
+	Server string
 }
 
 // Bind adds the flags of `limpet lab worker` to a flag set.
@@ -53,6 +56,7 @@ func (c *WorkerConfig) Bind(f *pflag.FlagSet) {
 	f.BoolVar(&c.Fragile, "fragile", false, "with --basic, exit after the first call that fails")
 	f.StringVar(&c.Class, "class", "", "serve only this kind of class")
 	f.StringVar(&c.Store, "store", "", "with --class, URL of the store")
+	f.StringVar(&c.Server, "server", "", "run the server of this instance, and no worker")
 }
 
 // args returns the flags that pass this configuration to `limpet lab worker`.
@@ -77,7 +81,12 @@ func (c *WorkerConfig) args() []string {
 
 // WorkerMain runs the workers of a process until ctx ends.
 func WorkerMain(ctx context.Context, cfg *WorkerConfig) error {
-	if cfg.Class != "" {
+	switch {
+	case cfg.Server != "":
+		return runPortServer(ctx, cfg)
+	case cfg.Class == portClassName:
+		return runPortWorker(ctx, cfg)
+	case cfg.Class != "":
 		return runListWorker(ctx, cfg)
 	}
 	notes, err := newTaskRecorder(cfg.Evidence, cfg.Name, cfg.Slots)

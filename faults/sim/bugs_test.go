@@ -42,7 +42,7 @@ func TestEveryBugIsCaught(t *testing.T) {
 		t.Skip("the test needs a build with the deliberate bugs and the flag -tries: run `make bugs`")
 	}
 	recorded := readBugSeeds(t)
-	selected := bugs.All()
+	selected := bugs.Simulated()
 	if *onlyBug != "" {
 		selected = slices.DeleteFunc(selected, func(bug bugs.Bug) bool { return bug.Name != *onlyBug })
 	}
@@ -51,7 +51,7 @@ func TestEveryBugIsCaught(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(selected) == 0 {
-		t.Fatalf("no bug is selected: -bug is %q, and must be a name in faults/bugs/bugs.diff", *onlyBug)
+		t.Fatalf("no bug is selected: -bug is %q, and must be a name in faults/bugs/bugs.diff, of a bug outside transport/port", *onlyBug)
 	}
 	var table strings.Builder
 	for _, bug := range selected {
@@ -152,7 +152,7 @@ func TestShardsHaveEachBugOnce(t *testing.T) {
 // Without a record, the search for a bug may take many minutes.
 func TestEveryBugHasRecordedSeed(t *testing.T) {
 	recorded := readBugSeeds(t)
-	for _, bug := range bugs.All() {
+	for _, bug := range bugs.Simulated() {
 		if recorded[bug.Name].seed == 0 {
 			t.Errorf("%s has no seed for %s: run make bugs ARGS=\"-bug %[2]s -rewrite-seeds\"", bugSeedsFile, bug.Name)
 		}
@@ -186,7 +186,7 @@ func recordBugSeed(t *testing.T, name string, record bugRecord) {
 	recorded := readBugSeeds(t)
 	recorded[name] = record
 	var text []byte
-	for _, bug := range bugs.All() {
+	for _, bug := range bugs.Simulated() {
 		if r := recorded[bug.Name]; r.seed != 0 {
 			text = fmt.Appendln(text, strings.TrimSpace(fmt.Sprintf("%s %d %s", bug.Name, r.seed, r.scenario)))
 		}
