@@ -156,7 +156,7 @@ async def test_cancelled_start_counts_only_if_it_had_completed(answer: Line | No
     pipe.requests.finish(earlier_id, {})
     await earlier
     [first] = pipe.restart()
-    assert first["instances"][0]["ports"][0]["start"]["arguments"] == (["serve"] if is_kept else ["earlier"])
+    assert first["instances"][0]["ports"][0].get("start") == (COMMAND._asdict() if is_kept else None)
 
 
 @in_virtual_time

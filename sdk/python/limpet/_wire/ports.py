@@ -1,7 +1,7 @@
 """The library's side of the companion's lines about ports. The companion has the numbers, processes and tunnels.
 
 `Ports` remembers the ports of each instance from `open_ports` until `close_ports`. The processes die with a companion.
-Its successor reserves the same numbers, and the next request repeats the latest completed `start` of its port.
+Its successor reserves the same numbers, and the next request repeats its port's latest `start`, if that has succeeded.
 """
 
 import asyncio
@@ -70,7 +70,8 @@ class CompanionPorts:
         self._id: int = fields["id"]
         self._fields = fields
         self._grace_ms = {name: options.grace // _MILLISECOND for name, options in declared.items()}
-        self._starts: dict[str, tuple[int, Command]] = {}  # each port's latest completed start, with its ID
+        self._latest_starts: dict[str, int] = {}  # the ID of each port's latest start
+        self._commands: dict[str, Command] = {}  # of the latest starts that have succeeded
         self._unanswered: set[int] = set()
         self._refusal = ""
         self._closed: Future[Line] | None = None
@@ -89,11 +90,13 @@ class CompanionPorts:
         id = new_id()
 
         def note_command(_: Line) -> None:
-            if name not in self._starts or self._starts[name][0] < id:
-                self._starts[name] = id, command
+            if self._latest_starts[name] == id:
+                self._commands[name] = command
 
         line = {"start": {"id": id, "instance": self._id, "port": name, **command._asdict()}}
         with self._requests.lock:
+            self._latest_starts[name] = id
+            self._commands.pop(name, None)
             answered = self._ask(id, line, note_command)
         try:
             await _wait_for_success(answered)
@@ -142,7 +145,7 @@ class CompanionPorts:
     def describe(self) -> Line:
         ports = [
             {"name": name, "grace_ms": grace_ms, "number": self.numbers[name]}
-            | ({"start": self._starts[name][1]._asdict()} if name in self._starts else {})
+            | ({"start": self._commands[name]._asdict()} if name in self._commands else {})
             for name, grace_ms in self._grace_ms.items()
         ]
         return {**self._fields, "ports": ports, "is_ready": self.is_ready}
