@@ -282,7 +282,7 @@ func (s *site) Load(ctx limpet.Context) error {
 func init() {
 	if text := os.Getenv(siteKeyVariable); text != "" {
 		answer := func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, text) }
-		panic(http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), http.HandlerFunc(answer))) //nolint:gosec // only the test connects
+		panic(http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), http.HandlerFunc(answer)))
 	}
 }
 

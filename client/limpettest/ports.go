@@ -36,8 +36,6 @@ func (s memberService) OpenTunnel(stream grpc.BidiStreamingServer[limpetv1.Tunne
 }
 
 // CreateUrl returns the server's own address. It loads the key only if necessary, so that a method can ask for its own key.
-//
-//nolint:revive // the API defines the name
 func (s memberService) CreateUrl(ctx context.Context, request *limpetv1.CreateUrlRequest) (*limpetv1.CreateUrlResponse, error) {
 	key := keyName{request.GetSpace(), request.GetKey()}
 	if !s.read(func() bool { return s.workflows[key.space+"."+limpetv1.LoadMethod] != nil }) {

@@ -31,7 +31,7 @@ func newSocketReadFunc(src io.Reader) readFunc {
 	tryRead := func(fd uintptr) (isDone bool) {
 		borrowed = borrowBuffer()
 		for errno = syscall.EINTR; errors.Is(errno, syscall.EINTR); {
-			n, errno = syscall.Read(int(fd), borrowed[:]) //nolint:gosec // a descriptor fits into an int
+			n, errno = syscall.Read(int(fd), borrowed[:])
 		}
 		if n <= 0 {
 			buffers.Put(borrowed)

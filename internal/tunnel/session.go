@@ -239,7 +239,7 @@ func writePreamble(w io.Writer, m proto.Message) error {
 	if size > maxPreambleBytes {
 		return errPreambleSize(m, int64(size))
 	}
-	data := binary.BigEndian.AppendUint32(make([]byte, 0, lengthBytes+size), uint32(size)) //nolint:gosec // checked above
+	data := binary.BigEndian.AppendUint32(make([]byte, 0, lengthBytes+size), uint32(size))
 	data, err := proto.MarshalOptions{}.MarshalAppend(data, m)
 	if err == nil {
 		_, err = w.Write(data)

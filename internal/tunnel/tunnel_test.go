@@ -1,3 +1,4 @@
+//nolint:thelper // the functions that get t are the bodies of tests
 package tunnel_test
 
 import (
@@ -70,8 +71,9 @@ func newTunnel(t *testing.T, handle tunnel.Handler) *testTunnel {
 	acceptor, err := tunnel.NewAcceptor(tunnel.NewConn(b, end))
 	check(t, err)
 	served := make(chan error, 1)
-	go func() { served <- acceptor.Serve(handle); close(served) }()
-	t.Cleanup(func() { _ = opener.Close(); <-served })
+	var serving sync.WaitGroup
+	serving.Go(func() { served <- acceptor.Serve(handle) })
+	t.Cleanup(func() { _ = opener.Close(); serving.Wait() })
 	return &testTunnel{opener, acceptor, a.isCut, served}
 }
 
@@ -175,6 +177,11 @@ func flood(w io.Writer) (*atomic.Int64, <-chan error) {
 	return written, failed
 }
 
+// wantFailure waits until a write of flood has failed.
+func wantFailure(t *testing.T, failed <-chan error) {
+	t.Logf("the write has failed: %v", <-failed)
+}
+
 func TestBytesBeforeCloseArrive(t *testing.T) {
 	for _, size := range []int{0, 1, 100_000, 3 << 20} {
 		data := randomBytes(size)
@@ -227,7 +234,7 @@ func TestStalledReaderHoldsOnlyItsWindowAndBlocksNoOtherStream(t *testing.T) {
 		wantAll(t, caller, data)
 
 		check(t, stalled.Close())
-		<-failed
+		wantFailure(t, failed)
 	})
 }
 
@@ -362,7 +369,7 @@ func TestConnJoinsWritesOnlyWhileMessageIsOnItsWay(t *testing.T) {
 			t.Errorf("a message has %d bytes", size)
 		}
 		check(t, conn.Close())
-		<-failed
+		wantFailure(t, failed)
 	})
 }
 
@@ -385,7 +392,7 @@ func TestRefusalOfUploadArrives(t *testing.T) {
 		_, readErr := server.Read(make([]byte, 1))
 		_, writeErr := server.Write([]byte("too large"))
 		check(t, errors.Join(readErr, writeErr, server.Close()))
-		<-failed
+		wantFailure(t, failed)
 		wantAll(t, caller, []byte("too large"))
 	}
 }

@@ -161,7 +161,7 @@ func (s *tunnelSet) serve(ctx context.Context, addr string) (openedAt time.Time,
 		return openedAt, nil, err
 	}
 	openedAt = time.Now()
-	return openedAt, nil, session.Serve(s.handle)
+	return openedAt, nil, session.Serve(s.handle) //nolint:contextcheck // the end of ctx ends the stream, and so the session
 }
 
 // handle passes on the requests for this registration. Fences repeat after a restore, so they alone identify no instance.
