@@ -198,7 +198,7 @@ test('a start in the fake fails with the last output, and a cancellation ends it
   const [app] = startFake(t);
   const { start } = app.stateful(Site).key('k');
   const script = (code: string) => [[process.execPath, '-e', code]];
-  await assert.rejects(start(script('console.error("no model"); process.exit(3)')), /Site.web.*status 3.*no model/s);
+  await assert.rejects(start(script('console.error("no model"); process.exit(3)')), /status 3.*no model/s);
   await assert.rejects(start([['no-such-program']]), /can't run no-such-program/);
   const silent = await start.start(script('setInterval(() => {}, 1000)'));
   await settle();
@@ -381,7 +381,7 @@ test('a server that never listens delays neither a sweep nor a stop', async () =
     const calling = call('load');
     await settle();
     await instances[end]();
-    assert.match(String(await calling), /can't start the server of Thing.web/);
+    assert.match(String(await calling), /the start of the port 'web' is cancelled/);
     assert.deepEqual(events.slice(-3), ending);
   }
 });

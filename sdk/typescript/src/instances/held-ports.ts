@@ -1,3 +1,4 @@
+import { show } from '../base/options.js';
 import { untilAborted, within } from '../base/waiting.js';
 import { messageOf } from '../errors.js';
 import type { DeclaredPort } from '../port.js';
@@ -31,24 +32,25 @@ export class HeldPorts {
   ) {}
 
   /** connect waits for the numbers, and makes the instance's ports usable. */
-  async connect(title: string): Promise<void> {
+  async connect(): Promise<void> {
     const numbers = await untilAborted(this.open.numbers, [this.#ending.signal]).catch((error: unknown) => {
       throw new Error(`can't open its ports: ${messageOf(error)}`);
     });
     for (const { name, connect } of this.ports) {
-      const start = (command: Command, signal: AbortSignal | undefined) =>
-        this.#start(name, command, signal).catch((error: unknown) => {
-          if (signal?.aborted) throw signal.reason;
-          throw new Error(`can't start the server of ${title}.${name}: ${messageOf(error)}`);
-        });
-      connect({ number: numbers[name] as number, start });
+      connect({ number: numbers[name] as number, start: (command, signal) => this.#start(name, command, signal) });
     }
   }
 
   async #start(name: string, command: Command, signal: AbortSignal | undefined): Promise<void> {
-    const signals = signal ? [signal, this.#ending.signal] : [this.#ending.signal];
-    for (const one of signals) one.throwIfAborted(); // the running process must stay
-    await this.open.start(name, command, signals);
+    const ending = this.#ending.signal;
+    const signals = signal ? [signal, ending] : [ending];
+    try {
+      for (const one of signals) one.throwIfAborted(); // the running process must stay
+      await this.open.start(name, command, signals);
+    } catch (error) {
+      if (error !== ending.reason) throw error;
+      throw new Error(`the start of the port ${show(name)} is cancelled: ${messageOf(error)}`);
+    }
   }
 
   /** admit lets requests in. Each call repeats it, because a key can stay after a free run has drained its ports. */

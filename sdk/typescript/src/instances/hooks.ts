@@ -120,7 +120,7 @@ export class Hooks {
     const request = { fence: entry.fence, folder: entry.folder?.locked, ports, onLost };
     const held: HeldPorts = new HeldPorts(task.openPorts?.(request) as OpenPorts, ports);
     entry.ports = held; // before the wait, so that close finds the ports of a load that is given up
-    return held.connect(this.definition.title);
+    return held.connect();
   }
 
   /** dropForLostFolder interrupts the code of an instance whose files another process may be using, and closes the instance. */
