@@ -10,7 +10,7 @@ import (
 
 // This file has the parts of explanations that concern the requests at the ports of keys.
 
-// trafficFacts describes the requests at the ports of a key, and their effect on it. It returns nil if there are none.
+// trafficFacts describes how the requests at its ports affect a key. It returns nil for a key without traffic.
 func trafficFacts(v state.View, b *state.Binding) []string {
 	if b.Traffic == nil {
 		return nil

@@ -384,7 +384,7 @@ test('close, the end of a loop and an unreadable event close the stream', async 
 
 test('createTicket sends its options, and reports a refusal', async (t) => {
   const { rooms, nextCall } = await setUp(t);
-  const common = { user: 'ada', requestsPerSecond: 5, maxArgumentBytes: 100 };
+  const common = { user: 'ada', requestsPerSecond: 5, maxArgumentBytes: 100, ports: [] };
   const creating = rooms.createTicket('k', { ...common, methods: ['sayHello', 'sayHello'], ttl: '1h' });
   const call = await nextCall();
   const converted = { space: 'ns_room', key: 'k', methods: ['sayhello'], watch: false, ttlMs: 3_600_000 };
