@@ -10,13 +10,13 @@ import (
 )
 
 const (
-	// bufferBytes fills one frame.
-	bufferBytes = maxFrameBytes - headerBytes
+	// FrameDataBytes is the largest write that needs only one frame, and so the best size for a buffer.
+	FrameDataBytes = maxFrameBytes - headerBytes
 	// idleBufferBytes is no round number, because a message of exactly this size leaves a large buffer waiting.
 	idleBufferBytes = 2039
 )
 
-type buffer [bufferBytes]byte
+type buffer [FrameDataBytes]byte
 
 var buffers = sync.Pool{New: func() any { return new(buffer) }} //nolint:gochecknoglobals // all connections share the buffers
 
@@ -70,7 +70,7 @@ func newReadFunc(src io.Reader) readFunc {
 	return func() ([]byte, *buffer, error) {
 		if hasMore {
 			data, borrowed, err := readBorrowed(src)
-			hasMore = len(data) == bufferBytes
+			hasMore = len(data) == FrameDataBytes
 			return data, borrowed, err
 		}
 		n, err := src.Read(idle)

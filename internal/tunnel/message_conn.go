@@ -2,7 +2,7 @@ package tunnel
 
 // yamux writes each frame separately, and a gRPC message costs much more than a small frame. So Write only appends to a batch, and a
 // goroutine sends the batch as soon as the previous message is on its way. A lone write leaves at once, and writes join only under
-// load, without a timer. Read calls Recv itself, because another goroutine would add a hand-off to each request.
+// load, without a timer. Read calls RecvMsg itself, because another goroutine would add a hand-off to each request.
 
 import (
 	"context"
@@ -11,34 +11,41 @@ import (
 	"sync"
 	"time"
 
-	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"google.golang.org/grpc/mem"
 )
 
 const (
 	// MaxMessageBytes is the size of the largest encoded TunnelData that [NewConn] sends.
 	MaxMessageBytes = 512 << 10
 	// batchBytes leaves room for the tag and the length of the field.
-	batchBytes = MaxMessageBytes - 8
+	batchBytes = MaxMessageBytes - maxFieldHeaderBytes
 )
 
-type batch struct {
-	data [batchBytes]byte
-	len  int
+// batchPool lets an idle tunnel hold no batch. It implements [mem.BufferPool], so that gRPC can return a batch that it has written.
+type batchPool struct{ pool sync.Pool }
+
+var batches batchPool //nolint:gochecknoglobals // all tunnels share the batches
+
+// Get returns an empty batch with the capacity batchBytes.
+func (p *batchPool) Get(int) *[]byte {
+	if batch, ok := p.pool.Get().(*[]byte); ok {
+		*batch = (*batch)[:0]
+		return batch
+	}
+	return new(make([]byte, 0, batchBytes))
 }
 
-// batches lets an idle tunnel hold no batch.
-var batches = sync.Pool{New: func() any { return new(batch) }} //nolint:gochecknoglobals // all tunnels share the batches
+func (p *batchPool) Put(batch *[]byte) { p.pool.Put(batch) }
 
-// MessageStream is either end of Member.OpenTunnel. Send must not use the message after it has returned, because the bytes are reused.
-// Recv can reuse the bytes of the previous message.
+// MessageStream is either end of Member.OpenTunnel. It sends and receives a [Message].
 type MessageStream interface {
-	Send(*limpetv1.TunnelData) error
-	Recv() (*limpetv1.TunnelData, error)
+	SendMsg(m any) error
+	RecvMsg(m any) error
 }
 
 // NewConn returns a connection that carries bytes in the messages of s. The caller has already exchanged the first messages.
 //
-// The first Close calls onClose, which must cause pending calls of Send and Recv to return: a client cancels the stream's context, and
+// The first Close calls onClose, which must cause pending calls of SendMsg and RecvMsg to return: a client cancels the stream's context, and
 // a server returns from its handler. Close drops the bytes that aren't sent yet. The connection has no read deadline, and a write
 // deadline applies only to later writes.
 func NewConn(s MessageStream, onClose func()) net.Conn {
@@ -52,30 +59,30 @@ type messageConn struct {
 	stream    MessageStream
 	onClose   func()
 	closeOnce sync.Once
-	// sending ends with Close, or when Send fails.
+	// sending ends with Close, or when SendMsg fails.
 	sending     context.Context //nolint:containedctx // it is the lifetime of the connection
 	stopSending context.CancelCauseFunc
 
-	unread []byte // the rest of the latest message; only one goroutine reads
+	unread *mem.Reader // the rest of the latest message; only one goroutine reads
 
 	hasBatch, hasRoom chan struct{}
 	mu                sync.Mutex
-	pending           *batch // nil if no bytes wait
+	pending           *[]byte // nil if no bytes wait
 	writeDeadline     time.Time
 }
 
 func (c *messageConn) Read(p []byte) (int, error) {
-	for len(c.unread) == 0 {
+	for c.unread == nil || c.unread.Remaining() == 0 {
 		c.unread = nil // an idle tunnel keeps no message
-		message, err := c.stream.Recv()
-		if err != nil {
+		var m Message
+		if err := c.stream.RecvMsg(&m); err != nil {
 			return 0, err
 		}
-		c.unread = message.GetData()
+		if c.unread = m.received; c.unread == nil {
+			c.unread = mem.BufferSlice{mem.SliceBuffer(m.Data)}.Reader()
+		}
 	}
-	n := copy(p, c.unread)
-	c.unread = c.unread[n:]
-	return n, nil
+	return c.unread.Read(p) // it frees each buffer that it has read
 }
 
 // Write blocks while a full batch waits behind the message that is being sent. Only one goroutine may write.
@@ -83,12 +90,11 @@ func (c *messageConn) Write(p []byte) (written int, err error) {
 	for c.sending.Err() == nil {
 		c.mu.Lock()
 		if c.pending == nil {
-			c.pending = batches.Get().(*batch) //nolint:forcetypeassert // the pool has no other type
-			c.pending.len = 0
+			c.pending = batches.Get(batchBytes)
 			notify(c.hasBatch)
 		}
-		n := copy(c.pending.data[c.pending.len:], p[written:])
-		c.pending.len += n
+		n := min(len(p)-written, batchBytes-len(*c.pending))
+		*c.pending = append(*c.pending, p[written:written+n]...)
 		deadline := c.writeDeadline
 		c.mu.Unlock()
 		if written += n; written == len(p) {
@@ -120,12 +126,23 @@ func (c *messageConn) sendBatches() {
 		c.pending = nil
 		c.mu.Unlock()
 		notify(c.hasRoom)
-		if err := c.stream.Send(&limpetv1.TunnelData{Data: next.data[:next.len]}); err != nil {
+		if err := c.send(next); err != nil {
 			c.stopSending(err)
 			return
 		}
-		batches.Put(next)
 	}
+}
+
+// send sends a batch, which returns to its pool when gRPC no longer needs it.
+func (c *messageConn) send(batch *[]byte) error {
+	var m Message
+	if m.Data = *batch; len(m.Data) < minUncopiedBytes {
+		defer batches.Put(batch)
+	} else {
+		m.batch = mem.NewBuffer(batch, &batches)
+		defer m.batch.Free()
+	}
+	return c.stream.SendMsg(&m)
 }
 
 func notify(signal chan<- struct{}) {

@@ -27,7 +27,7 @@ const (
 	// maxWindow limits the unread bytes of one stream. A window begins at 256 KiB, and grows only while its reader is fast.
 	maxWindow = 1 << 20
 	// maxFrameBytes includes the frame's header. It is a power of two, because yamux rounds its buffers up to one.
-	maxFrameBytes = 64 << 10
+	maxFrameBytes = 256 << 10
 	maxStreams    = 1 << 16
 	// maxUnaccepted limits the streams that an opener has begun and the acceptor hasn't seen yet. The acceptor's queue is longer,
 	// because it can also contain streams that the opener has aborted.

@@ -31,24 +31,25 @@ type messageEnd struct {
 	isCut   *atomic.Bool // while it is set, messages get lost
 }
 
-func (e messageEnd) Send(m *limpetv1.TunnelData) error {
+func (e messageEnd) SendMsg(m any) error {
 	if e.isCut.Load() {
 		return nil
 	}
 	select {
-	case e.out <- proto.CloneOf(m):
+	case e.out <- proto.CloneOf(&m.(*tunnel.Message).TunnelData):
 		return nil
 	case <-e.ended:
 		return io.EOF
 	}
 }
 
-func (e messageEnd) Recv() (*limpetv1.TunnelData, error) {
+func (e messageEnd) RecvMsg(into any) error {
 	select {
 	case m := <-e.in:
-		return m, nil
+		into.(*tunnel.Message).Data = m.GetData()
+		return nil
 	case <-e.ended:
-		return nil, io.EOF
+		return io.EOF
 	}
 }
 

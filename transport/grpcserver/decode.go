@@ -11,7 +11,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/netlimit"
@@ -29,7 +28,7 @@ type decodedRequest struct {
 	ctx         context.Context //nolint:containedctx // the context of the call, which gRPC doesn't pass to the codec
 	interceptor *interceptor
 	maxSize     int // size limit of the message, in bytes
-	tunnel      *tunnelDecoder
+	isOpaque    bool
 	turn        readTurn
 }
 
@@ -37,8 +36,8 @@ type decodedRequest struct {
 type readRules struct {
 	maxSize    int  // size limit of a request, in bytes
 	takesTurns bool // the request waits for a readTurn
-	// tunnel is nil, except in a tunnel. Its messages need no permit, which could delay all of its connections.
-	tunnel *tunnelDecoder
+	// isOpaque is true if decoding only copies bytes. A large request then needs no permit, which could delay a whole tunnel.
+	isOpaque bool
 }
 
 // decodeRequest decodes a request into msg. read is the function with which gRPC decodes the next
@@ -48,7 +47,7 @@ func (i *interceptor) decodeRequest(ctx context.Context, msg any, read func(any)
 	if !ok {
 		return read(msg)
 	}
-	r := &decodedRequest{Message: m, ctx: ctx, interceptor: i, maxSize: rules.maxSize, tunnel: rules.tunnel}
+	r := &decodedRequest{Message: m, ctx: ctx, interceptor: i, maxSize: rules.maxSize, isOpaque: rules.isOpaque}
 	defer r.turn.end()
 	if rules.takesTurns {
 		if err := i.waitForTurn(ctx, &r.turn); err != nil {
@@ -84,10 +83,7 @@ func (r *decodedRequest) decode(with encoding.CodecV2, data mem.BufferSlice) err
 	if err := r.checkSize(size); err != nil {
 		return err
 	}
-	if m, ok := r.Message.(*limpetv1.TunnelData); ok && r.tunnel != nil && r.tunnel.decode(data, m) {
-		return nil
-	}
-	if size >= cpubudget.LargePayload && r.tunnel == nil {
+	if size >= cpubudget.LargePayload && !r.isOpaque {
 		end, err := r.waitForPermit(size)
 		defer end()
 		if err != nil {

@@ -117,9 +117,6 @@ func (i *interceptor) wrapService(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
 		if acceptsLargeMessages(desc.ServiceName, m.StreamName) {
 			rules.maxMessageSize = readLimitFactor * i.maxMessage
 		}
-		if method == limpetv1.Member_OpenTunnel_FullMethodName {
-			rules.maxMessageSize, rules.isTunnel = tunnel.MaxMessageBytes, true
-		}
 		m.Handler = func(srv any, stream grpc.ServerStream) error {
 			return i.serveStream(srv, stream, method, rules, handler)
 		}
@@ -218,7 +215,6 @@ type streamRules struct {
 	cost           auth.Cost
 	maxMessageSize int // size limit of each received message, in bytes
 	bidirectional  bool
-	isTunnel       bool
 }
 
 // serveStream serves one call of a streaming method.
@@ -292,12 +288,14 @@ type streamWithContext struct {
 	ctxWithoutWork context.Context //nolint:containedctx // decoding gets a permit of its own
 	conn           responseReceiver
 	releasePermit  func()
-	tunnel         tunnelDecoder
 }
 
 // SendMsg sends a message. The message counts as unread until the client has read it. If the stream has a permit,
 // SendMsg returns the permit after it has encoded the message.
 func (s *streamWithContext) SendMsg(m any) error {
+	if _, ok := m.(*tunnel.Message); ok { // a tunnel has its own backpressure
+		return s.ServerStream.SendMsg(m)
+	}
 	defer s.releasePermit()
 	m = withReceiver(s.conn, m)
 	if r, ok := m.(*response); ok {
@@ -310,13 +308,11 @@ func (s *streamWithContext) SendMsg(m any) error {
 
 // RecvMsg receives a message, and returns an error if the message is larger than the limit.
 func (s *streamWithContext) RecvMsg(m any) error {
+	if _, ok := m.(*tunnel.Message); ok { // a wait for a permit would delay all connections in the tunnel
+		return s.ServerStream.RecvMsg(m)
+	}
 	receive := func() error {
-		rules := readRules{maxSize: s.rules.maxMessageSize}
-		if s.rules.isTunnel {
-			s.tunnel.release()
-			rules.tunnel = &s.tunnel
-		}
-		return s.interceptor.decodeRequest(s.ctxWithoutWork, m, s.ServerStream.RecvMsg, rules)
+		return s.interceptor.decodeRequest(s.ctxWithoutWork, m, s.ServerStream.RecvMsg, readRules{maxSize: s.rules.maxMessageSize})
 	}
 	if s.rules.bidirectional {
 		// The permit of the stream belongs to the goroutine that sends.

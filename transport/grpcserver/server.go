@@ -27,6 +27,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/gcpace"
 	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
+	"github.com/limpet-dev/limpet/internal/tunnel"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/metrics"
@@ -72,6 +73,10 @@ const (
 	// on purpose. If the server waits for a larger message, gRPC extends the window for this message.
 	streamWindow = 64 << 10
 	connWindow   = 4 << 20
+
+	// writeBufferSize limits one write to a connection. With gRPC's 32 KiB, system calls slow down the bulk traffic of ports. A
+	// connection borrows its buffer only while it writes.
+	writeBufferSize = 128 << 10
 
 	// callsPerYield is the number of new calls after which the goroutine that reads them lets other goroutines run. A
 	// client can start a call and reset it immediately with about 30 bytes, but the call needs 16 kB of memory until it
@@ -168,11 +173,12 @@ func NewServer(cfg ServerConfig) *Server {
 		grpc.StaticStreamWindowSize(streamWindow), grpc.StaticConnWindowSize(connWindow),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minClientPing, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingInterval, Timeout: pingTimeout, MaxConnectionIdle: maxIdleTime}),
+		grpc.WriteBufferSize(writeBufferSize),
 		grpc.ConnectionTimeout(handshakeTimeout),
 		grpc.MaxHeaderListSize(maxHeaderSize),
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.InTapHandle(onCallHeaders),
-		grpc.ForceServerCodecV2(codec{encoding.GetCodecV2(proto.Name), unread}),
+		grpc.ForceServerCodecV2(codec{tunnel.Codec{CodecV2: encoding.GetCodecV2(proto.Name)}, unread}),
 	}
 	return &Server{grpc: grpc.NewServer(opts...), interceptor: i, endStreams: cfg.EndStreams, log: cfg.Logger, stopping: make(chan struct{}), localMethods: map[string]localMethod{}}
 }

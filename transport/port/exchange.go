@@ -38,7 +38,7 @@ const (
 	smallBufferSize = 4 << 10
 	// An answer of unknown length can be a download or an idle stream.
 	mediumBufferSize = 32 << 10
-	largeBufferSize  = 128 << 10
+	largeBufferSize  = tunnel.FrameDataBytes
 )
 
 //nolint:gochecknoglobals // pools of buffers, and a logger without a state
@@ -127,7 +127,9 @@ func (c *serverConn) Write(b []byte) (int, error) {
 
 // ReadFrom sends each part of a body at once. Without it, a [bufio.Writer] would wait until its buffer is full.
 func (c *serverConn) ReadFrom(body io.Reader) (int64, error) {
-	return tunnel.Copy(struct{ io.Writer }{c}, body)
+	buffer := largeBuffers.Get().(*[]byte) //nolint:forcetypeassert // the pool has one type
+	defer largeBuffers.Put(buffer)
+	return io.CopyBuffer(struct{ io.Writer }{c}, struct{ io.Reader }{body}, *buffer)
 }
 
 func (c *serverConn) recordTraffic(now time.Duration) {

@@ -18,6 +18,9 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/metadata"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -174,7 +177,7 @@ func (s *tunnelSet) handle(ctx context.Context, request *limpetv1.PortRequest) (
 
 // open exchanges the first messages, and returns the name of the node.
 func (s *tunnelSet) open(ctx context.Context, client limpetv1.MemberClient) (_ tunnel.MessageStream, node string, _ error) {
-	stream, err := client.OpenTunnel(ctx)
+	stream, err := client.OpenTunnel(ctx, grpc.ForceCodecV2(tunnel.Codec{CodecV2: encoding.GetCodecV2(proto.Name)}))
 	if err != nil {
 		return nil, "", err
 	}

@@ -165,8 +165,12 @@ func (s *Set) connTo(addr string) (*Conn, error) {
 func (s *Set) DialTunnel(addr string) (*grpc.ClientConn, error) {
 	// Each stream in the tunnel has a window of its own, so this one only has to fill a fast link.
 	const window = 4 << 20
+	// With the usual buffers of 32 KiB, system calls would limit bulk traffic.
+	const writeBuffer, readBuffer = 512 << 10, 256 << 10
 	conn, err := grpc.NewClient("passthrough:///"+addr, slices.Concat([]grpc.DialOption{grpc.WithTransportCredentials(s.creds)}, s.opts,
-		[]grpc.DialOption{grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window)})...)
+		[]grpc.DialOption{
+			grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window), grpc.WithWriteBufferSize(writeBuffer), grpc.WithReadBufferSize(readBuffer),
+		})...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to node %q: %w", addr, err)
 	}
