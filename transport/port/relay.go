@@ -24,8 +24,8 @@ type Peers interface {
 	DialRelay(ctx context.Context, node string) (net.Conn, error)
 }
 
-// relayPatience is how long requests wait for a new connection to a node, before they ask the next node. It is also the least time
-// between two dials of one node.
+// relayPatience is how long requests wait for an answer, or for a new connection to a node, before they ask the next node. It is
+// also the least time between two dials of one node.
 const relayPatience = time.Second
 
 // relay is a connection to another node.
@@ -35,26 +35,78 @@ type relay struct {
 	session *tunnel.Session // nil unless the dial has succeeded
 }
 
+// opening is the result of asking one route for a stream. via is the relaying node, or "" for this node's own tunnel.
+type opening struct {
+	stream *tunnel.Stream
+	answer *limpetv1.PortAnswer
+	via    string
+}
+
 // openStream opens a stream to a worker, through this node's tunnel or else through another node. It asks the node first before
 // the others, and returns the node that has relayed the stream, or "". The stream is nil unless the outcome is CONNECTED.
+//
+// A route that is cut off is silent until its session's keep-alive ends it. But a route is also silent while the worker starts
+// a server, so openStream can't give up on it. Instead, it also asks the next route, and takes the first answer. That repeats
+// nothing, because no byte of the request has been sent yet.
 func (g *Gateway) openStream(ctx context.Context, r *limpetv1.PortRequest, first string) (stream *tunnel.Stream, answer *limpetv1.PortAnswer, via string) {
-	stream, answer = openIn(ctx, g.findTunnel(state.WorkerID(r.GetWorkerId())), r)
-	if answer.GetOutcome() != limpetv1.PortAnswer_NO_TUNNEL || g.cfg.Peers == nil {
-		return stream, answer, ""
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	openings := make(chan opening)
+	go g.askRoute(ctx, r, "", openings)
+	patience := time.NewTimer(relayPatience)
+	defer patience.Stop()
+	var nodes []string // not asked yet
+	for pending, isListed := 1, false; pending > 0 && ctx.Err() == nil; {
+		select {
+		case o := <-openings:
+			if o.answer.GetOutcome() != limpetv1.PortAnswer_NO_TUNNEL {
+				return o.stream, o.answer, o.via
+			}
+			pending--
+		case <-patience.C:
+		case <-ctx.Done():
+			continue
+		}
+		if !isListed {
+			nodes, isListed = g.listRelays(first), true
+		}
+		if len(nodes) > 0 {
+			go g.askRoute(ctx, r, nodes[0], openings)
+			nodes, pending = nodes[1:], pending+1
+			patience.Reset(relayPatience)
+		}
+	}
+	return nil, &limpetv1.PortAnswer{Outcome: limpetv1.PortAnswer_NO_TUNNEL}, ""
+}
+
+// askRoute asks the node via for a stream, or this node's tunnel if via is "". It sends the result to openings, unless ctx ends first.
+func (g *Gateway) askRoute(ctx context.Context, r *limpetv1.PortRequest, via string, openings chan<- opening) {
+	var session *tunnel.Session
+	if via == "" {
+		session = g.findTunnel(state.WorkerID(r.GetWorkerId()))
+	} else {
+		session = g.findRelay(ctx, via)
+	}
+	stream, answer := openIn(ctx, session, r)
+	select {
+	case openings <- opening{stream, answer, via}:
+	case <-ctx.Done():
+		if stream != nil {
+			stream.Abort()
+		}
+	}
+}
+
+// listRelays returns the other nodes, beginning with the node first.
+func (g *Gateway) listRelays(first string) []string {
+	if g.cfg.Peers == nil {
+		return nil
 	}
 	nodes := g.cfg.Peers.RelayNodes()
 	if i := slices.Index(nodes, first); i > 0 {
-		nodes = slices.Concat(nodes[i:i+1], nodes[:i], nodes[i+1:])
+		return slices.Concat(nodes[i:i+1], nodes[:i], nodes[i+1:])
 	}
-	for _, node := range nodes {
-		if ctx.Err() != nil {
-			break
-		}
-		if stream, answer = openIn(ctx, g.findRelay(ctx, node), r); answer.GetOutcome() != limpetv1.PortAnswer_NO_TUNNEL {
-			return stream, answer, node
-		}
-	}
-	return nil, answer, ""
+	return nodes
 }
 
 // findRelay returns the session with a node, and dials it if necessary. It returns nil if the node can't be reached now.

@@ -1,7 +1,10 @@
 package port_test
 
 import (
+	"context"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -103,6 +106,31 @@ func TestRelayFollowsTheWorkersTunnel(t *testing.T) {
 			t.Errorf("got %d loads, want 1", w.loads.Load())
 		}
 		f.wantTraffic("n1 active")
+	})
+}
+
+func TestRequestPassesSilentRoutes(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		w := f.startWorker("w")
+		f.get("/").wantOK("w a")
+		time.Sleep(3 * time.Second) // the idle connection ends
+		w.mustOpenTunnel(f.cluster.Nodes[1])
+		w.mustOpenTunnel(f.cluster.Nodes[2])
+		var dials, abandoned atomic.Int32
+		w.change(func() {
+			w.answer = func(ctx context.Context) *limpetv1.PortAnswer {
+				if dials.Add(1) <= 2 { // the node's own tunnel, and the first relay
+					<-ctx.Done()
+					abandoned.Add(1)
+				}
+				return nil
+			}
+		})
+		f.takes(2*time.Second, 2*time.Second+round, func() { f.get("/").wantOK("w a") })
+		synctest.Wait()
+		if abandoned.Load() != 2 || w.openConns.Load() != 1 {
+			f.t.Errorf("got %d abandoned dials and %d connections to the server, want 2 and 1", abandoned.Load(), w.openConns.Load())
+		}
 	})
 }
 
