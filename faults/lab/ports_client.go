@@ -125,7 +125,7 @@ func (g *portClients) visit(ctx context.Context, v portVisit) bool {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	status, isRefused := errors.AsType[refusalStatus](err)
+	status, isRefused := errors.AsType[statusError](err)
 	switch {
 	case errors.Is(err, errUnexpected):
 		g.unexpected = append(g.unexpected, fmt.Errorf("%s through %s (%s) at %v: %w", v.key, v.node.name, v.kind, g.lab.history.Since(time.Now()), err))
@@ -196,10 +196,10 @@ func (g *portClients) url(v portVisit) string {
 	return g.lab.cluster.HTTP(v.node.number) + "/api/v1/port/" + portClassName + "/" + v.key + "/" + portName + "/" + v.kind
 }
 
-// refusalStatus is the status of an answer with which a node reports a fault.
-type refusalStatus int
+// statusError is the status of an answer with which a node reports a fault.
+type statusError int
 
-func (s refusalStatus) Error() string { return "status " + strconv.Itoa(int(s)) }
+func (s statusError) Error() string { return "status " + strconv.Itoa(int(s)) }
 
 // send returns the body of an answer with the status 200, which the caller must close.
 func (g *portClients) send(ctx context.Context, method, url, body string) (io.ReadCloser, error) {
@@ -218,7 +218,7 @@ func (g *portClients) send(ctx context.Context, method, url, body string) (io.Re
 	defer func() { _ = response.Body.Close() }()
 	text, _ := io.ReadAll(response.Body) // only for the message
 	if response.StatusCode == http.StatusBadGateway || response.StatusCode == http.StatusServiceUnavailable {
-		return nil, refusalStatus(response.StatusCode)
+		return nil, statusError(response.StatusCode)
 	}
 	return nil, fmt.Errorf("%w: %s: %s", errUnexpected, response.Status, text)
 }
