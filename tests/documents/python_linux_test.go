@@ -96,6 +96,9 @@ var pythonPrograms = []pythonProgram{
 	{page: "docs/classes/folders.md", want: "?? notes.txt", use: `
 		limpet call workspace/ada/shop write_notes hello
 		test "$(cat "$(find "$LIMPET_DISK" -mindepth 3 -maxdepth 3 -name '*.json' -exec grep -lF '"key":"ada/shop"' {} + | sed 's/.json$//')/notes.txt")" = hello`},
+	{page: "docs/classes/ports.md", want: "<h1>Hello</h1>", use: `
+		limpet call site/ada write '<h1>Hello</h1>'
+		curl -H "Authorization: Bearer $HATCHET_CLIENT_TOKEN" $LIMPET_URL/api/v1/port/site/ada/web/index.html`},
 	{page: "docs/classes/steps.md", want: "paid ", use: `limpet call support/ann refund lamp`},
 	{page: "docs/classes/live-sessions.md", want: "{'step': 1} stopped True", use: `
 		python -c 'if True:
