@@ -78,6 +78,8 @@ type serverConn struct {
 	idleSince   time.Duration
 	lastTraffic atomic.Int64
 	hasSent     atomic.Bool // whether a byte of the current request was sent
+	// readEnded is the time since which received bytes are being passed on, and writeBegan the start of a write in progress. Else they are 0.
+	readEnded, writeBegan atomic.Int64
 	// headerBytesLeft limits reads until the headers of the answer are complete. It is negative after that.
 	headerBytesLeft int
 }
@@ -98,6 +100,7 @@ func (c *serverConn) Read(b []byte) (int, error) {
 	if c.headerBytesLeft == 0 {
 		return 0, errHeadersTooLarge
 	}
+	c.readEnded.Store(0)
 	n, err := c.stream.Read(b)
 	if n == 0 {
 		return 0, err
@@ -110,13 +113,16 @@ func (c *serverConn) Read(b []byte) (int, error) {
 		c.headerBytesLeft = max(0, c.headerBytesLeft-n)
 	}
 	c.recordTraffic(now)
+	c.readEnded.Store(int64(max(now, 1)))
 	c.g.metrics.BytesOut.Add(float64(n))
 	return n, err
 }
 
 // Write implements [io.Writer].
 func (c *serverConn) Write(b []byte) (int, error) {
+	c.writeBegan.Store(int64(max(c.g.now(), 1)))
 	n, err := c.stream.Write(b)
+	c.writeBegan.Store(0)
 	if n > 0 {
 		c.hasSent.Store(true)
 		c.recordTraffic(c.g.now())

@@ -130,6 +130,7 @@ func (g *Gateway) attach(x *exchange, conn *serverConn) {
 		}
 	}
 	conn.hasSent.Store(false)
+	conn.readEnded.Store(0)
 	conn.recordTraffic(g.now())
 	if inst.life.Err() != nil {
 		x.cut(errInstanceGone)
@@ -164,8 +165,8 @@ func (g *Gateway) checkCurrent(id instanceID, now time.Duration) error {
 }
 
 // checkInstance ends the connections of an instance that must end, and returns its traffic. It returns false if the instance is gone.
-// view must have the present time, and be newer than the instance.
-func (g *Gateway) checkInstance(inst *instance, view state.View, checksCallers bool) (traffic limpetv1.KeyTraffic_State, exists bool) {
+// view must have the present time, and be newer than the instance. It adds the stalled exchanges to stalled.
+func (g *Gateway) checkInstance(inst *instance, view state.View, checksCallers bool, stalled *[]stalledExchange) (traffic limpetv1.KeyTraffic_State, exists bool) {
 	found, exists := fsm.FindInstance(view, inst.id.key)
 	exists = exists && inst.id.matches(found)
 	now := g.now()
@@ -189,6 +190,9 @@ func (g *Gateway) checkInstance(inst *instance, view state.View, checksCallers b
 		}
 		if why == nil && checksCallers {
 			why = x.checkCaller()
+		}
+		if why == nil {
+			*stalled = appendIfStalled(*stalled, x, now)
 		}
 		switch phase := x.phase.Load(); {
 		case why != nil:

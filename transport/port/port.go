@@ -14,10 +14,11 @@
 //	headers.go    both lose the headers that the other side must not see
 //	websocket.go  after an upgrade, bytes flow both ways
 //
-// Five files serve all requests:
+// Six files serve all requests:
 //
 //	instance.go   the instances in use: their idle connections, and the end of their requests when a key leaves
 //	upkeep.go     the loop that keeps the state fresh, checks the instances, and reports their traffic
+//	stall.go      the limit on connections whose receiver has stopped reading
 //	tunnels.go    the tunnels that workers open to this node
 //	relay.go      the way through another node, for a worker without a tunnel to this one
 //	errors.go     the errors that callers get

@@ -87,13 +87,15 @@ func (g *Gateway) runUpkeep() {
 			nextCallerCheck = g.now() + callerCheckInterval
 		}
 		var usage []instanceTraffic
+		var stalled []stalledExchange
 		for _, inst := range instances {
-			traffic, exists := g.checkInstance(inst, view, checksCallers)
+			traffic, exists := g.checkInstance(inst, view, checksCallers, &stalled)
 			inst.isActive.Store(traffic == limpetv1.KeyTraffic_STATE_ACTIVE)
 			if exists {
 				usage = append(usage, instanceTraffic{inst, traffic})
 			}
 		}
+		g.cutStalled(stalled)
 		g.startReport(usage)
 		g.sleep(minCheckInterval)
 		select {
