@@ -54,6 +54,7 @@ type files struct {
 	limpet.Stored[cartState]
 
 	Folder limpet.Folder `sticky:"HARD"`
+	Web    limpet.Port
 }
 
 // classes has the methods of the recording's classes.

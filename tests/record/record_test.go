@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/limpet-dev/limpet/cluster/backup"
@@ -116,6 +117,7 @@ func checkRareFields(t *testing.T, path string) {
 		"DurableLog.IsOfMethod":         hasSteps,
 		"DurableStep.ErrorKind":         len(failed.Steps) == 1 && failed.Steps[0].ErrorKind == state.StepUnstorable && failed.Steps[0].Turn == 1,
 		"StoredKey.Folder":              s.FolderOf(kept) != nil && tenant.FolderHome != "",
+		"WorkerClass.Ports":             slices.ContainsFunc(slices.Collect(s.Workers()), (*state.Worker).HasPorts),
 		"KeyTimer.Calls":                len(failed.Calls) == 1,
 		"Lease.IsRestored":              isRestored,
 		"WorkerClass.Unrecorded":        isUnrecorded,
