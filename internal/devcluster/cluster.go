@@ -45,8 +45,6 @@ const (
 	DefaultDir = devenv.DefaultDir
 
 	localOrigins = "http://localhost:*,http://127.0.0.1:*,http://[::1]:*,https://localhost:*,https://127.0.0.1:*"
-	// portDomain needs no DNS, because browsers resolve all names under it to loopback.
-	portDomain = "localhost"
 )
 
 // Cluster is a development cluster. The file dev.json in its directory contains the fields with JSON names.
@@ -144,6 +142,14 @@ func (d *Cluster) BrowserURL() string {
 		return d.scheme() + "://" + d.addr(0, anyBrowserPort)
 	}
 	return d.BrowserPort(0)
+}
+
+// portDomain returns the setting port-domain. It needs no DNS, because browsers resolve all names under localhost to loopback.
+func (d *Cluster) portDomain() string {
+	if d.TLS != "" { // clients refuse a certificate for *.localhost, whose wildcard covers a whole top-level domain
+		return "ports.localhost"
+	}
+	return "localhost"
 }
 
 // BrowserPort returns the URL of node n for browsers.

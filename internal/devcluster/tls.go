@@ -45,7 +45,7 @@ func (d *Cluster) makeCertificates() error {
 	for n := range d.Nodes + 1 {
 		name, addresses := "client", []string(nil)
 		if n < d.Nodes {
-			name, addresses = d.Name(n), []string{"127.0.0.1", "localhost", "*." + portDomain}
+			name, addresses = d.Name(n), []string{"127.0.0.1", "localhost", "*." + d.portDomain()}
 			if len(d.Hosts) > 0 {
 				addresses = append(addresses, d.Hosts[n])
 			}

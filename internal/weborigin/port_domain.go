@@ -18,11 +18,8 @@ const (
 	maxHostBytes = 253
 )
 
-var (
-	// The last part begins with a letter, because browsers read other names as IP addresses.
-	domainPattern = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
-	labelEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567")
-)
+// The last part begins with a letter, because browsers read other names as IP addresses.
+var domainPattern = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
 // ErrInvalidDomain describes the allowed form of a [PortDomain].
 var ErrInvalidDomain = errors.New("must be a domain name of up to 220 bytes without a scheme, a wildcard or a port, such as example-ports.com")
@@ -43,7 +40,7 @@ func PortLabel(tenant, class, key, port string) string {
 	for _, part := range []string{tenant, class, key, port} {
 		_, _ = fmt.Fprintf(hash, "%d:%s", len(part), part)
 	}
-	return labelEncoding.EncodeToString(hash.Sum(nil))[:labelLength]
+	return strings.ToLower(base32.StdEncoding.EncodeToString(hash.Sum(nil))[:labelLength])
 }
 
 // Label returns the part before the domain, if address is under the domain. address is the value of a header Host or Origin.

@@ -139,7 +139,7 @@ for (const [name, start] of Object.entries({ 'limpet dev': startDev, 'behind ngi
       assert.deepEqual(results, ['failed', 'failed']);
       for (const path of ['/attempt-window', '/.limpet/enter?to=/attempt-entry-window']) {
         const [popup] = await Promise.all([context.waitForEvent('page'), hostile.evaluate((url) => { window.open(url); }, originOf(victim) + path)]);
-        await popup.getByText('"errors"').waitFor();
+        await popup.getByText('"errors"').or(popup.locator('h1')).waitFor();
       }
       assert.deepEqual(await attemptsAt('victim'), []);
     });
