@@ -38,7 +38,7 @@ const (
 	isSlow // the worker has not answered in time
 )
 
-// connect gives x a connection to the current instance of its key.
+// connect connects x to the current instance of its key.
 func (g *Gateway) connect(x *exchange, key *keyUse) error {
 	if g.isFresh(g.now()) {
 		if found, ok := fsm.FindInstance(g.cfg.Backend.View(), key.id); ok && !found.IsLeaving && g.reuseConn(x, instanceID{key.id, found.Worker, found.Fence}) {
@@ -103,7 +103,7 @@ func (g *Gateway) waitError(x *exchange, err error) error {
 	return err
 }
 
-// tryConnect gives x a connection, or returns an obstacle, or a final error. It also returns the key's worker, if there is one.
+// tryConnect connects x, or returns an obstacle, or a final error. It also returns the key's worker, if there is one.
 func (g *Gateway) tryConnect(ctx context.Context, x *exchange) (state.WorkerID, obstacle, error) {
 	found, ok := fsm.FindInstance(g.cfg.Backend.View(), x.to.Key)
 	id := instanceID{x.to.Key, found.Worker, found.Fence}

@@ -17,9 +17,9 @@ import (
 // able to trust the headers that the node sets. Its answers must not act on an origin that it shares with the API or with other keys.
 
 const (
-	// UserHeader tells the server the user of the caller's ticket.
+	// UserHeader contains the user of the caller's ticket.
 	UserHeader = "Limpet-User"
-	// sandboxPolicy gives a document an origin of its own, without scripts, forms or further requests.
+	// sandboxPolicy puts a document into an origin of its own, without scripts, forms or further requests.
 	sandboxPolicy = "sandbox; default-src 'none'"
 )
 

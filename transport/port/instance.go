@@ -88,7 +88,7 @@ func (g *Gateway) endDial(inst *instance) {
 	inst.dials--
 }
 
-// reuseConn gives x an idle connection to an instance. It returns false if there is none.
+// reuseConn assigns an idle connection of an instance to x. It returns false if there is none.
 func (g *Gateway) reuseConn(x *exchange, id instanceID) bool {
 	for g.attachIdleConn(x, id) {
 		conn := x.conn.Load()
@@ -118,7 +118,7 @@ func (g *Gateway) attachIdleConn(x *exchange, id instanceID) bool {
 	return false
 }
 
-// attach gives x a connection, and lets the upkeep see it. The caller must hold mu.
+// attach assigns a connection to x, and registers x for the checks of the upkeep. The caller must hold mu.
 func (g *Gateway) attach(x *exchange, conn *serverConn) {
 	inst := conn.inst
 	x.conn.Store(conn)

@@ -70,7 +70,7 @@ type Config struct {
 	Memory uint64
 }
 
-// Gateway forwards the requests that arrive at one node. Without requests and tunnels, it runs no goroutine.
+// Gateway forwards the requests that arrive at one node. It runs no goroutine before the first request or tunnel.
 type Gateway struct {
 	cfg     Config
 	cluster *call.Cluster

@@ -1,7 +1,6 @@
 package port
 
 import (
-	"context"
 	"maps"
 	"slices"
 	"sync/atomic"
@@ -148,9 +147,7 @@ func (g *Gateway) beginRound() (instances []*instance, isNeeded bool) {
 
 // refresh runs a barrier that begins after the time began.
 func (g *Gateway) refresh(began time.Duration) {
-	ctx, cancel := context.WithTimeout(g.stopped, call.ReadTimeout)
-	defer cancel()
-	err := g.cfg.Backend.Barrier(ctx)
+	err := g.cluster.WaitUpToDate(g.stopped)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	u := &g.upkeep
