@@ -52,6 +52,17 @@ var (
 	silentLog = log.New(io.Discard, "", 0)
 )
 
+// buffersFor returns the pool for a body with a length, which is negative if it is unknown.
+func buffersFor(length int64) *sync.Pool {
+	switch {
+	case length >= largeBufferSize:
+		return &largeBuffers
+	case length < 0 || length > smallBufferSize:
+		return &mediumBuffers
+	}
+	return &smallBuffers
+}
+
 var (
 	errHeadersTooLarge = fmt.Errorf("its headers have more than %d bytes", maxAnswerHeaderBytes)
 	errUnwantedUpgrade = errors.New("it has switched to a protocol that the request has not asked for")
@@ -132,10 +143,16 @@ func (c *serverConn) Write(b []byte) (int, error) {
 }
 
 // ReadFrom sends each part of a body at once. Without it, a [bufio.Writer] would wait until its buffer is full.
+//
+// [tunnel.Copy] would never keep its large buffer here, because the buffer of net/http cuts each read after a small one short.
 func (c *serverConn) ReadFrom(body io.Reader) (int64, error) {
-	buffer := largeBuffers.Get().(*[]byte) //nolint:forcetypeassert // the pool has one type
-	defer largeBuffers.Put(buffer)
-	return io.CopyBuffer(struct{ io.Writer }{c}, struct{ io.Reader }{body}, *buffer)
+	pool := &largeBuffers
+	if limited, ok := body.(*io.LimitedReader); ok {
+		pool = buffersFor(limited.N)
+	}
+	buffer := pool.Get().(*[]byte) //nolint:forcetypeassert // the pool has one type
+	defer pool.Put(buffer)
+	return io.CopyBuffer(struct{ io.Writer }{c}, body, *buffer)
 }
 
 func (c *serverConn) recordTraffic(now time.Duration) {
@@ -364,13 +381,9 @@ func (x *exchange) editAnswer(answer *http.Response) (err error) {
 		closeAfterAnswer(x.w, x.r)
 	}
 	isEvents := strings.Contains(strings.ToLower(h.Get("Content-Type")), "text/event-stream")
-	switch length := answer.ContentLength; {
-	case isEvents || source == http.NoBody || (length >= 0 && length <= smallBufferSize):
+	x.buffers = buffersFor(answer.ContentLength)
+	if isEvents || source == http.NoBody {
 		x.buffers = &smallBuffers
-	case length < largeBufferSize:
-		x.buffers = &mediumBuffers
-	default:
-		x.buffers = &largeBuffers
 	}
 	// The reverse proxy itself flushes events and answers of unknown length.
 	x.body = answerBody{x: x, source: source, mustFlush: !isEvents && answer.ContentLength > 0 && source != http.NoBody}
