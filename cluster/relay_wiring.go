@@ -35,7 +35,7 @@ func (n *Node) DialRelay(ctx context.Context, name string) (net.Conn, error) {
 }
 
 func (n *Node) serveRelay(conn net.Conn, _ string) {
-	defer conn.Close()
+	defer func() { _ = conn.Close() }()
 	if n.cfg.ServeRelay != nil {
 		n.cfg.ServeRelay(conn)
 	}

@@ -137,7 +137,7 @@ func (g *Gateway) dial(ctx context.Context, x *exchange, id instanceID) *limpetv
 	defer g.endDial(inst)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(inst.life, cancel)() // a frozen worker doesn't answer
+	defer context.AfterFunc(inst.life, cancel)() //nolint:contextcheck // the dial also ends with its instance, because a frozen worker doesn't answer
 	stream, answer, via := g.openStream(ctx, id.request(x.to.Port), via)
 	if stream == nil {
 		return answer
@@ -210,7 +210,7 @@ func (g *Gateway) awaitFresh(ctx context.Context) error {
 
 // describeObstacle returns the reason why the requests for a key have waited in vain.
 func (g *Gateway) describeObstacle(key *keyUse, why obstacle, worker state.WorkerID) string {
-	switch why {
+	switch why { //nolint:exhaustive // the other obstacles wait for a load
 	case lacksTunnel:
 		return noTunnelText(worker)
 	case isSlow:

@@ -422,7 +422,7 @@ func (b *answerBody) Read(p []byte) (int, error) {
 	n, err := b.source.Read(p)
 	switch {
 	case err == nil:
-	case err != io.EOF: //nolint:errorlint // readers return exactly this value
+	case err != io.EOF:
 		if isCut(err) {
 			x.cut(err)
 		}
@@ -474,7 +474,7 @@ func (u *upload) Read(p []byte) (int, error) {
 	}
 	n, err := u.source.Read(p)
 	switch {
-	case err == io.EOF: //nolint:errorlint // readers return exactly this value
+	case err == io.EOF:
 		u.isRead.Store(true)
 	case err != nil:
 		u.x.cut(errBadBody) // the server would wait for the rest

@@ -1,3 +1,4 @@
+//nolint:bodyclose // the fixture closes its connections at the end of the test
 package port_test
 
 import (
@@ -279,7 +280,7 @@ func (w *worker) openTunnel(ctx context.Context, node *transporttest.Node, token
 	if err != nil {
 		return nil, err
 	}
-	go func() { _ = session.Serve(w.handle) }()
+	go func() { _ = session.Serve(w.handle) }() //nolint:contextcheck // the session has its own context
 	synctest.Wait()
 	return &workerTunnel{session, greeting.GetNode()}, nil
 }
@@ -315,11 +316,11 @@ func (w *worker) handle(ctx context.Context, r *limpetv1.PortRequest) (*limpetv1
 	if serve == nil {
 		serve = eachRequest(func(c *serverSide) { c.answer(fmt.Sprintf("%s %s", w.name, r.GetKey())) })
 	}
-	ours, its := newConnPair()
+	ours, its := newConnPair() //nolint:contextcheck // the dial can't block
 	w.openConns.Add(1)
 	go func() {
 		defer w.openConns.Add(-1)
-		defer its.Close()
+		defer func() { _ = its.Close() }()
 		serve(its)
 	}()
 	answer.Outcome = limpetv1.PortAnswer_CONNECTED
@@ -457,7 +458,7 @@ func (c *callerSide) write(text string) { _, _ = io.WriteString(c.Conn, text) }
 // head waits for the headers of the next answer.
 func (c *callerSide) head() *http.Response {
 	c.f.t.Helper()
-	answer, err := http.ReadResponse(c.reader, nil) //nolint:bodyclose // the connection is closed at the end of the test
+	answer, err := http.ReadResponse(c.reader, nil)
 	c.f.must(err)
 	return answer
 }

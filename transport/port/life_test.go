@@ -1,3 +1,4 @@
+//nolint:bodyclose // the fixture closes its connections at the end of the test
 package port_test
 
 import (
@@ -307,9 +308,10 @@ func TestLostWorkerCannotAnswer(t *testing.T) {
 				c.write(eventsAnswer + "2\r\nhi\r\n")
 			}
 			<-thawed
-			if c.URL.Path == "/events" {
+			switch c.URL.Path {
+			case "/events":
 				c.write("5\r\nstale\r\n0\r\n\r\n")
-			} else if c.URL.Path == "/stale" {
+			case "/stale":
 				c.answer("stale")
 			}
 			c.awaitEnd()
@@ -466,20 +468,20 @@ func TestLimits(t *testing.T) {
 
 func TestWaitingRequestsCountForTheirKey(t *testing.T) {
 	inCluster(t, func(f *fixture) {
-		forward := func(key string) (int, error) {
+		forward := func(key string) int {
 			w := httptest.NewRecorder()
 			f.node.Gateway.Forward(w, httptest.NewRequestWithContext(f.t.Context(), "GET", "/", nil), port.Request{Key: f.key(key), Port: "web", Path: "/"})
-			return w.Code, nil
+			return w.Code
 		}
 		r := (&http.Request{URL: &url.URL{}}).WithContext(f.t.Context())
 		for range port.MaxPerKey {
 			go f.node.Gateway.Forward(httptest.NewRecorder(), r, port.Request{Key: f.key("a"), Port: "web", Path: "/"})
 		}
 		synctest.Wait()
-		if status, _ := forward("a"); status != http.StatusTooManyRequests {
+		if status := forward("a"); status != http.StatusTooManyRequests {
 			t.Errorf("got the status %d, want 429", status)
 		}
-		transporttest.Start(func() (int, error) { return forward("b") }).WantWaiting(f.t)
+		transporttest.Start(func() (int, error) { return forward("b"), nil }).WantWaiting(f.t)
 	})
 }
 

@@ -185,7 +185,7 @@ func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, to *Request) (
 	defer g.leave(key, to.User)
 	for attempt := 1; ; attempt++ {
 		x := g.newExchange(w, r, to)
-		if err := g.connect(x, key); err != nil {
+		if err := g.connect(x, key); err != nil { //nolint:contextcheck // x has the context, and a load outlasts it
 			x.cut(err)
 			return err
 		}

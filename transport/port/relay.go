@@ -168,12 +168,12 @@ func (g *Gateway) dialRelay(node string) (*tunnel.Session, error) {
 // ServeRelay connects the streams of another node to this node's tunnels, until the connection breaks or the node stops. It closes
 // the connection.
 func (g *Gateway) ServeRelay(conn net.Conn) {
-	defer conn.Close()
+	defer func() { _ = conn.Close() }()
 	session, err := tunnel.NewAcceptor(conn)
 	if err != nil {
 		return
 	}
-	defer session.Close()
+	defer func() { _ = session.Close() }()
 	defer context.AfterFunc(g.stopped, func() { _ = session.Close() })()
 	_ = session.Serve(func(ctx context.Context, r *limpetv1.PortRequest) (*limpetv1.PortAnswer, net.Conn) {
 		stream, answer := openIn(ctx, g.findTunnel(state.WorkerID(r.GetWorkerId())), r)

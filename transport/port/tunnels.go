@@ -95,7 +95,7 @@ func (g *Gateway) keepTunnel(ctx context.Context, stream limpetv1.Member_OpenTun
 	if err != nil {
 		return errors.Join(err, conn.Close())
 	}
-	defer session.Close()
+	defer func() { _ = session.Close() }()
 	t := &workerTunnel{session: session, process: request.Caller(ctx)}
 	if err := g.addTunnel(id, t); err != nil {
 		return err

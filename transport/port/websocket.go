@@ -29,7 +29,7 @@ func (x *exchange) runWebSocket() error {
 	if err != nil {
 		return serverError("this connection can't become a WebSocket: " + err.Error())
 	}
-	defer caller.Close()
+	defer func() { _ = caller.Close() }()
 	x.g.metrics.CountRequest(metrics.PortAnswered)
 	defer context.AfterFunc(x.ctx, func() { _ = caller.SetWriteDeadline(time.Now().Add(cutWriteTimeout)) })()
 
@@ -41,7 +41,7 @@ func (x *exchange) runWebSocket() error {
 	fromServer := io.MultiReader(bytes.NewReader(bytes.Clone(early)), server)
 	x.releaseReader()
 	if x.sendUpgrade(caller) != nil {
-		return nil //nolint:nilerr // the caller has left
+		return nil // the caller has left
 	}
 
 	uploaded := make(chan struct{})

@@ -132,7 +132,7 @@ func (n *Node) DialRelay(_ context.Context, name string) (net.Conn, error) {
 	for _, other := range n.cluster.Nodes {
 		if string(other.name) == name && !other.IsUnreachable.Load() {
 			ours, its := net.Pipe()
-			go other.Gateway.ServeRelay(its)
+			go other.Gateway.ServeRelay(its) //nolint:contextcheck // the connection outlasts its dial
 			return ours, nil
 		}
 	}
