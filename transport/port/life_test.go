@@ -364,6 +364,19 @@ func TestElectionBreaksNothing(t *testing.T) {
 	})
 }
 
+func TestElectionAfterAPauseBreaksNothing(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		f.startWorker("w").setUsualServer()
+		f.get("/").wantOK("w")
+		time.Sleep(port.MaxStaleness) // the node's last barrier is almost too old
+		f.cluster.SetLeader(false)
+		late := f.get("/late")
+		time.Sleep(3 * time.Second)
+		f.cluster.SetLeader(true)
+		late.wantOK("w")
+	})
+}
+
 func TestCutOffNodeStopsAfterTenSeconds(t *testing.T) {
 	inCluster(t, func(f *fixture) {
 		f.startWorker("w").setUsualServer()

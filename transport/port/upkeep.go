@@ -59,6 +59,9 @@ func (g *Gateway) isFresh(now time.Duration) bool { return now < time.Duration(g
 // startUpkeep makes sure that the loop runs. The caller must hold mu.
 func (g *Gateway) startUpkeep() {
 	if g.upkeep.done == nil {
+		// The last barrier of an earlier loop may be almost too old. A request that relied on it could be cut a moment later.
+		g.freshUntil.Store(0)
+		g.upkeep.nextBarrier = 0
 		g.upkeep.done = make(chan struct{})
 		go g.runUpkeep()
 	}
