@@ -250,7 +250,7 @@ var errLocationOutside = errors.New("its header Location leads to a path of the 
 func mapLocation(location string, r *http.Request, to *Request, host string) (string, error) {
 	_, number, _ := strings.Cut(host, ":")
 	for _, own := range [...]string{"http://" + host, "https://" + host, "http://localhost:" + number, "//" + host} {
-		if rest, ok := strings.CutPrefix(location, own); ok && (rest == "" || strings.ContainsAny(rest[:1], "/?#")) {
+		if rest, ok := cutPathPrefix(location, own); ok {
 			if location = "/" + strings.TrimPrefix(rest, "/"); strings.HasPrefix(location, "//") {
 				location = "/." + location // otherwise, the path would become a host
 			}
@@ -260,34 +260,48 @@ func mapLocation(location string, r *http.Request, to *Request, host string) (st
 	if to.IsPage {
 		return location, nil
 	}
-	isUnderPrefix := func(p string) bool {
-		rest, ok := strings.CutPrefix(p, to.Prefix)
-		return ok && (rest == "" || strings.ContainsAny(rest[:1], "/?#"))
-	}
-	if strings.HasPrefix(location, "/") && !strings.HasPrefix(location, "//") && !isUnderPrefix(location) { // the server may know its prefix
+	isRootPath := strings.HasPrefix(location, "/") && !strings.HasPrefix(location, "//")
+	if _, hasPrefix := cutPathPrefix(location, to.Prefix); isRootPath && !hasPrefix { // the server may know its prefix
 		location = to.Prefix + location
 	}
-	// Browsers take backslashes for slashes, and escaped dots for dots.
-	target, err := url.Parse(strings.NewReplacer(`\`, "/", "%2e", ".", "%2E", ".").Replace(location))
-	if err != nil || (target.Host == "" && (target.Scheme == "http" || target.Scheme == "https")) {
-		return "", errLocationOutside
+	// If the caller's path ends with the port's name, a relative path would replace that name.
+	if u, err := url.Parse(location); err == nil && !u.IsAbs() && u.Host == "" && u.Path != "" && !isRootPath && !strings.HasSuffix(RawPath(r.URL), to.Path) {
+		location = to.Prefix + "/" + location
 	}
-	node := &url.URL{Host: r.Host}
-	isOtherHost := target.Host != "" && !strings.EqualFold(strings.TrimSuffix(target.Hostname(), "."), strings.TrimSuffix(node.Hostname(), "."))
-	isOtherPort := target.Port() != "" && node.Port() != "" && strings.TrimLeft(target.Port(), "0") != node.Port()
-	if isOtherHost || isOtherPort || (target.Host == "" && target.Scheme != "") {
-		return location, nil
-	}
-	reached := RawPath(target)
-	if target.Host == "" && !strings.HasPrefix(reached, "/") {
-		current := to.Prefix + to.Path
-		if reached != "" {
-			current = current[:strings.LastIndex(current, "/")+1]
-		}
-		reached = current + reached
-	}
-	if !isUnderPrefix(path.Clean(reached)) {
+	// Browsers take backslashes for slashes, and escaped dots for dots. Other clients don't.
+	asBrowser := strings.NewReplacer(`\`, "/", "%2e", ".", "%2E", ".").Replace
+	if leavesPrefix(location, r.Host, to.Prefix, to.Path) || leavesPrefix(asBrowser(location), r.Host, asBrowser(to.Prefix), asBrowser(to.Path)) {
 		return "", errLocationOutside
 	}
 	return location, nil
+}
+
+// cutPathPrefix is like [strings.CutPrefix], but the prefix must end with a whole segment of the path.
+func cutPathPrefix(address, prefix string) (rest string, hasPrefix bool) {
+	rest, hasPrefix = strings.CutPrefix(address, prefix)
+	return rest, hasPrefix && (rest == "" || strings.ContainsAny(rest[:1], "/?#"))
+}
+
+// leavesPrefix reports whether a Location can lead from the path prefix+current at host to a path of this host outside of prefix.
+// A path that leaves and returns counts too, because clients differ in how they clean paths.
+func leavesPrefix(location, host, prefix, current string) bool {
+	target, err := url.Parse(location)
+	if err != nil || (target.Host == "" && (target.Scheme == "http" || target.Scheme == "https")) {
+		return true
+	}
+	node := &url.URL{Host: host}
+	isOtherHost := target.Host != "" && !strings.EqualFold(strings.TrimSuffix(target.Hostname(), "."), strings.TrimSuffix(node.Hostname(), "."))
+	isOtherPort := target.Port() != "" && node.Port() != "" && strings.TrimLeft(target.Port(), "0") != node.Port()
+	if isOtherHost || isOtherPort || (target.Host == "" && target.Scheme != "") {
+		return false
+	}
+	reached := RawPath(target)
+	if target.Host == "" && !strings.HasPrefix(reached, "/") {
+		if reached != "" {
+			current = current[:strings.LastIndex(current, "/")+1]
+		}
+		reached = prefix + current + reached
+	}
+	rest, hasPrefix := cutPathPrefix(reached, prefix)
+	return !hasPrefix || strings.HasPrefix(path.Clean("."+rest)+"/", "../")
 }

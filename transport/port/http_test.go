@@ -159,6 +159,9 @@ func TestLocationIsMappedBack(t *testing.T) {
 			{sent: `%2e%2E\..\x`},
 			{sent: "//NODE.test:80/api/v1/cluster"},
 			{sent: "http:/api/v1/cluster"},
+			{sent: "http://node.test/api/v1/port/shop/b/web///../../a/web/"},
+			{sent: "http://node.test/api/v1/port/shop/b/web/%2e%2e/%2e%2e/a/web/"},
+			{sent: `x\y\z/../../../other/`},
 		} {
 			if conn := f.get("/dir/file", "X-To: "+c.sent); c.underPrefix == refused {
 				conn.want(502, "SERVER_FAILED", "Location")
@@ -167,6 +170,11 @@ func TestLocationIsMappedBack(t *testing.T) {
 			}
 			if got := browser.send("GET", "/", "X-To: "+c.sent).wantOK("").Header.Get("Location"); got != c.forPage && (c.forPage != "" || got != c.sent) {
 				t.Errorf("for a page, %s becomes %s", c.sent, got)
+			}
+		}
+		for own, sent := range map[string]string{prefix: "login", "/api/v1/port/shop/a%2Eb/web": "/login"} {
+			if got := f.send("GET", own, "X-To: "+sent).wantOK("").Header.Get("Location"); got != own+"/login" {
+				t.Errorf("at %s, %s becomes %s", own, sent, got)
 			}
 		}
 	})
