@@ -169,6 +169,9 @@ func (m *Machine) renewKeepForTraffic(id state.KeyID) bool {
 
 // dropEndedTraffic removes the reports that no longer count from a binding, which the caller owns.
 func dropEndedTraffic(s state.View, b *state.Binding, host keyHost) {
+	if !isLeaving(b, host) {
+		b.LeavingSince = 0 // an idle key isn't settled when its worker's drain is called off
+	}
 	if b.Traffic == nil {
 		return
 	}
@@ -194,10 +197,7 @@ func trafficEnd(s state.View, b *state.Binding, n state.NodeTraffic) state.Insta
 
 // followLeaving is called when a binding, which the caller owns, may have opened or closed. It begins or ends the grace of its requests.
 func followLeaving(s state.View, b *state.Binding, w *state.Worker, host keyHost) {
-	switch {
-	case !isLeaving(b, host):
-		b.LeavingSince = 0
-	case b.LeavingSince == 0 && w != nil && w.Class(b.ID.Space()).Ports != nil:
+	if isLeaving(b, host) && b.LeavingSince == 0 && w != nil && w.Class(b.ID.Space()).Ports != nil {
 		b.LeavingSince = s.Now()
 	}
 	dropEndedTraffic(s, b, host)

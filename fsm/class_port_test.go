@@ -124,6 +124,7 @@ func TestTrafficIsUse(t *testing.T) {
 		rests("a report is renewed", "traffic n1 c/1 ACTIVE\nsleep 10s\ntraffic n1 c/1 ACTIVE", 30*s),
 		rests("each node has its own report", "traffic n1 c/1 ACTIVE\nsleep 10s\ntraffic n2 c/1 ACTIVE\ntraffic n2 c/1 NONE", 20*s),
 		rests("a call ends during the traffic", "traffic n1 c/1 ACTIVE\nsleep 10s"+callOfFolder+"complete r.a", 20*s),
+		rests("after a restart was called off", "traffic n1 c/1 QUIET grace=2s\ntrigger slow c.a sticky=c/2\nstart slow.a\nstop one 1h KEEP\nsleep 5s\nresume one\ntraffic n1 c/1 ACTIVE grace=2s", 30*s),
 		rests("a load waits for its request", load, 3*s),
 	})
 	playWithRestores(t, portMethods+portWorker("one", "idle=20s")+idleKey("1"), []scenario{
