@@ -339,7 +339,7 @@ func executeOnce(run handler) handler {
 // A call fails at once if its argument doesn't fit In, or has an unknown field. An error or a panic of fn fails the attempt,
 // and keeps the instance. By default, there are no retries, and an attempt can take 60 seconds.
 func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Context, In) (Out, error), opts ...MethodOption) *Method[In, Out] {
-	if name == limpetv1.LoadMethod {
+	if name == limpetv1.LoadMethod && c.hasPorts() {
 		c.problems = append(c.problems, fmt.Errorf("the name of a method is %q, which nodes call to load a key for its ports: choose another name", name))
 	} else {
 		declareMethod(c, name, fn, opts...)

@@ -435,8 +435,12 @@ func TestInvalidPortsAreRejected(t *testing.T) {
 			web limpet.Port
 		}],
 		`"limpet-load"`: func(c *limpet.Client) limpet.WorkerOption {
-			class := limpet.NewClass(c, "counter", func() *counter { return &counter{} }, limpet.ClassOptions{})
-			limpet.NewMethod(class, limpetv1.LoadMethod, (*counter).Add)
+			type served struct {
+				counter
+				Web limpet.Port
+			}
+			class := limpet.NewClass(c, "served", func() *served { return &served{} }, limpet.ClassOptions{})
+			limpet.NewMethod(class, limpetv1.LoadMethod, (*served).Add)
 			return limpet.WithClasses(class)
 		},
 	} {

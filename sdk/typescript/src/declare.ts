@@ -185,6 +185,9 @@ export function define<T extends Stateful>(
   const loadMethod = mayDeclarePort(type)
     ? defineMethod(`${where}.${loadMethodName}`, loadMethodName, () => {}, warn)
     : undefined;
+  if (loadMethod && methods.some(({ name }) => name.toLowerCase() === loadMethodName)) {
+    throw new TypeError(`${where}.${loadMethodName}: this name is reserved in a class with a Port; choose another`);
+  }
   if (methods.length === 0 && !loadMethod) {
     throw new TypeError(`${where} has no method to call; hooks and fields with arrow functions don't count`);
   }
@@ -257,7 +260,7 @@ function defineMethods(
   const hookNames = isStored ? [...hooks, 'rollback'] : hooks;
   const methods: Method[] = [];
   for (const [name, fn] of members) {
-    if (reserved.includes(name) || name.toLowerCase() === loadMethodName) {
+    if (reserved.includes(name)) {
       throw new TypeError(`${where}.${name}: this name is reserved; choose another`);
     }
     if (hookNames.includes(name)) {
