@@ -266,7 +266,7 @@ func (x *exchange) finish(stopInterrupt func() bool) {
 	x.cut(nil)
 	conn := x.conn.Load()
 	isComplete := isIntact && x.body.isAtEnd && x.upload.isSent()
-	if !x.g.detach(x, isComplete && !x.answer.Close && x.reader.Buffered() == 0) {
+	if !x.g.detach(x, isComplete && !x.answer.Close && !x.isLastOnConnection() && x.reader.Buffered() == 0) {
 		if isComplete || (isIntact && x.phase.Load() == isWebSocket) {
 			_ = conn.stream.Close()
 		} else {
@@ -447,6 +447,10 @@ type upload struct {
 	err                          error // valid when done is closed
 }
 
+// isLastOnConnection reports whether the request has a stranger's body. A server that answers without reading the body could
+// otherwise take it for the next request, with any Limpet-User, and send that answer to another user.
+func (x *exchange) isLastOnConnection() bool { return x.upload != nil && x.to.IsPublic }
+
 func (x *exchange) startUpload(out *http.Request) {
 	_ = http.NewResponseController(x.w).EnableFullDuplex()
 	if x.r.ProtoAtLeast(1, 1) && x.r.Header["Expect"] != nil {
@@ -455,7 +459,7 @@ func (x *exchange) startUpload(out *http.Request) {
 	u := &upload{x: x, source: out.Body, done: make(chan struct{})}
 	x.upload = u
 	sent := *out
-	sent.Body = u
+	sent.Body, sent.Close = u, x.isLastOnConnection()
 	go func() {
 		defer close(u.done)
 		// After an error, the server's answer may still arrive: it can refuse a body without reading it.

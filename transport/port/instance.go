@@ -165,8 +165,8 @@ func (g *Gateway) checkCurrent(id instanceID, now time.Duration) error {
 }
 
 // checkInstance ends the connections of an instance that must end, and returns its traffic. It returns false if the instance is gone.
-// view must have the present time, and be newer than the instance. It adds the stalled exchanges to stalled.
-func (g *Gateway) checkInstance(inst *instance, view state.View, checksCallers bool, stalled *[]stalledExchange) (traffic limpetv1.KeyTraffic_State, exists bool) {
+// view must have the present time, and be newer than the instance.
+func (g *Gateway) checkInstance(inst *instance, view state.View, current *round) (traffic limpetv1.KeyTraffic_State, exists bool) {
 	found, exists := fsm.FindInstance(view, inst.id.key)
 	exists = exists && inst.id.matches(found)
 	now := g.now()
@@ -182,17 +182,20 @@ func (g *Gateway) checkInstance(inst *instance, view state.View, checksCallers b
 	for _, conn := range expired {
 		_ = conn.stream.Close()
 	}
+	current.exchanges += len(exchanges)
 	var awaiting, answers, sockets int
 	for _, x := range exchanges {
 		why := cutAll
 		if why == nil && isEnding {
 			why = g.findReasonToCut(x, view, found, now)
 		}
-		if why == nil && checksCallers {
+		if why == nil && current.checksCallers {
 			why = x.checkCaller()
 		}
 		if why == nil {
-			*stalled = appendIfStalled(*stalled, x, now)
+			current.stalled = appendIfStalled(current.stalled, x, now)
+		} else if current.cuts++; current.cuts%cutsAtOnce == 0 {
+			g.sleep(pauseAfterCuts)
 		}
 		switch phase := x.phase.Load(); {
 		case why != nil:

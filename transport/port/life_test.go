@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -512,5 +514,47 @@ func TestDescribeLoadsNothingAndIsNoTraffic(t *testing.T) {
 		}
 		time.Sleep(round)
 		f.wantTraffic("")
+	})
+}
+
+func TestTenantLeavesRoomForOtherTenants(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		g := port.New(port.Config{Backend: f.node, Hub: f.node.Hub, Metrics: f.node.Metrics, Logger: hclog.NewNullLogger(), Peers: f.node, Memory: 4 * 128 << 10})
+		f.t.Cleanup(g.Stop)
+		w := f.startWorkerWithoutTunnel("w")
+		w.mustOpenTunnel(f.cluster.Nodes[1])
+		w.setUsualServer()
+		ada := f.callerWith(g, port.Request{Prefix: prefix})
+		first := ada.openSocket()
+		ada.openSocket()
+		ada.get("/").wantOK("w")
+		f.cluster.AddTenant(f.t, "second")
+		ada.get("/").want(429, "TOO_MANY", "the tenant")
+		_ = first.Close()
+		f.wantMetric("connections", 1)
+		ada.get("/").wantOK("w")
+	})
+}
+
+func TestBodyOfATicketsRequestIsTheLastOnItsConnection(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		var seen []string
+		var last net.Conn
+		f.startWorker("w").setServer(func(c *serverSide) {
+			seen, last = append(seen, fmt.Sprintf("%s reused=%t close=%t", c.Method, c.conn == last, c.Close)), c.conn
+			_, _ = io.Copy(io.Discard, c.Body)
+			c.answer("ok")
+		})
+		stranger := f.callerWith(f.node.Gateway, port.Request{User: "ada", Prefix: prefix, IsPublic: true})
+		stranger.get("/").wantOK("ok")
+		synctest.Wait()
+		post := stranger.send("POST", prefix, "Content-Length: 1")
+		post.write("x")
+		post.wantOK("ok")
+		synctest.Wait()
+		stranger.get("/").wantOK("ok")
+		if want := []string{"GET reused=false close=false", "POST reused=true close=true", "GET reused=false close=false"}; !slices.Equal(seen, want) {
+			t.Errorf("the server has got %q, want %q", seen, want)
+		}
 	})
 }

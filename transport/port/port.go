@@ -89,6 +89,7 @@ type Gateway struct {
 	// mu guards the fields below, and the keys, instances and relays in them. Nothing blocks while it is held.
 	mu        sync.Mutex
 	open      int // requests and WebSockets
+	byTenant  map[state.TenantID]int
 	keys      map[state.KeyID]*keyUse
 	instances map[instanceID]*instance
 	tunnels   map[state.WorkerID][]*workerTunnel // the oldest first
@@ -104,7 +105,8 @@ func New(cfg Config) *Gateway {
 	g := &Gateway{
 		cfg: cfg, cluster: &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger}, metrics: cfg.Metrics.Ports, maxOpen: MaxPerNode,
 		created: time.Now(), wakeUpkeep: make(chan struct{}, 1),
-		keys: map[state.KeyID]*keyUse{}, instances: map[instanceID]*instance{}, tunnels: map[state.WorkerID][]*workerTunnel{}, relays: map[string]*relay{},
+		byTenant: map[state.TenantID]int{},
+		keys:     map[state.KeyID]*keyUse{}, instances: map[instanceID]*instance{}, tunnels: map[state.WorkerID][]*workerTunnel{}, relays: map[string]*relay{},
 	}
 	if cfg.Memory > 0 {
 		g.maxOpen = int(min(MaxPerNode, cfg.Memory/memoryPerConnection))
@@ -237,12 +239,14 @@ type keyUse struct {
 func (g *Gateway) enter(to *Request) (*keyUse, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	key := g.keys[to.Key]
+	key, tenant := g.keys[to.Key], to.Key.Tenant()
 	switch {
 	case g.stopping.Err() != nil:
 		return nil, errStopping
 	case g.open >= g.maxOpen:
 		return nil, nodeFullError(g.maxOpen)
+	case g.byTenant[tenant] >= g.maxOpen-g.open && g.cfg.Backend.View().CountTenants() > 1: // each tenant leaves room for the others
+		return nil, tooManyError("the tenant", g.byTenant[tenant])
 	case key == nil:
 		key = &keyUse{id: to.Key}
 		g.keys[to.Key] = key
@@ -260,6 +264,7 @@ func (g *Gateway) enter(to *Request) (*keyUse, error) {
 	}
 	key.open++
 	g.open++
+	g.byTenant[tenant]++
 	g.metrics.Connections.Inc()
 	return key, nil
 }
@@ -275,6 +280,9 @@ func (g *Gateway) leave(key *keyUse, user string) {
 	}
 	key.open--
 	g.open--
+	if g.byTenant[key.id.Tenant()]--; g.byTenant[key.id.Tenant()] == 0 {
+		delete(g.byTenant, key.id.Tenant())
+	}
 	g.metrics.Connections.Dec()
 }
 

@@ -31,6 +31,11 @@ const (
 	checkInterval       = 200 * time.Millisecond
 	minCheckInterval    = 10 * time.Millisecond
 	callerCheckInterval = time.Second
+	// pausePerExchange lengthens minCheckInterval, because a round looks at each open request and WebSocket.
+	pausePerExchange = 40 * time.Microsecond
+	// Each cut wakes several goroutines. Thousands at once would delay Raft's heartbeats, so a round pauses after cutsAtOnce.
+	cutsAtOnce     = 100
+	pauseAfterCuts = 10 * time.Millisecond
 
 	// renewInterval lets two renewals fail before a report expires.
 	renewInterval          = fsm.TrafficLease / 3
@@ -52,6 +57,13 @@ type upkeep struct {
 	isInBarrier, isInReport bool
 	nextBarrier, nextReport time.Duration
 	stopDeadline            atomic.Int64
+}
+
+// round is the state of one round of the loop.
+type round struct {
+	checksCallers   bool
+	exchanges, cuts int
+	stalled         []stalledExchange
 }
 
 func (g *Gateway) isFresh(now time.Duration) bool { return now < time.Duration(g.freshUntil.Load()) }
@@ -84,22 +96,21 @@ func (g *Gateway) runUpkeep() {
 			return
 		}
 		view := clusterapi.ViewNow(g.cfg.Backend) // after the list, so that it has all these instances
-		checksCallers := g.now() >= nextCallerCheck
-		if checksCallers {
+		current := &round{checksCallers: g.now() >= nextCallerCheck}
+		if current.checksCallers {
 			nextCallerCheck = g.now() + callerCheckInterval
 		}
 		var usage []instanceTraffic
-		var stalled []stalledExchange
 		for _, inst := range instances {
-			traffic, exists := g.checkInstance(inst, view, checksCallers, &stalled)
+			traffic, exists := g.checkInstance(inst, view, current)
 			inst.isActive.Store(traffic == limpetv1.KeyTraffic_STATE_ACTIVE)
 			if exists {
 				usage = append(usage, instanceTraffic{inst, traffic})
 			}
 		}
-		g.cutStalled(stalled)
+		g.cutStalled(current.stalled)
 		g.startReport(usage)
-		g.sleep(minCheckInterval)
+		g.sleep(min(checkInterval, max(minCheckInterval, time.Duration(current.exchanges)*pausePerExchange)))
 		select {
 		case <-tick.C:
 		case <-g.wakeUpkeep:

@@ -82,7 +82,11 @@ test('a class with a port registers a method for loading, which callers neither 
   class Own extends Stateful {
     'Limpet-Load'() {}
   }
-  assert.throws(() => define(Own, {}), /reserved/);
+  assert.equal(define(Own, {}).methods.length, 1);
+  class OwnWithPort extends Own {
+    web = new Port();
+  }
+  assert.throws(() => define(OwnWithPort, {}), /reserved/);
 });
 
 test('a mistake in the declaration of a port fails the load', async (t) => {
