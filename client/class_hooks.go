@@ -195,6 +195,7 @@ func (s *instanceSet) removeInstance(e *instanceEntry) {
 	defer e.folder.release()
 	defer e.ports.Store(nil)
 	defer e.closePorts()
+	e.cutRequests()
 	closer, ok := e.instance.(io.Closer)
 	if e.state != nil {
 		defer s.logStrayChange(e.key, e.state, "a hook or a goroutine")

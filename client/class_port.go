@@ -21,9 +21,10 @@ import (
 //
 //	folder --> open --> newInstance, Load --> ready --> methods --> drain --> Save, Close --> close --> unlock the folder
 //
-// The ports become ready only after the whole load, so no request reaches an instance whose Load then fails. Only a free run drains
-// them, because at every other end the key may already have another instance. They close after Close, which may still need the
-// server, and before the free run is reported, so that the next instance never runs beside the old processes.
+// The ports become ready only after the whole load, so no request reaches an instance whose Load then fails. Only a free run waits
+// for open connections, because at every other end the key may already have another instance. Each end cuts them before Close, in
+// which a server's shutdown would wait for them. The ports close after Close, which may still need the server, and before the free
+// run is reported, so that the next instance never runs beside the old processes.
 
 // Port lets HTTP requests and WebSockets reach a server of the key's instance, through any node. Declare it as an exported field
 // of any class. A class can have up to 8 ports, and then needs no method.
@@ -217,6 +218,15 @@ func (s *instanceSet) drainPorts(ctx context.Context, e *instanceEntry) {
 	ctx, cancel := context.WithTimeout(ctx, remaining/2)
 	defer cancel()
 	ports.Drain(ctx)
+}
+
+// cutRequests refuses new connections, and cuts the open ones at once. The processes go on.
+func (e *instanceEntry) cutRequests() {
+	if ports := e.ports.Load(); ports != nil {
+		ended, end := context.WithCancel(context.Background())
+		end()
+		ports.Drain(ended)
+	}
 }
 
 // closePorts cuts the connections of an instance, and waits until its processes have ended. It doesn't need the lock of the key, so

@@ -187,6 +187,7 @@ func TestIdleInstanceClosesThePortsOfAKeyThatHasLeft(t *testing.T) {
 			}
 			return err
 		}))
+		s.on("close", func(limpet.Context) error { s.wantPorts("in close", false, true); return nil })
 		wantNoError(t, s.load())
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
@@ -235,7 +236,14 @@ func TestFreeRunWaitsForOpenConnectionsBeforeSave(t *testing.T) {
 	s := startPreviews(t)
 	wantNoError(t, s.load())
 	caller, server := s.connect("api", s.instance.Load().API)
-	withoutGrace, _ := s.connect("Debug_1", s.instance.Load().Other)
+	withoutGrace, itsServer := s.connect("Debug_1", s.instance.Load().Other)
+	s.on("close", func(limpet.Context) error { // like http.Server.Shutdown
+		_ = itsServer.SetDeadline(time.Now().Add(20 * time.Second))
+		if _, err := io.ReadAll(itsServer); err != nil {
+			t.Errorf("Close waits in vain for the end of a connection: %v", err)
+		}
+		return nil
+	})
 	released := make(chan error, 1)
 	go func() { released <- s.cluster.Release("preview", "a") }()
 	testkit.WaitFor(t, "the drain has begun", func() bool { return len(s.describe()) == 0 })

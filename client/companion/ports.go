@@ -12,7 +12,7 @@ package companion
 //	companion: {"answer": {"id": M}} when the process listens, or {"answer": {"id": M, "error": TEXT}}
 //	library:   {"cancel_start": M}     ends the process unless it listens already; the start still gets its answer
 //	library:   {"ports_ready": N}      has no answer; requests are forwarded from now on
-//	library:   {"drain_ports": {"id": M, "instance": N, "timeout_ms": T}}     answered with {"id": M}
+//	library:   {"drain_ports": {"id": M, "instance": N, "timeout_ms": T}}     answered when all connections have ended or are cut
 //	library:   {"close_ports": {"id": M, "instance": N}}                      answered when all processes have ended
 //	companion: {"lost": N}             the numbers couldn't be reserved again, so the library drops its instance
 //

@@ -136,11 +136,18 @@ func TestLinesOfPorts(t *testing.T) {
 
 	l.send(t, `{"drain_ports": {"id": 5, "instance": 1, "timeout_ms": 1}}`)
 	wantAnswer(t, l.nextAnswer(), `{"id":5}`)
+	if _, err := stream.Read(make([]byte, 1)); err == nil {
+		t.Error("the drain has left the connection open")
+	}
 	dialKey(t, session, limpetv1.PortAnswer_NO_INSTANCE)
+	l.send(t, `{"ports_ready": 1}`)
+	l.send(t, `{"start": {"id": 9, "instance": 1, "port": "none", "arguments": ["true"]}}`)
+	wantAnswer(t, l.nextAnswer(), `{"id":9,"error":"E"}`)
+	dialKey(t, session, limpetv1.PortAnswer_CONNECTED)
 	l.send(t, `{"drain_ports": {"id": 6, "instance": 1, "timeout_ms": 3600000}}`)
 	l.send(t, `{"ports_ready": 1}`)
 	wantAnswer(t, l.nextAnswer(), `{"id":6}`)
-	dialKey(t, session, limpetv1.PortAnswer_CONNECTED)
+	stream, _ = dialKey(t, session, limpetv1.PortAnswer_CONNECTED)
 
 	l.send(t, `{"close_ports": {"id": 7, "instance": 1}}`)
 	l.send(t, `{"close_ports": {"id": 8, "instance": 1}}`)

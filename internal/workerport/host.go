@@ -221,8 +221,9 @@ func (inst *Instance) Ready() {
 	inst.notify()
 }
 
-// Drain refuses new connections, and waits until the open ones have ended. It waits at most for their port's grace, and returns
-// early if ctx ends or [Instance.Ready] is called. It cuts no connection.
+// Drain refuses new connections, and waits until the open ones have ended, at most for their port's grace or until ctx ends.
+// Then it cuts the remaining ones, because a server that the instance shuts down would wait for them. If [Instance.Ready] is
+// called meanwhile, Drain returns and cuts nothing.
 func (inst *Instance) Drain(ctx context.Context) { inst.BeginDrain(ctx)() }
 
 // BeginDrain is like [Instance.Drain], but returns the wait as a function.
@@ -244,11 +245,27 @@ func (inst *Instance) BeginDrain(ctx context.Context) (wait func()) {
 			changed := inst.changed
 			inst.mu.Unlock()
 			if remaining == 0 {
-				return
+				break
 			}
 			pause(ctx, remaining, changed)
 		}
+		inst.mu.Lock()
+		defer inst.mu.Unlock()
+		if !inst.isReady {
+			inst.cutConnections()
+		}
 	}
+}
+
+// cutConnections closes all connections, and wakes all waiters. The caller must hold inst.mu.
+func (inst *Instance) cutConnections() {
+	for _, p := range inst.ports {
+		for c := range p.conns {
+			_ = c.TCPConn.Close()
+		}
+		clear(p.conns)
+	}
+	inst.notify()
 }
 
 // Close cuts all connections, and ends the processes with SIGTERM, and with SIGKILL after 5 s. It returns when they have ended,
@@ -282,17 +299,13 @@ func (inst *Instance) beginClose() (processes []*process) {
 	inst.mu.Lock()
 	defer inst.mu.Unlock()
 	inst.isReady, inst.isClosed = false, true
+	inst.cutConnections()
 	for _, p := range inst.ports {
-		for c := range p.conns {
-			_ = c.TCPConn.Close()
-		}
-		clear(p.conns)
 		if p.process != nil {
 			p.process.stop(ErrClosed)
 			processes = append(processes, p.process)
 		}
 	}
-	inst.notify()
 	return processes
 }
 

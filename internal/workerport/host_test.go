@@ -231,21 +231,33 @@ func TestDrainWaitsForTheConnectionsOfEachPort(t *testing.T) {
 	f := newFixture(t, PortSpec{Name: "long", Grace: time.Hour}, PortSpec{Name: "short", Grace: time.Millisecond})
 	f.listen("long")
 	f.listen("short")
-	long, short := f.connect("long"), f.connect("short")
 	drain := func(ctx context.Context) chan bool {
 		wait := f.BeginDrain(ctx)
 		return inBackground(func() bool { wait(); return true })
 	}
 
+	wantCut := func(c net.Conn) {
+		t.Helper()
+		if _, err := c.Write([]byte("late")); !errors.Is(err, net.ErrClosed) {
+			t.Errorf("a write after the drain: got error %v, want %v", err, net.ErrClosed)
+		}
+	}
+
+	first := f.connect("long")
 	ctx, cancel := context.WithCancel(t.Context())
 	drained := drain(ctx)
 	f.refusal("long", limpetv1.PortAnswer_NO_INSTANCE)
 	cancel()
 	<-drained
+	wantCut(first)
 
+	f.Ready()
+	long, short := f.connect("long"), f.connect("short")
 	drained = drain(t.Context())
 	f.Ready()
 	<-drained
+	_, err := long.Write([]byte("a drain that is given up cuts nothing"))
+	must(t, err)
 	second := f.connect("long")
 
 	drained = drain(t.Context())
@@ -256,8 +268,7 @@ func TestDrainWaitsForTheConnectionsOfEachPort(t *testing.T) {
 	}
 	must(t, long.Close())
 	<-drained
-	_, err := short.Write([]byte("a drain cuts nothing"))
-	must(t, err)
+	wantCut(short)
 }
 
 func TestCloseCutsConnectionsForGood(t *testing.T) {

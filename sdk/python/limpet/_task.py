@@ -138,7 +138,7 @@ class OpenPorts(Protocol):
         """Admits connections. It raises `OSError` if the ports are lost or closed."""
 
     async def drain(self, seconds: float) -> None:
-        """Refuses new connections, and waits for the open ones, at most for their grace and for `seconds`."""
+        """Refuses new connections, and cuts those that are still open after their grace or after `seconds`."""
 
     async def close(self) -> None:
         """Returns when all processes have ended. A second call only waits for that."""

@@ -291,13 +291,13 @@ async def test_load_that_outlasts_its_call_admits_connections() -> None:
     [
         ("free", ["drain 300", "save"]),
         ("free in a stop", ["drain 10", "save"]),
-        ("free with a higher fence", []),
-        ("sweep", []),
-        ("stop", []),
+        ("free with a higher fence", ["drain 0"]),
+        ("sweep", ["drain 0"]),
+        ("stop", ["drain 0"]),
     ],
 )
 @in_virtual_time
-async def test_only_a_free_run_drains(way: str, events: list[str]) -> None:
+async def test_connections_end_before_close_and_only_a_free_run_waits_for_them(way: str, events: list[str]) -> None:
     worker = Worker({})
     assert (await worker.call("limpet-load")).running.result() == {"output": None}
     assert worker.take_events() == LOAD
@@ -317,7 +317,8 @@ async def test_next_instance_waits_for_the_processes_even_after_a_cancellation()
     (await worker.call(fence=2)).cancel("timeout")
     await worker.call(fence=2)
     await asyncio.sleep(5)
-    assert worker.events[len(LOAD) :] == ["work", "close", *RELEASE, "open 2", "reserve 2", *LOAD[2:], "work"]
+    ending = ["drain 0", "close", *RELEASE]
+    assert worker.events[len(LOAD) :] == ["work", *ending, "open 2", "reserve 2", *LOAD[2:], "work"]
 
 
 @in_virtual_time
@@ -342,6 +343,7 @@ async def test_lost_ports_lose_no_changes(method: str, fence: int, saves: list[s
     await worker.call(method, fence)
     assert worker.events == [
         *saves,
+        "drain 0",
         "close",
         *RELEASE,
         f"open {next_fence}",

@@ -160,7 +160,7 @@ export interface OpenPorts {
   start(name: string, command: Command, signals: readonly AbortSignal[]): Promise<void>;
   /** Lets requests in. */
   admit(): Promise<void>;
-  /** Refuses new connections, and waits for the open ones, at most for their port's grace and for timeoutMs. */
+  /** Refuses new connections, and cuts those that are still open after their port's grace or after timeoutMs. */
   drain(timeoutMs: number): Promise<void>;
   /** Waits until all processes have ended, and frees the numbers. It never rejects. */
   close(): Promise<void>;

@@ -336,7 +336,7 @@ test('a key that stays after its free run was cancelled admits requests again', 
   assert.deepEqual(events, [...loading(1), 'drain', 'admit']);
 });
 
-test('every other end of an instance closes its ports without a drain', async () => {
+test('every other end of an instance cuts its connections before close, without a wait', async () => {
   const fail = () => Promise.reject(new Error('no'));
   for (const failing of loading(1).slice(0, -1)) {
     const { events, instances, call } = scriptedWorker({ [failing]: fail, close: fail });
@@ -344,15 +344,18 @@ test('every other end of an instance closes its ports without a drain', async ()
     assert.deepEqual([events.slice(events.indexOf(failing) + 1), instances.size], [ending, 0]);
   }
   for (const [end, expected] of [
-    [(worker: Loose) => worker.call('load', 5), [...ending, ...loading(5)]],
-    [(worker: Loose) => worker.instances.closeLeftoversQuietly(), ending],
-    [(worker: Loose) => worker.instances.closeAll(), ending],
-    [(worker: Loose) => worker.requests[0].onLost() ?? worker.call('load'), ['save', ...ending, ...loading(2)]],
+    [(worker: Loose) => worker.call('load', 5), ['drain', ...ending, ...loading(5)]],
+    [(worker: Loose) => worker.instances.closeLeftoversQuietly(), ['drain', ...ending]],
+    [(worker: Loose) => worker.instances.closeAll(), ['drain', ...ending]],
+    [
+      (worker: Loose) => worker.requests[0].onLost() ?? worker.call('load'),
+      ['save', 'drain', ...ending, ...loading(2)],
+    ],
   ] as const) {
     const worker = scriptedWorker();
     await worker.call('load');
     await end(worker);
-    assert.deepEqual(worker.events, [...loading(1), ...expected]);
+    assert.deepEqual([worker.events, worker.drainTimes], [[...loading(1), ...expected], [0]]);
   }
 });
 

@@ -3,11 +3,12 @@
 The caller must hold the lock of the key, except for shared methods, reports of unsaved changes, and stalled instances.
 
     open the folder --> open the ports --> __init__, load --> mark the folder as loaded --> admit connections
-    close --> close the ports, and wait for their processes --> release the folder
+    cut the connections --> close --> close the ports, and wait for their processes --> release the folder
 
 The ports lie inside the folder, because their processes use its files. They admit connections only after the folder is
 marked, because an unmarked folder is discarded with everything that a request has written. They outlive `close`, so
-that `save` and `close` can still talk to the server.
+that `save` and `close` can still talk to the server. The connections don't, because `Server.wait_closed` in `close`
+would wait for them.
 """
 
 import asyncio
@@ -224,6 +225,8 @@ class Hooks:
     async def close(self, entry: Entry, task: Task | None) -> None:
         async def close() -> None:
             await entry.shared.shut(GRACE_SECONDS)
+            if entry.ports and entry.ports.is_ready:
+                await entry.ports.drain(0)
             instance, entry.instance, entry.needs_rescue = entry.instance, None, False
             state, entry.state, entry.latest_call = entry.state, None, None
             folder, ports, entry.folder, entry.ports = entry.folder, entry.ports, None, None

@@ -15,8 +15,8 @@ const lateAnswerMs = 1000;
  *     constructor --> open --> load --> mark a new folder --> admit --> methods --> drain --> save, close --> end processes
  *
  * Requests are admitted last, because an unmarked folder is discarded with the files that a request has written. Only a
- * free run drains. The hooks run after the drain, so that `save` sees the effects of all requests, and before the processes
- * end, so that it can still ask them. The folder is unlocked after that, because the processes write to it.
+ * free run waits for open connections. The hooks run after the drain, so that `save` sees the effects of all requests, and
+ * before the processes end, so that it can still ask them. The folder is unlocked after that, because the processes write to it.
  *
  * A method or hook that was given up doesn't delay the end: its later `start` fails.
  */
@@ -60,11 +60,16 @@ export class HeldPorts {
     await this.open.admit();
   }
 
-  /** drain refuses new connections, and waits for the open ones. It throws if the signal aborts. */
-  async drain(timeoutMs: number, signal: AbortSignal): Promise<void> {
+  /** drain refuses new connections, waits for the open ones, and cuts the rest. It throws if a signal aborts. */
+  async drain(timeoutMs: number, ...signals: AbortSignal[]): Promise<void> {
     this.#isAdmitting = false;
     const limitMs = Math.min(timeoutMs, Math.max(...this.ports.map(({ graceMs }) => graceMs)));
-    await within(limitMs + lateAnswerMs, untilAborted(this.open.drain(timeoutMs), [signal]));
+    await within(limitMs + lateAnswerMs, untilAborted(this.open.drain(timeoutMs), signals));
+  }
+
+  /** cut ends all connections at once, because a server that is closed in the hook `close` would wait for them. */
+  async cut(): Promise<void> {
+    if (this.#isAdmitting) await this.drain(0);
   }
 
   lose(): void {

@@ -180,6 +180,7 @@ export class Hooks {
   async close(entry: Entry, task: Task | undefined): Promise<void> {
     if (this.entries.get(entry.key) !== entry) return;
     await this.dismissShared(entry, sharedGraceMs);
+    if (entry.ports) await entry.ports.cut();
     if (entry.wasLoaded) this.fences.retire(entry, 'closed instance');
     const giveUp = () => entry.running?.giveUp(new Error(`it hasn't returned within ${stalledSeconds} s`));
     const timer = setTimeout(giveUp, stalledSeconds * 1000).unref();
