@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
@@ -14,12 +15,22 @@ func (c *client) showKeyPorts(p *keyPage) error {
 		return nil
 	}
 	c.printLine("")
-	return c.printTable("PORT NUMBER PROCESS RESTARTS CONNECTIONS +GRACE", rows(p.GetPorts(), func(x *limpetv1.PortStatus) []string {
+	err := c.printTable("PORT NUMBER PROCESS RESTARTS CONNECTIONS +GRACE", rows(p.GetPorts(), func(x *limpetv1.PortStatus) []string {
 		return []string{
 			x.GetName(), fmt.Sprint(x.GetNumber()), describePortProcess(x.GetProcess()), fmt.Sprint(x.GetRestarts()),
 			fmt.Sprint(x.GetConnections()), formatTimeLimit(float64(x.GetGraceMs()) / 1000),
 		}
 	}))
+	for _, x := range p.GetPorts() {
+		if x.GetProblem() == "" {
+			continue
+		}
+		c.printLine("")
+		for line := range strings.SplitSeq("port "+x.GetName()+": "+strings.TrimSpace(x.GetProblem()), "\n") {
+			c.printLine("%s", line)
+		}
+	}
+	return err
 }
 
 func describePortProcess(process limpetv1.PortStatus_Process) string {

@@ -53,7 +53,7 @@ func (h *Host) Handle(ctx context.Context, request *limpetv1.PortRequest) (*limp
 func (inst *Instance) describe(outcome limpetv1.PortAnswer_Outcome) *limpetv1.PortAnswer {
 	inst.mu.Lock()
 	defer inst.mu.Unlock()
-	if !inst.isReady {
+	if !inst.isReady && outcome != limpetv1.PortAnswer_DESCRIBED { // people need to see why a load hangs
 		return &limpetv1.PortAnswer{Outcome: limpetv1.PortAnswer_NO_INSTANCE}
 	}
 	answer := &limpetv1.PortAnswer{Outcome: outcome}
@@ -71,10 +71,18 @@ func (p *port) status() *limpetv1.PortStatus {
 	switch {
 	case p.process != nil && p.process.state == starting:
 		status.Process = limpetv1.PortStatus_PROCESS_STARTING
+		if p.process.isSlow {
+			status.Problem = p.notListeningError().Error()
+		}
+		return status
 	case p.process != nil && p.process.state == listening:
 		status.Process = limpetv1.PortStatus_PROCESS_RUNNING
+		return status
 	case p.command != nil:
 		status.Process = limpetv1.PortStatus_PROCESS_ENDED
+	}
+	if p.failure != nil {
+		status.Problem = strings.ToValidUTF8(p.failure.Error(), "?")
 	}
 	return status
 }
@@ -119,7 +127,7 @@ func (p *port) connect(ctx context.Context) (*conn, error) {
 		case failure != nil:
 			return nil, fmt.Errorf("the port's process wasn't started: %w", failure)
 		default:
-			return nil, fmt.Errorf("the instance has started no process for the port, and its own code doesn't listen on 127.0.0.1: %w", err)
+			return nil, fmt.Errorf("the instance has started no process for the port, and its own code doesn't listen on 127.0.0.1; call start in load, and wait for it: %w", err)
 		}
 	}
 }

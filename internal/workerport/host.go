@@ -39,6 +39,8 @@ type timing struct {
 	restorePatience time.Duration
 	// listenPatience is how long a request repeats a refused dial. The server may be reloading itself, or may have just died.
 	listenPatience time.Duration
+	// slowStart is the time after which a process that doesn't listen gets a warning. It may be listening at another address.
+	slowStart time.Duration
 	// restartPatience limits a request's wait for a restart. The process goes on, so that a slow server comes back too.
 	restartPatience time.Duration
 	// The first restart has no pause. The second one has firstPause, which then doubles up to maxPause. A process that has
@@ -84,6 +86,7 @@ type PortSpec struct {
 // NewHost returns a host without instances. It has no goroutine, and opens nothing.
 func NewHost(logger *slog.Logger) *Host {
 	return &Host{logger: logger, killed: make(chan struct{}), instances: map[instanceID]*Instance{}, timing: timing{
+		slowStart: 10 * time.Second,
 		stopGrace: 5 * time.Second, closeTimeout: 30 * time.Second, restorePatience: 5 * time.Second,
 		listenPatience: 2 * time.Second, restartPatience: 30 * time.Second,
 		firstPause: 250 * time.Millisecond, shortPause: 2 * time.Second, maxPause: 30 * time.Second,

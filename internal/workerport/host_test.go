@@ -186,7 +186,8 @@ func TestRequestReachesOnlyItsReadyInstance(t *testing.T) {
 		{Space: "class", Key: "other", Fence: 5, Port: "web"},
 		{Space: "class", Key: "key", Fence: 4, Port: "web"},
 		{Space: "class", Key: "key", Fence: 6, Port: "web"},
-		{Space: "class", Key: "key", Fence: 6},
+		{Space: "class", Key: "key", Fence: 6, Port: "unknown"},
+		{Space: "class", Key: "key", Fence: 7},
 	} {
 		if got, c := f.host.Handle(t.Context(), request); got.GetOutcome() != limpetv1.PortAnswer_NO_INSTANCE || c != nil {
 			t.Errorf("%v: got %v", request, got)

@@ -46,7 +46,9 @@ type process struct {
 	// gone is closed when the process, its descendants and all its predecessors have ended.
 	gone chan struct{}
 
-	state processState // guarded by the instance's mu
+	// The instance's mu guards state and isSlow, which is true if the start has taken longer than slowStart.
+	state  processState
+	isSlow bool
 }
 
 // Start starts the process of a port, and returns when it listens. It first ends the port's previous process, unless the command
@@ -207,8 +209,14 @@ func (p *port) isListening(ctx context.Context) bool {
 // awaitListening completes the start when the process listens. It returns false if the process has ended or must be stopped.
 func (proc *process) awaitListening(ctx context.Context, running *supervisor.Process) bool {
 	p := proc.port
+	slow := time.After(p.inst.host.timing.slowStart)
 	for began := time.Now(); !p.isListening(ctx); {
 		select {
+		case <-slow:
+			p.inst.mu.Lock()
+			proc.isSlow = true
+			p.inst.mu.Unlock()
+			go p.warn("still waiting for the process of a port", p.notListeningError())
 		case <-time.After(dialPause(began)):
 		case <-running.Ended():
 			return false
@@ -225,6 +233,10 @@ func (proc *process) awaitListening(ctx context.Context, running *supervisor.Pro
 	close(proc.started)
 	p.inst.notify()
 	return true
+}
+
+func (p *port) notListeningError() error {
+	return fmt.Errorf("the process doesn't listen at %s yet; %s", p.address(), listenHint)
 }
 
 func dialPause(began time.Time) time.Duration {

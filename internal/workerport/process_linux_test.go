@@ -461,3 +461,22 @@ func TestRestoredPortStartsItsProcessForARequest(t *testing.T) {
 	}
 	f.greet()
 }
+
+func TestStatusSaysWhyAProcessDoesNotListen(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.host.timing.slowStart = 0
+	ctx, cancel := context.WithCancel(t.Context())
+	wait := f.BeginStart(ctx, "web", f.server("gate"))
+	f.Drain(t.Context()) // as during a load, the instance isn't ready
+	testkit.WaitFor(t, "the problem of the start", func() bool { return strings.Contains(f.webStatus().GetProblem(), f.port("web").address()) })
+	cancel()
+	_ = wait()
+	f.Ready()
+	if f.start(); f.webStatus().GetProblem() != "" {
+		t.Errorf("a running process has the status %v", f.webStatus())
+	}
+	if f.crash(); !strings.Contains(f.webStatus().GetProblem(), lastWords) {
+		t.Errorf("got the status %v, want the last output", f.webStatus())
+	}
+}

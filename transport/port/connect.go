@@ -8,6 +8,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
 )
 
@@ -89,7 +90,7 @@ func (g *Gateway) connect(x *exchange, key *keyUse) error {
 			return err
 		}
 	}
-	return g.waitError(x, timeoutError(g.describeObstacle(key, why, worker)))
+	return g.waitError(x, timeoutError(g.describeObstacle(x, key, why, worker)))
 }
 
 // waitError returns the error for a request whose wait has ended. It is err, unless the caller has left or the node stops.
@@ -209,15 +210,29 @@ func (g *Gateway) awaitFresh(ctx context.Context) error {
 }
 
 // describeObstacle returns the reason why the requests for a key have waited in vain.
-func (g *Gateway) describeObstacle(key *keyUse, why obstacle, worker state.WorkerID) string {
+func (g *Gateway) describeObstacle(x *exchange, key *keyUse, why obstacle, worker state.WorkerID) string {
 	switch why { //nolint:exhaustive // the other obstacles wait for a load
 	case lacksTunnel:
 		return noTunnelText(worker)
 	case isSlow:
 		return "worker " + string(worker) + " has not connected the request to its server"
 	default:
-		return g.describeLoad(key)
+		return g.describeLoad(key) + g.describeProblems(x)
 	}
+}
+
+// describeProblems returns a suffix for an error that names the servers which a load still waits for. Tickets get no details.
+func (g *Gateway) describeProblems(x *exchange) (suffix string) {
+	if x.to.IsPublic {
+		return ""
+	}
+	ports, _ := g.Describe(x.ctx, x.to.Key) // without an answer, the error only lacks this part
+	for _, p := range ports {
+		if p.GetProblem() != "" {
+			suffix += "; port " + input.Shorten(p.GetName()) + ": " + input.ShortenError(input.Clean(p.GetProblem()))
+		}
+	}
+	return suffix
 }
 
 func noTunnelText(worker state.WorkerID) string {

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"strconv"
 	"strings"
@@ -104,7 +105,7 @@ func unknownPortError(name string, ports []*limpetv1.PortStatus) error {
 	}
 	return &failure{
 		status: http.StatusNotFound, outcome: metrics.PortNotFound,
-		text: fmt.Sprintf("the class has no port %q", input.Shorten(name)), detail: input.Shorten("use one of: " + strings.Join(names, ", ")),
+		text: fmt.Sprintf("the class has no port %q", input.Shorten(name)), detail: input.Shorten("use one of: "+strings.Join(names, ", ")) + "; write a slash in a key as %2F",
 	}
 }
 
@@ -130,7 +131,7 @@ func failureOf(err error) *failure {
 	f := &failure{status: apierror.HTTPStatus(err), detail: input.ShortenError(err.Error()), retryAfter: apierror.RetryAfter(err)}
 	switch f.status {
 	case http.StatusNotFound:
-		f.outcome, f.text = metrics.PortNotFound, "no worker has registered this class with ports"
+		f.outcome, f.text = metrics.PortNotFound, "the class is unknown, or has no ports"
 	case http.StatusServiceUnavailable, http.StatusTooManyRequests:
 		f.status, f.outcome, f.text = http.StatusServiceUnavailable, metrics.PortUnavailable, "the cluster can't load the key now"
 	default:
@@ -155,6 +156,9 @@ func (g *Gateway) sendError(w http.ResponseWriter, r *http.Request, to *Request,
 	h := w.Header()
 	h.Set(ErrorHeader, item.Reason)
 	h.Set("Content-Type", "application/json")
+	if IsForPerson(r) {
+		h.Set("Content-Type", "text/plain; charset=utf-8")
+	}
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Cache-Control", "no-store")
 	if f.status == http.StatusServiceUnavailable || f.status == http.StatusTooManyRequests {
@@ -164,8 +168,19 @@ func (g *Gateway) sendError(w http.ResponseWriter, r *http.Request, to *Request,
 		closeAfterAnswer(w, r)
 		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(lastReadTimeout))
 	}
-	w.WriteHeader(f.status)
+	if w.WriteHeader(f.status); IsForPerson(r) {
+		_, _ = io.WriteString(w, TextForPerson(item.Description))
+		return
+	}
 	_ = json.NewEncoder(w).Encode(map[string]any{"errors": []any{item}}) //nolint:errchkjson // the caller may have left
+}
+
+// IsForPerson reports whether a browser will show the answer to r as a page. An error must then be text, and not JSON.
+func IsForPerson(r *http.Request) bool { return r.Header.Get("Sec-Fetch-Mode") == "navigate" }
+
+// TextForPerson returns the whole body of such an error.
+func TextForPerson(description string) string {
+	return "This page can't be shown: " + description + ".\n"
 }
 
 // lastReadTimeout limits the time for which net/http reads the rest of a body that nobody needs.

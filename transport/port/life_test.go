@@ -558,3 +558,21 @@ func TestBodyOfATicketsRequestIsTheLastOnItsConnection(t *testing.T) {
 		}
 	})
 }
+
+func TestTimeoutNamesTheServerThatDoesNotListen(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		w := f.startWorker("w")
+		w.loadSlowly(2 * port.MaxWait)
+		w.change(func() {
+			w.answer = func(context.Context) *limpetv1.PortAnswer {
+				return &limpetv1.PortAnswer{Outcome: limpetv1.PortAnswer_NO_INSTANCE, Ports: []*limpetv1.PortStatus{{Name: "web", Problem: "it is deaf"}}}
+			}
+		})
+		page := f.callerWith(f.node.Gateway, port.Request{IsPublic: true, IsPage: true}).get("/", "Sec-Fetch-Mode: navigate")
+		f.takes(port.MaxWait, port.MaxWait, func() { f.get("/").want(503, "UNAVAILABLE", "port web: it is deaf") })
+		answer := page.head()
+		if body, _ := io.ReadAll(answer.Body); !strings.HasPrefix(answer.Header.Get("Content-Type"), "text/plain") || !strings.HasSuffix(string(body), "60 seconds.\n") {
+			t.Errorf("a browser gets %q with the headers %v, want a text without details", body, answer.Header)
+		}
+	})
+}

@@ -286,7 +286,7 @@ func (g *Gateway) leave(key *keyUse, user string) {
 	g.metrics.Connections.Dec()
 }
 
-// Describe returns the ports of a key's instance, or nil if the key has no loaded instance with ports. It loads nothing, and
+// Describe returns the ports of a key's instance, or nil if the key has no instance with ports. It loads nothing, and
 // doesn't count as traffic.
 func (g *Gateway) Describe(ctx context.Context, key state.KeyID) ([]*limpetv1.PortStatus, error) {
 	const patience = 2 * time.Second

@@ -15,6 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/port"
 )
 
 // httpError is an error with an HTTP status.
@@ -85,6 +86,10 @@ func (s *server) sendError(w http.ResponseWriter, r *http.Request, err error) {
 		w.Header().Set("Retry-After", retryAfter(err))
 	case http.StatusRequestEntityTooLarge:
 		s.refuseBody(w, r, errorAnswer{[]errorItem{item}})
+		return
+	}
+	if w.Header().Get(port.ErrorHeader) != "" && port.IsForPerson(r) {
+		s.writeText(w, status, port.TextForPerson(item.Description))
 		return
 	}
 	s.writeJSON(w, status, errorAnswer{[]errorItem{item}})

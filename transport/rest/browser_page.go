@@ -50,7 +50,7 @@ const (
 
 var (
 	errNoPageCookie = &httpError{
-		http.StatusUnauthorized, "missing cookie: open this page with a new URL from your application, and allow cookies for it",
+		http.StatusUnauthorized, "the link has expired, or its cookie is blocked; open the page again from your application",
 	}
 	errOtherPage = &httpError{
 		http.StatusForbidden, "another page has caused this request; a link or an iframe needs the URL with its parameter " + class.URLTicketParameter,

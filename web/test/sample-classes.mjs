@@ -124,7 +124,7 @@ const disk = (more) => ({ id: '4f1c09be5d2a47c8a0e3b6917f52d8c4', status: 'live'
 const lostDisk = () => disk({ status: 'lost', workers: [], workerCount: 0, lastWorker: 'agents-1', lostMs: ago(1900) });
 
 const ports = [['debug', 27_113, 'NONE', 0, 0], ['jupyter', 20_417, 'RUNNING', 0, 14], ['preview', 24_980, 'ENDED', 3, 0], ['a'.repeat(32), 21_002, 'STARTING', 1, 0]]
-  .map(([name, number, process, restarts, connections]) => ({ name, number, graceMs: '30000', process: `PROCESS_${process}`, restarts, connections }));
+  .map(([name, number, process, restarts, connections]) => ({ name, number, graceMs: '30000', process: `PROCESS_${process}`, restarts, connections, problem: process === 'ENDED' ? `vite has exited with code 1. Its last output:\nError: Cannot find module './vite.config.js' ${hostile}` : '' }));
 const withTraffic = ({ key, ...more }, traffic, changes) => ({ ...more, key: { ...key, traffic, ...changes } });
 
 export function describeKey(name) {

@@ -28,7 +28,7 @@ type PortAnswer_Outcome int32
 const (
 	PortAnswer_OUTCOME_UNSPECIFIED PortAnswer_Outcome = 0
 	PortAnswer_CONNECTED           PortAnswer_Outcome = 1
-	// The request has named no port.
+	// The request has named no port. The instance may still be loading.
 	PortAnswer_DESCRIBED PortAnswer_Outcome = 2
 	// The worker has no instance with this fence, or its load hasn't completed, or it is closing.
 	PortAnswer_NO_INSTANCE PortAnswer_Outcome = 3
@@ -361,7 +361,9 @@ type PortStatus struct {
 	// The number of times that a request has started the process again.
 	Restarts int32 `protobuf:"varint,5,opt,name=restarts,proto3" json:"restarts,omitempty"`
 	// The open connections from all nodes, including those that the nodes keep for later requests.
-	Connections   int32 `protobuf:"varint,6,opt,name=connections,proto3" json:"connections,omitempty"`
+	Connections int32 `protobuf:"varint,6,opt,name=connections,proto3" json:"connections,omitempty"`
+	// Why the process doesn't listen, for people: it has been starting for some seconds, or has ended. It can contain the last output.
+	Problem       string `protobuf:"bytes,7,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -438,6 +440,13 @@ func (x *PortStatus) GetConnections() int32 {
 	return 0
 }
 
+func (x *PortStatus) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
 var File_limpet_v1_port_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_port_proto_rawDesc = "" +
@@ -467,7 +476,7 @@ const file_limpet_v1_port_proto_rawDesc = "" +
 	"\fUNKNOWN_PORT\x10\x04\x12\n" +
 	"\n" +
 	"\x06FAILED\x10\x05\x12\r\n" +
-	"\tNO_TUNNEL\x10\x06\"\xa5\x02\n" +
+	"\tNO_TUNNEL\x10\x06\"\xbf\x02\n" +
 	"\n" +
 	"PortStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
@@ -475,7 +484,8 @@ const file_limpet_v1_port_proto_rawDesc = "" +
 	"\bgrace_ms\x18\x03 \x01(\x03R\agraceMs\x127\n" +
 	"\aprocess\x18\x04 \x01(\x0e2\x1d.limpet.v1.PortStatus.ProcessR\aprocess\x12\x1a\n" +
 	"\brestarts\x18\x05 \x01(\x05R\brestarts\x12 \n" +
-	"\vconnections\x18\x06 \x01(\x05R\vconnections\"Y\n" +
+	"\vconnections\x18\x06 \x01(\x05R\vconnections\x12\x18\n" +
+	"\aproblem\x18\a \x01(\tR\aproblem\"Y\n" +
 	"\aProcess\x12\x10\n" +
 	"\fPROCESS_NONE\x10\x00\x12\x14\n" +
 	"\x10PROCESS_STARTING\x10\x01\x12\x13\n" +

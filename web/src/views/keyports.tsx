@@ -23,6 +23,7 @@ export function KeyPorts({ ports, error }: { ports: PortStatus[]; error: string 
   return (
     <Card class="flush" title="Ports">
       {error ? <p class="inset muted">Not shown: {error}.</p> : <Table label="Ports" columns={columns} rows={ports} id={(p) => p.name} />}
+      {ports.filter((p) => p.problem).map((p) => <div class="inset" key={p.name}><b class="key">{p.name}</b><pre class="error">{p.problem}</pre></div>)}
     </Card>
   );
 }

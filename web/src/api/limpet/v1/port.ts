@@ -38,7 +38,7 @@ export interface PortAnswer {
 export const PortAnswer_Outcome = {
   OUTCOME_UNSPECIFIED: "OUTCOME_UNSPECIFIED",
   CONNECTED: "CONNECTED",
-  /** DESCRIBED - The request has named no port. */
+  /** DESCRIBED - The request has named no port. The instance may still be loading. */
   DESCRIBED: "DESCRIBED",
   /** NO_INSTANCE - The worker has no instance with this fence, or its load hasn't completed, or it is closing. */
   NO_INSTANCE: "NO_INSTANCE",
@@ -74,6 +74,8 @@ export interface PortStatus {
   restarts: number;
   /** The open connections from all nodes, including those that the nodes keep for later requests. */
   connections: number;
+  /** Why the process doesn't listen, for people: it has been starting for some seconds, or has ended. It can contain the last output. */
+  problem: string;
 }
 
 export const PortStatus_Process = {
