@@ -111,7 +111,7 @@ function commandOf(where: string, args: readonly string[], options: StartOptions
     throw invalid(where, 'the command', args, "an array with a program and its arguments, such as ['node', 'app.js']");
   }
   const wrong = args.findIndex((argument) => !isArgument(argument));
-  if (wrong >= 0) throw invalid(where, `argument ${wrong}`, args[wrong], 'a string without NUL; convert a number with String()');
+  if (wrong >= 0) throw invalid(where, `argument ${wrong}`, args[wrong], 'a string without NUL; use String()');
   checkOptions(where, options, startRules);
   const { cwd = '.', env = {} } = options;
   const { PATH, HOME, LANG } = process.env;
@@ -120,7 +120,9 @@ function commandOf(where: string, args: readonly string[], options: StartOptions
   );
   for (const [name, value] of variables) {
     if (!/^[^=\0]+$/.test(name)) throw invalid(where, 'a name in env', name, 'a text without = and NUL');
-    if (!isArgument(value)) throw invalid(where, `env.${name}`, value, 'a string without NUL; convert a number with String()');
+    if (isArgument(value)) continue;
+    const kind = typeof value === 'string' ? 'has a NUL' : `is a ${typeof value}`; // the value can be a secret
+    throw new TypeError(`${where}: env.${name} ${kind}: must be a string without NUL`);
   }
   return { arguments: [...args], cwd: resolve(cwd), env: Object.fromEntries(variables) };
 }

@@ -162,7 +162,7 @@ test('bad commands, URLs and tickets name the field and the value', async (t) =>
     [['node', 80], {}, /argument 1 is 80/],
     [['node', 'a\0'], {}, /argument 1/],
     [['node'], { cwd: '' }, /cwd is ''/],
-    [['node'], { env: { A: 1 } }, /env.A is 1/],
+    [['node'], { env: { A: 1 } }, /env.A is a number/],
     [['node'], { env: { 'A=': '' } }, /a name in env is 'A='/],
     [['node'], { shell: true }, /unknown option shell/],
   ] as const) {

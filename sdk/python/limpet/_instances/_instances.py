@@ -188,8 +188,7 @@ class Instances:
         Unlike a lost folder, lost ports leave the memory valid. So the instance waits for an attempt with its fence,
         which makes a `save` safe. The next request causes such an attempt, because the node finds no instance.
         """
-        if entry.has_changes:
-            await self._hooks.save(entry, task)
+        await self._hooks.save(entry, task)  # requests can have changed the instance without a method
         await self._hooks.drop_for_reload(entry, task, LOST_PORTS)
 
     def _check_attempt(self, entry: Entry, task: Task) -> int:

@@ -18,6 +18,8 @@ from limpet._wire.requests import Line, Requests, new_id
 _MILLISECOND = timedelta(milliseconds=1)
 # A companion that is frozen or can't restart may delay `save` by this much.
 _DRAIN_MARGIN_SECONDS = 1
+# The companion kills the processes after 5 s, so this limit matters only if it is frozen, or a process can't die.
+_CLOSE_SECONDS = 15
 
 _CLOSED = "its instance is closed"
 _LOST = "its instance has lost its ports while the companion restarted"
@@ -125,7 +127,7 @@ class CompanionPorts:
             self._requests.finish(id, {})
 
     async def close(self) -> None:
-        await asyncio.wrap_future(self.begin_close())
+        await asyncio.wait([asyncio.wrap_future(self.begin_close())], timeout=_CLOSE_SECONDS)
 
     def begin_close(self) -> Future[Line]:
         with self._requests.lock:
