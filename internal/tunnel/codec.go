@@ -62,7 +62,7 @@ func (c Codec) Unmarshal(wire mem.BufferSlice, v any) error {
 		return c.CodecV2.Unmarshal(wire, v)
 	}
 	length, lengthBytes := protowire.ConsumeVarint(header[tagBytes:])
-	if lengthBytes < 0 || length != uint64(wire.Len()-tagBytes-lengthBytes) { //nolint:gosec // the message is longer than its header
+	if lengthBytes < 0 || length != uint64(wire.Len()-tagBytes-lengthBytes) {
 		return c.CodecV2.Unmarshal(wire, v)
 	}
 	m.received = wire.Reader()

@@ -1,4 +1,4 @@
-//nolint:thelper // the functions that get t are the bodies of tests
+//nolint:thelper,forcetypeassert // the functions that get t are the bodies of tests, and a stream carries only one type
 package tunnel_test
 
 import (

@@ -193,7 +193,7 @@ func checkURLRequest(r *limpetv1.CreateUrlRequest) error {
 }
 
 // CreateUrl returns the address at which a browser opens a port as a page.
-func (s *Service) CreateUrl(ctx context.Context, r *limpetv1.CreateUrlRequest) (*limpetv1.CreateUrlResponse, error) { //nolint:staticcheck // the generated interface has this name
+func (s *Service) CreateUrl(ctx context.Context, r *limpetv1.CreateUrlRequest) (*limpetv1.CreateUrlResponse, error) {
 	return CreateURL(ctx, s.Cluster, s.Tickets, r)
 }
 
