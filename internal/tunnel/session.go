@@ -24,8 +24,9 @@ import (
 )
 
 const (
-	// maxWindow limits the unread bytes of one stream. A window begins at 256 KiB, and grows only while its reader is fast.
-	maxWindow = 1 << 20
+	// maxWindow limits the unread bytes of one stream. A window grows only while its reader is fast. It begins with room for two
+	// frames, because a sender with one would wait for each frame to be read.
+	firstWindow, maxWindow = 2 * maxFrameBytes, 1 << 20
 	// maxFrameBytes includes the frame's header. It is a power of two, because yamux rounds its buffers up to one.
 	maxFrameBytes = 256 << 10
 	maxStreams    = 1 << 16
@@ -80,7 +81,7 @@ func newConfig() *yamux.Config {
 	// waits behind data. The pings that measure the round trip have neither fault.
 	config.EnableKeepAlive, config.MeasureRTTInterval = false, pingInterval
 	config.ConnectionWriteTimeout = writeTimeout
-	config.MaxStreamWindowSize, config.MaxMessageSize = maxWindow, maxFrameBytes
+	config.InitialStreamWindowSize, config.MaxStreamWindowSize, config.MaxMessageSize = firstWindow, maxWindow, maxFrameBytes
 	config.LogOutput = io.Discard
 	return config
 }

@@ -139,6 +139,11 @@ func (s *Service) addPorts(ctx context.Context, v state.View, id state.KeyID, ou
 		default:
 			out.Ports = ports
 		}
+		for _, p := range out.GetPorts() {
+			if !mayReadStoredState(ctx) { // a server's output can contain the key's data
+				p.Problem = ""
+			}
+		}
 		return nil
 	})
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/transport/admin"
+	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -149,6 +150,21 @@ func TestLoadMethodIsNotOffered(t *testing.T) {
 		for name, want := range map[string]string{"chat/1": "use one of: say", "site/1": "only ports"} {
 			_, err := k.admin.CallMethod(k.ctx, &limpetv1.CallMethodRequest{Name: name, Method: "load"})
 			wantParts(t, fmt.Sprint(err), want)
+		}
+	})
+}
+
+func TestOutputOfAServerNeedsTheRightToReadState(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		k := newPortKey(t)
+		k.answer = func(context.Context) ([]*limpetv1.PortStatus, error) {
+			return []*limpetv1.PortStatus{{Name: "web", Problem: "its last output"}}, nil
+		}
+		for role, want := range map[auth.Role]string{auth.RoleRead: "", auth.RoleOperate: "its last output"} {
+			k.ctx = auth.WithClaims(t.Context(), &auth.Claims{Tenant: k.cluster.Tenant, Role: role})
+			if got := k.page("chat/1").GetPorts(); len(got) != 1 || got[0].GetProblem() != want {
+				t.Errorf("the role %s gets the ports %v, want one with the problem %q", role, got, want)
+			}
 		}
 	})
 }

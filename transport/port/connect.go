@@ -3,6 +3,7 @@ package port
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -217,16 +218,27 @@ func (g *Gateway) describeObstacle(x *exchange, key *keyUse, why obstacle, worke
 	case isSlow:
 		return "worker " + string(worker) + " has not connected the request to its server"
 	default:
-		return g.describeLoad(key) + g.describeProblems(x)
+		return g.describeLoad(key) + g.describeProblems(x, key)
 	}
 }
 
 // describeProblems returns a suffix for an error that names the servers which a load still waits for. Tickets get no details.
-func (g *Gateway) describeProblems(x *exchange) (suffix string) {
-	if x.to.IsPublic {
+// Thousands of requests can time out together, so they share one answer of the worker.
+func (g *Gateway) describeProblems(x *exchange, key *keyUse) string {
+	if x.to.IsPublic || g.waitError(x, nil) != nil {
 		return ""
 	}
-	ports, _ := g.Describe(x.ctx, x.to.Key) // without an answer, the error only lacks this part
+	g.mu.Lock()
+	if now := g.now(); key.problems == nil || now-key.problemsAt >= retryAfterWait {
+		key.problems, key.problemsAt = sync.OnceValue(func() string { return g.askForProblems(key.id) }), now
+	}
+	problems := key.problems
+	g.mu.Unlock()
+	return problems()
+}
+
+func (g *Gateway) askForProblems(key state.KeyID) (suffix string) {
+	ports, _ := g.Describe(g.stopping, key) // without an answer, the error only lacks this part
 	for _, p := range ports {
 		if p.GetProblem() != "" {
 			suffix += "; port " + input.Shorten(p.GetName()) + ": " + input.ShortenError(input.Clean(p.GetProblem()))

@@ -91,6 +91,7 @@ type serverConn struct {
 	hasSent     atomic.Bool // whether a byte of the current request was sent
 	// readEnded is the time since which received bytes are being passed on, and writeBegan the start of a write in progress. Else they are 0.
 	readEnded, writeBegan atomic.Int64
+	largeBuffers          atomic.Int32 // that the current request has borrowed
 	// headerBytesLeft limits reads until the headers of the answer are complete. It is negative after that.
 	headerBytesLeft int
 }
@@ -150,9 +151,23 @@ func (c *serverConn) ReadFrom(body io.Reader) (int64, error) {
 	if limited, ok := body.(*io.LimitedReader); ok {
 		pool = buffersFor(limited.N)
 	}
-	buffer := pool.Get().(*[]byte) //nolint:forcetypeassert // the pool has one type
-	defer pool.Put(buffer)
+	buffer := c.borrowBuffer(pool)
+	defer c.returnBuffer(pool, buffer)
 	return io.CopyBuffer(struct{ io.Writer }{c}, body, *buffer)
+}
+
+func (c *serverConn) borrowBuffer(pool *sync.Pool) *[]byte {
+	if pool == &largeBuffers {
+		c.largeBuffers.Add(1)
+	}
+	return pool.Get().(*[]byte) //nolint:forcetypeassert // the pool has one type
+}
+
+func (c *serverConn) returnBuffer(pool *sync.Pool, buffer *[]byte) {
+	if pool == &largeBuffers {
+		c.largeBuffers.Add(-1)
+	}
+	pool.Put(buffer)
 }
 
 func (c *serverConn) recordTraffic(now time.Duration) {
@@ -395,12 +410,12 @@ func (x *exchange) editAnswer(answer *http.Response) (err error) {
 
 // Get implements [httputil.BufferPool].
 func (x *exchange) Get() []byte {
-	x.buffer = x.buffers.Get().(*[]byte) //nolint:forcetypeassert // the pool has one type
+	x.buffer = x.conn.Load().borrowBuffer(x.buffers)
 	return *x.buffer
 }
 
 // Put implements [httputil.BufferPool].
-func (x *exchange) Put([]byte) { x.buffers.Put(x.buffer) }
+func (x *exchange) Put([]byte) { x.conn.Load().returnBuffer(x.buffers, x.buffer) }
 
 // answerBody is the body of a final answer.
 type answerBody struct {

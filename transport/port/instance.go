@@ -194,8 +194,8 @@ func (g *Gateway) checkInstance(inst *instance, view state.View, current *round)
 		}
 		if why == nil {
 			current.stalled = appendIfStalled(current.stalled, x, now)
-		} else if current.cuts++; current.cuts%cutsAtOnce == 0 {
-			g.sleep(pauseAfterCuts)
+		} else {
+			g.paceCuts(current)
 		}
 		switch phase := x.phase.Load(); {
 		case why != nil:

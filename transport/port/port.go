@@ -233,6 +233,9 @@ type keyUse struct {
 	changed chan struct{}
 	// nextTry lets one waiting request try again at each tick, however many wait. It is nil until a request waits.
 	nextTry *time.Ticker
+	// problems returns the result of describeProblems from the time problemsAt. It is nil until a request has timed out.
+	problems   func() string
+	problemsAt time.Duration
 }
 
 // enter counts a request against the limits. Unless it returns an error, the caller must call leave.

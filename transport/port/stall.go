@@ -8,18 +8,19 @@ import (
 
 // An idle connection holds no buffer, but one whose receiver has stopped reading holds a buffer and the window of its stream. The limits
 // on connections assume idle ones, so a stranger with one ticket could fill the memory of a small node. Pausing a download is normal,
-// so there is no timeout. Instead, the node has room for a number of stalled connections, and beyond it cuts the longest stalled ones.
+// so there is no timeout. Instead, the node has room for a number of stalled connections, and cuts some beyond it.
+// A large transfer whose sender has stopped counts too, because it keeps its buffer.
 
 const (
 	// stallTime is the time after which bytes that wait for their receiver count as stalled.
 	stallTime = time.Second
-	// memoryPerStall gives stalled connections about an eighth of the node's memory, at 1 MiB each.
+	// memoryPerStall gives stalled connections about a sixth of the node's memory, at up to 1.25 MiB each.
 	memoryPerStall = 8 << 20
 	// minStalled applies to a small node, and defaultMaxStalled if the memory is unknown.
 	minStalled, defaultMaxStalled = 16, 1024
 )
 
-var errTooManyStalled = cutError("the receiver has stopped reading, and this node has too many such connections")
+var errTooManyStalled = cutError("the transfer has stalled, and this node has too many such connections")
 
 func maxStalledFor(memory uint64) int {
 	if memory == 0 {
@@ -28,30 +29,51 @@ func maxStalledFor(memory uint64) int {
 	return int(min(max(minStalled, memory/memoryPerStall), MaxPerNode))
 }
 
-// stalledExchange is an exchange whose bytes have waited for the caller or the server since a time.
+// stalledExchange is an exchange that has held its memory without progress since a time.
 type stalledExchange struct {
 	x     *exchange
 	since time.Duration
+	// rank is the number of stalled exchanges of the same user or tenant that should outlast this one.
+	rank int
 }
 
-// appendIfStalled appends x to stalled if its bytes have waited for stallTime in either direction.
+// appendIfStalled appends x to stalled if its bytes have waited for stallTime in either direction, or its large buffer for bytes.
 func appendIfStalled(stalled []stalledExchange, x *exchange, now time.Duration) []stalledExchange {
 	conn := x.conn.Load()
 	read, write := conn.readEnded.Load(), conn.writeBegan.Load()
-	if since := time.Duration(min(cmp.Or(read, write), cmp.Or(write, read))); since != 0 && now-since >= stallTime {
-		return append(stalled, stalledExchange{x, since})
+	since := min(cmp.Or(read, write), cmp.Or(write, read))
+	if since == 0 && conn.largeBuffers.Load() > 0 {
+		since = conn.lastTraffic.Load()
+	}
+	if since != 0 && now-time.Duration(since) >= stallTime {
+		return append(stalled, stalledExchange{x: x, since: time.Duration(since)})
 	}
 	return stalled
 }
 
-// cutStalled cuts the exchanges that have stalled longest, until the node has room for the rest.
-func (g *Gateway) cutStalled(stalled []stalledExchange) {
-	excess := len(stalled) - maxStalledFor(g.cfg.Memory)
-	if excess <= 0 {
+// cutStalled cuts exchanges until the node has room for the rest. It begins with the tenant that has the most, with its user that
+// has the most, and with that user's longest stalled one. So nobody's stalled connections can displace those of others.
+func (g *Gateway) cutStalled(current *round) {
+	stalled, room := current.stalled, maxStalledFor(g.cfg.Memory)
+	if len(stalled) <= room {
 		return
 	}
-	slices.SortFunc(stalled, func(a, b stalledExchange) int { return cmp.Compare(a.since, b.since) })
-	for _, s := range stalled[:excess] {
+	slices.SortFunc(stalled, func(a, b stalledExchange) int { return cmp.Compare(b.since, a.since) })
+	sortByRank(stalled, func(to *Request) string { return string(to.Key.Tenant()) + "/" + to.User })
+	sortByRank(stalled, func(to *Request) string { return string(to.Key.Tenant()) })
+	for _, s := range stalled[room:] {
+		g.paceCuts(current)
 		s.x.cut(errTooManyStalled)
 	}
+}
+
+// sortByRank moves the first exchange of each holder to the front, then the second of each, and so on.
+func sortByRank(stalled []stalledExchange, holderOf func(*Request) string) {
+	counts := map[string]int{}
+	for i := range stalled {
+		holder := holderOf(stalled[i].x.to)
+		stalled[i].rank = counts[holder]
+		counts[holder]++
+	}
+	slices.SortStableFunc(stalled, func(a, b stalledExchange) int { return cmp.Compare(a.rank, b.rank) })
 }

@@ -36,7 +36,7 @@ func TestSmallNodeCutsTheLongestStalledConnections(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 		}
 		f.wantMetric("connections", room+4)
-		f.takes(800*time.Millisecond, 1200*time.Millisecond, func() { upload.want(502, "CUT", "stopped reading") })
+		f.takes(800*time.Millisecond, 1200*time.Millisecond, func() { upload.want(502, "CUT", "stalled") })
 		time.Sleep(time.Minute)
 		f.wantMetric("connections", room+2)
 		for i, download := range downloads {
@@ -45,5 +45,35 @@ func TestSmallNodeCutsTheLongestStalledConnections(t *testing.T) {
 			}
 		}
 		socket.wantEcho("idle connections aren't stalled")
+	})
+}
+
+func TestStalledConnectionsOfOneUserDisplaceOnlyTheirOwn(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		const room, size = 16, 2 << 20
+		g := port.New(port.Config{Backend: f.node, Hub: f.node.Hub, Metrics: f.node.Metrics, Logger: hclog.NewNullLogger(), Peers: f.node, Memory: 64 << 20})
+		f.t.Cleanup(g.Stop)
+		w := f.startWorkerWithoutTunnel("w")
+		w.mustOpenTunnel(f.cluster.Nodes[1])
+		w.setServer(func(c *serverSide) {
+			if c.Method == "PUT" {
+				c.awaitEnd()
+			} else {
+				c.answer(strings.Repeat("x", size))
+			}
+		})
+		paused := f.callerWith(g, port.Request{User: "ada", Prefix: prefix}).get("/")
+		time.Sleep(time.Second)
+		bob := f.callerWith(g, port.Request{User: "bob", Prefix: prefix})
+		for range 2 * room {
+			bob.send("PUT", prefix, fmt.Sprint("Content-Length: ", size)) // and no byte of the body
+		}
+		time.Sleep(time.Second + 2*round)
+		f.wantMetric("connections", room)
+		if n, err := io.Copy(io.Discard, paused.head().Body); n != size || err != nil {
+			t.Errorf("the paused download has %d bytes and the error %v, want all", n, err)
+		}
+		g.Stop()
+		time.Sleep(2 * time.Second) // net/http lingers at connections with an unread body
 	})
 }

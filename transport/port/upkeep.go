@@ -66,6 +66,13 @@ type round struct {
 	stalled         []stalledExchange
 }
 
+// paceCuts must be called before each cut of a round.
+func (g *Gateway) paceCuts(current *round) {
+	if current.cuts++; current.cuts%cutsAtOnce == 0 {
+		g.sleep(pauseAfterCuts)
+	}
+}
+
 func (g *Gateway) isFresh(now time.Duration) bool { return now < time.Duration(g.freshUntil.Load()) }
 
 // startUpkeep makes sure that the loop runs. The caller must hold mu.
@@ -108,7 +115,7 @@ func (g *Gateway) runUpkeep() {
 				usage = append(usage, instanceTraffic{inst, traffic})
 			}
 		}
-		g.cutStalled(current.stalled)
+		g.cutStalled(current)
 		g.startReport(usage)
 		g.sleep(min(checkInterval, max(minCheckInterval, time.Duration(current.exchanges)*pausePerExchange)))
 		select {
