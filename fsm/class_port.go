@@ -119,7 +119,7 @@ func (m *Machine) reportTraffic(c *limpetv1.ReportTraffic) (Result, *Refusal) {
 	return res, nil
 }
 
-// setNodeTraffic stores a binding with a report, which replaces the earlier one of its node, and the one that stands for a load.
+// setNodeTraffic stores a binding with a report, which replaces the earlier report of its node, and the report of a load.
 func (m *Machine) setNodeTraffic(b *state.Binding, report state.NodeTraffic) {
 	next := *b
 	next.Traffic = &state.Traffic{Fence: b.Fence}
