@@ -221,6 +221,8 @@ func (s *instanceSet) drainPorts(ctx context.Context, e *instanceEntry) {
 }
 
 // cutRequests refuses new connections, and cuts the open ones at once. The processes go on.
+//
+//nolint:contextcheck // it never waits
 func (e *instanceEntry) cutRequests() {
 	if ports := e.ports.Load(); ports != nil {
 		ended, end := context.WithCancel(context.Background())

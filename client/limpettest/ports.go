@@ -63,7 +63,8 @@ func (s memberService) CreateUrl(ctx context.Context, request *limpetv1.CreateUr
 
 // describePorts returns the ports of the key's instance, or none if the key has no loaded instance.
 func (n *node) describePorts(ctx context.Context, key keyName) ([]*limpetv1.PortStatus, error) {
-	request := &limpetv1.PortRequest{Space: key.space, Key: key.key}
+	// Only a loaded instance answers an unknown name with its ports. Without a name, a loading instance would answer too.
+	request := &limpetv1.PortRequest{Space: key.space, Key: key.key, Port: "?"}
 	var session *tunnel.Session
 	err := n.await(ctx, func() bool {
 		request.WorkerId, request.Fence = strconv.Itoa(n.process), n.fences[key]

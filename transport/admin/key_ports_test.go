@@ -161,8 +161,9 @@ func TestOutputOfAServerNeedsTheRightToReadState(t *testing.T) {
 			return []*limpetv1.PortStatus{{Name: "web", Problem: "its last output"}}, nil
 		}
 		for role, want := range map[auth.Role]string{auth.RoleRead: "", auth.RoleOperate: "its last output"} {
-			k.ctx = auth.WithClaims(t.Context(), &auth.Claims{Tenant: k.cluster.Tenant, Role: role})
-			if got := k.page("chat/1").GetPorts(); len(got) != 1 || got[0].GetProblem() != want {
+			page, err := k.admin.DescribeKey(auth.WithClaims(t.Context(), &auth.Claims{Tenant: k.cluster.Tenant, Role: role}), &limpetv1.DescribeKeyRequest{Name: "chat/1"})
+			must(t)(page, err)
+			if got := page.GetPorts(); len(got) != 1 || got[0].GetProblem() != want {
 				t.Errorf("the role %s gets the ports %v, want one with the problem %q", role, got, want)
 			}
 		}

@@ -3,6 +3,7 @@ package port
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync"
 	"time"
 
@@ -237,14 +238,15 @@ func (g *Gateway) describeProblems(x *exchange, key *keyUse) string {
 	return problems()
 }
 
-func (g *Gateway) askForProblems(key state.KeyID) (suffix string) {
+func (g *Gateway) askForProblems(key state.KeyID) string {
+	var suffix strings.Builder
 	ports, _ := g.Describe(g.stopping, key) // without an answer, the error only lacks this part
 	for _, p := range ports {
 		if p.GetProblem() != "" {
-			suffix += "; port " + input.Shorten(p.GetName()) + ": " + input.ShortenError(input.Clean(p.GetProblem()))
+			suffix.WriteString("; port " + input.Shorten(p.GetName()) + ": " + input.ShortenError(input.Clean(p.GetProblem())))
 		}
 	}
-	return suffix
+	return suffix.String()
 }
 
 func noTunnelText(worker state.WorkerID) string {

@@ -169,7 +169,7 @@ func (g *Gateway) sendError(w http.ResponseWriter, r *http.Request, to *Request,
 		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(lastReadTimeout))
 	}
 	if w.WriteHeader(f.status); IsForPerson(r) {
-		_, _ = io.WriteString(w, TextForPerson(item.Description))
+		_, _ = io.WriteString(w, TextForPerson(item.Description)) //nolint:gosec // its type is text/plain, with nosniff
 		return
 	}
 	_ = json.NewEncoder(w).Encode(map[string]any{"errors": []any{item}}) //nolint:errchkjson // the caller may have left

@@ -141,6 +141,15 @@ async def test_unfinished_open_waits_for_its_close(answer: Line | None) -> None:
         await opening
 
 
+@in_virtual_time
+async def test_frozen_companion_delays_a_close_by_15_seconds() -> None:
+    closing = asyncio.create_task((await Pipe().open()).close())
+    await asyncio.sleep(14.9)
+    assert not closing.done()
+    await asyncio.sleep(0.2)
+    assert closing.done()
+
+
 @pytest.mark.parametrize(("answer", "is_kept"), [(None, False), ({"error": "cancelled"}, False), ({}, True)])
 @in_virtual_time
 async def test_cancelled_start_counts_only_if_it_had_completed(answer: Line | None, is_kept: bool) -> None:

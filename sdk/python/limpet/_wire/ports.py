@@ -41,7 +41,7 @@ class Ports:
         try:
             await ports.reserve()
         except (OSError, asyncio.CancelledError):
-            await finish(ports.close())  # the next attempt can have the same fence
+            await finish(ports.close(seconds=None))  # the next attempt can have the same fence
             raise
         return ports
 
@@ -126,8 +126,8 @@ class CompanionPorts:
         finally:
             self._requests.finish(id, {})
 
-    async def close(self) -> None:
-        await asyncio.wait([asyncio.wrap_future(self.begin_close())], timeout=_CLOSE_SECONDS)
+    async def close(self, seconds: float | None = _CLOSE_SECONDS) -> None:
+        await asyncio.wait([asyncio.wrap_future(self.begin_close())], timeout=seconds)
 
     def begin_close(self) -> Future[Line]:
         with self._requests.lock:
