@@ -222,7 +222,7 @@ func (s *instanceSet) drainPorts(ctx context.Context, e *instanceEntry) {
 
 // cutRequests refuses new connections, and cuts the open ones at once. The processes go on.
 //
-//nolint:contextcheck // it never waits
+//nolint:contextcheck,nolintlint // it never waits; contextcheck reads this line itself
 func (e *instanceEntry) cutRequests() {
 	if ports := e.ports.Load(); ports != nil {
 		ended, end := context.WithCancel(context.Background())

@@ -116,6 +116,9 @@ func (s *previewService) describe() []*limpetv1.PortStatus {
 	if err != nil {
 		s.t.Error(err)
 	}
+	if answer.GetOutcome() != limpetv1.PortAnswer_DESCRIBED {
+		return nil
+	}
 	return answer.GetPorts()
 }
 

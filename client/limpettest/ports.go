@@ -63,8 +63,7 @@ func (s memberService) CreateUrl(ctx context.Context, request *limpetv1.CreateUr
 
 // describePorts returns the ports of the key's instance, or none if the key has no loaded instance.
 func (n *node) describePorts(ctx context.Context, key keyName) ([]*limpetv1.PortStatus, error) {
-	// Only a loaded instance answers an unknown name with its ports. Without a name, a loading instance would answer too.
-	request := &limpetv1.PortRequest{Space: key.space, Key: key.key, Port: "?"}
+	request := &limpetv1.PortRequest{Space: key.space, Key: key.key}
 	var session *tunnel.Session
 	err := n.await(ctx, func() bool {
 		request.WorkerId, request.Fence = strconv.Itoa(n.process), n.fences[key]
@@ -77,6 +76,9 @@ func (n *node) describePorts(ctx context.Context, key keyName) ([]*limpetv1.Port
 	_, answer, err := session.Open(ctx, request)
 	if err != nil {
 		return nil, status.Errorf(codes.Unavailable, "limpettest: %v", err) // the worker was killed, so the client asks again
+	}
+	if answer.GetOutcome() != limpetv1.PortAnswer_DESCRIBED {
+		return nil, nil
 	}
 	return answer.GetPorts(), nil
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
@@ -22,12 +21,9 @@ func (c *client) showKeyPorts(p *keyPage) error {
 		}
 	}))
 	for _, x := range p.GetPorts() {
-		if x.GetProblem() == "" {
-			continue
-		}
-		c.printLine("")
-		for line := range strings.SplitSeq("port "+x.GetName()+": "+strings.TrimSpace(x.GetProblem()), "\n") {
-			c.printLine("%s", line)
+		if x.GetProblem() != "" {
+			c.printLine("")
+			c.printLine("port %s: %s", x.GetName(), x.GetProblem())
 		}
 	}
 	return err

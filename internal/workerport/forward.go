@@ -53,8 +53,8 @@ func (h *Host) Handle(ctx context.Context, request *limpetv1.PortRequest) (*limp
 func (inst *Instance) describe(outcome limpetv1.PortAnswer_Outcome) *limpetv1.PortAnswer {
 	inst.mu.Lock()
 	defer inst.mu.Unlock()
-	if !inst.isReady && outcome != limpetv1.PortAnswer_DESCRIBED { // people need to see why a load hangs
-		return &limpetv1.PortAnswer{Outcome: limpetv1.PortAnswer_NO_INSTANCE}
+	if !inst.isReady { // the ports still show why a load hangs
+		outcome = limpetv1.PortAnswer_NO_INSTANCE
 	}
 	answer := &limpetv1.PortAnswer{Outcome: outcome}
 	for _, p := range inst.ports {

@@ -187,7 +187,7 @@ func TestRequestReachesOnlyItsReadyInstance(t *testing.T) {
 		{Space: "class", Key: "key", Fence: 4, Port: "web"},
 		{Space: "class", Key: "key", Fence: 6, Port: "web"},
 		{Space: "class", Key: "key", Fence: 6, Port: "unknown"},
-		{Space: "class", Key: "key", Fence: 7},
+		{Space: "class", Key: "key", Fence: 6},
 	} {
 		if got, c := f.host.Handle(t.Context(), request); got.GetOutcome() != limpetv1.PortAnswer_NO_INSTANCE || c != nil {
 			t.Errorf("%v: got %v", request, got)

@@ -469,7 +469,9 @@ func TestStatusSaysWhyAProcessDoesNotListen(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	wait := f.BeginStart(ctx, "web", f.server("gate"))
 	f.Drain(t.Context()) // as during a load, the instance isn't ready
-	testkit.WaitFor(t, "the problem of the start", func() bool { return strings.Contains(f.webStatus().GetProblem(), f.port("web").address()) })
+	testkit.WaitFor(t, "the problem of the start", func() bool {
+		return strings.Contains(f.refusal("", limpetv1.PortAnswer_NO_INSTANCE).String(), f.port("web").address())
+	})
 	cancel()
 	_ = wait()
 	f.Ready()

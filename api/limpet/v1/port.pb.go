@@ -28,7 +28,7 @@ type PortAnswer_Outcome int32
 const (
 	PortAnswer_OUTCOME_UNSPECIFIED PortAnswer_Outcome = 0
 	PortAnswer_CONNECTED           PortAnswer_Outcome = 1
-	// The request has named no port. The instance may still be loading.
+	// The request has named no port.
 	PortAnswer_DESCRIBED PortAnswer_Outcome = 2
 	// The worker has no instance with this fence, or its load hasn't completed, or it is closing.
 	PortAnswer_NO_INSTANCE PortAnswer_Outcome = 3
@@ -290,7 +290,8 @@ func (x *PortRequest) GetPort() string {
 type PortAnswer struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Outcome PortAnswer_Outcome     `protobuf:"varint,1,opt,name=outcome,proto3,enum=limpet.v1.PortAnswer_Outcome" json:"outcome,omitempty"`
-	// The connected port. For DESCRIBED and UNKNOWN_PORT, all ports of the instance, ordered by name.
+	// The connected port. For DESCRIBED and UNKNOWN_PORT, all ports of the instance, ordered by name. A request without a
+	// port gets them with NO_INSTANCE too, while the instance loads or closes.
 	Ports []*PortStatus `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
 	// For FAILED: the reason, for people. It can contain the last output of the process, so callers with a ticket don't get it.
 	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`

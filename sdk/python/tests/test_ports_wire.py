@@ -179,7 +179,7 @@ async def test_close_fails_a_waiting_start_and_all_later_ones() -> None:
             await work
     closing.cancel()
     again = asyncio.create_task(ports.close())
-    await asyncio.sleep(100)
+    await asyncio.sleep(14)  # a close gives up after 15 s
     assert not again.done() and len(pipe.restart()) == 2
     pipe.requests.finish(id, {})
     await again

@@ -29,7 +29,10 @@ export interface PortRequest {
 /** PortAnswer is the reply to a PortRequest. Only after CONNECTED does the stream go on, with the bytes of a TCP connection. */
 export interface PortAnswer {
   outcome: PortAnswer_Outcome;
-  /** The connected port. For DESCRIBED and UNKNOWN_PORT, all ports of the instance, ordered by name. */
+  /**
+   * The connected port. For DESCRIBED and UNKNOWN_PORT, all ports of the instance, ordered by name. A request without a
+   * port gets them with NO_INSTANCE too, while the instance loads or closes.
+   */
   ports: PortStatus[];
   /** For FAILED: the reason, for people. It can contain the last output of the process, so callers with a ticket don't get it. */
   error: string;
@@ -38,7 +41,7 @@ export interface PortAnswer {
 export const PortAnswer_Outcome = {
   OUTCOME_UNSPECIFIED: "OUTCOME_UNSPECIFIED",
   CONNECTED: "CONNECTED",
-  /** DESCRIBED - The request has named no port. The instance may still be loading. */
+  /** DESCRIBED - The request has named no port. */
   DESCRIBED: "DESCRIBED",
   /** NO_INSTANCE - The worker has no instance with this fence, or its load hasn't completed, or it is closing. */
   NO_INSTANCE: "NO_INSTANCE",
