@@ -7,6 +7,9 @@ import { after, before, describe, test } from 'node:test';
 import { launchChromium } from './chromium.mjs';
 import { startBehindNginx, startDev } from './pages-cluster.mjs';
 
+/** The beginning of a node's error in a browser. */
+const refusal = "This page can't be shown";
+
 /** Runs in each page, and defines functions that resolve when the browser has finished a request. */
 function defineHelpers() {
   const add = (tag, properties) => document.body.appendChild(Object.assign(document.createElement(tag), properties));
@@ -139,14 +142,14 @@ for (const [name, start] of Object.entries({ 'limpet dev': startDev, 'behind ngi
       assert.deepEqual(results, ['failed', 'failed']);
       for (const path of ['/attempt-window', '/.limpet/enter?to=/attempt-entry-window']) {
         const [popup] = await Promise.all([context.waitForEvent('page'), hostile.evaluate((url) => { window.open(url); }, originOf(victim) + path)]);
-        await popup.getByText('"errors"').or(popup.locator('h1')).waitFor();
+        await popup.getByText(refusal).or(popup.locator('h1')).waitFor();
       }
       assert.deepEqual(await attemptsAt('victim'), []);
     });
 
     test("a server can't redirect a typed address to another key's port", async () => {
       const page = await open(`${originOf(hostile)}/redirect?to=${originOf(victim)}/attempt-typed`);
-      await page.getByText('"errors"').or(page.locator('h1')).waitFor();
+      await page.getByText(refusal).or(page.locator('h1')).waitFor();
       assert.deepEqual(await attemptsAt('victim'), []);
     });
 
