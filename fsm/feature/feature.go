@@ -307,6 +307,10 @@ var (
 	Folders = Feature{10, "folders"}
 	// Ports counts the traffic at the ports of an instance as use of its key, and lets a leaving key wait for open requests.
 	Ports = Feature{10, "ports"}
+	// Resources places and evicts keys by the amount of a resource that they need.
+	Resources = Feature{10, "resources"}
+	// FailedLoads moves a key whose load has failed, so that its next attempt prefers another worker.
+	FailedLoads = Feature{10, "moves after failed loads"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -884,7 +884,7 @@ func (x KeyTraffic_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KeyTraffic_State.Descriptor instead.
 func (KeyTraffic_State) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94, 0}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95, 0}
 }
 
 // Entry is the content of a Raft log entry: the leader's time and a list of commands, which are applied in order.
@@ -1044,6 +1044,7 @@ type Command struct {
 	//	*Command_ConfirmRemovedFolders
 	//	*Command_ForgetDisk
 	//	*Command_ReportTraffic
+	//	*Command_ClaimResource
 	//	*Command_PublishMessages
 	//	*Command_UploadPayload
 	//	*Command_ResetTopic
@@ -1761,6 +1762,15 @@ func (x *Command) GetReportTraffic() *ReportTraffic {
 	return nil
 }
 
+func (x *Command) GetClaimResource() *ClaimResource {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ClaimResource); ok {
+			return x.ClaimResource
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetPublishMessages() *PublishMessages {
 	if x != nil {
 		if x, ok := x.Kind.(*Command_PublishMessages); ok {
@@ -2093,6 +2103,10 @@ type Command_ReportTraffic struct {
 	ReportTraffic *ReportTraffic `protobuf:"bytes,640,opt,name=report_traffic,json=reportTraffic,proto3,oneof"`
 }
 
+type Command_ClaimResource struct {
+	ClaimResource *ClaimResource `protobuf:"bytes,650,opt,name=claim_resource,json=claimResource,proto3,oneof"`
+}
+
 type Command_PublishMessages struct {
 	PublishMessages *PublishMessages `protobuf:"bytes,700,opt,name=publish_messages,json=publishMessages,proto3,oneof"`
 }
@@ -2254,6 +2268,8 @@ func (*Command_ConfirmRemovedFolders) isCommand_Kind() {}
 func (*Command_ForgetDisk) isCommand_Kind() {}
 
 func (*Command_ReportTraffic) isCommand_Kind() {}
+
+func (*Command_ClaimResource) isCommand_Kind() {}
 
 func (*Command_PublishMessages) isCommand_Kind() {}
 
@@ -9809,7 +9825,12 @@ type EvictStickyKey struct {
 	// If this task run has the key itself, the key's worker can't run it. Otherwise, it needs the room of the key.
 	TaskRunId string `protobuf:"bytes,1,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
 	// The key is in the space of the task run's key.
-	Key           string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Key string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// If it is set, the task run's key needs an amount of a resource, and reserves it on this worker. Then the keys in victims
+	// leave instead of key. Since level 10.
+	WorkerId string `protobuf:"bytes,3,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	// Up to 256 keys of that worker, written like chat/17. There can be none.
+	Victims       []string `protobuf:"bytes,4,rep,name=victims,proto3" json:"victims,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9858,6 +9879,123 @@ func (x *EvictStickyKey) GetKey() string {
 	return ""
 }
 
+func (x *EvictStickyKey) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *EvictStickyKey) GetVictims() []string {
+	if x != nil {
+		return x.Victims
+	}
+	return nil
+}
+
+// ClaimResource gives a key an amount of its class's resource, or takes the key from a worker that lacks this amount. Since level 10.
+type ClaimResource struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	TenantId string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	WorkerId string                 `protobuf:"bytes,2,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	Space    string                 `protobuf:"bytes,3,opt,name=space,proto3" json:"space,omitempty"`
+	Key      string                 `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
+	Fence    int64                  `protobuf:"varint,5,opt,name=fence,proto3" json:"fence,omitempty"`
+	// In thousandths.
+	Amount int64 `protobuf:"varint,6,opt,name=amount,proto3" json:"amount,omitempty"`
+	// ID of the caller's token, and incarnation of the calling process.
+	Token         string `protobuf:"bytes,7,opt,name=token,proto3" json:"token,omitempty"`
+	Incarnation   string `protobuf:"bytes,8,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClaimResource) Reset() {
+	*x = ClaimResource{}
+	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClaimResource) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClaimResource) ProtoMessage() {}
+
+func (x *ClaimResource) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClaimResource.ProtoReflect.Descriptor instead.
+func (*ClaimResource) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{89}
+}
+
+func (x *ClaimResource) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *ClaimResource) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *ClaimResource) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *ClaimResource) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *ClaimResource) GetFence() int64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
+func (x *ClaimResource) GetAmount() int64 {
+	if x != nil {
+		return x.Amount
+	}
+	return 0
+}
+
+func (x *ClaimResource) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
+
+func (x *ClaimResource) GetIncarnation() string {
+	if x != nil {
+		return x.Incarnation
+	}
+	return ""
+}
+
 // PutStep stores the start or the outcome of a step of a method. Only the first outcome counts. Since level 9.
 type PutStep struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -9874,7 +10012,7 @@ type PutStep struct {
 
 func (x *PutStep) Reset() {
 	*x = PutStep{}
-	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	mi := &file_limpet_v1_command_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9886,7 +10024,7 @@ func (x *PutStep) String() string {
 func (*PutStep) ProtoMessage() {}
 
 func (x *PutStep) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	mi := &file_limpet_v1_command_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9899,7 +10037,7 @@ func (x *PutStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutStep.ProtoReflect.Descriptor instead.
 func (*PutStep) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{89}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *PutStep) GetTenantId() string {
@@ -9958,7 +10096,7 @@ type MarkUnusedSteps struct {
 
 func (x *MarkUnusedSteps) Reset() {
 	*x = MarkUnusedSteps{}
-	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	mi := &file_limpet_v1_command_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9970,7 +10108,7 @@ func (x *MarkUnusedSteps) String() string {
 func (*MarkUnusedSteps) ProtoMessage() {}
 
 func (x *MarkUnusedSteps) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	mi := &file_limpet_v1_command_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9983,7 +10121,7 @@ func (x *MarkUnusedSteps) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkUnusedSteps.ProtoReflect.Descriptor instead.
 func (*MarkUnusedSteps) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *MarkUnusedSteps) GetTenantId() string {
@@ -10041,7 +10179,7 @@ type ForgetStep struct {
 
 func (x *ForgetStep) Reset() {
 	*x = ForgetStep{}
-	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10053,7 +10191,7 @@ func (x *ForgetStep) String() string {
 func (*ForgetStep) ProtoMessage() {}
 
 func (x *ForgetStep) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10066,7 +10204,7 @@ func (x *ForgetStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetStep.ProtoReflect.Descriptor instead.
 func (*ForgetStep) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ForgetStep) GetTenantId() string {
@@ -10151,7 +10289,7 @@ type PutFolder struct {
 
 func (x *PutFolder) Reset() {
 	*x = PutFolder{}
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10163,7 +10301,7 @@ func (x *PutFolder) String() string {
 func (*PutFolder) ProtoMessage() {}
 
 func (x *PutFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10176,7 +10314,7 @@ func (x *PutFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutFolder.ProtoReflect.Descriptor instead.
 func (*PutFolder) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *PutFolder) GetTenantId() string {
@@ -10248,7 +10386,7 @@ type ReportTraffic struct {
 
 func (x *ReportTraffic) Reset() {
 	*x = ReportTraffic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10260,7 +10398,7 @@ func (x *ReportTraffic) String() string {
 func (*ReportTraffic) ProtoMessage() {}
 
 func (x *ReportTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10273,7 +10411,7 @@ func (x *ReportTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportTraffic.ProtoReflect.Descriptor instead.
 func (*ReportTraffic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ReportTraffic) GetNode() string {
@@ -10306,7 +10444,7 @@ type KeyTraffic struct {
 
 func (x *KeyTraffic) Reset() {
 	*x = KeyTraffic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10318,7 +10456,7 @@ func (x *KeyTraffic) String() string {
 func (*KeyTraffic) ProtoMessage() {}
 
 func (x *KeyTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10331,7 +10469,7 @@ func (x *KeyTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyTraffic.ProtoReflect.Descriptor instead.
 func (*KeyTraffic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *KeyTraffic) GetTenantId() string {
@@ -10388,7 +10526,7 @@ type ConfirmRemovedFolders struct {
 
 func (x *ConfirmRemovedFolders) Reset() {
 	*x = ConfirmRemovedFolders{}
-	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10400,7 +10538,7 @@ func (x *ConfirmRemovedFolders) String() string {
 func (*ConfirmRemovedFolders) ProtoMessage() {}
 
 func (x *ConfirmRemovedFolders) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10413,7 +10551,7 @@ func (x *ConfirmRemovedFolders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRemovedFolders.ProtoReflect.Descriptor instead.
 func (*ConfirmRemovedFolders) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ConfirmRemovedFolders) GetTenantId() string {
@@ -10453,7 +10591,7 @@ type ForgetDisk struct {
 
 func (x *ForgetDisk) Reset() {
 	*x = ForgetDisk{}
-	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	mi := &file_limpet_v1_command_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10465,7 +10603,7 @@ func (x *ForgetDisk) String() string {
 func (*ForgetDisk) ProtoMessage() {}
 
 func (x *ForgetDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	mi := &file_limpet_v1_command_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10478,7 +10616,7 @@ func (x *ForgetDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetDisk.ProtoReflect.Descriptor instead.
 func (*ForgetDisk) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ForgetDisk) GetTenantId() string {
@@ -10538,7 +10676,7 @@ type RenewFence struct {
 
 func (x *RenewFence) Reset() {
 	*x = RenewFence{}
-	mi := &file_limpet_v1_command_proto_msgTypes[97]
+	mi := &file_limpet_v1_command_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10550,7 +10688,7 @@ func (x *RenewFence) String() string {
 func (*RenewFence) ProtoMessage() {}
 
 func (x *RenewFence) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[97]
+	mi := &file_limpet_v1_command_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10563,7 +10701,7 @@ func (x *RenewFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewFence.ProtoReflect.Descriptor instead.
 func (*RenewFence) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *RenewFence) GetTenantId() string {
@@ -10619,7 +10757,7 @@ type ImportStoredKeys struct {
 
 func (x *ImportStoredKeys) Reset() {
 	*x = ImportStoredKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[98]
+	mi := &file_limpet_v1_command_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10631,7 +10769,7 @@ func (x *ImportStoredKeys) String() string {
 func (*ImportStoredKeys) ProtoMessage() {}
 
 func (x *ImportStoredKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[98]
+	mi := &file_limpet_v1_command_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10644,7 +10782,7 @@ func (x *ImportStoredKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportStoredKeys.ProtoReflect.Descriptor instead.
 func (*ImportStoredKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ImportStoredKeys) GetTenantId() string {
@@ -10700,7 +10838,7 @@ type UploadListPart struct {
 
 func (x *UploadListPart) Reset() {
 	*x = UploadListPart{}
-	mi := &file_limpet_v1_command_proto_msgTypes[99]
+	mi := &file_limpet_v1_command_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10712,7 +10850,7 @@ func (x *UploadListPart) String() string {
 func (*UploadListPart) ProtoMessage() {}
 
 func (x *UploadListPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[99]
+	mi := &file_limpet_v1_command_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10725,7 +10863,7 @@ func (x *UploadListPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadListPart.ProtoReflect.Descriptor instead.
 func (*UploadListPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *UploadListPart) GetTenantId() string {
@@ -10759,7 +10897,7 @@ type DeleteStoredKeys struct {
 
 func (x *DeleteStoredKeys) Reset() {
 	*x = DeleteStoredKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[100]
+	mi := &file_limpet_v1_command_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10771,7 +10909,7 @@ func (x *DeleteStoredKeys) String() string {
 func (*DeleteStoredKeys) ProtoMessage() {}
 
 func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[100]
+	mi := &file_limpet_v1_command_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10784,7 +10922,7 @@ func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeys.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *DeleteStoredKeys) GetTenantId() string {
@@ -10840,7 +10978,7 @@ type ParkKeys struct {
 
 func (x *ParkKeys) Reset() {
 	*x = ParkKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[101]
+	mi := &file_limpet_v1_command_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10852,7 +10990,7 @@ func (x *ParkKeys) String() string {
 func (*ParkKeys) ProtoMessage() {}
 
 func (x *ParkKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[101]
+	mi := &file_limpet_v1_command_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10865,7 +11003,7 @@ func (x *ParkKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParkKeys.ProtoReflect.Descriptor instead.
 func (*ParkKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ParkKeys) GetIds() []string {
@@ -10889,7 +11027,7 @@ type LoadKeys struct {
 
 func (x *LoadKeys) Reset() {
 	*x = LoadKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[102]
+	mi := &file_limpet_v1_command_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10901,7 +11039,7 @@ func (x *LoadKeys) String() string {
 func (*LoadKeys) ProtoMessage() {}
 
 func (x *LoadKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[102]
+	mi := &file_limpet_v1_command_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10914,7 +11052,7 @@ func (x *LoadKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadKeys.ProtoReflect.Descriptor instead.
 func (*LoadKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *LoadKeys) GetIds() []string {
@@ -10952,7 +11090,7 @@ type HeadsRead struct {
 
 func (x *HeadsRead) Reset() {
 	*x = HeadsRead{}
-	mi := &file_limpet_v1_command_proto_msgTypes[103]
+	mi := &file_limpet_v1_command_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10964,7 +11102,7 @@ func (x *HeadsRead) String() string {
 func (*HeadsRead) ProtoMessage() {}
 
 func (x *HeadsRead) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[103]
+	mi := &file_limpet_v1_command_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10977,7 +11115,7 @@ func (x *HeadsRead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeadsRead.ProtoReflect.Descriptor instead.
 func (*HeadsRead) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{103}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *HeadsRead) GetEra() int64 {
@@ -11012,7 +11150,7 @@ type ParkedHead struct {
 
 func (x *ParkedHead) Reset() {
 	*x = ParkedHead{}
-	mi := &file_limpet_v1_command_proto_msgTypes[104]
+	mi := &file_limpet_v1_command_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11024,7 +11162,7 @@ func (x *ParkedHead) String() string {
 func (*ParkedHead) ProtoMessage() {}
 
 func (x *ParkedHead) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[104]
+	mi := &file_limpet_v1_command_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11037,7 +11175,7 @@ func (x *ParkedHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParkedHead.ProtoReflect.Descriptor instead.
 func (*ParkedHead) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{104}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ParkedHead) GetId() string {
@@ -11071,7 +11209,7 @@ type PublishMessages struct {
 
 func (x *PublishMessages) Reset() {
 	*x = PublishMessages{}
-	mi := &file_limpet_v1_command_proto_msgTypes[105]
+	mi := &file_limpet_v1_command_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11083,7 +11221,7 @@ func (x *PublishMessages) String() string {
 func (*PublishMessages) ProtoMessage() {}
 
 func (x *PublishMessages) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[105]
+	mi := &file_limpet_v1_command_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11096,7 +11234,7 @@ func (x *PublishMessages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishMessages.ProtoReflect.Descriptor instead.
 func (*PublishMessages) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{105}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *PublishMessages) GetTenantId() string {
@@ -11152,7 +11290,7 @@ type TopicMessage struct {
 
 func (x *TopicMessage) Reset() {
 	*x = TopicMessage{}
-	mi := &file_limpet_v1_command_proto_msgTypes[106]
+	mi := &file_limpet_v1_command_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11164,7 +11302,7 @@ func (x *TopicMessage) String() string {
 func (*TopicMessage) ProtoMessage() {}
 
 func (x *TopicMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[106]
+	mi := &file_limpet_v1_command_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11177,7 +11315,7 @@ func (x *TopicMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMessage.ProtoReflect.Descriptor instead.
 func (*TopicMessage) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{106}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *TopicMessage) GetPayload() []byte {
@@ -11211,7 +11349,7 @@ type UploadPayload struct {
 
 func (x *UploadPayload) Reset() {
 	*x = UploadPayload{}
-	mi := &file_limpet_v1_command_proto_msgTypes[107]
+	mi := &file_limpet_v1_command_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11223,7 +11361,7 @@ func (x *UploadPayload) String() string {
 func (*UploadPayload) ProtoMessage() {}
 
 func (x *UploadPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[107]
+	mi := &file_limpet_v1_command_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11236,7 +11374,7 @@ func (x *UploadPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPayload.ProtoReflect.Descriptor instead.
 func (*UploadPayload) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{107}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *UploadPayload) GetTenantId() string {
@@ -11290,7 +11428,7 @@ type ResetTopic struct {
 
 func (x *ResetTopic) Reset() {
 	*x = ResetTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[108]
+	mi := &file_limpet_v1_command_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11302,7 +11440,7 @@ func (x *ResetTopic) String() string {
 func (*ResetTopic) ProtoMessage() {}
 
 func (x *ResetTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[108]
+	mi := &file_limpet_v1_command_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11315,7 +11453,7 @@ func (x *ResetTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetTopic.ProtoReflect.Descriptor instead.
 func (*ResetTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{108}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ResetTopic) GetTenantId() string {
@@ -11366,7 +11504,7 @@ type DeleteTopic struct {
 
 func (x *DeleteTopic) Reset() {
 	*x = DeleteTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[109]
+	mi := &file_limpet_v1_command_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11378,7 +11516,7 @@ func (x *DeleteTopic) String() string {
 func (*DeleteTopic) ProtoMessage() {}
 
 func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[109]
+	mi := &file_limpet_v1_command_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11391,7 +11529,7 @@ func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopic.ProtoReflect.Descriptor instead.
 func (*DeleteTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{109}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *DeleteTopic) GetTenantId() string {
@@ -11431,7 +11569,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x18\n" +
 	"\ainstant\x18\x02 \x01(\x03R\ainstant\x12\x12\n" +
 	"\x04wall\x18\x03 \x01(\x03R\x04wall\x12.\n" +
-	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\xe3&\n" +
+	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\xa7'\n" +
 	"\aCommand\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -11526,7 +11664,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x17confirm_removed_folders\x18\xf7\x04 \x01(\v2 .limpet.v1.ConfirmRemovedFoldersH\x00R\x15confirmRemovedFolders\x129\n" +
 	"\vforget_disk\x18\xf8\x04 \x01(\v2\x15.limpet.v1.ForgetDiskH\x00R\n" +
 	"forgetDisk\x12B\n" +
-	"\x0ereport_traffic\x18\x80\x05 \x01(\v2\x18.limpet.v1.ReportTrafficH\x00R\rreportTraffic\x12H\n" +
+	"\x0ereport_traffic\x18\x80\x05 \x01(\v2\x18.limpet.v1.ReportTrafficH\x00R\rreportTraffic\x12B\n" +
+	"\x0eclaim_resource\x18\x8a\x05 \x01(\v2\x18.limpet.v1.ClaimResourceH\x00R\rclaimResource\x12H\n" +
 	"\x10publish_messages\x18\xbc\x05 \x01(\v2\x1a.limpet.v1.PublishMessagesH\x00R\x0fpublishMessages\x12B\n" +
 	"\x0eupload_payload\x18\xbd\x05 \x01(\v2\x18.limpet.v1.UploadPayloadH\x00R\ruploadPayload\x129\n" +
 	"\vreset_topic\x18\xbe\x05 \x01(\v2\x15.limpet.v1.ResetTopicH\x00R\n" +
@@ -12237,10 +12376,21 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x05space\x18\x02 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x14\n" +
-	"\x05actor\x18\x05 \x01(\tR\x05actor\"B\n" +
+	"\x05actor\x18\x05 \x01(\tR\x05actor\"y\n" +
 	"\x0eEvictStickyKey\x12\x1e\n" +
 	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\tR\x03key\"\xc6\x01\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x1b\n" +
+	"\tworker_id\x18\x03 \x01(\tR\bworkerId\x12\x18\n" +
+	"\avictims\x18\x04 \x03(\tR\avictims\"\xd7\x01\n" +
+	"\rClaimResource\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +
+	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12\x14\n" +
+	"\x05space\x18\x03 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\x04 \x01(\tR\x03key\x12\x14\n" +
+	"\x05fence\x18\x05 \x01(\x03R\x05fence\x12\x16\n" +
+	"\x06amount\x18\x06 \x01(\x03R\x06amount\x12\x14\n" +
+	"\x05token\x18\a \x01(\tR\x05token\x12 \n" +
+	"\vincarnation\x18\b \x01(\tR\vincarnation\"\xc6\x01\n" +
 	"\aPutStep\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
@@ -12461,7 +12611,7 @@ func file_limpet_v1_command_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 16)
-var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 110)
+var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 111)
 var file_limpet_v1_command_proto_goTypes = []any{
 	(Strategy)(0),                 // 0: limpet.v1.Strategy
 	(ConditionKind)(0),            // 1: limpet.v1.ConditionKind
@@ -12568,37 +12718,38 @@ var file_limpet_v1_command_proto_goTypes = []any{
 	(*MovePin)(nil),               // 102: limpet.v1.MovePin
 	(*ReleaseStickyKey)(nil),      // 103: limpet.v1.ReleaseStickyKey
 	(*EvictStickyKey)(nil),        // 104: limpet.v1.EvictStickyKey
-	(*PutStep)(nil),               // 105: limpet.v1.PutStep
-	(*MarkUnusedSteps)(nil),       // 106: limpet.v1.MarkUnusedSteps
-	(*ForgetStep)(nil),            // 107: limpet.v1.ForgetStep
-	(*PutFolder)(nil),             // 108: limpet.v1.PutFolder
-	(*ReportTraffic)(nil),         // 109: limpet.v1.ReportTraffic
-	(*KeyTraffic)(nil),            // 110: limpet.v1.KeyTraffic
-	(*ConfirmRemovedFolders)(nil), // 111: limpet.v1.ConfirmRemovedFolders
-	(*ForgetDisk)(nil),            // 112: limpet.v1.ForgetDisk
-	(*RenewFence)(nil),            // 113: limpet.v1.RenewFence
-	(*ImportStoredKeys)(nil),      // 114: limpet.v1.ImportStoredKeys
-	(*UploadListPart)(nil),        // 115: limpet.v1.UploadListPart
-	(*DeleteStoredKeys)(nil),      // 116: limpet.v1.DeleteStoredKeys
-	(*ParkKeys)(nil),              // 117: limpet.v1.ParkKeys
-	(*LoadKeys)(nil),              // 118: limpet.v1.LoadKeys
-	(*HeadsRead)(nil),             // 119: limpet.v1.HeadsRead
-	(*ParkedHead)(nil),            // 120: limpet.v1.ParkedHead
-	(*PublishMessages)(nil),       // 121: limpet.v1.PublishMessages
-	(*TopicMessage)(nil),          // 122: limpet.v1.TopicMessage
-	(*UploadPayload)(nil),         // 123: limpet.v1.UploadPayload
-	(*ResetTopic)(nil),            // 124: limpet.v1.ResetTopic
-	(*DeleteTopic)(nil),           // 125: limpet.v1.DeleteTopic
-	(*ClassOptions)(nil),          // 126: limpet.v1.ClassOptions
-	(*WorkerClass)(nil),           // 127: limpet.v1.WorkerClass
-	(*Commit)(nil),                // 128: limpet.v1.Commit
-	(*CallTimes)(nil),             // 129: limpet.v1.CallTimes
-	(*MethodStep)(nil),            // 130: limpet.v1.MethodStep
-	(*LateStep)(nil),              // 131: limpet.v1.LateStep
-	(*StepName)(nil),              // 132: limpet.v1.StepName
-	(*FolderChange)(nil),          // 133: limpet.v1.FolderChange
-	(*ImportedKey)(nil),           // 134: limpet.v1.ImportedKey
-	(*ListPart)(nil),              // 135: limpet.v1.ListPart
+	(*ClaimResource)(nil),         // 105: limpet.v1.ClaimResource
+	(*PutStep)(nil),               // 106: limpet.v1.PutStep
+	(*MarkUnusedSteps)(nil),       // 107: limpet.v1.MarkUnusedSteps
+	(*ForgetStep)(nil),            // 108: limpet.v1.ForgetStep
+	(*PutFolder)(nil),             // 109: limpet.v1.PutFolder
+	(*ReportTraffic)(nil),         // 110: limpet.v1.ReportTraffic
+	(*KeyTraffic)(nil),            // 111: limpet.v1.KeyTraffic
+	(*ConfirmRemovedFolders)(nil), // 112: limpet.v1.ConfirmRemovedFolders
+	(*ForgetDisk)(nil),            // 113: limpet.v1.ForgetDisk
+	(*RenewFence)(nil),            // 114: limpet.v1.RenewFence
+	(*ImportStoredKeys)(nil),      // 115: limpet.v1.ImportStoredKeys
+	(*UploadListPart)(nil),        // 116: limpet.v1.UploadListPart
+	(*DeleteStoredKeys)(nil),      // 117: limpet.v1.DeleteStoredKeys
+	(*ParkKeys)(nil),              // 118: limpet.v1.ParkKeys
+	(*LoadKeys)(nil),              // 119: limpet.v1.LoadKeys
+	(*HeadsRead)(nil),             // 120: limpet.v1.HeadsRead
+	(*ParkedHead)(nil),            // 121: limpet.v1.ParkedHead
+	(*PublishMessages)(nil),       // 122: limpet.v1.PublishMessages
+	(*TopicMessage)(nil),          // 123: limpet.v1.TopicMessage
+	(*UploadPayload)(nil),         // 124: limpet.v1.UploadPayload
+	(*ResetTopic)(nil),            // 125: limpet.v1.ResetTopic
+	(*DeleteTopic)(nil),           // 126: limpet.v1.DeleteTopic
+	(*ClassOptions)(nil),          // 127: limpet.v1.ClassOptions
+	(*WorkerClass)(nil),           // 128: limpet.v1.WorkerClass
+	(*Commit)(nil),                // 129: limpet.v1.Commit
+	(*CallTimes)(nil),             // 130: limpet.v1.CallTimes
+	(*MethodStep)(nil),            // 131: limpet.v1.MethodStep
+	(*LateStep)(nil),              // 132: limpet.v1.LateStep
+	(*StepName)(nil),              // 133: limpet.v1.StepName
+	(*FolderChange)(nil),          // 134: limpet.v1.FolderChange
+	(*ImportedKey)(nil),           // 135: limpet.v1.ImportedKey
+	(*ListPart)(nil),              // 136: limpet.v1.ListPart
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
 	17,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
@@ -12658,114 +12809,115 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	98,  // 54: limpet.v1.Command.evict_task:type_name -> limpet.v1.EvictTask
 	99,  // 55: limpet.v1.Command.restore_task:type_name -> limpet.v1.RestoreTask
 	100, // 56: limpet.v1.Command.branch_task:type_name -> limpet.v1.BranchTask
-	105, // 57: limpet.v1.Command.put_step:type_name -> limpet.v1.PutStep
-	106, // 58: limpet.v1.Command.mark_unused_steps:type_name -> limpet.v1.MarkUnusedSteps
-	107, // 59: limpet.v1.Command.forget_step:type_name -> limpet.v1.ForgetStep
+	106, // 57: limpet.v1.Command.put_step:type_name -> limpet.v1.PutStep
+	107, // 58: limpet.v1.Command.mark_unused_steps:type_name -> limpet.v1.MarkUnusedSteps
+	108, // 59: limpet.v1.Command.forget_step:type_name -> limpet.v1.ForgetStep
 	101, // 60: limpet.v1.Command.release_pin:type_name -> limpet.v1.ReleasePin
 	102, // 61: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
 	103, // 62: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
 	104, // 63: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
-	113, // 64: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
-	114, // 65: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
-	116, // 66: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
-	117, // 67: limpet.v1.Command.park_keys:type_name -> limpet.v1.ParkKeys
-	118, // 68: limpet.v1.Command.load_keys:type_name -> limpet.v1.LoadKeys
-	115, // 69: limpet.v1.Command.upload_list_part:type_name -> limpet.v1.UploadListPart
-	108, // 70: limpet.v1.Command.put_folder:type_name -> limpet.v1.PutFolder
-	111, // 71: limpet.v1.Command.confirm_removed_folders:type_name -> limpet.v1.ConfirmRemovedFolders
-	112, // 72: limpet.v1.Command.forget_disk:type_name -> limpet.v1.ForgetDisk
-	109, // 73: limpet.v1.Command.report_traffic:type_name -> limpet.v1.ReportTraffic
-	121, // 74: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
-	123, // 75: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
-	124, // 76: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
-	125, // 77: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
-	28,  // 78: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
-	22,  // 79: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
-	28,  // 80: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
-	32,  // 81: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
-	32,  // 82: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
-	0,   // 83: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
-	46,  // 84: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	49,  // 85: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
-	50,  // 86: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
-	31,  // 87: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
-	126, // 88: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
-	43,  // 89: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
-	45,  // 90: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
-	47,  // 91: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
-	46,  // 92: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	48,  // 93: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
-	33,  // 94: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
-	1,   // 95: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
-	2,   // 96: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
-	3,   // 97: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
-	4,   // 98: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
-	35,  // 99: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
-	0,   // 100: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
-	5,   // 101: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
-	42,  // 102: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
-	6,   // 103: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
-	7,   // 104: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
-	8,   // 105: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
-	44,  // 106: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
-	9,   // 107: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
-	43,  // 108: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
-	44,  // 109: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
-	127, // 110: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
-	54,  // 111: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
-	54,  // 112: limpet.v1.Why.of:type_name -> limpet.v1.Why
-	54,  // 113: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
-	10,  // 114: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
-	54,  // 115: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
-	44,  // 116: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
-	11,  // 117: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
-	12,  // 118: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
-	62,  // 119: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
-	45,  // 120: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
-	3,   // 121: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
-	63,  // 122: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
-	64,  // 123: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
-	67,  // 124: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
-	13,  // 125: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
-	3,   // 126: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	63,  // 127: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	68,  // 128: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	14,  // 129: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	72,  // 130: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	74,  // 131: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 132: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	63,  // 133: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	128, // 134: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
-	129, // 135: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
-	129, // 136: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
-	89,  // 137: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	91,  // 138: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	94,  // 139: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	62,  // 140: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	54,  // 141: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	67,  // 142: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
-	130, // 143: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
-	131, // 144: limpet.v1.PutStep.late:type_name -> limpet.v1.LateStep
-	132, // 145: limpet.v1.MarkUnusedSteps.steps:type_name -> limpet.v1.StepName
-	132, // 146: limpet.v1.ForgetStep.step:type_name -> limpet.v1.StepName
-	67,  // 147: limpet.v1.ForgetStep.past:type_name -> limpet.v1.PastRuns
-	119, // 148: limpet.v1.ForgetStep.read:type_name -> limpet.v1.HeadsRead
-	133, // 149: limpet.v1.PutFolder.change:type_name -> limpet.v1.FolderChange
-	110, // 150: limpet.v1.ReportTraffic.keys:type_name -> limpet.v1.KeyTraffic
-	15,  // 151: limpet.v1.KeyTraffic.state:type_name -> limpet.v1.KeyTraffic.State
-	119, // 152: limpet.v1.ForgetDisk.read:type_name -> limpet.v1.HeadsRead
-	134, // 153: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
-	119, // 154: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	135, // 155: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
-	119, // 156: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	119, // 157: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
-	120, // 158: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
-	122, // 159: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	160, // [160:160] is the sub-list for method output_type
-	160, // [160:160] is the sub-list for method input_type
-	160, // [160:160] is the sub-list for extension type_name
-	160, // [160:160] is the sub-list for extension extendee
-	0,   // [0:160] is the sub-list for field type_name
+	114, // 64: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
+	115, // 65: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
+	117, // 66: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
+	118, // 67: limpet.v1.Command.park_keys:type_name -> limpet.v1.ParkKeys
+	119, // 68: limpet.v1.Command.load_keys:type_name -> limpet.v1.LoadKeys
+	116, // 69: limpet.v1.Command.upload_list_part:type_name -> limpet.v1.UploadListPart
+	109, // 70: limpet.v1.Command.put_folder:type_name -> limpet.v1.PutFolder
+	112, // 71: limpet.v1.Command.confirm_removed_folders:type_name -> limpet.v1.ConfirmRemovedFolders
+	113, // 72: limpet.v1.Command.forget_disk:type_name -> limpet.v1.ForgetDisk
+	110, // 73: limpet.v1.Command.report_traffic:type_name -> limpet.v1.ReportTraffic
+	105, // 74: limpet.v1.Command.claim_resource:type_name -> limpet.v1.ClaimResource
+	122, // 75: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
+	124, // 76: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
+	125, // 77: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
+	126, // 78: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
+	28,  // 79: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
+	22,  // 80: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
+	28,  // 81: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
+	32,  // 82: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
+	32,  // 83: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
+	0,   // 84: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
+	46,  // 85: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	49,  // 86: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
+	50,  // 87: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
+	31,  // 88: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
+	127, // 89: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
+	43,  // 90: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
+	45,  // 91: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
+	47,  // 92: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
+	46,  // 93: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	48,  // 94: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
+	33,  // 95: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
+	1,   // 96: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
+	2,   // 97: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
+	3,   // 98: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
+	4,   // 99: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
+	35,  // 100: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
+	0,   // 101: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
+	5,   // 102: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
+	42,  // 103: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
+	6,   // 104: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
+	7,   // 105: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
+	8,   // 106: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
+	44,  // 107: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
+	9,   // 108: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
+	43,  // 109: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
+	44,  // 110: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
+	128, // 111: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
+	54,  // 112: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
+	54,  // 113: limpet.v1.Why.of:type_name -> limpet.v1.Why
+	54,  // 114: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
+	10,  // 115: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
+	54,  // 116: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
+	44,  // 117: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
+	11,  // 118: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
+	12,  // 119: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
+	62,  // 120: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
+	45,  // 121: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
+	3,   // 122: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
+	63,  // 123: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
+	64,  // 124: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
+	67,  // 125: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
+	13,  // 126: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
+	3,   // 127: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	63,  // 128: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	68,  // 129: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	14,  // 130: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	72,  // 131: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	74,  // 132: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 133: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	63,  // 134: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	129, // 135: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
+	130, // 136: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
+	130, // 137: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
+	89,  // 138: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	91,  // 139: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	94,  // 140: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	62,  // 141: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	54,  // 142: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	67,  // 143: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
+	131, // 144: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
+	132, // 145: limpet.v1.PutStep.late:type_name -> limpet.v1.LateStep
+	133, // 146: limpet.v1.MarkUnusedSteps.steps:type_name -> limpet.v1.StepName
+	133, // 147: limpet.v1.ForgetStep.step:type_name -> limpet.v1.StepName
+	67,  // 148: limpet.v1.ForgetStep.past:type_name -> limpet.v1.PastRuns
+	120, // 149: limpet.v1.ForgetStep.read:type_name -> limpet.v1.HeadsRead
+	134, // 150: limpet.v1.PutFolder.change:type_name -> limpet.v1.FolderChange
+	111, // 151: limpet.v1.ReportTraffic.keys:type_name -> limpet.v1.KeyTraffic
+	15,  // 152: limpet.v1.KeyTraffic.state:type_name -> limpet.v1.KeyTraffic.State
+	120, // 153: limpet.v1.ForgetDisk.read:type_name -> limpet.v1.HeadsRead
+	135, // 154: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
+	120, // 155: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	136, // 156: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
+	120, // 157: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	120, // 158: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
+	121, // 159: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
+	123, // 160: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	161, // [161:161] is the sub-list for method output_type
+	161, // [161:161] is the sub-list for method input_type
+	161, // [161:161] is the sub-list for extension type_name
+	161, // [161:161] is the sub-list for extension extendee
+	0,   // [0:161] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
@@ -12848,6 +13000,7 @@ func file_limpet_v1_command_proto_init() {
 		(*Command_ConfirmRemovedFolders)(nil),
 		(*Command_ForgetDisk)(nil),
 		(*Command_ReportTraffic)(nil),
+		(*Command_ClaimResource)(nil),
 		(*Command_PublishMessages)(nil),
 		(*Command_UploadPayload)(nil),
 		(*Command_ResetTopic)(nil),
@@ -12869,7 +13022,7 @@ func file_limpet_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_command_proto_rawDesc), len(file_limpet_v1_command_proto_rawDesc)),
 			NumEnums:      16,
-			NumMessages:   110,
+			NumMessages:   111,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -157,6 +157,16 @@ const (
 	MaxPortGrace     = time.Hour
 )
 
+// The amounts of a resource are whole numbers in all messages; see [ResourceOptions].
+const (
+	// AmountsPerUnit is the amount that stands for 1 in the user's unit.
+	AmountsPerUnit = 1000
+	// MaxAmount is exact in a float64, which JavaScript needs.
+	MaxAmount = 1_000_000_000_000 * AmountsPerUnit
+	// MaxResourceNameBytes limits the name of a resource.
+	MaxResourceNameBytes = 32
+)
+
 // StoredActionSuffix follows the action of a method in a stored class; see [ClassOptions].
 const StoredActionSuffix = ":stored"
 

@@ -3643,6 +3643,113 @@ func (x *PutFolderResponse) GetIsStale() bool {
 	return false
 }
 
+type ClaimResourceRequest struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	WorkerId string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	Key      *FencedKey             `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// In thousandths of the user's unit: 1 to 10^15. It can exceed the worker's total.
+	Amount        int64 `protobuf:"varint,3,opt,name=amount,proto3" json:"amount,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClaimResourceRequest) Reset() {
+	*x = ClaimResourceRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[57]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClaimResourceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClaimResourceRequest) ProtoMessage() {}
+
+func (x *ClaimResourceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[57]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClaimResourceRequest.ProtoReflect.Descriptor instead.
+func (*ClaimResourceRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{57}
+}
+
+func (x *ClaimResourceRequest) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *ClaimResourceRequest) GetKey() *FencedKey {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *ClaimResourceRequest) GetAmount() int64 {
+	if x != nil {
+		return x.Amount
+	}
+	return 0
+}
+
+type ClaimResourceResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if the worker no longer holds the key with this fence, usually because it lacks the amount. The attempts with this fence
+	// are over then: the worker must stop them, and report nothing.
+	IsStale       bool `protobuf:"varint,1,opt,name=is_stale,json=isStale,proto3" json:"is_stale,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClaimResourceResponse) Reset() {
+	*x = ClaimResourceResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClaimResourceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClaimResourceResponse) ProtoMessage() {}
+
+func (x *ClaimResourceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClaimResourceResponse.ProtoReflect.Descriptor instead.
+func (*ClaimResourceResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *ClaimResourceResponse) GetIsStale() bool {
+	if x != nil {
+		return x.IsStale
+	}
+	return false
+}
+
 type CheckFoldersRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	WorkerId string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
@@ -3658,7 +3765,7 @@ type CheckFoldersRequest struct {
 
 func (x *CheckFoldersRequest) Reset() {
 	*x = CheckFoldersRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[57]
+	mi := &file_limpet_v1_member_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3670,7 +3777,7 @@ func (x *CheckFoldersRequest) String() string {
 func (*CheckFoldersRequest) ProtoMessage() {}
 
 func (x *CheckFoldersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[57]
+	mi := &file_limpet_v1_member_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3683,7 +3790,7 @@ func (x *CheckFoldersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFoldersRequest.ProtoReflect.Descriptor instead.
 func (*CheckFoldersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{57}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CheckFoldersRequest) GetWorkerId() string {
@@ -3726,7 +3833,7 @@ type LocalFolder struct {
 
 func (x *LocalFolder) Reset() {
 	*x = LocalFolder{}
-	mi := &file_limpet_v1_member_proto_msgTypes[58]
+	mi := &file_limpet_v1_member_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3738,7 +3845,7 @@ func (x *LocalFolder) String() string {
 func (*LocalFolder) ProtoMessage() {}
 
 func (x *LocalFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[58]
+	mi := &file_limpet_v1_member_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3751,7 +3858,7 @@ func (x *LocalFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalFolder.ProtoReflect.Descriptor instead.
 func (*LocalFolder) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{58}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *LocalFolder) GetSpace() string {
@@ -3789,7 +3896,7 @@ type CheckFoldersResponse struct {
 
 func (x *CheckFoldersResponse) Reset() {
 	*x = CheckFoldersResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[59]
+	mi := &file_limpet_v1_member_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3801,7 +3908,7 @@ func (x *CheckFoldersResponse) String() string {
 func (*CheckFoldersResponse) ProtoMessage() {}
 
 func (x *CheckFoldersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[59]
+	mi := &file_limpet_v1_member_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3814,7 +3921,7 @@ func (x *CheckFoldersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFoldersResponse.ProtoReflect.Descriptor instead.
 func (*CheckFoldersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{59}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CheckFoldersResponse) GetHome() string {
@@ -3856,7 +3963,7 @@ type ReadListRequest struct {
 
 func (x *ReadListRequest) Reset() {
 	*x = ReadListRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[60]
+	mi := &file_limpet_v1_member_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3868,7 +3975,7 @@ func (x *ReadListRequest) String() string {
 func (*ReadListRequest) ProtoMessage() {}
 
 func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[60]
+	mi := &file_limpet_v1_member_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3881,7 +3988,7 @@ func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListRequest.ProtoReflect.Descriptor instead.
 func (*ReadListRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{60}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ReadListRequest) GetSpace() string {
@@ -3941,7 +4048,7 @@ type ReadListResponse struct {
 
 func (x *ReadListResponse) Reset() {
 	*x = ReadListResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[61]
+	mi := &file_limpet_v1_member_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3953,7 +4060,7 @@ func (x *ReadListResponse) String() string {
 func (*ReadListResponse) ProtoMessage() {}
 
 func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[61]
+	mi := &file_limpet_v1_member_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3966,7 +4073,7 @@ func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListResponse.ProtoReflect.Descriptor instead.
 func (*ReadListResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{61}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ReadListResponse) GetItems() []string {
@@ -4008,7 +4115,7 @@ type GetStateRequest struct {
 
 func (x *GetStateRequest) Reset() {
 	*x = GetStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[62]
+	mi := &file_limpet_v1_member_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4020,7 +4127,7 @@ func (x *GetStateRequest) String() string {
 func (*GetStateRequest) ProtoMessage() {}
 
 func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[62]
+	mi := &file_limpet_v1_member_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4033,7 +4140,7 @@ func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateRequest.ProtoReflect.Descriptor instead.
 func (*GetStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{62}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GetStateRequest) GetSpace() string {
@@ -4060,7 +4167,7 @@ type GetStateResponse struct {
 
 func (x *GetStateResponse) Reset() {
 	*x = GetStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[63]
+	mi := &file_limpet_v1_member_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4072,7 +4179,7 @@ func (x *GetStateResponse) String() string {
 func (*GetStateResponse) ProtoMessage() {}
 
 func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[63]
+	mi := &file_limpet_v1_member_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4085,7 +4192,7 @@ func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateResponse.ProtoReflect.Descriptor instead.
 func (*GetStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{63}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GetStateResponse) GetStored() *StoredKeyInfo {
@@ -4116,7 +4223,7 @@ type ListStatesRequest struct {
 
 func (x *ListStatesRequest) Reset() {
 	*x = ListStatesRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[64]
+	mi := &file_limpet_v1_member_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4128,7 +4235,7 @@ func (x *ListStatesRequest) String() string {
 func (*ListStatesRequest) ProtoMessage() {}
 
 func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[64]
+	mi := &file_limpet_v1_member_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4141,7 +4248,7 @@ func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesRequest.ProtoReflect.Descriptor instead.
 func (*ListStatesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{64}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListStatesRequest) GetSpace() string {
@@ -4204,7 +4311,7 @@ type ListStatesResponse struct {
 
 func (x *ListStatesResponse) Reset() {
 	*x = ListStatesResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[65]
+	mi := &file_limpet_v1_member_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4216,7 +4323,7 @@ func (x *ListStatesResponse) String() string {
 func (*ListStatesResponse) ProtoMessage() {}
 
 func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[65]
+	mi := &file_limpet_v1_member_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4229,7 +4336,7 @@ func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesResponse.ProtoReflect.Descriptor instead.
 func (*ListStatesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{65}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListStatesResponse) GetKeys() []*StoredKeyInfo {
@@ -4507,6 +4614,12 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x03key\x18\x02 \x01(\v2\x14.limpet.v1.FencedKeyR\x03key\x12/\n" +
 	"\x06change\x18\x03 \x01(\v2\x17.limpet.v1.FolderChangeR\x06change\".\n" +
 	"\x11PutFolderResponse\x12\x19\n" +
+	"\bis_stale\x18\x01 \x01(\bR\aisStale\"s\n" +
+	"\x14ClaimResourceRequest\x12\x1b\n" +
+	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12&\n" +
+	"\x03key\x18\x02 \x01(\v2\x14.limpet.v1.FencedKeyR\x03key\x12\x16\n" +
+	"\x06amount\x18\x03 \x01(\x03R\x06amount\"2\n" +
+	"\x15ClaimResourceResponse\x12\x19\n" +
 	"\bis_stale\x18\x01 \x01(\bR\aisStale\"\x92\x01\n" +
 	"\x13CheckFoldersRequest\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x12\n" +
@@ -4553,7 +4666,7 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"with_items\x18\a \x01(\bR\twithItems\"V\n" +
 	"\x12ListStatesResponse\x12,\n" +
 	"\x04keys\x18\x01 \x03(\v2\x18.limpet.v1.StoredKeyInfoR\x04keys\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next2\xae\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next2\x82\x13\n" +
 	"\x06Member\x12C\n" +
 	"\bGetNodes\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12I\n" +
 	"\n" +
@@ -4581,7 +4694,8 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\tLoadItems\x12\x1b.limpet.v1.LoadItemsRequest\x1a\x1c.limpet.v1.LoadItemsResponse\x12F\n" +
 	"\tGetFolder\x12\x1b.limpet.v1.GetFolderRequest\x1a\x1c.limpet.v1.GetFolderResponse\x12F\n" +
 	"\tPutFolder\x12\x1b.limpet.v1.PutFolderRequest\x1a\x1c.limpet.v1.PutFolderResponse\x12O\n" +
-	"\fCheckFolders\x12\x1e.limpet.v1.CheckFoldersRequest\x1a\x1f.limpet.v1.CheckFoldersResponse\x12C\n" +
+	"\fCheckFolders\x12\x1e.limpet.v1.CheckFoldersRequest\x1a\x1f.limpet.v1.CheckFoldersResponse\x12R\n" +
+	"\rClaimResource\x12\x1f.limpet.v1.ClaimResourceRequest\x1a .limpet.v1.ClaimResourceResponse\x12C\n" +
 	"\bReadList\x12\x1a.limpet.v1.ReadListRequest\x1a\x1b.limpet.v1.ReadListResponse\x12C\n" +
 	"\bGetState\x12\x1a.limpet.v1.GetStateRequest\x1a\x1b.limpet.v1.GetStateResponse\x12I\n" +
 	"\n" +
@@ -4605,7 +4719,7 @@ func file_limpet_v1_member_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_member_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
+var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
 var file_limpet_v1_member_proto_goTypes = []any{
 	(StreamedCall_Kind)(0),            // 0: limpet.v1.StreamedCall.Kind
 	(*GetNodesRequest)(nil),           // 1: limpet.v1.GetNodesRequest
@@ -4665,40 +4779,42 @@ var file_limpet_v1_member_proto_goTypes = []any{
 	(*GetFolderResponse)(nil),         // 55: limpet.v1.GetFolderResponse
 	(*PutFolderRequest)(nil),          // 56: limpet.v1.PutFolderRequest
 	(*PutFolderResponse)(nil),         // 57: limpet.v1.PutFolderResponse
-	(*CheckFoldersRequest)(nil),       // 58: limpet.v1.CheckFoldersRequest
-	(*LocalFolder)(nil),               // 59: limpet.v1.LocalFolder
-	(*CheckFoldersResponse)(nil),      // 60: limpet.v1.CheckFoldersResponse
-	(*ReadListRequest)(nil),           // 61: limpet.v1.ReadListRequest
-	(*ReadListResponse)(nil),          // 62: limpet.v1.ReadListResponse
-	(*GetStateRequest)(nil),           // 63: limpet.v1.GetStateRequest
-	(*GetStateResponse)(nil),          // 64: limpet.v1.GetStateResponse
-	(*ListStatesRequest)(nil),         // 65: limpet.v1.ListStatesRequest
-	(*ListStatesResponse)(nil),        // 66: limpet.v1.ListStatesResponse
-	(DrainKeys)(0),                    // 67: limpet.v1.DrainKeys
-	(*ClassOptions)(nil),              // 68: limpet.v1.ClassOptions
-	(*Commit)(nil),                    // 69: limpet.v1.Commit
-	(*MethodStep)(nil),                // 70: limpet.v1.MethodStep
-	(*LateStep)(nil),                  // 71: limpet.v1.LateStep
-	(*StepName)(nil),                  // 72: limpet.v1.StepName
-	(*StateField)(nil),                // 73: limpet.v1.StateField
-	(*ListInfo)(nil),                  // 74: limpet.v1.ListInfo
-	(*FolderChange)(nil),              // 75: limpet.v1.FolderChange
-	(*StoredKeyInfo)(nil),             // 76: limpet.v1.StoredKeyInfo
-	(*WatchKeyRequest)(nil),           // 77: limpet.v1.WatchKeyRequest
-	(*CreateTicketRequest)(nil),       // 78: limpet.v1.CreateTicketRequest
-	(*CreateUrlRequest)(nil),          // 79: limpet.v1.CreateUrlRequest
-	(*TunnelData)(nil),                // 80: limpet.v1.TunnelData
-	(*WatchKeyResponse)(nil),          // 81: limpet.v1.WatchKeyResponse
-	(*CreateTicketResponse)(nil),      // 82: limpet.v1.CreateTicketResponse
-	(*CreateUrlResponse)(nil),         // 83: limpet.v1.CreateUrlResponse
+	(*ClaimResourceRequest)(nil),      // 58: limpet.v1.ClaimResourceRequest
+	(*ClaimResourceResponse)(nil),     // 59: limpet.v1.ClaimResourceResponse
+	(*CheckFoldersRequest)(nil),       // 60: limpet.v1.CheckFoldersRequest
+	(*LocalFolder)(nil),               // 61: limpet.v1.LocalFolder
+	(*CheckFoldersResponse)(nil),      // 62: limpet.v1.CheckFoldersResponse
+	(*ReadListRequest)(nil),           // 63: limpet.v1.ReadListRequest
+	(*ReadListResponse)(nil),          // 64: limpet.v1.ReadListResponse
+	(*GetStateRequest)(nil),           // 65: limpet.v1.GetStateRequest
+	(*GetStateResponse)(nil),          // 66: limpet.v1.GetStateResponse
+	(*ListStatesRequest)(nil),         // 67: limpet.v1.ListStatesRequest
+	(*ListStatesResponse)(nil),        // 68: limpet.v1.ListStatesResponse
+	(DrainKeys)(0),                    // 69: limpet.v1.DrainKeys
+	(*ClassOptions)(nil),              // 70: limpet.v1.ClassOptions
+	(*Commit)(nil),                    // 71: limpet.v1.Commit
+	(*MethodStep)(nil),                // 72: limpet.v1.MethodStep
+	(*LateStep)(nil),                  // 73: limpet.v1.LateStep
+	(*StepName)(nil),                  // 74: limpet.v1.StepName
+	(*StateField)(nil),                // 75: limpet.v1.StateField
+	(*ListInfo)(nil),                  // 76: limpet.v1.ListInfo
+	(*FolderChange)(nil),              // 77: limpet.v1.FolderChange
+	(*StoredKeyInfo)(nil),             // 78: limpet.v1.StoredKeyInfo
+	(*WatchKeyRequest)(nil),           // 79: limpet.v1.WatchKeyRequest
+	(*CreateTicketRequest)(nil),       // 80: limpet.v1.CreateTicketRequest
+	(*CreateUrlRequest)(nil),          // 81: limpet.v1.CreateUrlRequest
+	(*TunnelData)(nil),                // 82: limpet.v1.TunnelData
+	(*WatchKeyResponse)(nil),          // 83: limpet.v1.WatchKeyResponse
+	(*CreateTicketResponse)(nil),      // 84: limpet.v1.CreateTicketResponse
+	(*CreateUrlResponse)(nil),         // 85: limpet.v1.CreateUrlResponse
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
-	67, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
+	69, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
 	8,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	11, // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
 	9,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
-	67, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
+	69, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
 	10, // 6: limpet.v1.DrainKey.traffic:type_name -> limpet.v1.TrafficInfo
 	12, // 7: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
 	12, // 8: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
@@ -4711,89 +4827,92 @@ var file_limpet_v1_member_proto_depIdxs = []int32{
 	34, // 15: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
 	36, // 16: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
 	34, // 17: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
-	68, // 18: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
-	69, // 19: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
-	70, // 20: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
-	70, // 21: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
-	71, // 22: limpet.v1.PutStepRequest.late:type_name -> limpet.v1.LateStep
-	70, // 23: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
-	72, // 24: limpet.v1.ReportUnusedStepsRequest.steps:type_name -> limpet.v1.StepName
+	70, // 18: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
+	71, // 19: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
+	72, // 20: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
+	72, // 21: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
+	73, // 22: limpet.v1.PutStepRequest.late:type_name -> limpet.v1.LateStep
+	72, // 23: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
+	74, // 24: limpet.v1.ReportUnusedStepsRequest.steps:type_name -> limpet.v1.StepName
 	49, // 25: limpet.v1.LoadChildKeysResponse.children:type_name -> limpet.v1.ChildKeyInfo
-	73, // 26: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
-	74, // 27: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
+	75, // 26: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
+	76, // 27: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
 	12, // 28: limpet.v1.GetFolderRequest.key:type_name -> limpet.v1.FencedKey
 	12, // 29: limpet.v1.PutFolderRequest.key:type_name -> limpet.v1.FencedKey
-	75, // 30: limpet.v1.PutFolderRequest.change:type_name -> limpet.v1.FolderChange
-	59, // 31: limpet.v1.CheckFoldersRequest.folders:type_name -> limpet.v1.LocalFolder
-	76, // 32: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	76, // 33: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
-	1,  // 34: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
-	4,  // 35: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
-	6,  // 36: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
-	13, // 37: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
-	15, // 38: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
-	18, // 39: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
-	20, // 40: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
-	22, // 41: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
-	1,  // 42: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
-	26, // 43: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
-	28, // 44: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
-	30, // 45: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
-	33, // 46: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
-	37, // 47: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
-	39, // 48: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
-	41, // 49: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
-	43, // 50: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
-	45, // 51: limpet.v1.Member.ReportUnusedSteps:input_type -> limpet.v1.ReportUnusedStepsRequest
-	47, // 52: limpet.v1.Member.LoadChildKeys:input_type -> limpet.v1.LoadChildKeysRequest
-	50, // 53: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
-	52, // 54: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
-	54, // 55: limpet.v1.Member.GetFolder:input_type -> limpet.v1.GetFolderRequest
-	56, // 56: limpet.v1.Member.PutFolder:input_type -> limpet.v1.PutFolderRequest
-	58, // 57: limpet.v1.Member.CheckFolders:input_type -> limpet.v1.CheckFoldersRequest
-	61, // 58: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
-	63, // 59: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
-	65, // 60: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
-	77, // 61: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
-	78, // 62: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
-	79, // 63: limpet.v1.Member.CreateUrl:input_type -> limpet.v1.CreateUrlRequest
-	80, // 64: limpet.v1.Member.OpenTunnel:input_type -> limpet.v1.TunnelData
-	2,  // 65: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	5,  // 66: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	7,  // 67: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	14, // 68: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	17, // 69: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
-	19, // 70: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
-	21, // 71: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	24, // 72: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
-	2,  // 73: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
-	27, // 74: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
-	29, // 75: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
-	32, // 76: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
-	35, // 77: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
-	38, // 78: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
-	40, // 79: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
-	42, // 80: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
-	44, // 81: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
-	46, // 82: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
-	48, // 83: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
-	51, // 84: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
-	53, // 85: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
-	55, // 86: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
-	57, // 87: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
-	60, // 88: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
-	62, // 89: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
-	64, // 90: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
-	66, // 91: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
-	81, // 92: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
-	82, // 93: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
-	83, // 94: limpet.v1.Member.CreateUrl:output_type -> limpet.v1.CreateUrlResponse
-	80, // 95: limpet.v1.Member.OpenTunnel:output_type -> limpet.v1.TunnelData
-	65, // [65:96] is the sub-list for method output_type
-	34, // [34:65] is the sub-list for method input_type
-	34, // [34:34] is the sub-list for extension type_name
-	34, // [34:34] is the sub-list for extension extendee
-	0,  // [0:34] is the sub-list for field type_name
+	77, // 30: limpet.v1.PutFolderRequest.change:type_name -> limpet.v1.FolderChange
+	12, // 31: limpet.v1.ClaimResourceRequest.key:type_name -> limpet.v1.FencedKey
+	61, // 32: limpet.v1.CheckFoldersRequest.folders:type_name -> limpet.v1.LocalFolder
+	78, // 33: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	78, // 34: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
+	1,  // 35: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
+	4,  // 36: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
+	6,  // 37: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
+	13, // 38: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
+	15, // 39: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
+	18, // 40: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
+	20, // 41: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
+	22, // 42: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
+	1,  // 43: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
+	26, // 44: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
+	28, // 45: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
+	30, // 46: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
+	33, // 47: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
+	37, // 48: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
+	39, // 49: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
+	41, // 50: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
+	43, // 51: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
+	45, // 52: limpet.v1.Member.ReportUnusedSteps:input_type -> limpet.v1.ReportUnusedStepsRequest
+	47, // 53: limpet.v1.Member.LoadChildKeys:input_type -> limpet.v1.LoadChildKeysRequest
+	50, // 54: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
+	52, // 55: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
+	54, // 56: limpet.v1.Member.GetFolder:input_type -> limpet.v1.GetFolderRequest
+	56, // 57: limpet.v1.Member.PutFolder:input_type -> limpet.v1.PutFolderRequest
+	60, // 58: limpet.v1.Member.CheckFolders:input_type -> limpet.v1.CheckFoldersRequest
+	58, // 59: limpet.v1.Member.ClaimResource:input_type -> limpet.v1.ClaimResourceRequest
+	63, // 60: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
+	65, // 61: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
+	67, // 62: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
+	79, // 63: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
+	80, // 64: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
+	81, // 65: limpet.v1.Member.CreateUrl:input_type -> limpet.v1.CreateUrlRequest
+	82, // 66: limpet.v1.Member.OpenTunnel:input_type -> limpet.v1.TunnelData
+	2,  // 67: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 68: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 69: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	14, // 70: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	17, // 71: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
+	19, // 72: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
+	21, // 73: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	24, // 74: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	2,  // 75: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
+	27, // 76: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
+	29, // 77: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
+	32, // 78: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
+	35, // 79: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
+	38, // 80: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
+	40, // 81: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
+	42, // 82: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
+	44, // 83: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
+	46, // 84: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
+	48, // 85: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
+	51, // 86: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
+	53, // 87: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
+	55, // 88: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
+	57, // 89: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
+	62, // 90: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
+	59, // 91: limpet.v1.Member.ClaimResource:output_type -> limpet.v1.ClaimResourceResponse
+	64, // 92: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
+	66, // 93: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
+	68, // 94: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
+	83, // 95: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
+	84, // 96: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
+	85, // 97: limpet.v1.Member.CreateUrl:output_type -> limpet.v1.CreateUrlResponse
+	82, // 98: limpet.v1.Member.OpenTunnel:output_type -> limpet.v1.TunnelData
+	67, // [67:99] is the sub-list for method output_type
+	35, // [35:67] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_member_proto_init() }
@@ -4811,7 +4930,7 @@ func file_limpet_v1_member_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_member_proto_rawDesc), len(file_limpet_v1_member_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   66,
+			NumMessages:   68,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

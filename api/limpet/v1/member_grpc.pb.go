@@ -46,6 +46,7 @@ const (
 	Member_GetFolder_FullMethodName         = "/limpet.v1.Member/GetFolder"
 	Member_PutFolder_FullMethodName         = "/limpet.v1.Member/PutFolder"
 	Member_CheckFolders_FullMethodName      = "/limpet.v1.Member/CheckFolders"
+	Member_ClaimResource_FullMethodName     = "/limpet.v1.Member/ClaimResource"
 	Member_ReadList_FullMethodName          = "/limpet.v1.Member/ReadList"
 	Member_GetState_FullMethodName          = "/limpet.v1.Member/GetState"
 	Member_ListStates_FullMethodName        = "/limpet.v1.Member/ListStates"
@@ -118,6 +119,9 @@ type MemberClient interface {
 	PutFolder(ctx context.Context, in *PutFolderRequest, opts ...grpc.CallOption) (*PutFolderResponse, error)
 	// Returns which folders on the calling worker's disk are no longer needed. It includes all earlier changes.
 	CheckFolders(ctx context.Context, in *CheckFoldersRequest, opts ...grpc.CallOption) (*CheckFoldersResponse, error)
+	// Asks for the amount of a resource that a key of the calling worker needs. The worker calls it before each load, and before it
+	// opens the key's folder. A repeated call is safe. After FAILED_PRECONDITION, the load has failed. Since level 10.
+	ClaimResource(ctx context.Context, in *ClaimResourceRequest, opts ...grpc.CallOption) (*ClaimResourceResponse, error)
 	// Returns a page of a stored list. It includes all earlier commits, and needs no worker.
 	ReadList(ctx context.Context, in *ReadListRequest, opts ...grpc.CallOption) (*ReadListResponse, error)
 	// Returns the stored data of a key. It includes all earlier commits, and needs no worker.
@@ -386,6 +390,16 @@ func (c *memberClient) CheckFolders(ctx context.Context, in *CheckFoldersRequest
 	return out, nil
 }
 
+func (c *memberClient) ClaimResource(ctx context.Context, in *ClaimResourceRequest, opts ...grpc.CallOption) (*ClaimResourceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ClaimResourceResponse)
+	err := c.cc.Invoke(ctx, Member_ClaimResource_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *memberClient) ReadList(ctx context.Context, in *ReadListRequest, opts ...grpc.CallOption) (*ReadListResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReadListResponse)
@@ -531,6 +545,9 @@ type MemberServer interface {
 	PutFolder(context.Context, *PutFolderRequest) (*PutFolderResponse, error)
 	// Returns which folders on the calling worker's disk are no longer needed. It includes all earlier changes.
 	CheckFolders(context.Context, *CheckFoldersRequest) (*CheckFoldersResponse, error)
+	// Asks for the amount of a resource that a key of the calling worker needs. The worker calls it before each load, and before it
+	// opens the key's folder. A repeated call is safe. After FAILED_PRECONDITION, the load has failed. Since level 10.
+	ClaimResource(context.Context, *ClaimResourceRequest) (*ClaimResourceResponse, error)
 	// Returns a page of a stored list. It includes all earlier commits, and needs no worker.
 	ReadList(context.Context, *ReadListRequest) (*ReadListResponse, error)
 	// Returns the stored data of a key. It includes all earlier commits, and needs no worker.
@@ -627,6 +644,9 @@ func (UnimplementedMemberServer) PutFolder(context.Context, *PutFolderRequest) (
 }
 func (UnimplementedMemberServer) CheckFolders(context.Context, *CheckFoldersRequest) (*CheckFoldersResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CheckFolders not implemented")
+}
+func (UnimplementedMemberServer) ClaimResource(context.Context, *ClaimResourceRequest) (*ClaimResourceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ClaimResource not implemented")
 }
 func (UnimplementedMemberServer) ReadList(context.Context, *ReadListRequest) (*ReadListResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReadList not implemented")
@@ -1091,6 +1111,24 @@ func _Member_CheckFolders_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Member_ClaimResource_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ClaimResourceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).ClaimResource(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_ClaimResource_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).ClaimResource(ctx, req.(*ClaimResourceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Member_ReadList_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ReadListRequest)
 	if err := dec(in); err != nil {
@@ -1297,6 +1335,10 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CheckFolders",
 			Handler:    _Member_CheckFolders_Handler,
+		},
+		{
+			MethodName: "ClaimResource",
+			Handler:    _Member_ClaimResource_Handler,
 		},
 		{
 			MethodName: "ReadList",

@@ -79,7 +79,7 @@ func (x FolderChange_Operation) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FolderChange_Operation.Descriptor instead.
 func (FolderChange_Operation) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{5, 0}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{6, 0}
 }
 
 type FieldChange_Operation int32
@@ -140,7 +140,7 @@ func (x FieldChange_Operation) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FieldChange_Operation.Descriptor instead.
 func (FieldChange_Operation) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{7, 0}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{8, 0}
 }
 
 type MethodStep_Status int32
@@ -205,7 +205,7 @@ func (x MethodStep_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MethodStep_Status.Descriptor instead.
 func (MethodStep_Status) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{16, 0}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{17, 0}
 }
 
 // ClassOptions contains the options of a class that the cluster acts on.
@@ -367,7 +367,9 @@ type WorkerClass struct {
 	// Set if the class is stored, and declares a folder. Since level 10.
 	Folder *FolderOptions `protobuf:"bytes,8,opt,name=folder,proto3" json:"folder,omitempty"`
 	// Set if the class declares a port. The worker must also serve the method limpet-load. Since level 10.
-	Ports         *PortOptions `protobuf:"bytes,9,opt,name=ports,proto3" json:"ports,omitempty"`
+	Ports *PortOptions `protobuf:"bytes,9,opt,name=ports,proto3" json:"ports,omitempty"`
+	// Set if the class declares a resource. The worker must call ClaimResource before each load. Since level 10.
+	Resource      *ResourceOptions `protobuf:"bytes,10,opt,name=resource,proto3" json:"resource,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -465,6 +467,69 @@ func (x *WorkerClass) GetPorts() *PortOptions {
 	return nil
 }
 
+func (x *WorkerClass) GetResource() *ResourceOptions {
+	if x != nil {
+		return x.Resource
+	}
+	return nil
+}
+
+// ResourceOptions describes the resource that a class declares. All amounts are in thousandths of the user's unit, so that their
+// sums are exact.
+type ResourceOptions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 1 to 32 ASCII letters, digits and underscores. The worker's classes with the same name share the total.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The worker's amount, up to 10^15. If it is 0, the worker lacks the resource, and gets no key of the class.
+	Total         int64 `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResourceOptions) Reset() {
+	*x = ResourceOptions{}
+	mi := &file_limpet_v1_stored_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResourceOptions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResourceOptions) ProtoMessage() {}
+
+func (x *ResourceOptions) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_stored_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResourceOptions.ProtoReflect.Descriptor instead.
+func (*ResourceOptions) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ResourceOptions) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ResourceOptions) GetTotal() int64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
 // PortOptions describes a class with ports. Only its instances know their names.
 type PortOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -476,7 +541,7 @@ type PortOptions struct {
 
 func (x *PortOptions) Reset() {
 	*x = PortOptions{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[3]
+	mi := &file_limpet_v1_stored_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -488,7 +553,7 @@ func (x *PortOptions) String() string {
 func (*PortOptions) ProtoMessage() {}
 
 func (x *PortOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[3]
+	mi := &file_limpet_v1_stored_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -501,7 +566,7 @@ func (x *PortOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortOptions.ProtoReflect.Descriptor instead.
 func (*PortOptions) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{3}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PortOptions) GetKeepMs() int64 {
@@ -526,7 +591,7 @@ type FolderOptions struct {
 
 func (x *FolderOptions) Reset() {
 	*x = FolderOptions{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[4]
+	mi := &file_limpet_v1_stored_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -538,7 +603,7 @@ func (x *FolderOptions) String() string {
 func (*FolderOptions) ProtoMessage() {}
 
 func (x *FolderOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[4]
+	mi := &file_limpet_v1_stored_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -551,7 +616,7 @@ func (x *FolderOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FolderOptions.ProtoReflect.Descriptor instead.
 func (*FolderOptions) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{4}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *FolderOptions) GetHard() bool {
@@ -589,7 +654,7 @@ type FolderChange struct {
 
 func (x *FolderChange) Reset() {
 	*x = FolderChange{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[5]
+	mi := &file_limpet_v1_stored_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -601,7 +666,7 @@ func (x *FolderChange) String() string {
 func (*FolderChange) ProtoMessage() {}
 
 func (x *FolderChange) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[5]
+	mi := &file_limpet_v1_stored_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -614,7 +679,7 @@ func (x *FolderChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FolderChange.ProtoReflect.Descriptor instead.
 func (*FolderChange) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{5}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *FolderChange) GetOperation() FolderChange_Operation {
@@ -665,7 +730,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[6]
+	mi := &file_limpet_v1_stored_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -677,7 +742,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[6]
+	mi := &file_limpet_v1_stored_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -690,7 +755,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{6}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Commit) GetBaseVersion() string {
@@ -771,7 +836,7 @@ type FieldChange struct {
 
 func (x *FieldChange) Reset() {
 	*x = FieldChange{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[7]
+	mi := &file_limpet_v1_stored_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -783,7 +848,7 @@ func (x *FieldChange) String() string {
 func (*FieldChange) ProtoMessage() {}
 
 func (x *FieldChange) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[7]
+	mi := &file_limpet_v1_stored_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -796,7 +861,7 @@ func (x *FieldChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldChange.ProtoReflect.Descriptor instead.
 func (*FieldChange) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{7}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *FieldChange) GetName() string {
@@ -847,7 +912,7 @@ type TimerSetting struct {
 
 func (x *TimerSetting) Reset() {
 	*x = TimerSetting{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[8]
+	mi := &file_limpet_v1_stored_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -859,7 +924,7 @@ func (x *TimerSetting) String() string {
 func (*TimerSetting) ProtoMessage() {}
 
 func (x *TimerSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[8]
+	mi := &file_limpet_v1_stored_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -872,7 +937,7 @@ func (x *TimerSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimerSetting.ProtoReflect.Descriptor instead.
 func (*TimerSetting) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{8}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TimerSetting) GetName() string {
@@ -950,7 +1015,7 @@ type StoredKeyInfo struct {
 
 func (x *StoredKeyInfo) Reset() {
 	*x = StoredKeyInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -962,7 +1027,7 @@ func (x *StoredKeyInfo) String() string {
 func (*StoredKeyInfo) ProtoMessage() {}
 
 func (x *StoredKeyInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -975,7 +1040,7 @@ func (x *StoredKeyInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredKeyInfo.ProtoReflect.Descriptor instead.
 func (*StoredKeyInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{9}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *StoredKeyInfo) GetSpace() string {
@@ -1058,7 +1123,7 @@ type ListInfo struct {
 
 func (x *ListInfo) Reset() {
 	*x = ListInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	mi := &file_limpet_v1_stored_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1070,7 +1135,7 @@ func (x *ListInfo) String() string {
 func (*ListInfo) ProtoMessage() {}
 
 func (x *ListInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	mi := &file_limpet_v1_stored_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1083,7 +1148,7 @@ func (x *ListInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInfo.ProtoReflect.Descriptor instead.
 func (*ListInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListInfo) GetName() string {
@@ -1134,7 +1199,7 @@ type UploadPart struct {
 
 func (x *UploadPart) Reset() {
 	*x = UploadPart{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[11]
+	mi := &file_limpet_v1_stored_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1146,7 +1211,7 @@ func (x *UploadPart) String() string {
 func (*UploadPart) ProtoMessage() {}
 
 func (x *UploadPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[11]
+	mi := &file_limpet_v1_stored_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1159,7 +1224,7 @@ func (x *UploadPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPart.ProtoReflect.Descriptor instead.
 func (*UploadPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{11}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *UploadPart) GetId() string {
@@ -1192,7 +1257,7 @@ type ListPart struct {
 
 func (x *ListPart) Reset() {
 	*x = ListPart{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[12]
+	mi := &file_limpet_v1_stored_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1204,7 +1269,7 @@ func (x *ListPart) String() string {
 func (*ListPart) ProtoMessage() {}
 
 func (x *ListPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[12]
+	mi := &file_limpet_v1_stored_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1217,7 +1282,7 @@ func (x *ListPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPart.ProtoReflect.Descriptor instead.
 func (*ListPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{12}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListPart) GetSpace() string {
@@ -1267,7 +1332,7 @@ type StateField struct {
 
 func (x *StateField) Reset() {
 	*x = StateField{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[13]
+	mi := &file_limpet_v1_stored_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1279,7 +1344,7 @@ func (x *StateField) String() string {
 func (*StateField) ProtoMessage() {}
 
 func (x *StateField) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[13]
+	mi := &file_limpet_v1_stored_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1292,7 +1357,7 @@ func (x *StateField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateField.ProtoReflect.Descriptor instead.
 func (*StateField) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StateField) GetName() string {
@@ -1339,7 +1404,7 @@ type TimerInfo struct {
 
 func (x *TimerInfo) Reset() {
 	*x = TimerInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[14]
+	mi := &file_limpet_v1_stored_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1351,7 +1416,7 @@ func (x *TimerInfo) String() string {
 func (*TimerInfo) ProtoMessage() {}
 
 func (x *TimerInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[14]
+	mi := &file_limpet_v1_stored_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1364,7 +1429,7 @@ func (x *TimerInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimerInfo.ProtoReflect.Descriptor instead.
 func (*TimerInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TimerInfo) GetName() string {
@@ -1468,7 +1533,7 @@ type ImportedKey struct {
 
 func (x *ImportedKey) Reset() {
 	*x = ImportedKey{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[15]
+	mi := &file_limpet_v1_stored_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1480,7 +1545,7 @@ func (x *ImportedKey) String() string {
 func (*ImportedKey) ProtoMessage() {}
 
 func (x *ImportedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[15]
+	mi := &file_limpet_v1_stored_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1493,7 +1558,7 @@ func (x *ImportedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportedKey.ProtoReflect.Descriptor instead.
 func (*ImportedKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ImportedKey) GetSpace() string {
@@ -1559,7 +1624,7 @@ type MethodStep struct {
 
 func (x *MethodStep) Reset() {
 	*x = MethodStep{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[16]
+	mi := &file_limpet_v1_stored_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1571,7 +1636,7 @@ func (x *MethodStep) String() string {
 func (*MethodStep) ProtoMessage() {}
 
 func (x *MethodStep) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[16]
+	mi := &file_limpet_v1_stored_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1584,7 +1649,7 @@ func (x *MethodStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MethodStep.ProtoReflect.Descriptor instead.
 func (*MethodStep) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MethodStep) GetName() string {
@@ -1654,7 +1719,7 @@ type StepName struct {
 
 func (x *StepName) Reset() {
 	*x = StepName{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[17]
+	mi := &file_limpet_v1_stored_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1666,7 +1731,7 @@ func (x *StepName) String() string {
 func (*StepName) ProtoMessage() {}
 
 func (x *StepName) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[17]
+	mi := &file_limpet_v1_stored_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1679,7 +1744,7 @@ func (x *StepName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepName.ProtoReflect.Descriptor instead.
 func (*StepName) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{17}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StepName) GetName() string {
@@ -1709,7 +1774,7 @@ type LateStep struct {
 
 func (x *LateStep) Reset() {
 	*x = LateStep{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[18]
+	mi := &file_limpet_v1_stored_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1721,7 +1786,7 @@ func (x *LateStep) String() string {
 func (*LateStep) ProtoMessage() {}
 
 func (x *LateStep) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[18]
+	mi := &file_limpet_v1_stored_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1734,7 +1799,7 @@ func (x *LateStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LateStep.ProtoReflect.Descriptor instead.
 func (*LateStep) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{18}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *LateStep) GetWorkerId() string {
@@ -1755,7 +1820,8 @@ func (x *LateStep) GetCallId() string {
 type CallTimes struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Creating the instance: reading its stored state, and the hook load. It is 0 if the instance was in memory.
-	LoadUs   int64 `protobuf:"varint,1,opt,name=load_us,json=loadUs,proto3" json:"load_us,omitempty"`
+	LoadUs int64 `protobuf:"varint,1,opt,name=load_us,json=loadUs,proto3" json:"load_us,omitempty"`
+	// At least 1 if the method has begun. So a failed attempt with only a time for the load has failed to load its instance.
 	MethodUs int64 `protobuf:"varint,2,opt,name=method_us,json=methodUs,proto3" json:"method_us,omitempty"`
 	// The hooks save and close, and finding the changes of a stored state. It is 0 if there was no such step.
 	SaveUs        int64 `protobuf:"varint,3,opt,name=save_us,json=saveUs,proto3" json:"save_us,omitempty"`
@@ -1765,7 +1831,7 @@ type CallTimes struct {
 
 func (x *CallTimes) Reset() {
 	*x = CallTimes{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[19]
+	mi := &file_limpet_v1_stored_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1777,7 +1843,7 @@ func (x *CallTimes) String() string {
 func (*CallTimes) ProtoMessage() {}
 
 func (x *CallTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[19]
+	mi := &file_limpet_v1_stored_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1790,7 +1856,7 @@ func (x *CallTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallTimes.ProtoReflect.Descriptor instead.
 func (*CallTimes) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{19}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CallTimes) GetLoadUs() int64 {
@@ -1832,7 +1898,7 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\n" +
 	"unrecorded\x18\x02 \x03(\tR\n" +
 	"unrecorded\x12\x12\n" +
-	"\x04disk\x18\x03 \x01(\tR\x04disk\"\xe2\x02\n" +
+	"\x04disk\x18\x03 \x01(\tR\x04disk\"\x9a\x03\n" +
 	"\vWorkerClass\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x05R\aversion\x12!\n" +
@@ -1844,7 +1910,12 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"unrecorded\x18\a \x01(\bR\n" +
 	"unrecorded\x120\n" +
 	"\x06folder\x18\b \x01(\v2\x18.limpet.v1.FolderOptionsR\x06folder\x12,\n" +
-	"\x05ports\x18\t \x01(\v2\x16.limpet.v1.PortOptionsR\x05ports\"&\n" +
+	"\x05ports\x18\t \x01(\v2\x16.limpet.v1.PortOptionsR\x05ports\x126\n" +
+	"\bresource\x18\n" +
+	" \x01(\v2\x1a.limpet.v1.ResourceOptionsR\bresource\";\n" +
+	"\x0fResourceOptions\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05total\x18\x02 \x01(\x03R\x05total\"&\n" +
 	"\vPortOptions\x12\x17\n" +
 	"\akeep_ms\x18\x01 \x01(\x03R\x06keepMs\"U\n" +
 	"\rFolderOptions\x12\x12\n" +
@@ -1993,7 +2064,7 @@ func file_limpet_v1_stored_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_stored_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_limpet_v1_stored_proto_goTypes = []any{
 	(FolderChange_Operation)(0), // 0: limpet.v1.FolderChange.Operation
 	(FieldChange_Operation)(0),  // 1: limpet.v1.FieldChange.Operation
@@ -2001,45 +2072,47 @@ var file_limpet_v1_stored_proto_goTypes = []any{
 	(*ClassOptions)(nil),        // 3: limpet.v1.ClassOptions
 	(*WorkerClasses)(nil),       // 4: limpet.v1.WorkerClasses
 	(*WorkerClass)(nil),         // 5: limpet.v1.WorkerClass
-	(*PortOptions)(nil),         // 6: limpet.v1.PortOptions
-	(*FolderOptions)(nil),       // 7: limpet.v1.FolderOptions
-	(*FolderChange)(nil),        // 8: limpet.v1.FolderChange
-	(*Commit)(nil),              // 9: limpet.v1.Commit
-	(*FieldChange)(nil),         // 10: limpet.v1.FieldChange
-	(*TimerSetting)(nil),        // 11: limpet.v1.TimerSetting
-	(*StoredKeyInfo)(nil),       // 12: limpet.v1.StoredKeyInfo
-	(*ListInfo)(nil),            // 13: limpet.v1.ListInfo
-	(*UploadPart)(nil),          // 14: limpet.v1.UploadPart
-	(*ListPart)(nil),            // 15: limpet.v1.ListPart
-	(*StateField)(nil),          // 16: limpet.v1.StateField
-	(*TimerInfo)(nil),           // 17: limpet.v1.TimerInfo
-	(*ImportedKey)(nil),         // 18: limpet.v1.ImportedKey
-	(*MethodStep)(nil),          // 19: limpet.v1.MethodStep
-	(*StepName)(nil),            // 20: limpet.v1.StepName
-	(*LateStep)(nil),            // 21: limpet.v1.LateStep
-	(*CallTimes)(nil),           // 22: limpet.v1.CallTimes
+	(*ResourceOptions)(nil),     // 6: limpet.v1.ResourceOptions
+	(*PortOptions)(nil),         // 7: limpet.v1.PortOptions
+	(*FolderOptions)(nil),       // 8: limpet.v1.FolderOptions
+	(*FolderChange)(nil),        // 9: limpet.v1.FolderChange
+	(*Commit)(nil),              // 10: limpet.v1.Commit
+	(*FieldChange)(nil),         // 11: limpet.v1.FieldChange
+	(*TimerSetting)(nil),        // 12: limpet.v1.TimerSetting
+	(*StoredKeyInfo)(nil),       // 13: limpet.v1.StoredKeyInfo
+	(*ListInfo)(nil),            // 14: limpet.v1.ListInfo
+	(*UploadPart)(nil),          // 15: limpet.v1.UploadPart
+	(*ListPart)(nil),            // 16: limpet.v1.ListPart
+	(*StateField)(nil),          // 17: limpet.v1.StateField
+	(*TimerInfo)(nil),           // 18: limpet.v1.TimerInfo
+	(*ImportedKey)(nil),         // 19: limpet.v1.ImportedKey
+	(*MethodStep)(nil),          // 20: limpet.v1.MethodStep
+	(*StepName)(nil),            // 21: limpet.v1.StepName
+	(*LateStep)(nil),            // 22: limpet.v1.LateStep
+	(*CallTimes)(nil),           // 23: limpet.v1.CallTimes
 }
 var file_limpet_v1_stored_proto_depIdxs = []int32{
 	5,  // 0: limpet.v1.WorkerClasses.classes:type_name -> limpet.v1.WorkerClass
-	7,  // 1: limpet.v1.WorkerClass.folder:type_name -> limpet.v1.FolderOptions
-	6,  // 2: limpet.v1.WorkerClass.ports:type_name -> limpet.v1.PortOptions
-	0,  // 3: limpet.v1.FolderChange.operation:type_name -> limpet.v1.FolderChange.Operation
-	10, // 4: limpet.v1.Commit.changes:type_name -> limpet.v1.FieldChange
-	11, // 5: limpet.v1.Commit.timers:type_name -> limpet.v1.TimerSetting
-	1,  // 6: limpet.v1.FieldChange.operation:type_name -> limpet.v1.FieldChange.Operation
-	16, // 7: limpet.v1.StoredKeyInfo.fields:type_name -> limpet.v1.StateField
-	17, // 8: limpet.v1.StoredKeyInfo.timers:type_name -> limpet.v1.TimerInfo
-	13, // 9: limpet.v1.StoredKeyInfo.lists:type_name -> limpet.v1.ListInfo
-	14, // 10: limpet.v1.ListPart.part:type_name -> limpet.v1.UploadPart
-	10, // 11: limpet.v1.ListPart.changes:type_name -> limpet.v1.FieldChange
-	9,  // 12: limpet.v1.ImportedKey.commit:type_name -> limpet.v1.Commit
-	14, // 13: limpet.v1.ImportedKey.upload:type_name -> limpet.v1.UploadPart
-	2,  // 14: limpet.v1.MethodStep.status:type_name -> limpet.v1.MethodStep.Status
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	8,  // 1: limpet.v1.WorkerClass.folder:type_name -> limpet.v1.FolderOptions
+	7,  // 2: limpet.v1.WorkerClass.ports:type_name -> limpet.v1.PortOptions
+	6,  // 3: limpet.v1.WorkerClass.resource:type_name -> limpet.v1.ResourceOptions
+	0,  // 4: limpet.v1.FolderChange.operation:type_name -> limpet.v1.FolderChange.Operation
+	11, // 5: limpet.v1.Commit.changes:type_name -> limpet.v1.FieldChange
+	12, // 6: limpet.v1.Commit.timers:type_name -> limpet.v1.TimerSetting
+	1,  // 7: limpet.v1.FieldChange.operation:type_name -> limpet.v1.FieldChange.Operation
+	17, // 8: limpet.v1.StoredKeyInfo.fields:type_name -> limpet.v1.StateField
+	18, // 9: limpet.v1.StoredKeyInfo.timers:type_name -> limpet.v1.TimerInfo
+	14, // 10: limpet.v1.StoredKeyInfo.lists:type_name -> limpet.v1.ListInfo
+	15, // 11: limpet.v1.ListPart.part:type_name -> limpet.v1.UploadPart
+	11, // 12: limpet.v1.ListPart.changes:type_name -> limpet.v1.FieldChange
+	10, // 13: limpet.v1.ImportedKey.commit:type_name -> limpet.v1.Commit
+	15, // 14: limpet.v1.ImportedKey.upload:type_name -> limpet.v1.UploadPart
+	2,  // 15: limpet.v1.MethodStep.status:type_name -> limpet.v1.MethodStep.Status
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_stored_proto_init() }
@@ -2053,7 +2126,7 @@ func file_limpet_v1_stored_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_stored_proto_rawDesc), len(file_limpet_v1_stored_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   20,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -27,6 +27,7 @@ export interface WorkerClass {
   unrecorded: boolean;
   folder?: FolderOptions;
   ports?: PortOptions;
+  resource?: ResourceOptions;
 }
 
 export interface FolderOptions {
@@ -37,6 +38,11 @@ export interface FolderOptions {
 
 export interface PortOptions {
   keepMs: number;
+}
+
+export interface ResourceOptions {
+  name: string;
+  total: number;
 }
 
 export interface HeartbeatRequest {
@@ -887,6 +893,16 @@ export interface ChildKeyInfo {
   key: string;
 }
 
+export interface ClaimResourceRequest {
+  workerId: string;
+  key?: FencedKey;
+  amount: number;
+}
+
+export interface ClaimResourceResponse {
+  isStale: boolean;
+}
+
 export interface Methods {
   Heartbeat: [HeartbeatRequest, HeartbeatResponse];
   Listen: [WorkerListenRequest, AssignedAction];
@@ -929,6 +945,7 @@ export interface Methods {
   ReadList: [ReadListRequest, ReadListResponse];
   ReportUnusedSteps: [ReportUnusedStepsRequest, ReportUnusedStepsResponse];
   LoadChildKeys: [LoadChildKeysRequest, LoadChildKeysResponse];
+  ClaimResource: [ClaimResourceRequest, ClaimResourceResponse];
 }
 
 export const methods = {
@@ -973,6 +990,7 @@ export const methods = {
   ReadList: ['/limpet.v1.Member/ReadList', 'ReadListRequest', 'ReadListResponse'],
   ReportUnusedSteps: ['/limpet.v1.Member/ReportUnusedSteps', 'ReportUnusedStepsRequest', 'ReportUnusedStepsResponse'],
   LoadChildKeys: ['/limpet.v1.Member/LoadChildKeys', 'LoadChildKeysRequest', 'LoadChildKeysResponse'],
+  ClaimResource: ['/limpet.v1.Member/ClaimResource', 'ClaimResourceRequest', 'ClaimResourceResponse'],
 } as const;
 
 export const fields: Record<string, [number: number, name: string, kind: string, label: string][]> = {
@@ -1000,6 +1018,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [7, 'unrecorded', 'bool', 'single'],
     [8, 'folder', 'FolderOptions', 'optional'],
     [9, 'ports', 'PortOptions', 'optional'],
+    [10, 'resource', 'ResourceOptions', 'optional'],
   ],
   FolderOptions: [
     [1, 'hard', 'bool', 'single'],
@@ -1008,6 +1027,10 @@ export const fields: Record<string, [number: number, name: string, kind: string,
   ],
   PortOptions: [
     [1, 'keepMs', 'int', 'single'],
+  ],
+  ResourceOptions: [
+    [1, 'name', 'string', 'single'],
+    [2, 'total', 'int', 'single'],
   ],
   HeartbeatRequest: [
     [1, 'workerId', 'string', 'single'],
@@ -1755,5 +1778,13 @@ export const fields: Record<string, [number: number, name: string, kind: string,
   ChildKeyInfo: [
     [1, 'workflow', 'string', 'single'],
     [2, 'key', 'string', 'single'],
+  ],
+  ClaimResourceRequest: [
+    [1, 'workerId', 'string', 'single'],
+    [2, 'key', 'FencedKey', 'optional'],
+    [3, 'amount', 'int', 'single'],
+  ],
+  ClaimResourceResponse: [
+    [1, 'isStale', 'bool', 'single'],
   ],
 };

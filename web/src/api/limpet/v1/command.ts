@@ -390,6 +390,7 @@ export interface Command {
   confirmRemovedFolders?: ConfirmRemovedFolders | undefined;
   forgetDisk?: ForgetDisk | undefined;
   reportTraffic?: ReportTraffic | undefined;
+  claimResource?: ClaimResource | undefined;
   publishMessages?: PublishMessages | undefined;
   uploadPayload?: UploadPayload | undefined;
   resetTopic?: ResetTopic | undefined;
@@ -1679,6 +1680,27 @@ export interface EvictStickyKey {
   taskRunId: string;
   /** The key is in the space of the task run's key. */
   key: string;
+  /**
+   * If it is set, the task run's key needs an amount of a resource, and reserves it on this worker. Then the keys in victims
+   * leave instead of key. Since level 10.
+   */
+  workerId: string;
+  /** Up to 256 keys of that worker, written like chat/17. There can be none. */
+  victims: string[];
+}
+
+/** ClaimResource gives a key an amount of its class's resource, or takes the key from a worker that lacks this amount. Since level 10. */
+export interface ClaimResource {
+  tenantId: string;
+  workerId: string;
+  space: string;
+  key: string;
+  fence: string;
+  /** In thousandths. */
+  amount: string;
+  /** ID of the caller's token, and incarnation of the calling process. */
+  token: string;
+  incarnation: string;
 }
 
 /** PutStep stores the start or the outcome of a step of a method. Only the first outcome counts. Since level 9. */

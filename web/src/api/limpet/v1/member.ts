@@ -545,6 +545,23 @@ export interface PutFolderResponse {
   isStale: boolean;
 }
 
+export interface ClaimResourceRequest {
+  workerId: string;
+  key?:
+    | FencedKey
+    | undefined;
+  /** In thousandths of the user's unit: 1 to 10^15. It can exceed the worker's total. */
+  amount: string;
+}
+
+export interface ClaimResourceResponse {
+  /**
+   * True if the worker no longer holds the key with this fence, usually because it lacks the amount. The attempts with this fence
+   * are over then: the worker must stop them, and report nothing.
+   */
+  isStale: boolean;
+}
+
 export interface CheckFoldersRequest {
   workerId: string;
   /** The home that the lists of this request are from. If it isn't the cluster's, the node ignores them. */
@@ -711,6 +728,11 @@ export interface Member {
   PutFolder(request: PutFolderRequest): Promise<PutFolderResponse>;
   /** Returns which folders on the calling worker's disk are no longer needed. It includes all earlier changes. */
   CheckFolders(request: CheckFoldersRequest): Promise<CheckFoldersResponse>;
+  /**
+   * Asks for the amount of a resource that a key of the calling worker needs. The worker calls it before each load, and before it
+   * opens the key's folder. A repeated call is safe. After FAILED_PRECONDITION, the load has failed. Since level 10.
+   */
+  ClaimResource(request: ClaimResourceRequest): Promise<ClaimResourceResponse>;
   /** Returns a page of a stored list. It includes all earlier commits, and needs no worker. */
   ReadList(request: ReadListRequest): Promise<ReadListResponse>;
   /** Returns the stored data of a key. It includes all earlier commits, and needs no worker. */

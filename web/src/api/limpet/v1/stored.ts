@@ -58,7 +58,22 @@ export interface WorkerClass {
     | FolderOptions
     | undefined;
   /** Set if the class declares a port. The worker must also serve the method limpet-load. Since level 10. */
-  ports?: PortOptions | undefined;
+  ports?:
+    | PortOptions
+    | undefined;
+  /** Set if the class declares a resource. The worker must call ClaimResource before each load. Since level 10. */
+  resource?: ResourceOptions | undefined;
+}
+
+/**
+ * ResourceOptions describes the resource that a class declares. All amounts are in thousandths of the user's unit, so that their
+ * sums are exact.
+ */
+export interface ResourceOptions {
+  /** 1 to 32 ASCII letters, digits and underscores. The worker's classes with the same name share the total. */
+  name: string;
+  /** The worker's amount, up to 10^15. If it is 0, the worker lacks the resource, and gets no key of the class. */
+  total: string;
 }
 
 /** PortOptions describes a class with ports. Only its instances know their names. */
@@ -360,6 +375,7 @@ export interface LateStep {
 export interface CallTimes {
   /** Creating the instance: reading its stored state, and the hook load. It is 0 if the instance was in memory. */
   loadUs: string;
+  /** At least 1 if the method has begun. So a failed attempt with only a time for the load has failed to load its instance. */
   methodUs: string;
   /** The hooks save and close, and finding the changes of a stored state. It is 0 if there was no such step. */
   saveUs: string;
