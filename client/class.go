@@ -129,6 +129,7 @@ type class struct {
 	lists       []listField
 	folder      *folderField // nil unless the class has a [Folder]
 	ports       []portField
+	resource    *resourceField // nil unless the class has a [Resource]
 	methods     []*methodSettings
 	problems    []error
 }
@@ -144,12 +145,14 @@ func NewClass[T Stateful](c *Client, name string, newInstance func() T, options 
 		client: c, name: name, options: options, newInstance: func() Stateful { return newInstance() },
 		hasSave: t.Implements(reflect.TypeFor[Saver]()), stateType: stateTypeOf(t),
 	}
-	var listProblem, folderProblem, portProblem error
+	var listProblem, folderProblem, portProblem, resourceProblem error
 	cls.lists, listProblem = findListFields(t, cls.stateType != nil)
 	cls.folder, folderProblem = findFolderField(t, cls.stateType != nil)
 	cls.ports, portProblem = findPortFields(t)
+	cls.resource, resourceProblem = findResourceField(t)
 	cls.problems = []error{
-		checkName("the name", name), checkHooks(t, cls.stateType != nil), cls.checkStorage(), listProblem, folderProblem, portProblem,
+		checkName("the name", name), checkHooks(t, cls.stateType != nil), cls.checkStorage(),
+		listProblem, folderProblem, portProblem, resourceProblem,
 		checkOption("MaxKeys", options.MaxKeys, 1, maxKeysOfClass),
 		checkOption("Idle", options.Idle, time.Second, maxIdleOfClass),
 		checkOption("Age", options.Age, time.Second, maxAgeOfClass),
@@ -186,11 +189,11 @@ func (c *class) checkStorage() error {
 }
 
 // workerOptions returns the options that the worker declares when it registers, or nil if the class has none.
-func (c *class) workerOptions() *limpetv1.WorkerClass {
+func (c *class) workerOptions(resource *limpetv1.ResourceOptions) *limpetv1.WorkerClass {
 	o := c.options
 	declared := &limpetv1.WorkerClass{
 		Version: int32(o.Version), NeverEvicts: o.NeverEvict, KeepsUntilIdle: o.OnStop == KeepUntilIdle, Folder: c.folderOptions(),
-		Ports: c.portOptions(),
+		Ports: c.portOptions(), Resource: resource,
 	}
 	for _, m := range c.methods {
 		if m.isShared {
@@ -214,11 +217,11 @@ func (c *class) configureFreeWorkflow(free *workflow) {
 	WithBackoff(1, time.Second).applyToTask(free, free.request.GetTasks()[0]) // gives the store time to recover
 	free.classOptions = &limpetv1.ClassOptions{Unrecorded: c.options.Unrecorded}
 	// Old nodes would ignore the worker's options, so they must refuse this workflow.
-	o := c.workerOptions()
+	o := c.workerOptions(nil)
 	free.newFeatures = usedFeatures(map[string]bool{
 		"Unrecorded": c.options.Unrecorded, "NeverEvict": o.GetNeverEvicts(), "OnStop": o.GetKeepsUntilIdle(), "Version": o.GetVersion() != 0,
 		"WithShared": len(o.GetSharedMethods()) > 0, "WithAtMostOnce": len(o.GetAtMostOnceMethods()) > 0, "Folder": c.folder != nil,
-		"Port": c.hasPorts(),
+		"Port": c.hasPorts(), "Resource": c.resource != nil,
 	})
 }
 
@@ -278,6 +281,7 @@ type methodSettings struct {
 	workflow                                  *workflow
 	task                                      *compatv1.CreateTaskOpts
 	save, isShared, isAtMostOnce, isTimerOnly bool
+	needsResource                             bool
 	// checkArgument returns an error if the argument of a call doesn't fit the method.
 	checkArgument func(callInput) error
 }
@@ -348,7 +352,7 @@ func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Con
 }
 
 func declareMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Context, In) (Out, error), opts ...MethodOption) {
-	m := &methodSettings{workflow: newWorkflow(c.client, c.name+"."+name)}
+	m := &methodSettings{workflow: newWorkflow(c.client, c.name+"."+name), needsResource: c.resource != nil}
 	WithStickyKey(c.name, "input.key").applyToWorkflow(m.workflow)
 	warn := c.client.changeWarning(m.workflow.request.GetName())
 	m.task = addTask(m.workflow, name, func(ctx Context, call callInput) (callOutput, error) {
@@ -474,7 +478,7 @@ func (w *Worker) isClassAction(action string) bool {
 func (w *Worker) declareClasses(ctx context.Context, r *compat.WorkerRegisterRequest) (context.Context, error) {
 	var declared limpetv1.WorkerClasses
 	for _, c := range w.classes {
-		options := c.workerOptions()
+		options := c.workerOptions(w.resourceOptions(c))
 		if options != nil {
 			declared.Classes = append(declared.Classes, options)
 		}
@@ -496,9 +500,9 @@ func (w *Worker) declareClasses(ctx context.Context, r *compat.WorkerRegisterReq
 }
 
 // explainRefusedClasses adds the likely cause to the refusal of a registration. Nodes of release 0.3.0 refuse the unknown fields
-// for folders and ports, and can't name them.
+// for folders, ports and resources, and can't name them.
 func (w *Worker) explainRefusedClasses(err error) error {
-	used := usedFeatures(map[string]bool{"Folder": w.disk != nil, "Port": w.ports != nil})
+	used := usedFeatures(map[string]bool{"Folder": w.disk != nil, "Port": w.ports != nil, "Resource": len(w.resources) > 0})
 	if len(used) > 0 && status.Code(err) == codes.InvalidArgument && strings.Contains(err.Error(), limpetv1.HeaderClasses) {
 		return fmt.Errorf("a class has a %s, which nodes up to release 0.3.0 refuse: %w", strings.Join(used, " or a "), err)
 	}
@@ -508,7 +512,7 @@ func (w *Worker) explainRefusedClasses(err error) error {
 // addClasses checks the classes of the worker, and adds a key space and a set of instances for each.
 func (w *Worker) addClasses() error {
 	for _, c := range w.classes {
-		err := errors.Join(c.problems...)
+		err := errors.Join(errors.Join(c.problems...), c.checkAmountIsSet())
 		if len(c.methods) == 0 && err == nil {
 			err = errors.New("the class has no methods: add one with NewMethod, or declare a Port")
 		}
@@ -525,5 +529,5 @@ func (w *Worker) addClasses() error {
 		w.instances[c.name] = set
 		w.keySpaces[c.name] = KeySpace{Max: c.options.MaxKeys, Idle: c.options.Idle, Age: c.options.Age, Free: set.free, InMemory: true}
 	}
-	return w.chooseDisk()
+	return errors.Join(w.addResources(), w.chooseDisk())
 }

@@ -41,13 +41,16 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, sta
 	began := time.Now()
 	fence, err := s.fenceForLoad(task, e.key, fence)
 	if err == nil {
+		err = s.claimResource(task, e, fence)
+	}
+	if err == nil {
 		err = s.openFolder(task, e, fence)
 	}
 	if err == nil {
 		err = s.openPorts(e, fence)
 	}
 	if err != nil {
-		s.removeInstance(e) // releases the folder
+		s.removeInstance(e) // releases the folder and the resource
 		task.times.addSince(loadPart, began)
 		return err
 	}
@@ -56,6 +59,7 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, sta
 		instance := s.class.newInstance()
 		instance.instance().Key, instance.instance().Fence = e.key, fence
 		e.instance, e.fence, e.state = instance, fence, state
+		s.bindResource(e)
 		s.bindFolder(e)
 		s.bindPorts(e)
 		if err := s.attachState(e); err != nil {
@@ -100,6 +104,7 @@ func (s *instanceSet) runMethod(task *taskContext, e *instanceEntry, call *store
 // runInScope calls an ordinary or a shared method, and then ends its scope.
 func runInScope(task *taskContext, instance Stateful, method func(Context, Stateful) (callOutput, error)) (out callOutput, err error) {
 	defer task.scope.hasEnded.Store(true)
+	task.execution.hasResource.Store(true)
 	err = recovered(func() (err error) {
 		out, err = method(task, instance)
 		return err
@@ -142,7 +147,7 @@ func (s *instanceSet) save(task *taskContext, e *instanceEntry) error {
 	return nil
 }
 
-// runHook calls Load, Save or Rollback, and logs its error.
+// runHook calls Load, Save, Rollback or the function of [Class.SetAmount], and logs its error.
 func (s *instanceSet) runHook(task *taskContext, e *instanceEntry, name string, hook func(Context) error) error {
 	// The cluster recognizes a child run by its number, and only some attempts call a hook. With shared numbers, the method
 	// would get the children of Load in the next attempt.
@@ -190,8 +195,9 @@ func (s *instanceSet) close(e *instanceEntry) {
 	}
 }
 
-// removeInstance removes the instance of an entry, calls its Close method, closes its ports, and then releases its folder.
+// removeInstance removes the instance of an entry, calls its Close method, closes its ports, and then releases its folder and its resource.
 func (s *instanceSet) removeInstance(e *instanceEntry) {
+	defer s.releaseResource(e)
 	defer e.folder.release()
 	defer e.ports.Store(nil)
 	defer e.closePorts()

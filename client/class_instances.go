@@ -40,7 +40,7 @@ const (
 //  2. Compare the fences. An attempt with a lower fence than the instance fails. An instance with a lower fence is closed.
 //  3. Save earlier changes that this method could lose, or follow the stored version (class_commit.go).
 //  4. Load an instance if there is none (class_hooks.go). The load may need a new fence (class_fences.go), a
-//     folder (class_folder.go), and ports (class_port.go).
+//     resource (class_resource.go), a folder (class_folder.go), and ports (class_port.go).
 //  5. Run the method. Then a stored class commits or rolls back, and a method with [WithSave] saves.
 //
 // A free run takes the lock, drains the ports, saves the instance, and closes it. class_stale.go and class_stop.go handle the
@@ -68,6 +68,7 @@ type instanceSet struct {
 	sweeping    chan struct{} // locked during a sweep
 	rescueSlots chan struct{}
 	renewals    fenceRenewals
+	pool        *resourcePool // nil unless the class has a resource
 	// stateWarnings contains the topics of the logged warnings about states.
 	stateWarnings sync.Map
 	// unsaved counts the instances that were dropped with changes, and unsavedInStop only the drops during the stop. An agent
@@ -102,6 +103,9 @@ type instanceEntry struct {
 	reported <-chan struct{}
 	// folder is set while the instance of a class with a folder exists. It is protected like instance.
 	folder *heldFolder
+	// resource and heldAmount are set from a granted claim until the instance has ended. They are protected like instance.
+	resource   Resource
+	heldAmount int64 // in thousandths
 	// ports is set while the instance of a class with ports exists. Only the holder of the lock changes it.
 	ports atomic.Pointer[workerport.Instance]
 	// hasWarnedSize is true if the instance has logged that its state is almost full. The lock protects it.

@@ -124,17 +124,22 @@ func findPortFields(t reflect.Type) (ports []portField, _ error) {
 }
 
 func readPortTags(f reflect.StructField) (port portField, err error) {
-	rest := strings.TrimLeftFunc(f.Name, unicode.IsUpper)
-	port.index, port.Name, port.Grace = f.Index, strings.ToLower(strings.TrimSuffix(f.Name, rest))+rest, limpetv1.DefaultPortGrace
-	if name, hasName := f.Tag.Lookup("port"); hasName {
-		port.Name = name
-	}
+	port.index, port.Name, port.Grace = f.Index, nameOfField(f, "port"), limpetv1.DefaultPortGrace
 	if grace, hasGrace := f.Tag.Lookup("grace"); hasGrace {
 		if port.Grace, err = time.ParseDuration(grace); err != nil || port.Grace < 0 || port.Grace > limpetv1.MaxPortGrace {
 			return port, fmt.Errorf("the tag grace is %q: must be a duration from 0s to 1h, such as 30s", grace)
 		}
 	}
 	return port, workerport.CheckName(port.Name)
+}
+
+// nameOfField returns the value of a tag, or else the field's name with its leading capitals in lower case.
+func nameOfField(f reflect.StructField, tag string) string {
+	if name, hasName := f.Tag.Lookup(tag); hasName {
+		return name
+	}
+	rest := strings.TrimLeftFunc(f.Name, unicode.IsUpper)
+	return strings.ToLower(strings.TrimSuffix(f.Name, rest)) + rest
 }
 
 func (c *class) hasPorts() bool { return len(c.ports) > 0 }

@@ -3,6 +3,7 @@ package limpet
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -17,8 +18,8 @@ import (
 const (
 	// sweepInterval is the time between two searches for instances whose keys have left the worker.
 	sweepInterval = time.Minute
-	// quickSweepInterval replaces sweepInterval for a class with a folder or a port. An instance whose key has left still holds the
-	// lock for which another worker of the disk may be waiting, and its servers still run.
+	// quickSweepInterval replaces sweepInterval for a class with a folder, a port or a resource. An instance whose key has left still
+	// holds the lock for which another worker of the disk may be waiting, its servers still run, and it still uses its amount.
 	quickSweepInterval = 3 * time.Second
 	// sweepTimeout limits the wait for the cluster in such a search, because a call may be waiting for it.
 	sweepTimeout = 5 * time.Second
@@ -81,7 +82,8 @@ func (s *instanceSet) cancelOutdatedAttempts(key string, fence int64) {
 	s.mu.Unlock()
 	for _, a := range attempts {
 		if a.task.Err() == nil && s.renewals.hasMoved(key, a.fence, fence) {
-			s.log.Warn("limpet: an attempt is cancelled, because "+reasonHigherFence, "key", key, "run", a.task.RunID(), "attempt", a.task.RetryCount())
+			s.log.Log(a.task, s.worker.levelOfCancellation(a.task.execution, slog.LevelWarn), "limpet: an attempt is cancelled, because "+reasonHigherFence,
+				"key", key, "run", a.task.RunID(), "attempt", a.task.RetryCount())
 			a.task.cancel(ErrSuperseded)
 		}
 	}
@@ -114,7 +116,7 @@ func (s *instanceSet) sweepRegularly(ctx context.Context) {
 	repeatUntilDone(ctx, interval, func() { s.sweep(ctx, unusedFor) })
 }
 
-func (c *class) needsQuickSweeps() bool { return c.folder != nil || c.hasPorts() }
+func (c *class) needsQuickSweeps() bool { return c.folder != nil || c.hasPorts() || c.resource != nil }
 
 // sweep asks the cluster about the instances that have had no call for unusedFor, and closes those whose keys have left.
 func (s *instanceSet) sweep(ctx context.Context, unusedFor time.Duration) {

@@ -30,6 +30,7 @@
 // lets a browser call and watch one key. A [StoredList] holds data that outgrows the state, such as a long conversation.
 // A [Folder] gives each key a directory on a worker's disk, such as a checkout, to which the key returns; see [WithDisk].
 // A [Port] lets HTTP requests and WebSockets reach a server of the key's instance, and [Client.CreateURL] opens it in a browser.
+// A [Resource] gives each key a size, such as its model's memory on a GPU, so that it goes to a worker where it fits; see [WithResources].
 //
 // A method starts again from the top if its worker dies. [Step] stores the result of a part of it, such as a payment or the answer
 // of a model, so that later attempts don't repeat this part.

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"runtime/debug"
 	"slices"
 	"sync/atomic"
@@ -49,8 +50,10 @@ type execution struct {
 	isOver      atomic.Bool   // the handler has returned, or the attempt was taken back
 	// discardsResult is true if a step or the read of a list has returned the cancellation of the attempt to a method.
 	discardsResult atomic.Bool
-	logs           logOrder
-	times          *callTimes // nil unless the task belongs to a class
+	// hasResource is true once the attempt of a call has got its claim granted, or has begun its method.
+	hasResource atomic.Bool
+	logs        logOrder
+	times       *callTimes // nil unless the task belongs to a class
 }
 
 // start executes an attempt in a new goroutine, unless the worker already knows the assignment. A
@@ -105,7 +108,7 @@ func (w *Worker) cancel(a *compat.AssignedAction) {
 func (w *Worker) takeBack(e *execution, cause error) {
 	if w.isClassAction(e.action) && !e.isOver.Swap(true) {
 		key, _ := decodeStickyKey(decodeMetadata(e.metadata))
-		w.client.cfg.warningLogger().Info("limpet: cancelling, because the cluster has taken this attempt back",
+		w.client.cfg.warningLogger().Log(w.reportContext, w.levelOfCancellation(e, slog.LevelInfo), "limpet: cancelling, because the cluster has taken this attempt back",
 			"action", e.action, "key", key.Key, "run", e.run, "attempt", e.attempt, "cause", cause)
 	}
 	e.cancel(cause)

@@ -61,6 +61,9 @@ type Worker struct {
 	disk     *workerdisk.Disk
 	// ports is nil unless a class has a port.
 	ports *workerport.Host
+	// resourceTotals contains the arguments of WithResources, and resources the resources that classes declare. Both are by name.
+	resourceTotals map[string]float64
+	resources      map[string]*resourcePool
 
 	// isReloadDue is nil except in a fake cluster; see [member.ReloadsKey].
 	isReloadDue func(instance any, callNumber int) bool
@@ -164,7 +167,7 @@ func NewWorker(c *Client, name string, opts ...WorkerOption) (*Worker, error) {
 		durableTasks: map[string]*durableTask{}, slots: DefaultSlots, durableSlots: DefaultDurableSlots, labels: map[string]any{}, drainTimeout: DefaultDrainTimeout, incarnation: uuid.NewString(),
 		running: map[string]*execution{}, seenAssignments: nodes.NewRecentKeys[assignmentKey](minRememberedAssignments), stopping: make(chan struct{}),
 		unfinished: map[*execution]struct{}{}, keySpaces: map[string]KeySpace{}, instances: map[string]*instanceSet{},
-		methods: map[string]*methodSettings{},
+		methods: map[string]*methodSettings{}, resourceTotals: map[string]float64{}, resources: map[string]*resourcePool{},
 	}
 	w.steps = newStepStream(w)
 	for _, o := range opts {
@@ -236,6 +239,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	defer w.stopReporting()
 	// The worker continues after the end of ctx, until it is drained.
 	w.isReloadDue, _ = ctx.Value(member.ReloadsKey{}).(func(any, int) bool)
+	w.warnOfResources()
 	if err := w.openDisk(ctx); err != nil {
 		return err
 	}

@@ -30,6 +30,9 @@
 // A class with a [limpet.Port] runs its real servers on loopback, so its tests need real time. [limpet.Client.CreateURL] loads the key,
 // and returns the server's own address, http://127.0.0.1:NUMBER/. No node is in between, so requests get no headers of Limpet, and
 // don't start an ended process again.
+//
+// A class with a [limpet.Resource] gets every amount, with or without [limpet.WithResources]. The worker still calls the function of
+// [limpet.Class.SetAmount] before each load.
 package limpettest
 
 import (
