@@ -29,6 +29,7 @@ from limpet._instances._current_call import CurrentCall, current_call
 from limpet._instances._step_api import step, step_id
 from limpet._port import Port
 from limpet._read_list import ListPage, read_list
+from limpet._resource import Resource
 from limpet._stateful import Stateful
 from limpet._stored import Stored, delete_key, list_keys, read_state
 from limpet._stored_list import StoredList
@@ -52,6 +53,7 @@ __all__ = [
     "ListPage",
     "NonRetryableError",
     "Port",
+    "Resource",
     "RetryAfterError",
     "StateError",
     "Stateful",

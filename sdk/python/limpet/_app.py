@@ -2,7 +2,7 @@
 
 import os
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, get_args, overload
 
 from limpet._adapter import _sdk
@@ -13,6 +13,7 @@ from limpet._cluster._transport import ClusterTransport
 from limpet._declare import Class, LoadMethod, find_methods
 from limpet._folder import find_folder
 from limpet._port import find_ports
+from limpet._resource import find_resource
 from limpet._state._state_type import StateType
 from limpet._stateful import Stateful
 from limpet._stored import Stored, find_state_annotation
@@ -153,6 +154,7 @@ class App:
                 find_folder(owner),
                 ports,
                 LoadMethod(owner) if ports else None,
+                find_resource(owner),
             )
             # A notebook defines a class again when its cell runs again.
             if (earlier := self._classes.get(cls.name)) and not _is_redefinition(earlier.type, owner):
@@ -177,6 +179,7 @@ class App:
         lifespan: Lifespan | None = None,
         drain_timeout: _options.Duration = "30s",
         disk: str | os.PathLike[str] | None = None,
+        resources: Mapping[str, float] | None = None,
     ) -> Worker:
         """Returns a worker for `classes`, by default all classes of the app, and for ordinary `workflows`.
 
@@ -184,6 +187,7 @@ class App:
         100 by default. `lifespan` is an async generator that runs before and after the worker.
 
         `disk` is the directory for the folders of keys, by default `LIMPET_DISK`. Only classes with a `Folder` need it.
+        `resources` has the worker's total of each `Resource` that its classes declare, such as `{"gpu": 24}`.
         """
         return Worker(
             self._target.settings(),
@@ -197,6 +201,7 @@ class App:
             lifespan=lifespan,
             drain_timeout=_options.duration("drain_timeout", drain_timeout, 1),
             disk=disk,
+            resources=resources,
         )
 
     def _get_transport(self) -> Transport:

@@ -5,7 +5,7 @@ import inspect
 import sys
 import types
 import typing
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -305,6 +305,12 @@ class PortOptions:
     grace: timedelta
 
 
+@dataclass(frozen=True)
+class ResourceOptions:
+    name: str
+    source: int | Callable[[str], float | Awaitable[float]]  # thousandths, or the user's function of the key
+
+
 @dataclass(frozen=True, eq=False)
 class Class:
     """A stateful class with its options. The name has no namespace."""
@@ -326,6 +332,7 @@ class Class:
     folder: FolderOptions | None = None
     ports: dict[str, PortOptions] = field(default_factory=dict)
     load_method: Method | None = field(default=None, repr=False)  # set if there are ports; it isn't in `methods`
+    resource: ResourceOptions | None = None
 
     def workflow_name(self, method: Method) -> str:
         return f"{self.name}.{method.name.lower()}"

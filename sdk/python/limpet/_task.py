@@ -191,6 +191,9 @@ class Task(Protocol):
     async def load_items(self, name: str, generation: str, start: int, limit: int) -> list[bytes] | None:
         """Returns 1 to `limit` committed items of a list. If the attempt is over, it cancels it and returns None."""
 
+    async def claim_resource(self, fence: int, amount: int) -> bool:
+        """Asks for an amount in thousandths. It returns False if the worker no longer holds the key with this fence."""
+
     async def open_folder(self, fence: int, on_lost: Callable[[], object]) -> LockedFolder | None:
         """Waits for the key's folder. It returns None if the worker no longer holds the key with this fence."""
 

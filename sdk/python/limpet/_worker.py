@@ -7,13 +7,13 @@ import os
 import sys
 import threading
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Protocol, Self
 
 from limpet._adapter import _sdk
-from limpet._base import _log, _options
+from limpet._base import _amounts, _log, _options
 from limpet._base._settings import Settings, default_disk, wants_companion
 from limpet._cluster import _workflows
 from limpet._cluster._executor import Executor, Handler
@@ -22,6 +22,7 @@ from limpet._declare import Class
 from limpet._errors import ClusterError
 from limpet._instances import _shared_calls
 from limpet._instances._instances import Instances
+from limpet._instances._resource_pool import ResourcePool
 from limpet._wire import thread
 from limpet._wire.companion import Disk, Duties
 from limpet._wire.link import Link, Offer, Registration
@@ -77,6 +78,7 @@ class Worker:
         lifespan: Lifespan | None,
         drain_timeout: timedelta,
         disk: str | os.PathLike[str] | None,
+        resources: Mapping[str, float] | None,
     ) -> None:
         if not isinstance(name, str) or not name.strip():
             raise ValueError(f"name is {name!r}: must be a text that is not empty")
@@ -94,6 +96,7 @@ class Worker:
         self._sdk_client = sdk_client
         self._name = settings.qualify(name)
         self._classes = {settings.qualify(cls.name): cls for cls in classes}
+        self._totals = _choose_totals(self._name, classes, resources)
         self._has_ports = any(cls.ports for cls in classes)
         duties = Duties(self._name, self._choose_disk(disk), self._has_ports, is_only_job=not self._wants_companion)
         self._duties = duties if duties.disk or duties.has_ports else None
@@ -210,9 +213,11 @@ class Worker:
         async def find_stale(space: str, fences: dict[str, int]) -> list[str]:
             return await thread.on_wire(link.find_stale(space, fences))
 
-        instances = {
-            space: Instances(cls, functools.partial(find_stale, space)) for space, cls in self._classes.items()
-        }
+        pools = {name: ResourcePool(total) for name, total in self._totals.items()}
+        instances: dict[str, Instances] = {}
+        for space, cls in self._classes.items():
+            pool = pools[cls.resource.name] if cls.resource else None
+            instances[space] = Instances(cls, functools.partial(find_stale, space), pool=pool)
         self._instances = list(instances.values())
         definitions: list[Registration] = []
         by_action: dict[str, Handler] = {}
@@ -246,7 +251,7 @@ class Worker:
                 from limpet._cluster._health import serve_health
 
                 await cleanup.enter_async_context(serve_health(self._settings.health, lambda: self._inspect(executor)))
-            classes = _workflows.worker_classes(self._classes, disk_id)
+            classes = _workflows.worker_classes(self._classes, disk_id, self._totals)
             offer = Offer(self._name, actions, self._slots, self._labels, classes)
             return await self._serve(executor, definitions, offer)
 
@@ -376,6 +381,25 @@ class Worker:
         if shared := slots.get(_workflows.SHARED_SLOT_TYPE):  # nodes can give the worker more than it has offered
             shared["limit"] = max(shared.values())
         return status, slots, sum(one.unsaved for one in self._instances)
+
+
+def _choose_totals(worker: str, classes: Sequence[Class], resources: Mapping[str, float] | None) -> dict[str, int]:
+    """Returns the total of each resource that the classes declare, in thousandths. It warns of likely mistakes."""
+    given = _amounts.read_totals(resources)
+    totals = {cls.resource.name: given.get(cls.resource.name, 0) for cls in classes if cls.resource}
+    for name in given:
+        if name not in totals:
+            _log.warning(
+                f"resources has {name!r}, but no class of the worker {worker} declares this resource; "
+                f"its classes declare {', '.join(map(repr, totals)) or 'none'}"
+            )
+    for cls in classes:
+        if cls.resource and not totals[cls.resource.name]:
+            _log.warning(
+                f"the worker {worker} gets no keys of {cls.type.__name__}, because it lacks the resource "
+                f'{cls.resource.name!r}: pass resources={{"{cls.resource.name}": TOTAL}} to app.worker'
+            )
+    return totals
 
 
 def _read_labels(labels: Sequence[Label]) -> dict[str, str | int]:

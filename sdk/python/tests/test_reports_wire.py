@@ -12,6 +12,7 @@ import grpc
 import pytest
 from limpet import RetryAfterError
 from limpet._base._settings import Settings
+from limpet._base._times import CallTimes
 from limpet._cluster._executor import Attempt, Executor, Handler
 from limpet._wire import assignment, generated, thread
 from limpet._wire.assignment import Assignment, DelayedStarts
@@ -247,6 +248,7 @@ async def test_cancellation_directly_after_the_start_ends_the_attempt(
     link = await connect(settings)
     link.post = thread.Mailbox(asyncio.get_running_loop()).post
     instances = SimpleNamespace(is_recorded=True, call=lambda *_: asyncio.Event().wait())
+    instances.is_waiting_for_resource = lambda _: False
     method = SimpleNamespace(name="hang", options=SimpleNamespace(retries=0, shared=False))
     executor = Executor(link, {"hang": Handler("room", instances, method)}, object)
     metadata = '{"limpet.pin.key":"k","limpet.pin.fence":"1"}'
@@ -286,7 +288,7 @@ def test_repeated_assignment_is_recognized_after_many_others(settings: Settings)
 
 
 def new_attempt(link: Any, **members: Any) -> Attempt:
-    assignment: Any = SimpleNamespace(action=action("a"), times=None, **members)
+    assignment: Any = SimpleNamespace(action=action("a"), times=CallTimes(), **members)
     return Attempt(SimpleNamespace(link=link), assignment, SimpleNamespace(retries=0, workflow="room.say", method=None))
 
 

@@ -96,6 +96,14 @@ async def wrong_calls() -> None:
     limpet.watch(Chat, "k")  # type: ignore[arg-type]
 
 
+class Model(limpet.Stateful):
+    gpu = limpet.Resource(lambda key: len(key) / 2)
+
+    async def load(self) -> None:
+        assert_type(self.gpu.amount, float)
+        limpet.Resource("14")  # type: ignore[arg-type]
+
+
 async def steps() -> None:
     async def ask(text: str) -> Message:
         return Message(text=text)

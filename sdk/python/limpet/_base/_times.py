@@ -21,10 +21,19 @@ class Stopwatch:
 class CallTimes:
     """The message CallTimes in api/limpet/v1/stored.proto defines the parts."""
 
-    __slots__ = ("load", "method", "save")
+    __slots__ = ("has_loaded", "load", "method", "save")
 
     def __init__(self) -> None:
         self.load, self.method, self.save = Stopwatch(), Stopwatch(), Stopwatch()
+        self.has_loaded = False
+
+    def note_failure(self) -> None:
+        """Ensures that a failure after a successful load has a time for the method, which may not have ended or begun.
+
+        Without that time, the cluster assumes a failed load, and frees the resource of an instance that is in memory.
+        """
+        if self.has_loaded:
+            self.method.microseconds = self.method.microseconds or 1
 
     def as_header(self) -> str:
         return f"{self.load.microseconds},{self.method.microseconds},{self.save.microseconds}"

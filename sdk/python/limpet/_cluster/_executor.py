@@ -162,6 +162,9 @@ class Attempt:
             self.cancel(_TAKEN_BACK)
         return items
 
+    async def claim_resource(self, fence: int, amount: int) -> bool:
+        return await thread.on_wire(self.executor.link.claim_resource(self.handler.space, self.key, fence, amount))
+
     async def open_folder(self, fence: int, on_lost: Callable[[], object]) -> LockedFolder | None:
         return await self.executor.link.companion.folders.open(self.handler.space, self.key, fence, on_lost)
 
@@ -242,7 +245,7 @@ class Attempt:
             self.cancel(str(error))
 
     def interrupt(self, reason: str) -> None:
-        if self.task:
+        if self.task and not self.handler.instances.is_waiting_for_resource(self):
             detail = f"for the key {self.key!r}" if self.key else "before its start"  # the task reads the key
             _log.info(f"{self.handler.workflow} is cancelled {detail}, in run {self.run_id}: {reason}")
         if self.task and self.sdk_context is not None:
@@ -437,6 +440,7 @@ class Executor:
         if failure.code in (CRASH, BAD_STATE, STATE_LIMIT):  # the class's author must act, not the caller
             title = f"{attempt.handler.workflow} has failed for the key {attempt.key!r}, in run {attempt.run_id}"
             _log.warning(f"{title}\n{stack or failure.reason}")
+        attempt.times.note_failure()
         fields: dict[str, Any] = {"should_not_retry": failure.is_final}
         if failure.retry_after is not None:
             fields["retry_after_ms"] = max(0, round(failure.retry_after.total_seconds() * 1000))

@@ -1,11 +1,12 @@
 """Turns a class into the workflows and the label that the cluster needs. All libraries use the same names and JSON."""
 
+from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any
 
 from limpet._declare import Class, Method
 from limpet._instances._leftovers import FREE_RETRIES, FREE_SECONDS
-from limpet._wire.link import FOLDER, PORT, TIMER_ONLY, Registration
+from limpet._wire.link import FOLDER, PORT, RESOURCE, TIMER_ONLY, Registration
 from limpet._wire.messages import Message, message_type, rpc
 
 SHARED_SLOT_TYPE = "limpet.shared"
@@ -28,8 +29,11 @@ def label(space: str, cls: Class) -> tuple[str, str]:
     return f"limpet.key.{space}", " ".join([*options, f"free={space}-free", "state=memory"])
 
 
-def worker_classes(classes: dict[str, Class], disk_id: str = "") -> bytes:
-    """Returns the options that a worker declares for its classes, which are given by space. It is empty for none."""
+def worker_classes(classes: dict[str, Class], disk_id: str = "", totals: Mapping[str, int] | None = None) -> bytes:
+    """Returns the options that a worker declares for its classes, which are given by space. It is empty for none.
+
+    `totals` has the worker's resources by name, in thousandths.
+    """
     declared = [
         {
             "space": space,
@@ -40,6 +44,7 @@ def worker_classes(classes: dict[str, Class], disk_id: str = "") -> bytes:
             "at_most_once_methods": _methods_with(c, "at_most_once"),
             "folder": _folder_options(c),
             "ports": message_type("PortOptions")(keep_ms=_keep_ms(c)) if c.ports else None,
+            "resource": _resource_options(c, totals or {}),
         }
         for space, c in classes.items()
         if _worker_options(c)
@@ -56,6 +61,12 @@ def _folder_options(cls: Class) -> Message:
     return message_type("FolderOptions")(hard=cls.folder.is_hard, wait_ms=wait_ms, keep_ms=keep_ms)
 
 
+def _resource_options(cls: Class, totals: Mapping[str, int]) -> Message:
+    if cls.resource is None:
+        return None
+    return message_type("ResourceOptions")(name=cls.resource.name, total=totals.get(cls.resource.name, 0))
+
+
 def _keep_ms(cls: Class) -> int:
     return cls.keep // _MILLISECOND if cls.keep else 0
 
@@ -63,7 +74,7 @@ def _keep_ms(cls: Class) -> int:
 def _worker_options(cls: Class) -> list[str]:
     options = {"evict=False": not cls.evicts, "on_stop": cls.keeps_until_idle, "version": cls.version > 0}
     options |= {f"{name}=True": bool(_methods_with(cls, name)) for name in ("shared", "at_most_once")}
-    options |= {FOLDER: cls.folder is not None, PORT: bool(cls.ports)}
+    options |= {FOLDER: cls.folder is not None, PORT: bool(cls.ports), RESOURCE: cls.resource is not None}
     return [name for name, is_set in options.items() if is_set]
 
 

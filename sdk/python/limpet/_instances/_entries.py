@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from limpet._instances._held_folder import HeldFolder
+from limpet._instances._resource_pool import HeldAmount
 from limpet._instances._shared_calls import SharedCalls
 from limpet._state._key_state import KeyState
 from limpet._task import OpenPorts, Task
@@ -23,6 +24,7 @@ class Entry:
     state: KeyState | None = None  # set while the instance of a stored class exists
     folder: HeldFolder | None = None  # set while the instance of a class with a folder exists
     ports: OpenPorts | None = None  # set while the instance of a class with a port exists
+    amount: HeldAmount | None = None  # set while the instance of a class with a resource exists
     calls: int = 0  # of a stored class's instance, without shared calls
     loading: asyncio.Task[None] | None = None
     last_used: float = 0

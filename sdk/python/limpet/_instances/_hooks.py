@@ -2,8 +2,10 @@
 
 The caller must hold the lock of the key, except for shared methods, reports of unsaved changes, and stalled instances.
 
-    open the folder --> open the ports --> __init__, load --> mark the folder as loaded --> admit connections
-    cut the connections --> close --> close the ports, and wait for their processes --> release the folder
+    claim the resource --> open the folder and the ports --> __init__, load --> mark the folder --> admit connections
+    cut the connections --> close --> close the ports, and wait for their processes --> release the folder and resource
+
+The claim comes first, because the cluster can answer it by sending the key elsewhere, which must leave nothing behind.
 
 The ports lie inside the folder, because their processes use its files. They admit connections only after the folder is
 marked, because an unmarked folder is discarded with everything that a request has written. They outlive `close`, so
@@ -13,24 +15,28 @@ would wait for them.
 
 import asyncio
 import contextlib
+import inspect
 from collections.abc import Awaitable, Callable
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar
 
-from limpet._base import _log
+from limpet._base import _amounts, _log
 from limpet._base._stack import stack_of
 from limpet._child_keys import index_calls
-from limpet._declare import Class, Method
-from limpet._errors import AppError, HookError, NonRetryableError
+from limpet._declare import Class, Method, ResourceOptions
+from limpet._errors import AppError, ClusterError, HookError, NonRetryableError
 from limpet._instances import _failure
 from limpet._instances._entries import Entry
 from limpet._instances._fences import Fences
 from limpet._instances._held_folder import HeldFolder
+from limpet._instances._resource_pool import HeldAmount, ResourcePool
 from limpet._instances._shared_calls import GRACE_SECONDS
 from limpet._instances._steps import Steps, steps_of
 from limpet._state._key_state import KeyState
 from limpet._stateful import Stateful
 from limpet._task import OpenPorts, ScopeBlock, Task
 from limpet._threads import finish
+
+T = TypeVar("T")
 
 # How long a load can go on after its call has ended, so that the next call finds the instance.
 _LATE_LOAD_SECONDS = 10 * 60
@@ -61,9 +67,10 @@ class UserCode(ScopeBlock):
 class Hooks:
     """Loads, saves and closes the instances of one class, and counts the instances that lose their changes."""
 
-    def __init__(self, cls: Class, fences: Fences, on_lost_folder: Callable[[str], object]) -> None:
+    def __init__(self, cls: Class, fences: Fences, pool: ResourcePool, on_lost_folder: Callable[[str], object]) -> None:
         self._class = cls
         self._fences = fences
+        self._pool = pool
         self._on_lost_folder = on_lost_folder
         self.is_stopping = False
         # An agent drains the worker before it passes a signal on. So such a drain counts as a part of the stop.
@@ -86,13 +93,21 @@ class Hooks:
         """Loads an instance. If the call ends meanwhile, the load goes on, so that the next call can succeed."""
         with task.times.load:
             fence = await self._fences.for_load(task)
-            folder = await self._open_folder(task, fence) if self._class.folder else None
-            ports = await self._open_ports(task, fence, folder) if self._class.ports else None
+            resource, folder = self._class.resource, None
+            amount = await self._claim_resource(entry, task, fence, resource) if resource else None
+            try:
+                folder = await self._open_folder(task, fence) if self._class.folder else None
+                ports = await self._open_ports(task, fence, folder) if self._class.ports else None
+            except BaseException:
+                await _release(None, folder, amount)
+                raise
         self.is_drained = False  # if the drain goes on, the free run of this key says so
 
         async def create() -> None:
             instance = object.__new__(self._class.type)
             vars(instance).update(key=task.key, fence=fence, _limpet_task=task)
+            if amount:
+                instance._limpet_amount = amount.amount
             if folder:
                 instance._limpet_folder = folder.locked.path, folder.locked.is_new
             if ports:
@@ -102,6 +117,7 @@ class Hooks:
                 state.ownership.begin_call(instance)
             instance.__init__()
             entry.instance, entry.state, entry.folder, entry.ports, entry.calls = instance, state, folder, ports, 0
+            entry.amount = amount
             await instance.load()
 
         async def load() -> None:
@@ -114,7 +130,7 @@ class Hooks:
                         await self._confirm_folder(task, folder)
                     if ports:
                         await self.admit_connections(task.key, ports)
-                entry.needs_rescue = True
+                entry.needs_rescue = task.times.has_loaded = True
                 entry.shared.open(fence)
             except BaseException:
                 await self.close(entry, task)
@@ -132,9 +148,35 @@ class Hooks:
             limit.cancel()
             raise
         finally:
-            if (folder or ports) and entry.instance is None:  # if `__init__` has failed, `close` hasn't run
-                await finish(_release(ports, folder))
+            if (folder or ports or amount) and entry.instance is None:  # if `__init__` has failed, `close` hasn't run
+                await finish(_release(ports, folder, amount))
         loading.result()
+
+    async def _claim_resource(self, entry: Entry, task: Task, fence: int, resource: ResourceOptions) -> HeldAmount:
+        """Holds the key's amount. If the cluster takes the key from this worker instead, it ends the key's attempts."""
+        amount = await self._compute_amount(task, resource)
+        raise_if_cancelled(task)
+        try:
+            is_granted = await task.claim_resource(fence, amount)
+        except ClusterError as error:
+            raise HookError(f"can't claim the resource {resource.name} of {self.title(task.key)}: {error}") from None
+        if not is_granted:
+            for other in [*entry.attempts, *(shared.task for shared in entry.shared.attempts)]:
+                if other.method and self._fences.of_task(other) <= fence:
+                    other.cancel("its key doesn't fit on this worker")
+            self._fences.forget(task.key, fence)
+            _end_stale(task)
+        return await self._pool.hold(amount, self.title(task.key))
+
+    async def _compute_amount(self, task: Task, resource: ResourceOptions) -> int:
+        if isinstance(function := resource.source, int):
+            return function
+
+        async def compute() -> int:
+            result = function(task.key)
+            return _amounts.read_amount("its result", await result if inspect.isawaitable(result) else result)
+
+        return await self.run_hook(f"the function of the resource {resource.name}", compute, task.key, task)
 
     async def _open_folder(self, task: Task, fence: int) -> HeldFolder:
         key = task.key  # the callback must not keep the task in memory
@@ -145,15 +187,10 @@ class Hooks:
         return HeldFolder(locked) if locked else _end_stale(task)
 
     async def _open_ports(self, task: Task, fence: int, folder: HeldFolder | None) -> OpenPorts:
-        """Releases the folder if it fails."""
         try:
             return await task.open_ports(fence, self._class.ports, folder.locked if folder else None)
-        except BaseException as error:
-            if folder:
-                folder.release()
-            if isinstance(error, OSError):
-                raise HookError(f"can't open the ports of {self.title(task.key)}: {error}") from None
-            raise
+        except OSError as error:
+            raise HookError(f"can't open the ports of {self.title(task.key)}: {error}") from None
 
     async def admit_connections(self, key: str, ports: OpenPorts) -> None:
         try:
@@ -230,6 +267,7 @@ class Hooks:
             instance, entry.instance, entry.needs_rescue = entry.instance, None, False
             state, entry.state, entry.latest_call = entry.state, None, None
             folder, ports, entry.folder, entry.ports = entry.folder, entry.ports, None, None
+            amount, entry.amount = entry.amount, None
             if instance is None:  # a release has given up the instance meanwhile
                 return
             if state:
@@ -241,7 +279,7 @@ class Hooks:
                 reason = _failure.reason_of(error)
                 _log.error(f"close of {self.title(instance.key)} failed: {reason}\n{stack_of(error)}".rstrip())
             finally:
-                await _release(ports, folder)
+                await _release(ports, folder, amount)
             if state and (problem := state.discard_stray_change("a hook or a background task")):
                 _log.error(problem)
 
@@ -270,10 +308,10 @@ class Hooks:
     def describe_unsaved(self, key: str, reason: str) -> str:
         return f"{self.title(key)} is dropped without being saved: {reason}"
 
-    async def run_hook(self, name: str, hook: Callable[[], Awaitable[None]], key: str, task: Task | None) -> None:
+    async def run_hook(self, name: str, hook: Callable[[], Awaitable[T]], key: str, task: Task | None) -> T:
         try:
             with UserCode(self._class, key, task, is_hook=True):
-                await hook()
+                return await hook()
         except AppError:
             raise
         except Exception as error:
@@ -287,13 +325,15 @@ class Hooks:
         return task.times.save if task and is_defined else contextlib.nullcontext()
 
 
-async def _release(ports: OpenPorts | None, folder: HeldFolder | None) -> None:
+async def _release(ports: OpenPorts | None, folder: HeldFolder | None, amount: HeldAmount | None) -> None:
     try:
         if ports:
             await ports.close()
     finally:
         if folder:
             folder.release()
+        if amount:
+            amount.release()
 
 
 async def load_earlier_calls(task: Task) -> None:

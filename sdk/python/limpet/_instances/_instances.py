@@ -7,7 +7,7 @@ A call has these steps:
 1. Cancel the key's attempts with a lower fence, and take the key's lock.
 2. Compare the fences. An attempt with a lower fence than the instance fails. An instance with a lower fence is closed.
 3. Save earlier changes that this method could lose, or follow the stored version (`_stored_calls`).
-4. Load an instance if there is none (`_hooks`). It may need a new fence (`_fences`), a folder and ports.
+4. Load an instance if there is none (`_hooks`). It may need a new fence (`_fences`), a resource, a folder and ports.
 5. Run the method. Then a stored class commits or rolls back, and a method with `save=True` saves.
 
 A free run takes the lock, lets the open requests of the ports end, saves the instance, and closes it. `_leftovers`
@@ -56,6 +56,7 @@ from limpet._instances._hooks import (
     raise_if_cancelled,
 )
 from limpet._instances._leftovers import FREE_SECONDS, FindStale, Leftovers
+from limpet._instances._resource_pool import ResourcePool
 from limpet._instances._shared_calls import run_or_abandon
 from limpet._instances._stored_calls import IsReloadDue, StoredCalls, view_committed
 from limpet._state._key_state import SHARED_COMMIT, KeyState, StateView
@@ -70,14 +71,23 @@ _HIGHER_FENCE = "its key has a higher fence, because it has moved or the cluster
 class Instances:
     """The instances of one class. Workers and fake clusters reach the other parts only through it."""
 
-    def __init__(self, cls: Class, find_stale: FindStale, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self,
+        cls: Class,
+        find_stale: FindStale,
+        clock: Callable[[], float] = time.monotonic,
+        pool: ResourcePool | None = None,
+    ) -> None:
+        """Without a `pool`, the class's resource has no limit."""
+        pool = pool or ResourcePool()
         self._class = cls
         self._entries = Entries(clock)
         self._fences = Fences()
-        self._hooks = Hooks(cls, self._fences, self._drop_if_folder_is_lost)
+        self._hooks = Hooks(cls, self._fences, pool, self._drop_if_folder_is_lost)
         self._drops: set[asyncio.Task[None]] = set()  # asyncio keeps only weak references
         self._stored = StoredCalls(cls, self._hooks)
         self._leftovers = leftovers = Leftovers(cls, self._entries, self._fences, self._hooks, find_stale)
+        pool.sweeps.append(leftovers.sweep_unused)
         self.sweep_idle = leftovers.sweep_idle
         self.sweep_unused = leftovers.sweep_unused
         self.start_rescues = leftovers.start_rescues
@@ -109,6 +119,16 @@ class Instances:
     def loaded(self) -> dict[str, Any]:
         """Returns the instances by key."""
         return {key: entry.instance for key, entry in self._entries.items() if entry.instance is not None}
+
+    def is_waiting_for_resource(self, task: Task) -> bool:
+        """Reports whether a call of a class with a resource has no instance yet.
+
+        The cluster takes such a call back whenever its key doesn't fit. That is normal, and isn't logged.
+        """
+        if self._class.resource is None or task.method is None:
+            return False
+        entry = self._entries.get(task.key)
+        return entry is None or entry.instance is None or entry.instance.fence > self._fences.of_task(task)
 
     async def call(self, method: Method, run_input: dict[str, Any], task: Task) -> dict[str, Any]:
         """Executes one attempt of a call, and returns the envelope of the result."""

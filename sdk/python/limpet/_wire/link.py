@@ -67,6 +67,7 @@ class Offer:
 TIMER_ONLY = "timer_only=True"
 FOLDER = "limpet.Folder"
 PORT = "limpet.Port"
+RESOURCE = "limpet.Resource"
 
 
 class Registration(NamedTuple):
@@ -153,7 +154,8 @@ class Link:
                 await self._register(offer)
             except RpcError as error:
                 # As in `put_workflows`, nodes of release 0.3.0 can't name the option that they don't know.
-                used = [name for name in (FOLDER, PORT) if any(name in one.features for one in self._definitions)]
+                features = {name for one in self._definitions for name in one.features}
+                used = [name for name in (FOLDER, PORT, RESOURCE) if name in features]
                 if error.code != Code.INVALID_ARGUMENT or not used:
                     raise
                 raise RpcError(
@@ -270,6 +272,11 @@ class Link:
             if error.code != Code.UNIMPLEMENTED:
                 raise ClusterError(f"can't get a fence for a new instance: {error}") from None
             return fence
+
+    async def claim_resource(self, space: str, key: str, fence: int, amount: int) -> bool:
+        """Returns False if the worker no longer holds the key with this fence. The call's timeout ends the wait."""
+        fenced_key = {"space": space, "key": key, "fence": fence}
+        return not (await self.call("ClaimResource", math.inf, key=fenced_key, amount=amount)).is_stale
 
     async def find_stale(self, space: str, fences: dict[str, int]) -> list[str]:
         """Returns the keys that are no longer bound to this worker with the given fence."""

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Literal, Self
 
 from limpet._app import App, Target
-from limpet._base import _settings
+from limpet._base import _amounts, _settings
 from limpet._base._program import find_program
 from limpet._errors import ClusterError
 
@@ -144,18 +144,27 @@ class DevCluster:
 
     @contextlib.contextmanager
     def worker(
-        self, app: App, *, command: Sequence[str] | None = None, env: Mapping[str, str] | None = None
+        self,
+        app: App,
+        *,
+        command: Sequence[str] | None = None,
+        env: Mapping[str, str] | None = None,
+        resources: Mapping[str, float] | None = None,
     ) -> Iterator[WorkerProcess]:
         """Runs a worker, and connects the app, while a `with` block lasts. Then it stops the worker with SIGTERM.
 
         By default, the worker imports the module of the app, and serves its classes. `command` starts another
         program instead, such as your own worker with ordinary workflows. `env` adds environment variables.
-        All workers share one disk for folders, unless `env` has another `LIMPET_DISK`.
+        All workers share one disk for folders, unless `env` has another `LIMPET_DISK`. `resources` is the option of
+        `App.worker` for the default worker, which otherwise gets no keys of a class with a `Resource`.
         """
+        if command and resources is not None:
+            raise ValueError(f"resources is {resources!r}: must not be set with command; pass it to app.worker there")
+        totals = {name: total / _amounts.PER_UNIT for name, total in _amounts.read_totals(resources).items()}
         known = self._ready_workers()
         log = Path(tempfile.mkdtemp(dir=self._directory)) / "worker.log"
         variables = {**_unrelated_env(), **self.env, "PYTHONUNBUFFERED": "1", "PYTHONPATH": os.pathsep.join(sys.path)}
-        command = command or [sys.executable, "-m", "limpet.testing._run_worker", *_locate(app)]
+        command = command or [sys.executable, "-m", "limpet.testing._run_worker", json.dumps(totals), *_locate(app)]
         worker = WorkerProcess(command, {**variables, "LIMPET_BIN": self.program, **(env or {})}, log)
         try:
             worker.wait_until(lambda: self._ready_workers() - known, "the worker has connected")

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast
 
 from limpet._app import App
-from limpet._base import _log, _options
+from limpet._base import _amounts, _log, _options
 from limpet._base._times import CallTimes
 from limpet._base._values import decode_streamed, dump_compactly
 from limpet._call import Call, Feed, Request, TicketRequest, UrlRequest, declaration_of
@@ -206,6 +206,9 @@ class _Attempt:
         self.is_taken_back = self.is_cancelled = self.future.cancel()
         return None
 
+    async def claim_resource(self, fence: int, amount: int) -> bool:
+        return True
+
     async def open_folder(self, fence: int, on_lost: Callable[[], object]) -> LockedFolder | None:
         return self.open_with_fence(fence)
 
@@ -260,9 +263,15 @@ class FakeCluster:
 
     A `Port` starts the real process, which ends with its instance. `limpet.create_url` loads the key, and returns the
     port's own address on loopback. So requests pass no node: they get no headers, and restart no process.
+
+    A `Resource` has no limit: its function runs before each `load`, and every key fits. `resources` is checked like the
+    option of `App.worker`, and has no other effect.
     """
 
-    def __init__(self, app: App, *, context: "Context | None" = None) -> None:
+    def __init__(
+        self, app: App, *, context: "Context | None" = None, resources: Mapping[str, float] | None = None
+    ) -> None:
+        _amounts.read_totals(resources)
         self._app = app
         self._context = context
         self._instances: dict[Class, Instances] = {}
