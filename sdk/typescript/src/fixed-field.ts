@@ -20,7 +20,7 @@ export function fixField(instance: object, name: string, value: unknown, refusal
   Object.defineProperty(instance, name, { get, set, enumerable: false, configurable: false });
 }
 
-/** isFixedField reports whether a field has a stored list, the folder or a port of its instance. It calls no getter. */
+/** isFixedField reports whether a field has a stored list, the folder, the resource or a port of its instance. It calls no getter. */
 export function isFixedField(instance: object, name: string | symbol): boolean {
   return getters.has(Object.getOwnPropertyDescriptor(instance, name)?.get as object);
 }

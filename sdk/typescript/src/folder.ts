@@ -1,15 +1,11 @@
-import type { Log } from './base/log.js';
 import { checkOptions, invalid, type Rule, toMilliseconds } from './base/options.js';
 import type { Definition } from './definition.js';
-import { NonRetryableError, reasonOf } from './errors.js';
+import { NonRetryableError } from './errors.js';
 import { findFields, fixField } from './fixed-field.js';
 import type { LockedFolder } from './scope.js';
-import { mayDeclareFolder } from './state/guesses/source-text.js';
 import { type Binding, construct, type Stateful } from './stateful.js';
 
-// A worker must register the options of a folder before it has an instance, but JavaScript shows a field only by running the
-// constructor. So findFolder runs the constructor once without a key, and `new Folder` stops it. Only classes whose source
-// text seems to have `new Folder` get this trial run, because the constructors of other classes can have side effects.
+// A worker must register the options of a folder before it has an instance. It gets them from a trial; see trial.ts.
 
 export type FolderOptions =
   | {
@@ -86,36 +82,23 @@ function readOptions(where: string, options: FolderOptions): FolderPolicy {
   throw invalid(where, 'wait', wait, "absent with sticky: 'HARD', whose calls wait until their startTimeout");
 }
 
-function constructWith(find: typeof findPlace, { type }: Definition, binding: Binding): Stateful {
+/** withFolders calls a function that runs a constructor, and passes the options of each new Folder to find. */
+export function withFolders<T>(find: (options: FolderOptions) => Place, run: () => T): T {
   findPlace = find;
   try {
-    return construct(type, binding);
+    return run();
   } finally {
     findPlace = undefined;
   }
 }
 
-/** findFolder returns the options of a class's folder, if it has one. It throws a TypeError if they are wrong. */
-export function findFolder(definition: Definition, log: Pick<Log, 'warn'>): FolderPolicy | undefined {
-  const { type, title, stateType } = definition;
-  if (!mayDeclareFolder(type)) return undefined;
-  const found: FolderOptions[] = [];
-  const stop = (options: FolderOptions) => {
-    found.push(options);
-    throw new Error('the worker has read the options of the Folder, and needs no instance yet');
-  };
-  try {
-    constructWith(stop, definition, { key: '', fence: 0, task: undefined, dropText() {} });
-  } catch (error) {
-    const advice = 'if the class has a Folder, make it the first field';
-    if (found.length === 0) log.warn(`the constructor of ${title} fails without a key; ${advice}: ${reasonOf(error)}`);
-  }
-  if (found.length === 0) return undefined;
-  if (stateType) return readOptions(`the Folder of ${title}`, found[0] as FolderOptions);
+/** readFolder checks the options that a trial has found. It throws a TypeError if they are wrong. */
+export function readFolder({ title, stateType }: Definition, options: FolderOptions): FolderPolicy {
+  if (stateType) return readOptions(`the Folder of ${title}`, options);
   throw new TypeError(`${title} has a Folder, but stores nothing: extend Stored instead of Stateful`);
 }
 
-/** constructWithFolder is like construct. The place and the policy are undefined if findFolder has found no folder. */
+/** constructWithFolder is like construct. The place and the policy are undefined if the trial has found no folder. */
 export function constructWithFolder(
   definition: Definition,
   binding: Binding,
@@ -136,7 +119,7 @@ export function constructWithFolder(
     if (hard === policy.hard && waitMs === policy.waitMs) return { path: place.path, isNew: place.isNew };
     throw new NonRetryableError(`the Folder of ${title} must have the same options for all keys`);
   };
-  const instance = constructWith(find, definition, binding);
+  const instance = withFolders(find, () => construct(definition.type, binding));
   for (const [name, folder] of count > 0 ? findFields(instance, Folder) : []) {
     fixField(instance, name, folder, `the Folder ${title}.${name} can't be replaced: the worker chooses its path`);
   }

@@ -26,6 +26,7 @@ export { type CurrentCall, currentCall, type RunningStep } from './instances/cur
 export { type StepOptions, step, stepId } from './instances/step.js';
 export type { ListPage, ReadListOptions } from './list-page.js';
 export { Port, type PortOptions, type StartOptions } from './port.js';
+export { Resource, type ResourceAmount } from './resource.js';
 export { currentCallId, log } from './scope.js';
 export { Stateful } from './stateful.js';
 export { Stored, type TimerOptions, type TimerTarget } from './stored.js';

@@ -65,6 +65,11 @@ export interface Task extends FencedKey {
   readonly items?: ItemStore;
   /** Only calls have it. */
   readonly folders?: FolderStore;
+  /**
+   * Only the calls of a real worker have it. It asks the cluster for an amount in thousandths. If the key has left the
+   * worker, it cancels all calls with this fence, and rejects.
+   */
+  claimResource?(fence: number, amount: number): Promise<void>;
   /** Only calls have it. The caller must close the result. */
   openPorts?(request: PortRequest): OpenPorts;
   /** Wraps each method, hook and function of a step. A handle enters the same scope again. */

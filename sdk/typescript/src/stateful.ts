@@ -15,6 +15,8 @@ export interface Binding {
   state?: KeyState;
   /** Is called instead of sending text that belongs to no running call. */
   dropText(): void;
+  /** Only a trial has it. It returns the object that the constructors of the subclasses get as `this`. */
+  readonly wrap?: ((instance: Stateful) => Stateful) | undefined;
 }
 
 // A variable passes the binding to the constructor, so that subclasses need no constructor of their own.
@@ -53,6 +55,8 @@ export abstract class Stateful {
     }
     this.#binding = nextBinding;
     nextBinding = undefined;
+    // biome-ignore lint/correctness/noConstructorReturn: only this lets a trial see the fields of a subclass
+    if (this.#binding.wrap) return this.#binding.wrap(this);
   }
 
   /** Runs before the first call, when the key arrives at the worker. */

@@ -24,6 +24,8 @@ import { actionsOf, labelOf, registrationOf, workerClassOf } from './cluster/wor
 import type { Definition } from './definition.js';
 import { ClusterError, messageOf } from './errors.js';
 import { Instances } from './instances/instances.js';
+import { LocalResources } from './instances/local-resources.js';
+import { anObjectOfTotals, readTotals } from './resource.js';
 import type { Stateful } from './stateful.js';
 import type { Disk } from './wire/companion.js';
 import { Link, type Offer, type Registration } from './wire/link.js';
@@ -44,6 +46,8 @@ export interface WorkerOptions {
   handleSignals?: boolean;
   /** The directory for the folders of keys. The default is LIMPET_DISK. Only classes with a Folder need it. */
   disk?: string | undefined;
+  /** The worker's amount of each resource, such as `{ gpu: 24 }`. It gets no keys of a class whose Resource it lacks. */
+  resources?: Readonly<Record<string, number>> | undefined;
 }
 
 const workerRules = {
@@ -62,13 +66,14 @@ const workerRules = {
   drainTimeout: aDuration,
   handleSignals: aBoolean,
   disk: { allowed: 'the path of a directory', accepts: (path: unknown) => isText(path, 4096) },
+  resources: anObjectOfTotals,
 };
 
 const defaultSlots = 100;
 /** Shared calls have slots of their own, so that long calls can't take them. */
 const sharedSlots = { 'limpet.shared': 100 };
 const leftoverCheckMs = 60_000;
-/** For classes with a folder or with ports. */
+/** For classes with a folder, ports or a resource. */
 const quickCheckMs = 3000;
 const defaultIdleSeconds = 15 * 60;
 
@@ -125,8 +130,11 @@ export class Worker {
       workflows = [],
       labels = {},
       disk,
+      resources,
       ...slots
     } = options;
+    const totals = readTotals('worker', resources);
+    const localResources = new LocalResources(totals);
     const definitions = [...new Set(findDefinitions(classes))];
     if (definitions.length + workflows.length === 0) {
       throw new TypeError('worker: it has no classes and no workflows');
@@ -145,14 +153,19 @@ export class Worker {
       const [label, value] = labelOf(space, definition);
       if (label in labels) throw new TypeError(`worker: remove the label ${label}; the options of its class set it`);
       allLabels[label] = value;
-      const instances = new Instances(definition, this.#log, (keys) => this.#link.findStale(space, keys));
+      const instances = new Instances(
+        definition,
+        this.#log,
+        (keys) => this.#link.findStale(space, keys),
+        localResources,
+      );
       this.#instances.push(instances);
       for (const method of [
         ...definition.methods,
         ...(definition.loadMethod ? [definition.loadMethod] : []),
         undefined,
       ]) {
-        this.#registrations.push(registrationOf(space, definition, method));
+        this.#registrations.push(registrationOf(space, definition, method, !!instances.declared.resource));
         for (const action of actionsOf(space, definition, method))
           this.#handlers.set(action, { space, instances, method });
       }
@@ -166,20 +179,21 @@ export class Worker {
         ...(definitions.some(({ methods }) => methods.some(({ shared }) => shared)) && sharedSlots),
       },
       labels: allLabels,
-      classes: this.#instances.flatMap(
-        ({ definition, folderPolicy }) =>
-          workerClassOf(qualify(settings, definition.name), definition, folderPolicy) ?? [],
-      ),
+      classes: this.#instances.flatMap(({ definition, declared: { folder, resource } }) => {
+        const offered = resource && { name: resource.name, total: totals.get(resource.name) ?? 0 };
+        return workerClassOf(qualify(settings, definition.name), definition, folder, offered) ?? [];
+      }),
       unrecorded: definitions.filter((one) => !one.isRecorded).map((one) => qualify(settings, one.name)),
     };
     this.#disk = this.#chooseDisk(disk);
+    this.#warnOfUnmatchedResources(totals);
     const hasMiddleware = () => !!this.#target.usedClient?.config.middleware;
     this.#executor = new Executor(this.#link, this.#handlers, this.#log, () => this.#getBridge(), hasMiddleware);
   }
 
   /** chooseDisk returns undefined if no class has a folder. */
   #chooseDisk(given: string | undefined): Disk | undefined {
-    const first = this.#instances.find(({ folderPolicy }) => folderPolicy);
+    const first = this.#instances.find(({ declared }) => declared.folder);
     if (!first) return undefined;
     const path = given ?? defaultDisk(this.#target.settings);
     if (!path) {
@@ -190,6 +204,24 @@ export class Worker {
       folder ? { space, hard: folder.hard } : [],
     );
     return { path: resolve(path), classes };
+  }
+
+  #warnOfUnmatchedResources(totals: ReadonlyMap<string, number>): void {
+    const names = new Set<string>();
+    for (const { definition, declared } of this.#instances) {
+      if (!declared.resource) continue;
+      const { name } = declared.resource;
+      names.add(name);
+      if (totals.get(name)) continue;
+      this.#log.warn(
+        `this worker gets no keys of ${definition.title}, because it lacks the resource ${name}; ` +
+          `pass its amount in the option resources, as in { ${name}: 24 }`,
+      );
+    }
+    const known = names.size > 0 ? `they declare ${[...names].join(', ')}` : 'they declare no Resource';
+    for (const name of totals.keys()) {
+      if (!names.has(name)) this.#log.warn(`resources.${name} has no effect on this worker's classes: ${known}`);
+    }
   }
 
   /** The worker's ID in the cluster, or undefined until it has registered. */
@@ -252,7 +284,8 @@ export class Worker {
     });
     if (this.#disk || portClass) await this.#link.checkCompanion(); // fails now, also if no node answers
     for (const instances of this.#instances) {
-      if (instances.folderPolicy || instances.definition.loadMethod) void this.#closeLeftoversOften(instances);
+      const { folder, resource } = instances.declared;
+      if (folder || resource || instances.definition.loadMethod) void this.#closeLeftoversOften(instances);
     }
     await this.#link.putWorkflows(this.#registrations);
     if (this.#sdkOptions) {

@@ -9,9 +9,9 @@ import { keepAlive } from '../dist/base/waiting.js';
 import { Target } from '../dist/cluster/target.js';
 import { workerClassOf } from '../dist/cluster/workflows.js';
 import { define } from '../dist/declare.js';
-import { findFolder } from '../dist/folder.js';
 import { Instances } from '../dist/instances/instances.js';
 import { mayDeclareFolder } from '../dist/state/guesses/source-text.js';
+import { findDeclarations } from '../dist/trial.js';
 import { playCompanions, settings, setVariable, startLink } from './played-companion.mjs';
 import { captureWarnings, type Loose } from './scripted.mjs';
 import { Gate, settle } from './support.mjs';
@@ -21,7 +21,8 @@ class Base extends Stored<object> {
 }
 
 function policyOf(type: Loose, warn: (message: string) => void = assert.fail) {
-  return findFolder(define(type, type.prototype instanceof Stored ? ({ state: {} } as Loose) : {}), { warn });
+  return findDeclarations(define(type, type.prototype instanceof Stored ? ({ state: {} } as Loose) : {}), { warn })
+    .folder;
 }
 
 test('the options of a folder are checked', () => {

@@ -7,6 +7,7 @@ import {
   type InstanceInfo,
   type ListPage,
   Port,
+  Resource,
   Stateful,
   Stored,
   StoredList,
@@ -232,6 +233,19 @@ class Workspace extends Stored<object> {
 const workspaces = app.stateful(Workspace, { state: {} });
 app.worker('w', { classes: [workspaces], disk: process.env.DISK });
 expectType<'look'>()('look' as keyof ReturnType<typeof workspaces.key>);
+
+class Model extends Stateful {
+  gpu = new Resource(async (key) => key.length);
+  look() {
+    expectType<number>()(this.gpu.amount);
+    // @ts-expect-error: the cluster has counted the amount
+    this.gpu.amount = 1;
+    // @ts-expect-error: an amount has no unit
+    new Resource('14GB');
+  }
+}
+
+app.worker('w', { classes: [app.stateful(Model)], resources: { gpu: 24 } });
 
 class Site extends Stateful {
   web = new Port();

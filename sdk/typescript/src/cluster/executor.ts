@@ -107,6 +107,14 @@ export class Attempt implements Task {
     };
   }
 
+  async claimResource(fence: number, amount: number): Promise<void> {
+    const { executor, handler, key, signal } = this;
+    signal.throwIfAborted();
+    const claiming = executor.link.claimResource(handler.space, { key, fence }, amount, signal);
+    if (!(await untilAborted(claiming, [signal]))) executor.cancelCallsOfKey(this, fence);
+    signal.throwIfAborted();
+  }
+
   openPorts(request: PortRequest): OpenPorts {
     return this.executor.link.ports.open(this.handler.space, this.key, request);
   }
@@ -220,6 +228,8 @@ export class Executor {
     const { instances } = newer.handler;
     const fence = instances.findOutdatedFence(newer);
     if (fence === undefined) return;
+    // The key's next calls can overtake the answer that it has left.
+    if (instances.isClaiming(newer.key)) this.cancelCallsOfKey(newer, fence);
     for (const attempt of this.#latest.values()) {
       const hasKey = attempt.handler.instances === instances && attempt.key === newer.key;
       // Closing the instance interrupts its shared calls.
@@ -228,12 +238,21 @@ export class Executor {
     }
   }
 
-  /** takeBack cancels an attempt that the cluster no longer counts. */
+  /** cancelCallsOfKey cancels the calls of an attempt's key up to a fence, after a claim that didn't fit. It logs nothing. */
+  cancelCallsOfKey({ handler: { instances }, key }: Attempt, fence: number): void {
+    for (const attempt of this.#latest.values()) {
+      const hasKey = attempt.handler.instances === instances && attempt.key === key;
+      if (hasKey && attempt.handler.method && attempt.fence <= fence) cancel(attempt);
+    }
+  }
+
+  /** takeBack cancels an attempt that the cluster no longer counts. During a claim, that is normal, and isn't logged. */
   takeBack(attempt: Attempt, reason: string, level: keyof Log = 'warn'): void {
     const { handler, key, runId, signal } = attempt;
     if (signal.aborted) return;
     const name = workflowName(handler.space, handler.method);
-    this.log[level](`an attempt of ${name} is cancelled for the key ${show(key)}, in run ${runId}: ${reason}`);
+    const message = `an attempt of ${name} is cancelled for the key ${show(key)}, in run ${runId}: ${reason}`;
+    if (!handler.instances.isClaiming(key)) this.log[level](message);
     cancel(attempt);
   }
 

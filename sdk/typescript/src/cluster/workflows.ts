@@ -2,7 +2,7 @@ import type { Definition, Method } from '../definition.js';
 import type { FolderPolicy } from '../folder.js';
 import { freeRetries, freeTimeoutSeconds } from '../instances/leftovers.js';
 import { encodeRequest, type Request } from '../wire/connection.js';
-import type { CreateTaskOpts, WorkerClass } from '../wire/generated.js';
+import type { CreateTaskOpts, ResourceOptions, WorkerClass } from '../wire/generated.js';
 import type { Registration } from '../wire/link.js';
 import type { Init } from '../wire/protobuf.js';
 
@@ -44,8 +44,9 @@ export function workerClassOf(
   space: string,
   definition: Definition,
   policy?: FolderPolicy,
+  resource?: ResourceOptions,
 ): Partial<WorkerClass> | undefined {
-  if (!policy && workerFeaturesOf(definition).length === 0) return undefined;
+  if (!policy && workerFeaturesOf(definition, !!resource).length === 0) return undefined;
   const { version, neverEvicts, keepsUntilIdle, methods, loadMethod, keepSeconds = 0 } = definition;
   const folder = policy && { folder: { ...policy, keepMs: keepSeconds * 1000 } };
   const ports = loadMethod && { ports: { keepMs: keepSeconds * 1000 } };
@@ -55,21 +56,40 @@ export function workerClassOf(
       .map(taskName)
       .sort();
   const [sharedMethods, atMostOnceMethods] = [namesWith('shared'), namesWith('atMostOnce')];
-  return { space, version, neverEvicts, keepsUntilIdle, sharedMethods, atMostOnceMethods, ...folder, ...ports };
+  return {
+    space,
+    version,
+    neverEvicts,
+    keepsUntilIdle,
+    sharedMethods,
+    atMostOnceMethods,
+    ...folder,
+    ...ports,
+    ...(resource && { resource }),
+  };
 }
 
 /** workerFeaturesOf describes the options that a worker must declare for a class. */
-function workerFeaturesOf({ version, neverEvicts, keepsUntilIdle, methods, loadMethod }: Definition): string[] {
+function workerFeaturesOf(
+  { version, neverEvicts, keepsUntilIdle, methods, loadMethod }: Definition,
+  hasResource: boolean,
+): string[] {
   return [
     (version > 0 || neverEvicts || keepsUntilIdle) && 'the options evict, onStop and version',
     methods.some(({ shared }) => shared) && 'shared methods',
     methods.some(({ atMostOnce }) => atMostOnce) && 'methods with atMostOnce',
     !!loadMethod && 'ports',
+    hasResource && 'resources',
   ].filter((feature) => feature !== false);
 }
 
 /** registrationOf returns the request that registers the workflow of a method, or without one the free workflow. */
-export function registrationOf(space: string, definition: Definition, method: Method | undefined): Registration {
+export function registrationOf(
+  space: string,
+  definition: Definition,
+  method: Method | undefined,
+  hasResource = false,
+): Registration {
   const workflow = workflowOf(space, definition, method);
   const options = {
     stored: !!(method && definition.stateType),
@@ -82,7 +102,7 @@ export function registrationOf(space: string, definition: Definition, method: Me
     (options.stored || options.unrecorded) && 'stored classes and the option record',
     options.shared && 'shared methods',
     options.timerOnly && 'methods with timerOnly',
-    ...(method ? [] : workerFeaturesOf(definition)),
+    ...(method ? [] : workerFeaturesOf(definition, hasResource)),
   ].filter(Boolean);
   if (features.length === 0) return ['PutWorkflow', workflow];
   return ['PutClassWorkflow', { workflow: encodeRequest('PutWorkflow', workflow), options }, features.join(', and ')];

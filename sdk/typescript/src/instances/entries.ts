@@ -15,6 +15,10 @@ export interface Entry extends Binding {
   instance: Stateful | undefined;
   folder?: HeldFolder;
   ports?: HeldPorts;
+  /** True until the cluster has answered the claim of the resource. */
+  isClaiming?: boolean;
+  /** Set when the cluster has granted the claim. The amount is in the user's unit. */
+  resource?: { readonly amount: number; release(): void };
   lastUsed: number;
   /** The calls of a stored class's instance, without shared calls. */
   calls: number;

@@ -1,20 +1,24 @@
 import type { Log } from '../base/log.js';
 import { isObject, show } from '../base/options.js';
 import { stackOf } from '../base/stack.js';
+import { untilAborted } from '../base/waiting.js';
 import { reservedInStored } from '../declare.js';
 import { type Definition, encodeResult, type Method, titleOf } from '../definition.js';
 import { AppError, messageOf, NonRetryableError, reasonOf, StateError } from '../errors.js';
-import { constructWithFolder, type FolderPolicy } from '../folder.js';
+import { constructWithFolder } from '../folder.js';
 import { type DeclaredPort, findPorts } from '../port.js';
+import { amountFor, amountInThousandths, constructWithResource, type ResourcePolicy } from '../resource.js';
 import { type FolderStore, type LockedFolder, type OpenPorts, Scope, type Task } from '../scope.js';
 import type { KeyState } from '../state/key-state.js';
 import type { Stateful } from '../stateful.js';
 import { bindLists } from '../stored-list.js';
+import type { Declarations } from '../trial.js';
 import { type Entries, type Entry, stalledSeconds } from './entries.js';
 import { describeFailure } from './failure.js';
 import type { Fences } from './fences.js';
 import { HeldFolder, lostFolder } from './held-folder.js';
 import { HeldPorts, lostPorts } from './held-ports.js';
+import type { LocalResources } from './local-resources.js';
 import { type SharedCalls, sharedGraceMs } from './shared-calls.js';
 import { noteReturn, stepsOf } from './steps.js';
 
@@ -43,7 +47,8 @@ export class Hooks {
     private readonly entries: Entries,
     private readonly fences: Fences,
     private readonly shared: SharedCalls,
-    private readonly folderPolicy: FolderPolicy | undefined,
+    private readonly declared: Declarations,
+    private readonly resources: LocalResources,
   ) {}
 
   get hasSave(): boolean {
@@ -55,7 +60,8 @@ export class Hooks {
   }
 
   async load(entry: Entry, task: Task): Promise<Stateful> {
-    if (this.folderPolicy) await this.#awaitFolder(entry, task, (folders) => this.#openFolder(entry, folders));
+    if (this.declared.resource) await this.#claimResource(entry, task, this.declared.resource);
+    if (this.declared.folder) await this.#awaitFolder(entry, task, (folders) => this.#openFolder(entry, folders));
     const instance = await this.#runLoad(entry, task);
     const folder = entry.folder?.locked;
     if (folder) await this.#awaitFolder(entry, task, () => confirmFolder(folder));
@@ -64,10 +70,34 @@ export class Hooks {
     return instance;
   }
 
+  /** claimResource gets the key's amount from the cluster. Unlike `load`, it ends with its call. A failure closes the entry. */
+  async #claimResource(entry: Entry, task: Task, policy: ResourcePolicy): Promise<void> {
+    try {
+      const evaluate = () => untilAborted(amountFor(this.definition, policy, entry.key), [task.signal]);
+      const amount = await this.during(entry, task, 'load', evaluate);
+      const thousandths = amountInThousandths(amount);
+      task.times?.begin('load');
+      entry.isClaiming = true;
+      await task.claimResource?.(entry.fence, thousandths);
+      entry.isClaiming = false;
+      entry.resource = { amount, release: this.resources.hold(policy.name, thousandths) };
+      await this.resources.waitForRoom(policy.name, task.signal);
+      task.times?.end();
+    } catch (cause) {
+      task.times?.end();
+      const error = task.signal.aborted ? task.signal.reason : this.reportFailure('load', entry, cause);
+      await this.close(entry, task);
+      throw error;
+    }
+  }
+
   async #runLoad(entry: Entry, task: Task): Promise<Stateful> {
     try {
       return await this.during(entry, task, 'load', async () => {
-        const instance = constructWithFolder(this.definition, entry, entry.folder?.locked, this.folderPolicy);
+        const { folder, resource } = this.declared;
+        const instance = constructWithResource(this.definition, resource, entry.resource?.amount, () =>
+          constructWithFolder(this.definition, entry, entry.folder?.locked, folder),
+        );
         entry.instance = instance;
         const hidden = entry.state && reservedInStored.find((name) => Object.hasOwn(instance, name));
         if (hidden) throw new NonRetryableError(`the field ${hidden} hides a member of Stored; choose another name`);
@@ -182,8 +212,10 @@ export class Hooks {
     await this.dismissShared(entry, sharedGraceMs);
     if (entry.ports) await entry.ports.cut();
     if (entry.wasLoaded) this.fences.retire(entry, 'closed instance');
-    const giveUp = () => entry.running?.giveUp(new Error(`it hasn't returned within ${stalledSeconds} s`));
-    const timer = setTimeout(giveUp, stalledSeconds * 1000).unref();
+    // When the free run ends, the cluster gives the amount of a resource to other keys.
+    const seconds = entry.resource ? stalledHookSeconds : stalledSeconds;
+    const giveUp = () => entry.running?.giveUp(new Error(`it hasn't returned within ${seconds} s`));
+    const timer = setTimeout(giveUp, seconds * 1000).unref();
     try {
       await this.during(entry, task, 'close', () => entry.instance?.close?.());
     } catch (cause) {
@@ -194,6 +226,7 @@ export class Hooks {
     this.discardStrayChange(entry.state);
     entry.state?.close();
     entry.folder?.release();
+    entry.resource?.release();
     this.entries.delete(entry.key);
   }
 

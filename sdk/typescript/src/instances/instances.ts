@@ -3,9 +3,9 @@ import type { Envelope } from '../base/values.js';
 import { untilAborted } from '../base/waiting.js';
 import { type Definition, describeTimerOnly, type Method, titleOf } from '../definition.js';
 import { NonRetryableError } from '../errors.js';
-import { type FolderPolicy, findFolder } from '../folder.js';
 import { type Task, throwIfAborted } from '../scope.js';
 import { type Stateful, withText } from '../stateful.js';
+import { type Declarations, findDeclarations } from '../trial.js';
 import { parseArgument } from '../validation.js';
 import { Entries, type Entry } from './entries.js';
 import { describeFailure } from './failure.js';
@@ -13,6 +13,7 @@ import { Fences } from './fences.js';
 import { lostFolder } from './held-folder.js';
 import { Hooks, parseLastCall } from './hooks.js';
 import { type FindStale, freeTimeoutSeconds, Leftovers } from './leftovers.js';
+import { LocalResources } from './local-resources.js';
 import { SharedCalls } from './shared-calls.js';
 import { hasCancelledStep } from './step.js';
 import { reportUnusedSteps } from './steps.js';
@@ -30,8 +31,8 @@ const higherFence = 'its key has a higher fence, because it has moved or the clu
  * 1. Wait for the key's turn, and check the argument.
  * 2. Compare the fences. An attempt with a lower fence than the instance fails. An instance with a lower fence is closed.
  * 3. Save earlier changes that this method could lose, or follow the stored version (StoredCalls).
- * 4. Load an instance if there is none (Hooks). The load may need a new fence (Fences), a folder (HeldFolder) and
- *    ports (HeldPorts).
+ * 4. Load an instance if there is none (Hooks). The load may need a new fence (Fences), the amount of a resource,
+ *    a folder (HeldFolder) and ports (HeldPorts).
  * 5. Run the method. Then a stored class commits or rolls back, and a method with the option `save` saves.
  *
  * A free run waits for the turn, drains the ports, saves the instance, and closes it. Leftovers handles the instances that
@@ -54,8 +55,7 @@ const higherFence = 'its key has a higher fence, because it has moved or the clu
  * - A load can wait for a sweep. A sweep skips the busy keys, so it never waits for that load.
  */
 export class Instances {
-  /** Undefined unless the class has a folder. */
-  readonly folderPolicy: FolderPolicy | undefined;
+  readonly declared: Declarations;
   readonly #entries: Entries;
   readonly #fences: Fences;
   readonly #shared: SharedCalls;
@@ -67,10 +67,11 @@ export class Instances {
     readonly definition: Definition,
     private readonly log: Pick<Log, 'warn' | 'error'>,
     findStale: FindStale,
+    resources = new LocalResources(),
     /** A fake cluster passes it. The first call of an instance has the number 1. */
     private readonly isReloadDue?: (instance: Stateful, callNumber: number) => boolean,
   ) {
-    this.folderPolicy = findFolder(definition, log);
+    this.declared = findDeclarations(definition, log, resources.names);
     this.#entries = new Entries(definition, log, (key) => this.#shared.admit(key));
     this.#fences = new Fences(log);
     this.#shared = new SharedCalls(definition, log, {
@@ -80,9 +81,10 @@ export class Instances {
       },
       loadOrWait: (task, method, change) => this.#loadOrWait(task, method, change),
     });
-    this.#hooks = new Hooks(definition, log, this.#entries, this.#fences, this.#shared, this.folderPolicy);
+    this.#hooks = new Hooks(definition, log, this.#entries, this.#fences, this.#shared, this.declared, resources);
     this.#stored = new StoredCalls(definition, log, this.#entries, this.#hooks);
     this.#leftovers = new Leftovers(definition, log, this.#entries, this.#fences, this.#shared, this.#hooks, findStale);
+    if (this.declared.resource) resources.addClass(this.declared.resource.name, () => this.closeLeftoversQuietly());
   }
 
   get size(): number {
@@ -96,6 +98,11 @@ export class Instances {
   /** isOpen reports whether the key's instance is loaded, and hasn't begun to leave. */
   isOpen(key: string): boolean {
     return !!this.#entries.get(key)?.isOpen;
+  }
+
+  /** isClaiming reports whether the key waits for the answer to the claim of its resource. */
+  isClaiming(key: string): boolean {
+    return !!this.#entries.get(key)?.isClaiming;
   }
 
   /** findOutdatedFence returns the fence of the key's instance, if the task shows that the key has left since then. */

@@ -30,7 +30,7 @@ export type FindStale = (keys: readonly FencedKey[]) => Promise<FencedKey[]>;
  * A worker that was lost and has returned isn't told which keys have left it. So a sweep asks the cluster about the unused
  * instances, and closes the instances of such keys. A class with a folder is swept every few seconds, because another worker
  * of the same disk may be waiting for the lock of such an instance. So is a class with ports, because the servers of such an
- * instance would run beside those of its successor.
+ * instance would run beside those of its successor, and a class with a resource, which the cluster counts as free.
  *
  * A stopping worker that gets no free runs rescues the instances of a class with the option `fenced`: it saves them, and
  * keeps them in case the cluster returns. The key may have moved meanwhile, so only the store's check makes this safe.

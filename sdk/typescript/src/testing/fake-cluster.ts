@@ -32,6 +32,7 @@ import { type Definition, describeTimerOnly, type Method } from '../definition.j
 import { CallError, ClusterError, codes } from '../errors.js';
 import { describeFailure } from '../instances/failure.js';
 import { stepsOf } from '../instances/steps.js';
+import { anObjectOfTotals, readTotals } from '../resource.js';
 import { currentStep, type FolderStore, isInsideKey, type PortRequest } from '../scope.js';
 import { encodeState } from '../state/json.js';
 import { maxSteps } from '../state/limits.js';
@@ -79,6 +80,7 @@ const maxMessage = 4 << 20;
  * A ticket has its claims, but no signature and no address, so no browser can use it.
  * A Folder is a temporary directory. It outlives `release` and `killWorker`, and is deleted with its key, or by `stop`.
  * A Port has a real number and a real process. `createUrl` loads the key, and returns that server's own address.
+ * A Resource has no limit: its function runs before each load, and each key gets its amount.
  */
 export class FakeCluster {
   /** The errors of hooks that a real worker would log. */
@@ -89,6 +91,7 @@ export class FakeCluster {
   readonly #queue = new KeyQueue();
   readonly #previousBackend: Backend | undefined;
   readonly #context: Context<unknown> | undefined;
+  readonly #resourceNames: readonly string[];
   readonly #store = new FakeStore((row, path, committing) => this.#deleteFolder(row, path, committing));
   readonly #disk = new FakeDisk();
   readonly #steps = new FakeSteps(() => this.killWorker());
@@ -110,13 +113,14 @@ export class FakeCluster {
     nextChange: () => this.#nextChange(),
   });
 
-  /** `context` is a mock for classes that use the SDK's context. */
+  /** `context` is a mock for classes that use the SDK's context. `resources` is checked as in a worker, but limits nothing. */
   constructor(
     private readonly app: App,
-    options: { context?: Partial<Context<unknown>> } = {},
+    options: { context?: Partial<Context<unknown>>; resources?: Readonly<Record<string, number>> | undefined } = {},
   ) {
     if (!(app instanceof App)) throw invalid('FakeCluster', 'app', app, 'an App');
-    checkOptions('FakeCluster', options, { context: anObject });
+    checkOptions('FakeCluster', options, { context: anObject, resources: anObjectOfTotals });
+    this.#resourceNames = [...readTotals('FakeCluster', options.resources).keys()];
     this.#context = options.context as Context<unknown> | undefined;
     this.#previousBackend = app.fake;
     app.fake = {
@@ -607,7 +611,9 @@ export class FakeCluster {
   }
 
   #spaceOf(definition: Definition): FakeSpace {
-    const space = this.#spaces.get(definition) ?? new FakeSpace(definition, (message) => this.errors.push(message));
+    const space =
+      this.#spaces.get(definition) ??
+      new FakeSpace(definition, (message) => this.errors.push(message), this.#resourceNames);
     this.#spaces.set(definition, space);
     return space;
   }

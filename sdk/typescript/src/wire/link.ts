@@ -2,7 +2,7 @@ import { randomUUID } from 'node:crypto';
 import type { Log } from '../base/log.js';
 import type { Settings } from '../base/settings.js';
 import { pause, within } from '../base/waiting.js';
-import { ClusterError, describeTooLarge, markError, messageOf } from '../errors.js';
+import { ClusterError, describeTooLarge, markError, messageOf, NonRetryableError } from '../errors.js';
 import type { FencedKey } from '../scope.js';
 import type { LoadedState } from '../state/key-state.js';
 import { Addresses } from './addresses.js';
@@ -299,6 +299,17 @@ export class Link {
     return renewed.fence;
   }
 
+  /** claimResource asks for an amount in thousandths until the signal aborts. It returns false if the key has left the worker. */
+  async claimResource(space: string, key: FencedKey, amount: number, signal: AbortSignal): Promise<boolean> {
+    const request = { workerId: this.workerId, key: { space, ...key }, amount };
+    try {
+      return !(await this.nodes.call('ClaimResource', request, { ...forever, signal }, this.#headers)).isStale;
+    } catch (error) {
+      if (!hasCode(error, 'UNIMPLEMENTED')) throw new Error(`can't claim its resource: ${messageOf(error)}`);
+      throw new NonRetryableError(`resources need newer nodes and agents; upgrade them: ${messageOf(error)}`);
+    }
+  }
+
   /** findStale returns the given keys that aren't bound to this worker with their fence any more. */
   async findStale(space: string, fenced: readonly FencedKey[]): Promise<FencedKey[]> {
     const stale: FencedKey[] = [];
@@ -365,7 +376,11 @@ export class Link {
       ({ workerId: this.workerId } = await this.nodes.call('Register', request, tries, headers));
     } catch (error) {
       // Nodes of release 0.3.0 refuse an unknown option with this code, and can't name the option.
-      const options = [disk && 'a Folder', classes.some(({ ports }) => ports) && 'a Port']
+      const options = [
+        disk && 'a Folder',
+        classes.some(({ ports }) => ports) && 'a Port',
+        classes.some(({ resource }) => resource) && 'a Resource',
+      ]
         .filter(Boolean)
         .join(' and ');
       if (!options || !hasCode(error, 'INVALID_ARGUMENT')) throw error;

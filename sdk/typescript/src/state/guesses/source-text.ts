@@ -96,3 +96,29 @@ export function mayDeclarePort(type: unknown): boolean {
   // codeOf is slow. A minified base class can have the field, and only its subclass the use.
   return classes.some(hasWord) && constructsPort(classes.map(codeOf).join('\n'));
 }
+
+/** `new`, a class, and a first argument that is no object and no text. The group has the class. */
+const newWithAmount =
+  /\bnew\b\s*((?:\((?:[^()]|\([^()]*\))*\)|[\w$]+)(?:\s*\.\s*[\w$]+|\[[^\]]*\])*)\s*\((?!\s*[{)"'`])/g;
+const resourceClass = /\bResource(?:\$?\d+)?\W*$/;
+
+/**
+ * countResources returns the number of Resources that the source texts of a class and of its base classes seem to put into
+ * fields. A minifier renames Resource, so each field with one of the given names counts too.
+ */
+export function countResources(type: unknown, names: readonly string[]): number {
+  if (typeof type !== 'function') return 0;
+  const inherited = countResources(Object.getPrototypeOf(type), names);
+  const text = Function.prototype.toString.call(type);
+  if (!['Resource', ...names].some((word) => text.includes(word))) return inherited; // codeOf is slow
+  const code = codeOf(type);
+  const starts = [...code.matchAll(newWithAmount)].flatMap(({ 1: name = '', index }) =>
+    resourceClass.test(name) ? index : [],
+  );
+  const fields = [...code.matchAll(newField)].filter(
+    ({ 0: start, 1: field = '', index }) =>
+      names.includes(field) || starts.some((position) => position > index && position < index + start.length),
+  );
+  // A condition can stand between the field and `new`, and then only one of its branches runs.
+  return inherited + (fields.length || Math.min(starts.length, 1));
+}

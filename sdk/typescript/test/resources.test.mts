@@ -1,0 +1,428 @@
+// The declaration of a resource, and its claim before each load. The contract has placement and eviction.
+import assert from 'node:assert/strict';
+import { type TestContext, test } from 'node:test';
+import { App, Folder, NonRetryableError, Port, Resource, Stateful, Stored } from 'limpet';
+import { FakeCluster } from 'limpet/testing';
+import { Executor } from '../dist/cluster/executor.js';
+import { Target } from '../dist/cluster/target.js';
+import { define } from '../dist/declare.js';
+import { Instances } from '../dist/instances/instances.js';
+import { LocalResources } from '../dist/instances/local-resources.js';
+import { amountInThousandths, readTotals } from '../dist/resource.js';
+import { countResources } from '../dist/state/guesses/source-text.js';
+import { findDeclarations } from '../dist/trial.js';
+import { RpcError } from '../dist/wire/connection.js';
+import { actionTypes, Link, reportTypes } from '../dist/wire/link.js';
+import { Nodes } from '../dist/wire/nodes.js';
+import { decode } from '../dist/wire/protobuf.js';
+import { settings } from './played-companion.mjs';
+import { captureWarnings, fail, type Loose } from './scripted.mjs';
+import { Gate, settle } from './support.mjs';
+
+class Base extends Stateful {
+  look() {}
+}
+
+function declarationsOf(type: Loose, names: string[] = []) {
+  const options: Loose = type.prototype instanceof Stored ? { state: {} } : {};
+  return findDeclarations(define(type, options), { warn: assert.fail }, names);
+}
+
+test('an amount is rounded up and a total down, but noise does not count', () => {
+  const units = [0.1 + 0.2, 1.1, 4.35, 0.0011, 1e-9, 2.9999999999, 24, 1e12 - 1, 1e12];
+  const totalOf = (gpu: number) => readTotals('worker', { gpu }).get('gpu');
+  assert.deepEqual(units.map(amountInThousandths), [300, 1100, 4350, 2, 1, 3000, 24_000, 1e15 - 1000, 1e15]);
+  assert.deepEqual(units.map(totalOf), [300, 1100, 4350, 1, 0, 3000, 24_000, 1e15 - 1000, 1e15]);
+});
+
+test('a wrong declaration is refused before the worker starts', () => {
+  for (const amount of [0, -1, Number.NaN, Number.POSITIVE_INFINITY, 1e12 + 1, '14', true, 14n, undefined] as Loose[]) {
+    class Model extends Base {
+      gpu = new Resource(amount);
+    }
+    assert.throws(() => declarationsOf(Model), /Model\.gpu: the amount is .*above 0 and up to 10\^12, or a function/);
+  }
+  class Twice extends Base {
+    gpu = new Resource(1);
+    memory = new Resource(2);
+  }
+  class Private extends Base {
+    readonly #gpu = new Resource(1);
+    override look() {
+      return this.#gpu.amount;
+    }
+  }
+  class Dollar extends Base {
+    gpu$ = new Resource(1);
+  }
+  assert.throws(() => declarationsOf(Twice), /resources gpu and memory, but the limit is one/);
+  assert.throws(() => declarationsOf(Private), /public field/);
+  assert.throws(() => declarationsOf(Dollar), /'gpu\$': must be 1 to 32 ASCII/);
+  assert.throws(() => new Resource(1), /must be a field/);
+});
+
+test('one trial finds the folder and the resource in any order, and runs no later initializer', () => {
+  const ran: string[] = [];
+  class Store extends Stored<object> {
+    readonly #before = ran.push(`before${this.key}`);
+    look() {
+      return this.#before;
+    }
+  }
+  class First extends Store {
+    gpu = new Resource(14);
+    folder = new Folder({ sticky: 'HARD' });
+    after = ran.push('after');
+  }
+  class Last extends Store {
+    gpu: Resource;
+    folder = new Folder({ sticky: 'HARD' });
+    api = new Port();
+    constructor() {
+      super();
+      this.gpu = new Resource(14);
+      ran.push('after');
+    }
+  }
+  for (const type of [First, Last]) {
+    assert.deepEqual(declarationsOf(type), {
+      folder: { hard: true, waitMs: 0 },
+      resource: { name: 'gpu', amount: 14 },
+    });
+    assert.deepEqual(ran.splice(0), ['before']);
+  }
+});
+
+test('a subclass inherits the resource of its base class, or replaces its amount', () => {
+  class Large extends Base {
+    gpu = new Resource(14);
+  }
+  class Child extends Large {}
+  class Small extends Large {
+    override gpu = new Resource(2);
+  }
+  assert.deepEqual([declarationsOf(Child).resource?.amount, declarationsOf(Small).resource?.amount], [14, 2]);
+});
+
+test('each compiled form of a Resource causes a trial, but other classes do not', () => {
+  const classWith = (code: string) => new Function(`return class { constructor() { ${code} } }`)();
+  const others = [
+    "this.otel = new Resource({ name: 'a' })",
+    "this.otel = new Resource( 'a')",
+    'this.lock = new Resource()',
+    'this.hook = new AsyncResource(name)',
+    'this.item = new Client().Resource(1)',
+    'this.item = new Map; Resource(1)',
+    'this.cache = new e(14)',
+    '/* this.memory = new Resource(14) */',
+  ];
+  const resources = [
+    'this.memory = new Resource(14)',
+    'this.memory = new limpet_1.Resource((key) => 1)',
+    'this.memory = new (_limpet().Resource)(size)',
+    'this.memory = new __module$5b$x["Resource"](1)',
+    '__publicField(this, "memory", new Resource2(1))',
+    'this.memory = isLarge ? new Resource(14) : new Resource(2)',
+    'this.gpu=new e(14)',
+    'this.gpu=new(r(7).a)(t=>1)',
+  ];
+  assert.deepEqual(
+    [...others, ...resources].map((code) => countResources(classWith(code), ['gpu'])),
+    [...others.map(() => 0), ...resources.map(() => 1)],
+  );
+});
+
+test('a resource that the worker cannot register or evaluate fails the load', async (t) => {
+  const warnings = captureWarnings(t);
+  const create = () => new Resource(1);
+  class Hidden extends Base {
+    gpu = create();
+  }
+  class Late extends Base {
+    size = this.key ? 1 : fail();
+    gpu = new Resource(1);
+  }
+  class Changing extends Base {
+    gpu = new Resource(this.key ? 1 : 2);
+  }
+  class Captured extends Base {
+    gpu = new Resource(async () => (await 1) + this.key.length);
+  }
+  class Unknown extends Base {
+    gpu = new Resource(() => undefined as Loose);
+  }
+  class Failing extends Base {
+    gpu = new Resource(async () => fail());
+  }
+  class Replaced extends Base {
+    gpu = new Resource(1);
+    override load() {
+      this.gpu = Object(1);
+    }
+  }
+  const app = new App();
+  const cluster = new FakeCluster(app);
+  for (const [type, problem] of [
+    [Hidden, /hasn't found the Resource of Hidden/],
+    [Late, /make it the first field/],
+    [Changing, /alike for all keys/],
+    [Captured, /can't use this\.key/],
+    [Unknown, /Unknown\.gpu: the amount for the key 'k' is undefined: must be a number above 0/],
+    [Failing, /load of Failing 'k' failed: no/],
+    [Replaced, /can't be replaced/],
+  ] as const) {
+    await assert.rejects(app.stateful<Base>(type).key('k').look(), problem);
+  }
+  assert.match(warnings.join(), /constructor of Late fails without a key; if the class has a Resource/);
+  await cluster.stop();
+});
+
+test('the fake evaluates the function before each load, and has no limit', async () => {
+  const evaluated: string[] = [];
+  const Minified = Resource;
+  class Model extends Stateful {
+    gpu = new Minified(async (key) => {
+      evaluated.push(key);
+      return Number(key);
+    });
+    half = this.gpu.amount / 2;
+    size() {
+      return [this.gpu.amount, this.half];
+    }
+  }
+  const app = new App();
+  const models = app.stateful(Model);
+  assert.throws(() => new FakeCluster(app, { resources: { gpu: -1 } }), /FakeCluster: resources\.gpu is -1/);
+  const cluster = new FakeCluster(app, { resources: { gpu: 24 } });
+  for (const key of [14, 30, 14]) assert.deepEqual(await models.key(key).size(), [key, key / 2]);
+  await cluster.release(models, 14);
+  await models.key(14).size();
+  assert.deepEqual(evaluated, ['14', '30', '14']);
+  await cluster.stop();
+});
+
+function appWithResources(): App {
+  class Model extends Base {
+    gpu = new Resource(14);
+  }
+  class Index extends Base {
+    memory = new Resource(2);
+  }
+  const app = Object.assign(new App(), { target: new Target({ settings }) });
+  for (const type of [Model, Index, Base]) app.stateful<Base>(type);
+  return app;
+}
+
+test("the worker's option is checked, and names that match no class get a warning", (t) => {
+  const warnings = captureWarnings(t);
+  const app = appWithResources();
+  const create = (resources: Loose) => () => app.worker('w', { resources });
+  for (const gpu of [-1, '24', true, Number.NaN, 1e13, undefined]) {
+    assert.throws(create({ gpu }), /worker: resources\.gpu is .*: must be a number from 0 to 10\^12/);
+  }
+  for (const name of ['', 'g-pu', 'g'.repeat(33)]) assert.throws(create({ [name]: 1 }), /1 to 32 ASCII/);
+  for (const resources of [24, [24], null, new Map([['gpu', 24]])])
+    assert.throws(create(resources), /must be an object/);
+  create({ gpu: 24, memory: 1 })();
+  assert.deepEqual(warnings, []);
+  create({ GPU: 24, memory: 1 })();
+  assert.match(warnings.join('\n'), /^.*no keys of Model.* resource gpu.*\n.*resources\.GPU .*declare gpu, memory$/);
+});
+
+test('a worker registers its totals, and names its resources if an older cluster refuses it', async (t) => {
+  captureWarnings(t);
+  let declared = '';
+  t.mock.method(Link.prototype, 'start', () => {});
+  t.mock.method(Nodes.prototype, 'call', async (name: string, _request: unknown, _tries: unknown, headers: Loose) => {
+    if (name !== 'Register') return {};
+    declared = headers['limpet-classes-bin'];
+    throw new RpcError('INVALID_ARGUMENT', 'unknown option');
+  });
+  const worker = appWithResources().worker('w', { resources: { gpu: 23.5 }, handleSignals: false });
+  await assert.rejects(worker.start(), /a worker with a Resource was refused/);
+  const { classes } = decode('WorkerClasses', Buffer.from(declared, 'base64')) as Loose;
+  assert.deepEqual(
+    classes.map(({ space, resource }: Loose) => [space, resource.name, resource.total]),
+    [
+      ['model', 'gpu', 23_500],
+      ['index', 'memory', 0],
+    ],
+  );
+});
+
+/** playedWorker executes calls on a worker with 24 units. Each key is its amount. An event waits for its function in script. */
+function playedWorker(t: TestContext, script: Record<string, () => unknown> = {}) {
+  t.mock.timers.enable({ apis: ['setTimeout', 'setInterval', 'Date'] });
+  const [events, logged, staleKeys] = [[] as string[], [] as string[], new Set<string>()];
+  const reports: { run: string; hasFailed: boolean; isFinal: boolean; times: boolean[] }[] = [];
+  const reach = async (event: string) => {
+    events.push(event);
+    return script[event]?.();
+  };
+  class Model extends Stateful {
+    gpu = new Resource((key) => reach(`size ${key}`).then(() => Number(key)));
+    override load() {
+      return reach(`load ${this.key}`);
+    }
+    override close() {
+      return reach(`close ${this.key}`);
+    }
+    work() {
+      return reach(`work ${this.key}`);
+    }
+    peek() {
+      return reach(`peek ${this.key}`);
+    }
+  }
+  const write = (line: string) => logged.push(line);
+  const log = { info: write, warn: write, error: write };
+  const link: Loose = new Link(settings, log);
+  link.nodes.call = async (_name: string, { key, amount }: Loose) => ({
+    isStale: (await reach(`claim ${amount} at ${key.fence}`)) === 'stale',
+  });
+  link.renewFence = async (_run: string, fence: number) => fence + 10;
+  link.report = async ({ taskRunExternalId: run, eventType, shouldNotRetry }: Loose, times = '') => {
+    if (eventType === reportTypes.started) return;
+    const hasTime = times.split(',').map((time) => time !== '0');
+    reports.push({
+      run,
+      hasFailed: eventType === reportTypes.failed,
+      isFinal: !!shouldNotRetry,
+      times: hasTime.slice(0, 2),
+    });
+  };
+  const definition = define(Model, { methods: { peek: { shared: true } } });
+  const findStale = async (keys: Loose) => keys.filter(({ key }: Loose) => staleKeys.has(key));
+  const instances = new Instances(definition, log, findStale, new LocalResources(new Map([['gpu', 24_000]])));
+  const handlers = new Map(
+    [...definition.methods, undefined].map((method) => [method?.name ?? 'free', { space: 'm', instances, method }]),
+  );
+  const executor = new Executor(link, handlers, log, fail, () => false);
+  /** The run has the name of its method, or 'free'. */
+  const send = (run: string, key: string, fence: number, fields: object = {}) => {
+    executor.receive({
+      actionId: run,
+      workflowRunId: run,
+      taskRunExternalId: run,
+      retryCount: 0,
+      priority: 3,
+      actionPayload: JSON.stringify({ input: { space: 'm', key, fence: String(fence), reason: 'idle' } }),
+      additionalMetadata: JSON.stringify({ 'limpet.pin.key': key, 'limpet.pin.fence': String(fence) }),
+      ...fields,
+    } as Loose);
+    return settle();
+  };
+  const pass = (ms: number) => {
+    t.mock.timers.tick(ms);
+    return settle();
+  };
+  return { events, logged, reports, staleKeys, instances, executor, send, pass };
+}
+
+test('each load claims with its final fence, and the times tell a failed load from a failed method', async (t) => {
+  const script: Record<string, () => unknown> = { 'load 7': fail, 'work 7': fail };
+  const { events, reports, send, instances } = playedWorker(t, script);
+  await send('work', '7', 1);
+  assert.deepEqual(events.splice(0), ['size 7', 'claim 7000 at 1', 'load 7', 'close 7']);
+  delete script['load 7'];
+  await send('work', '7', 1);
+  await send('work', '7', 1);
+  assert.deepEqual(events.splice(0), ['size 7', 'claim 7000 at 1', 'load 7', 'work 7', 'work 7']);
+  assert.deepEqual(
+    reports.map(({ times }) => times),
+    [
+      [true, false],
+      [true, true],
+      [false, true],
+    ],
+  );
+  await instances.closeAll();
+  await send('peek', '7', 1);
+  assert.deepEqual(events, ['close 7', 'size 7', 'claim 7000 at 11', 'load 7', 'peek 7']);
+});
+
+for (const [event, error, isFinal] of [
+  ['size 7', new Error('no'), false],
+  ['size 7', new NonRetryableError('no'), true],
+  ['claim 7000 at 1', new RpcError('FAILED_PRECONDITION', 'no'), false],
+  ['claim 7000 at 1', new RpcError('UNIMPLEMENTED', 'no'), true],
+] as const) {
+  test(`${error.name} "${error.message}" in "${event}" is a failed load`, async (t) => {
+    const { events, reports, instances, send } = playedWorker(t, { [event]: () => Promise.reject(error) });
+    await send('work', '7', 1);
+    assert.deepEqual(reports, [{ run: 'work', hasFailed: true, isFinal, times: [true, false] }]);
+    assert.deepEqual([events.at(-1), instances.size], [event, 0]);
+  });
+}
+
+for (const [first, second] of [
+  ['work', 'peek'],
+  ['peek', 'work'],
+] as const) {
+  test(`a stale claim of ${first} silently ends all calls with its fence`, async (t) => {
+    const answered = new Gate();
+    const worker = playedWorker(t, { 'claim 7000 at 1': () => answered.opened.then(() => 'stale') });
+    await worker.send(first, '7', 1);
+    await worker.send(second, '7', 1);
+    answered.open();
+    await settle();
+    assert.deepEqual(worker.events, ['size 7', 'claim 7000 at 1']);
+    assert.deepEqual([worker.logged, worker.reports, worker.instances.size, worker.executor.running], [[], [], 0, 0]);
+  });
+
+  test(`a key that returns before the answer to the claim of ${first} is loaded at once`, async (t) => {
+    const worker = playedWorker(t, { 'claim 7000 at 1': () => new Gate().opened });
+    await worker.send(first, '7', 1);
+    await worker.send(second, '7', 1);
+    await worker.send(first, '7', 2, { retryCount: 1 });
+    assert.deepEqual(worker.events.slice(2), ['size 7', 'claim 7000 at 2', 'load 7', `${first} 7`]);
+    assert.deepEqual([worker.logged, worker.reports.map(({ run }) => run), worker.executor.running], [[], [first], 0]);
+  });
+}
+
+test('a function that never returns ends with its call', async (t) => {
+  const worker = playedWorker(t, { 'size 7': () => new Gate().opened });
+  await worker.send('work', '7', 1);
+  await worker.send('work', '7', 1, { actionType: actionTypes.cancel });
+  assert.deepEqual(
+    [worker.events, worker.reports, worker.instances.size, worker.executor.running],
+    [['size 7'], [], 0, 0],
+  );
+});
+
+test('the free run waits for a slow close', async (t) => {
+  const closed = new Gate();
+  const { reports, send, pass } = playedWorker(t, { 'close 7': () => closed.opened });
+  await send('work', '7', 1);
+  await send('free', '7', 1);
+  await pass(599_000);
+  assert.equal(reports.length, 1);
+  closed.open();
+  await settle();
+  assert.equal(reports.at(-1)?.run, 'free');
+});
+
+test('a load that would exceed the total waits until the instances of lost keys have closed', async (t) => {
+  const closed = new Gate();
+  const { events, staleKeys, send } = playedWorker(t, { 'close 14': () => closed.opened });
+  await send('work', '14', 1);
+  staleKeys.add('14');
+  await send('work', '10', 2);
+  assert.equal(events.at(-1), 'work 10');
+  await send('work', '2', 3);
+  assert.equal(events.at(-1), 'close 14');
+  closed.open();
+  await settle();
+  assert.deepEqual(events.slice(-2), ['load 2', 'work 2']);
+});
+
+test('a lost key whose method never returns delays a load for 20 s', async (t) => {
+  const { events, staleKeys, send, pass } = playedWorker(t, { 'work 14': () => new Gate().opened });
+  await send('work', '14', 1);
+  staleKeys.add('14');
+  await send('peek', '12', 2);
+  await pass(19_800);
+  assert.equal(events.at(-1), 'claim 12000 at 2');
+  await pass(200);
+  assert.equal(events.at(-1), 'peek 12');
+});
