@@ -82,7 +82,7 @@ func (s *instanceSet) cancelOutdatedAttempts(key string, fence int64) {
 	s.mu.Unlock()
 	for _, a := range attempts {
 		if a.task.Err() == nil && s.renewals.hasMoved(key, a.fence, fence) {
-			s.log.Log(a.task, s.worker.levelOfCancellation(a.task.execution, slog.LevelWarn), "limpet: an attempt is cancelled, because "+reasonHigherFence,
+			s.log.Log(s.worker.reportContext, s.worker.levelOfCancellation(a.task.execution, slog.LevelWarn), "limpet: an attempt is cancelled, because "+reasonHigherFence,
 				"key", key, "run", a.task.RunID(), "attempt", a.task.RetryCount())
 			a.task.cancel(ErrSuperseded)
 		}

@@ -167,6 +167,30 @@ func TestUnaryCallKeepsTheRequestIDOfTheProgram(t *testing.T) {
 	})
 }
 
+// Nodes refuse a claim with the program's own incarnation, or with the incarnation of an earlier start.
+func TestClaimHasTheIncarnationOfTheCurrentStart(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		var sent metadata.MD
+		p := newTestProxy(t, func(ctx context.Context, _ string, _, _ any, _ *grpc.ClientConn, _ grpc.UnaryInvoker, _ ...grpc.CallOption) error {
+			sent, _ = metadata.FromOutgoingContext(ctx)
+			return status.Error(codes.FailedPrecondition, "the larger amount doesn't fit")
+		})
+		ctx := metadata.NewIncomingContext(t.Context(), metadata.Pairs(limpetv1.HeaderIncarnation, "own"))
+		for _, incarnation := range []string{"first", "restarted"} {
+			p.recordStart(incarnation, "generation")
+			err := p.forwardUnary(&programCall{ctx: ctx}, limpetv1.Member_ClaimResource_FullMethodName)
+			if got := sent.Get(limpetv1.HeaderIncarnation); status.Code(err) != codes.FailedPrecondition || !slices.Equal(got, []string{incarnation}) {
+				t.Errorf("got the incarnations %q and the error %v, want %q and the node's error", got, err, incarnation)
+			}
+		}
+		select {
+		case <-p.fenced:
+			t.Error("a failed claim has ended the program")
+		default:
+		}
+	})
+}
+
 func TestProgramLearnsNoAddressOfANode(t *testing.T) {
 	answer := func(grpcAddr string) *limpetv1.GetNodesResponse {
 		return &limpetv1.GetNodesResponse{
