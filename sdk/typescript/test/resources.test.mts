@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { App, Folder, NonRetryableError, Port, Resource, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
+import { CallTimes } from '../dist/base/times.js';
 import { Executor } from '../dist/cluster/executor.js';
 import { Target } from '../dist/cluster/target.js';
 import { define } from '../dist/declare.js';
@@ -416,13 +417,40 @@ test('a load that would exceed the total waits until the instances of lost keys 
   assert.deepEqual(events.slice(-2), ['load 2', 'work 2']);
 });
 
-test('a lost key whose method never returns delays a load for 20 s', async (t) => {
-  const { events, staleKeys, send, pass } = playedWorker(t, { 'work 14': () => new Gate().opened });
+test('the amount of a close that was given up stays held until it returns', async (t) => {
+  const closed = new Gate();
+  const { events, logged, reports, send, pass } = playedWorker(t, { 'close 14': () => closed.opened });
+  await send('work', '14', 1);
+  await send('free', '14', 1);
+  await pass(600_000);
+  assert.equal(reports.at(-1)?.run, 'free');
+  await send('work', '12', 2);
+  await send('peek', '10', 3); // a waiting key holds nothing
+  await pass(30_000);
+  assert.deepEqual([events.includes('load 12'), events.at(-1)], [false, 'peek 10']);
+  assert.match(logged.at(-1) ?? '', /Model '12' waits for the resource gpu/);
+  closed.open();
+  await settle();
+  await pass(500);
+  assert.equal(events.at(-1), 'work 12');
+});
+
+test('the wait for a busy instance of a lost key ends with its call', async (t) => {
+  const { events, staleKeys, instances, send, pass } = playedWorker(t, { 'work 14': () => new Gate().opened });
   await send('work', '14', 1);
   staleKeys.add('14');
   await send('peek', '12', 2);
-  await pass(19_800);
-  assert.equal(events.at(-1), 'claim 12000 at 2');
-  await pass(200);
-  assert.equal(events.at(-1), 'peek 12');
+  await pass(60_000);
+  await send('peek', '12', 2, { actionType: actionTypes.cancel });
+  assert.deepEqual([events.at(-1), instances.size], ['claim 12000 at 2', 1]);
+});
+
+test('a failure between the load and the method is no failed load', () => {
+  const times = new CallTimes();
+  times.add('load', 2);
+  times.noteFailure();
+  assert.equal(times.finish(), '2000,0,0');
+  times.noteLoaded();
+  times.noteFailure();
+  assert.equal(times.finish(), '2000,1,0');
 });

@@ -6,6 +6,7 @@ export class CallTimes {
   readonly #microseconds = { load: 0, method: 0, save: 0 };
   #running: Part | undefined;
   #began = 0;
+  #hasLoaded = false;
 
   /** begin starts a step. The steps of an attempt don't overlap. */
   begin(part: Part): void {
@@ -22,6 +23,18 @@ export class CallTimes {
   /** add adds a step, which counts as at least a microsecond. */
   add(part: Part, ms: number): void {
     this.#microseconds[part] += Math.max(1, Math.round(ms * 1000));
+  }
+
+  noteLoaded(): void {
+    this.#hasLoaded = true;
+  }
+
+  /**
+   * noteFailure gives the method a time if the attempt has loaded its instance. Nodes take a failure with only a time for the
+   * load for a failed load, and would free the amount of an instance that is still in memory.
+   */
+  noteFailure(): void {
+    if (this.#hasLoaded) this.#microseconds.method ||= 1;
   }
 
   /** finish returns the value of the header limpet-call-times. An interrupted attempt reports while a step is running. */

@@ -17,7 +17,7 @@ export interface Entry extends Binding {
   ports?: HeldPorts;
   /** True until the cluster has answered the claim of the resource. */
   isClaiming?: boolean;
-  /** Set when the cluster has granted the claim. The amount is in the user's unit. */
+  /** Set when the cluster has granted the claim, and the amount is free in this worker. The amount is in the user's unit. */
   resource?: { readonly amount: number; release(): void };
   lastUsed: number;
   /** The calls of a stored class's instance, without shared calls. */

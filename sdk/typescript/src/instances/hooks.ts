@@ -67,6 +67,7 @@ export class Hooks {
     if (folder) await this.#awaitFolder(entry, task, () => confirmFolder(folder));
     if (entry.ports) await entry.ports.admit();
     this.open(entry);
+    task.times?.noteLoaded();
     return instance;
   }
 
@@ -80,8 +81,12 @@ export class Hooks {
       entry.isClaiming = true;
       await task.claimResource?.(entry.fence, thousandths);
       entry.isClaiming = false;
-      entry.resource = { amount, release: this.resources.hold(policy.name, thousandths) };
-      await this.resources.waitForRoom(policy.name, task.signal);
+      const warn = () =>
+        this.log.warn(
+          `${titleOf(this.definition, entry.key)} waits for the resource ${policy.name}, ` +
+            'until the instances whose keys have left this worker are closed',
+        );
+      entry.resource = { amount, release: await this.resources.hold(policy.name, thousandths, task.signal, warn) };
       task.times?.end();
     } catch (cause) {
       task.times?.end();
@@ -216,8 +221,17 @@ export class Hooks {
     const seconds = entry.resource ? stalledHookSeconds : stalledSeconds;
     const giveUp = () => entry.running?.giveUp(new Error(`it hasn't returned within ${seconds} s`));
     const timer = setTimeout(giveUp, seconds * 1000).unref();
+    /** Defined while the hook runs, also after it was given up. */
+    let closing: Promise<unknown> | undefined;
+    const runClose = () => {
+      const returned = entry.instance?.close?.();
+      closing = Promise.resolve(returned).finally(() => {
+        closing = undefined;
+      });
+      return closing;
+    };
     try {
-      await this.during(entry, task, 'close', () => entry.instance?.close?.());
+      await this.during(entry, task, 'close', runClose);
     } catch (cause) {
       this.reportFailure('close', entry, cause);
     }
@@ -226,7 +240,9 @@ export class Hooks {
     this.discardStrayChange(entry.state);
     entry.state?.close();
     entry.folder?.release();
-    entry.resource?.release();
+    const release = () => entry.resource?.release();
+    if (closing) closing.then(release, release);
+    else release();
     this.entries.delete(entry.key);
   }
 

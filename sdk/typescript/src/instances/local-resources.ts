@@ -1,13 +1,12 @@
 import { pause, untilAborted } from '../base/waiting.js';
-import { stalledSeconds } from './entries.js';
 
-const sweepPauseMs = 200;
+const sweepPauseMs = 500;
 
 /**
  * LocalResources counts the amounts that the instances of all classes in a worker hold, in thousandths.
  *
- * The cluster decides where a key fits. But it no longer counts the instances of a worker that was lost and has returned. So
- * before a load that exceeds the total here, the worker closes such leftovers.
+ * The cluster decides where a key fits. But it frees an amount too early if the key leaves while the worker is cut off, or if
+ * `close` outlasts the free run. So a granted load also waits until its amount is free here. Usually, it is.
  */
 export class LocalResources {
   readonly #held = new Map<string, number>();
@@ -25,20 +24,19 @@ export class LocalResources {
     this.#sweeps.set(name, [...(this.#sweeps.get(name) ?? []), sweep]);
   }
 
-  /** hold counts an amount that the cluster has granted. The caller must call the result once, when the instance is gone. */
-  hold(name: string, amount: number): () => void {
-    const add = (change: number) => void this.#held.set(name, (this.#held.get(name) ?? 0) + change);
-    add(amount);
-    return () => add(-amount);
-  }
-
-  /** waitForRoom closes leftovers until the held amounts fit. The wait is limited, because a leftover's method may never return. */
-  async waitForRoom(name: string, signal: AbortSignal): Promise<void> {
-    const isOver = () => (this.#held.get(name) ?? 0) > (this.totals.get(name) ?? Number.POSITIVE_INFINITY);
-    const deadline = Date.now() + stalledSeconds * 1000;
-    while (isOver() && Date.now() < deadline) {
+  /**
+   * hold closes leftovers until an amount is free, and then holds it. It calls onWait once if it must wait, and rejects if
+   * the signal aborts. The caller must call the result once, when the instance is gone.
+   */
+  async hold(name: string, amount: number, signal: AbortSignal, onWait: () => void): Promise<() => void> {
+    const held = () => this.#held.get(name) ?? 0;
+    const fits = () => held() + amount <= (this.totals.get(name) ?? Number.POSITIVE_INFINITY);
+    if (!fits()) onWait();
+    while (!fits()) {
       await untilAborted(Promise.all((this.#sweeps.get(name) ?? []).map((sweep) => sweep())), [signal]);
-      if (isOver()) await untilAborted(pause(sweepPauseMs), [signal]);
+      if (!fits()) await untilAborted(pause(sweepPauseMs), [signal]);
     }
+    this.#held.set(name, held() + amount);
+    return () => void this.#held.set(name, held() - amount);
   }
 }

@@ -91,6 +91,7 @@ export class Assignment {
   }
 
   async #reportEnd(fields: Init<StepActionEvent>): Promise<void> {
+    if (fields.eventType === reportTypes.failed) this.times.noteFailure();
     const times = this.times.finish();
     await this.flush();
     const isRefused = this.textError && fields.eventType === reportTypes.completed;
