@@ -55,7 +55,7 @@ func CallAhead(v state.View, t *state.TaskRun, why cause.Reason) *state.TaskRun 
 // nil if the key has no other unfinished call.
 func FrontCall(v state.View, key state.KeyID) *state.TaskRun {
 	for _, stage := range state.KeyStages() {
-		r := oldestOrdinaryRun(v, key, stage)
+		r := v.OldestOrdinaryRun(key, stage)
 		if r == nil {
 			continue
 		}

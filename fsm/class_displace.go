@@ -35,6 +35,9 @@ func WaitForRoom(v state.View, t *state.TaskRun) time.Duration {
 	if left := v.MustRun(t.Run).Sticky.Displaced; left != nil {
 		since = max(since, left.At)
 	}
+	if need := v.KeyNeed(v.MustRun(t.Run).Sticky.ID); need != nil {
+		since = max(since, need.Since)
+	}
 	return v.Now().Sub(since)
 }
 
@@ -62,7 +65,7 @@ func (m *Machine) beginStay(b *state.Binding, r *state.Run) *state.Binding {
 
 // IsBetweenCalls reports whether a key could leave its worker without waiting for a call. Shared calls get only a short grace.
 func IsBetweenCalls(v state.View, id state.KeyID) bool {
-	return oldestOrdinaryRun(v, id, state.KeyStaying) == nil
+	return v.OldestOrdinaryRun(id, state.KeyStaying) == nil
 }
 
 // hasStayed reports whether a key has been on its worker long enough to be displaced. A shared call can stream for hours, so a key
@@ -87,7 +90,7 @@ func MayDisplace(v state.View, t *state.TaskRun, b *state.Binding) bool {
 	return true
 }
 
-// displace starts to close a busy binding.
+// displace starts to close a binding, so that no new run opens it again.
 func (m *Machine) displace(b *state.Binding) {
 	marked := *b
 	marked.IsDisplaced = true

@@ -55,16 +55,22 @@ func hasCurrentFence(v state.View, b *state.Binding, w *state.Worker) bool {
 	return b.Era == v.Era() && b.Process == w.Process && w.Lease.State != state.LeaseLost
 }
 
+// findCallingWorker returns a worker of a live tenant. It refuses a call that doesn't come from the worker's current process.
+func (m *Machine) findCallingWorker(tenant, id string, by state.Caller) (*state.Worker, *Refusal) {
+	w, refusal := m.findWorker(tenant, id)
+	if refusal == nil {
+		refusal = m.checkTenantExists(tenant)
+	}
+	if refusal == nil {
+		refusal = CheckProcess(w, by)
+	}
+	return w, refusal
+}
+
 // putFolder applies a worker's report about the folder of a key. Result.Ignored is true if the worker doesn't hold the key.
 func (m *Machine) putFolder(c *limpetv1.PutFolder) (Result, *Refusal) {
 	s, change := m.st, c.GetChange()
-	w, refusal := m.findWorker(c.GetTenantId(), c.GetWorkerId())
-	if refusal == nil {
-		refusal = m.checkTenantExists(c.GetTenantId())
-	}
-	if refusal == nil {
-		refusal = CheckProcess(w, newCaller(c))
-	}
+	w, refusal := m.findCallingWorker(c.GetTenantId(), c.GetWorkerId(), newCaller(c))
 	if refusal != nil {
 		return Result{}, refusal
 	}

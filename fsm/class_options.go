@@ -26,6 +26,7 @@ import (
 //	Unrecorded        the same, and the worker's runs are never recorded                    markIfUnrecorded
 //	Folder            a load copies it to the record of the key's folder                    putFolder
 //	Ports             traffic is use, and a leaving key waits for open requests             reportTraffic
+//	Resource          a key holds an amount of the worker's total                           claimResource, checkRoom
 //
 // A key stays with an outdated worker until it leaves for another reason, so a new version costs no instance. The newest
 // version isn't stored, but follows the workers. That makes stopping the newer workers a rollback.
@@ -55,6 +56,9 @@ func workerClassesFrom(s state.View, c *limpetv1.RegisterWorker) (out []state.Wo
 		})
 		if p := x.GetPorts(); p != nil && s.Has(feature.Ports) {
 			out[len(out)-1].Ports = &state.PortOptions{Keep: time.Duration(p.GetKeepMs()) * time.Millisecond}
+		}
+		if r := x.GetResource(); r != nil && s.Has(feature.Resources) {
+			out[len(out)-1].Resource = &state.ResourceOptions{Name: r.GetName(), Total: state.Amount(r.GetTotal())}
 		}
 		if f := x.GetFolder(); f != nil && c.GetDisk() != "" && s.Has(feature.Folders) {
 			out[len(out)-1].Folder = &state.FolderOptions{

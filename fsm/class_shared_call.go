@@ -25,23 +25,13 @@ import (
 // sharedCallGrace is part of the log's meaning, so a change needs a new level.
 const sharedCallGrace = 5 * time.Second
 
-// oldestOrdinaryRun returns the oldest run of a key that has a stage and isn't a shared call, or nil.
-func oldestOrdinaryRun(s state.View, id state.KeyID, stage state.KeyStage) *state.Run {
-	for r := range s.KeyRuns(id, stage) {
-		if !s.IsSharedCall(r) {
-			return r
-		}
-	}
-	return nil
-}
-
 // OvertakenCall returns the next ordinary call of a key without a binding, if r is a shared call that would bind the key
 // before it. Otherwise, it returns nil.
 func OvertakenCall(v state.View, r *state.Run) *state.TaskRun {
 	if !v.IsSharedCall(r) {
 		return nil
 	}
-	if next := oldestOrdinaryRun(v, r.Sticky.ID, state.KeyReady); next != nil {
+	if next := v.OldestOrdinaryRun(r.Sticky.ID, state.KeyReady); next != nil {
 		return v.MustTaskRun(next.Tasks[0])
 	}
 	return nil
@@ -57,7 +47,7 @@ func skipsLine(s state.View, r *state.Run, b *state.Binding) bool {
 		return false
 	}
 	isOpen := b.End == 0 && host.admitsRuns()
-	return isOpen || oldestOrdinaryRun(s, b.ID, state.KeyStaying) != nil
+	return isOpen || s.OldestOrdinaryRun(b.ID, state.KeyStaying) != nil
 }
 
 // endSharedCalls is called for a closing binding, which the caller owns. It starts the grace of the shared calls if only they
@@ -65,7 +55,7 @@ func skipsLine(s state.View, r *state.Run, b *state.Binding) bool {
 func (m *Machine) endSharedCalls(b *state.Binding) {
 	s := m.st
 	switch {
-	case s.OldestKeyRun(b.ID, state.KeyStaying) == nil || oldestOrdinaryRun(s.View, b.ID, state.KeyStaying) != nil:
+	case s.OldestKeyRun(b.ID, state.KeyStaying) == nil || s.OldestOrdinaryRun(b.ID, state.KeyStaying) != nil:
 		b.SharedUntil = 0
 	case b.SharedUntil == 0:
 		grace := sharedCallGrace

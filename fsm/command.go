@@ -183,6 +183,7 @@ var commandTable = []commandInfo{ //nolint:gochecknoglobals // a table that is n
 	newCommandInfo[*limpetv1.Command_LoadKeys](Traits{Needs: feature.ParkedKeys}, Command.GetLoadKeys, (*Machine).loadKeys),
 	newCommandInfo[*limpetv1.Command_UploadListPart](Traits{Needs: feature.StoredLists}, Command.GetUploadListPart, (*Machine).uploadListPart),
 	newCommandInfo[*limpetv1.Command_PutFolder](Traits{Needs: feature.Folders}, Command.GetPutFolder, (*Machine).putFolder),
+	newCommandInfo[*limpetv1.Command_ClaimResource](Traits{Needs: feature.Resources}, Command.GetClaimResource, (*Machine).claimResource),
 	newCommandInfo[*limpetv1.Command_ReportTraffic](Traits{Needs: feature.Ports}, Command.GetReportTraffic, (*Machine).reportTraffic),
 	newCommandInfo[*limpetv1.Command_ConfirmRemovedFolders](Traits{Needs: feature.Folders}, Command.GetConfirmRemovedFolders, (*Machine).confirmRemovedFolders),
 	newCommandInfo[*limpetv1.Command_ForgetDisk](Traits{Needs: feature.Folders, Remembered: true}, Command.GetForgetDisk, (*Machine).forgetDisk),

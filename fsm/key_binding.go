@@ -16,7 +16,7 @@ import (
 //
 // This file has the life of a binding. key_trigger.go gives new runs their key, key_defer.go defers and
 // admits runs, key_free.go frees keys, and key_loss.go handles lost workers. class_shared_call.go,
-// class_displace.go, class_disk.go, class_port.go and class_options.go add rules for classes.
+// class_displace.go, class_disk.go, class_port.go, class_resource.go and class_options.go add rules for classes.
 //
 // # A binding
 //
@@ -174,6 +174,7 @@ func (m *Machine) settleKey(id state.KeyID) {
 			m.admitDeferredRuns(id, nil)
 			m.directRunsToDisk(id)
 		}
+		m.dropUselessAmount(id)
 		return
 	}
 	b := *stored
@@ -288,11 +289,13 @@ func (m *Machine) useKey(r *state.Run, t *state.TaskRun, w *state.Worker) (hasBo
 	stored, isBound := s.Binding(id)
 	if isBound {
 		b = *stored
+	} else {
+		b.Amount = m.takeAmount(id, w)
 	}
 	t.KeyState, t.Fence, t.Commits = state.KeyAway, 0, mustCommit(s.View, r, w)
 	if b.Worker == w.ID {
 		if b.Era != s.Era() || b.Process != w.Process {
-			b.Warm = s.IsWarm(&b)
+			b.Warm, b.IsClaimed = s.IsWarm(&b), b.IsClaimed && b.Process == w.Process
 			b.Fence, b.Era, b.Process = s.NextFence(), s.Era(), w.Process
 			b.HasNewFence = s.Has(feature.NewInstances)
 			b.Interrupted, b.SeemsBlocked, b.FolderHolder = "", false, ""
@@ -361,6 +364,7 @@ func (m *Machine) markKeyWarm(t *state.TaskRun) {
 	if !isBound || b.Fence != t.Fence {
 		return
 	}
+	m.forgetFailedLoads(b)
 	if staysNew := b.HasNewFence && s.IsSharedCall(r); !b.Warm || b.HasNewFence != staysNew {
 		warm := *b
 		warm.Warm, warm.HasNewFence = true, staysNew
@@ -382,8 +386,7 @@ func (m *Machine) leaveKey(r *state.Run) {
 
 // deleteBinding deletes the binding of a key that has no Ready or Staying runs. Its deferred runs then start like first runs.
 func (m *Machine) deleteBinding(b *state.Binding, hasFreeFailed bool) {
-	m.st.DeleteBinding(b.ID)
-	m.moveToUnboundBacklog(b.ID)
+	m.removeBinding(b)
 	if b.IsDisplaced {
 		m.sendCallsToBack(b.ID)
 	}
@@ -393,6 +396,13 @@ func (m *Machine) deleteBinding(b *state.Binding, hasFreeFailed bool) {
 		m.st.SetWorker(&counted)
 	}
 	m.addKeyNews(News{Kind: KeyFreed, Key: b.ID, Worker: b.Worker, KeyEnd: b.ReportedEnd(), FreeFailed: hasFreeFailed})
+}
+
+// removeBinding is the part of deleteBinding that also applies to a key that never had an instance.
+func (m *Machine) removeBinding(b *state.Binding) {
+	m.st.DeleteBinding(b.ID)
+	m.moveToUnboundBacklog(b.ID)
+	m.keepAmount(b)
 	m.addEffect(WorkerChanged, string(b.Worker))
 	m.noteKey(b.ID)
 }
@@ -408,10 +418,8 @@ func (c candidate) checkKey() objection {
 		return objection{cause.WorkerLacksDisk, c.run.NeededDisk()}
 	case c.view.IsOutdated(c.worker, space):
 		return objection{cause.WorkerOutdated, space}
-	case !c.view.HasRoomForKey(c.worker, space):
-		return objection{cause.WorkerAtMax, space}
 	}
-	return objection{}
+	return checkRoom(c.view, c.worker, c.run.Sticky.ID)
 }
 
 // deferralReason returns why the key of a run defers it.

@@ -43,12 +43,15 @@ func NewEviction(t *state.TaskRun, key state.KeyID) Command {
 }
 
 // evictStickyKey closes an idle key because the key of a queued task run needs its room, or a busy key if [MayDisplace] is true.
-// It closes the key of the task run itself if [MustMoveKey] is true. The scheduler chooses the key.
+// It closes the key of the task run itself if [MustMoveKey] is true. The scheduler chooses the key. For a key with an amount, see reserveRoom.
 func (m *Machine) evictStickyKey(c *limpetv1.EvictStickyKey) (Result, *Refusal) {
 	s := m.st
 	t, ok := s.TaskRun(state.TaskRunID(c.GetTaskRunId()))
 	if !ok || !t.WantsWorker() || !s.MustRun(t.Run).UsesKey() {
 		return Result{}, refuse(CodeStale, "task_run_id", c.GetTaskRunId(), cause.TaskRunNotQueued)
+	}
+	if c.GetWorkerId() != "" && s.Has(feature.Resources) {
+		return m.reserveRoom(t, c)
 	}
 	own := s.MustRun(t.Run).Sticky.ID
 	b, isBound := s.Binding(state.NewKeyID(t.Tenant, own.Space(), c.GetKey()))
@@ -86,7 +89,7 @@ func MustMoveKey(v state.View, t *state.TaskRun) bool {
 		return false
 	}
 	// The worker is checked first, because the searches for a run can read a thousand shared calls.
-	if w, known := v.Worker(b.Worker); !known || CanRunAll(v, w, t) || oldestOrdinaryRun(v, b.ID, state.KeyStaying) != nil {
+	if w, known := v.Worker(b.Worker); !known || CanRunAll(v, w, t) || v.OldestOrdinaryRun(b.ID, state.KeyStaying) != nil {
 		return false
 	}
 	for next := range v.KeyRuns(b.ID, state.KeyReady) {

@@ -75,18 +75,25 @@ func (m *Machine) deleteLostBinding(b *state.Binding) {
 	if b.FreeRun != "" {
 		m.cancelFreeRun(b, cause.Because(cause.KeyWorkerLost, b.ID.Name()))
 	}
-	staying := slices.Collect(s.KeyRuns(b.ID, state.KeyStaying))
+	m.unpinRunsOfKey(b.ID, m.leaveLostWorker)
+}
+
+// unpinRunsOfKey is called when a key has lost its binding before its runs have ended. It makes the staying runs ready, and leave
+// must remove their pins.
+func (m *Machine) unpinRunsOfKey(id state.KeyID, leave func(*state.Run)) {
+	s := m.st
+	staying := slices.Collect(s.KeyRuns(id, state.KeyStaying))
 	// The limiter handles the latest change of a pin first, and the oldest run must get the first free place.
-	for _, r := range slices.Backward(slices.Collect(s.KeyRuns(b.ID, state.KeyReady))) {
+	for _, r := range slices.Backward(slices.Collect(s.KeyRuns(id, state.KeyReady))) {
 		m.dropKeyPin(r.ID)
 	}
 	for _, r := range staying {
 		// The end of a run can end its children.
 		if !s.MustRun(r.ID).Status.Final() {
-			m.leaveLostWorker(m.setKeyStage(r.ID, state.KeyReady))
+			leave(m.setKeyStage(r.ID, state.KeyReady))
 		}
 	}
-	m.keepReadyRunsAhead(b.ID)
+	m.keepReadyRunsAhead(id)
 }
 
 // lacksFreeRun reports whether a key that leaves its lost worker should have been saved: its free run has not completed,

@@ -64,7 +64,7 @@ func workerForNewRun(s state.View, r *state.Run, b *state.Binding) *state.Worker
 	switch host := keyHostFor(w, b.ID.Space()); {
 	case host.isLost:
 	case reopensForRuns(b, host) && host.admitsRuns(), hasStayingAncestor(s, r), mayCloseCycle(s, r, b),
-		isSharedAt(w, s.MustVersion(r.Version)) && oldestOrdinaryRun(s, b.ID, state.KeyStaying) != nil:
+		isSharedAt(w, s.MustVersion(r.Version)) && s.OldestOrdinaryRun(b.ID, state.KeyStaying) != nil:
 		return w
 	}
 	return nil

@@ -224,6 +224,11 @@ func (m *Machine) fireTimer(t state.Timer) bool {
 			m.noteKey(state.KeyID(t.ID))
 			return true
 		}
+	case state.NeedTimer:
+		if n := m.st.KeyNeed(state.KeyID(t.ID)); n != nil {
+			m.handleNeedTimer(n)
+			return true
+		}
 	case state.StoredKeyTimer, state.KeyDateTimer:
 		if k, ok := m.st.StoredKey(state.KeyID(t.ID)); ok {
 			m.handleKeyDeadline(k)

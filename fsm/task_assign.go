@@ -181,7 +181,9 @@ func bindingsAwaitedByChildren(v state.View, parent *state.TaskRun, w *state.Wor
 			}
 			var awaited iter.Seq[*state.Binding]
 			switch b, isBound := v.Binding(r.Sticky.ID); {
-			case !isBound && !v.HasRoomForKey(w, r.Sticky.ID.Space()):
+			case !isBound && !v.HasRoomFor(w, r.Sticky.ID) && w.Resource(r.Sticky.ID.Space()) != nil: // other classes make room too
+				awaited = v.BindingsOn(w.ID, state.BindingFreeing)
+			case !isBound && !v.HasRoomFor(w, r.Sticky.ID):
 				awaited = v.BindingsInPhase(w.ID, state.BindingFreeing, r.Sticky.ID.Space())
 			case !isBound || b.Worker != w.ID:
 				continue

@@ -113,6 +113,7 @@ func (m *Machine) reportFailed(c *limpetv1.ReportFailed) (Result, *Refusal) {
 	t = m.withCallTimes(t, c.GetTimes())
 	isOnHold := m.st.IsTrial(t) && m.holdStalledAttempt(t)
 	if !isOnHold && !m.excuseFailure(t, c) {
+		m.noteFailedLoad(t, c.GetTimes())
 		m.failAttempt(t, m.newEndReasonWithText(cause.TaskFailed, c.GetError()), c.GetNoRetry(), c.RetryAfter)
 	}
 	return Result{IDs: []string{string(t.ID)}}, nil

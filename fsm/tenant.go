@@ -216,7 +216,7 @@ func (m *Machine) endNextLeases(t *state.Tenant) bool {
 // is left.
 func (m *Machine) deleteNextObjects(t state.TenantID) bool {
 	s := m.st
-	if s.DeleteBindingsOf(t, maxObjectsPerDeletionStep) {
+	if s.DeleteBindingsOf(t, maxObjectsPerDeletionStep) || s.DeleteKeyNeedsOf(t, maxObjectsPerDeletionStep) {
 		return true
 	}
 	if w, ok := s.AnyWorkflow(t); ok {

@@ -42,7 +42,7 @@ import (
 //
 //	transition          follow-ups, in order
 //	-----------------   ----------------------------------------------------------------------------------------
-//	enqueue             request places; set the deadline; mark for on_lost
+//	enqueue             after a failed load, a call yields its turn; request places; set the deadline; mark for on_lost
 //	pauseRun            leave the queue; mark for on_lost; give up places; a started call yields its turn
 //	deferRun            leave the queue; give up places; dropKeyPin
 //	admitRun            pinRun if the key is bound; request places; mark for on_lost
@@ -152,6 +152,10 @@ func (m *Machine) shareKey(id state.KeyID) { m.limits.KeyJoined(id) }
 func (m *Machine) enqueue(t *state.TaskRun) {
 	s := m.st
 	def, pause, r := s.Task(t), s.PauseOf(t), s.MustRun(t.Run)
+	if followsFailedLoad(s.View, t, r) {
+		m.yieldTurn(r.ID)
+		r = s.MustRun(r.ID)
+	}
 	t.WaitsForKey = false
 	if def.Limited() && !m.limits.RequestPlaces(t, def, pause != nil || isDeferred(r)) {
 		return

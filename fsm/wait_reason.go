@@ -415,6 +415,8 @@ type workerCounts struct {
 	// neverEvicting counts these full workers if they evict no key. outdated counts the workers that pass the same checks, but
 	// have an older version of the class.
 	atMax, neverEvicting, outdated int
+	// resource counts the workers that pass the same checks, but lack the amount of the key.
+	resource resourceCounts
 	// missingLabel is a required label that an available worker lacks. missingLabelWorker is the ID of this worker.
 	missingLabel       string
 	missingLabelWorker state.WorkerID
@@ -471,6 +473,8 @@ func (s *workerCounts) countWorkers(c candidate, version *state.Version, alike [
 		switch o := c.checkKey(); {
 		case o.code == cause.WorkerOutdated:
 			s.outdated++
+		case o.code == cause.WorkerLacksResource, o.code == cause.WorkerLacksAmount:
+			s.resource.add(c.view, w, c.run.Sticky.ID)
 		case o.code != "":
 			if s.atMax++; w.Class(o.name).NeverEvicts {
 				s.neverEvicting++
@@ -542,7 +546,10 @@ func unpinnedReasons(v state.View, t *state.TaskRun, workers []WorkerGroup) (out
 // capacityReason returns the reason why a task run waits although some workers could run it: they are busy, they have
 // no room for the other waiting tasks of a SOFT run, or the task run is among the next to be assigned.
 func (s *workerCounts) capacityReason(v state.View, t *state.TaskRun) cause.Reason {
-	switch r, suitable := v.MustRun(t.Run), s.largeEnough-s.outdated; {
+	lacking := s.resource.withoutResource + s.resource.tooSmall + s.resource.full
+	switch r, suitable := v.MustRun(t.Run), s.largeEnough-s.outdated-lacking; {
+	case lacking > 0 && s.atMax == suitable:
+		return s.resource.reason(v, r.Sticky.ID, s.atMax)
 	case suitable == 0:
 		newest, _ := v.NewestClassVersion(t.Tenant, r.Sticky.ID.Space())
 		return cause.Because(cause.WorkersOutdated, r.Sticky.ID.Space(), itoa(newest))

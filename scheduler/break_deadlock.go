@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"iter"
 	"slices"
 
 	"github.com/limpet-dev/limpet/fsm"
@@ -114,7 +115,7 @@ func (d *decider) lendOnDisks(at state.WorkerID, parent state.TaskRunID) bool {
 				continue
 			}
 			awaited := d.awaitedTaskRuns(child, w, false)
-			if !d.view.HasRoomForKey(w, r.Sticky.ID.Space()) {
+			if !d.view.HasRoomFor(w, r.Sticky.ID) {
 				awaited = d.queuedFreeRuns(w.ID)
 			}
 			if d.lendToFirst(w, lenders, awaited) {
@@ -176,7 +177,7 @@ func (d *decider) lendToFirst(w *state.Worker, lenders, tasks []*state.TaskRun) 
 func (d *decider) awaitedTaskRuns(child *state.TaskRun, w *state.Worker, isStalled bool) (out []*state.TaskRun) {
 	key := d.view.MustRun(child.Run).Sticky.ID
 	_, isBound := d.view.Binding(key)
-	if hasRoom := isBound || d.view.HasRoomForKey(w, key.Space()); hasRoom {
+	if hasRoom := isBound || d.view.HasRoomFor(w, key); hasRoom {
 		if isNextOfKey := child.IsAssignable() && !fsm.WouldOvertake(d.view, child); isNextOfKey {
 			return []*state.TaskRun{child}
 		}
@@ -185,15 +186,32 @@ func (d *decider) awaitedTaskRuns(child *state.TaskRun, w *state.Worker, isStall
 	if !isStalled {
 		return nil
 	}
-	for _, phase := range []state.BindingPhase{state.BindingFinishing, state.BindingBusy} {
-		for b := range d.view.BindingsInPhase(w.ID, phase, key.Space()) {
-			out = append(out, d.firstTaskRunsOfKey(b.ID)...)
-			if len(out) >= maxExaminedCalls || d.hasUsedTwoBudgets() {
-				return out
-			}
+	for other := range d.keysInTheWay(w, key) {
+		if out = append(out, d.firstTaskRunsOfKey(other)...); len(out) >= maxExaminedCalls || d.hasUsedTwoBudgets() {
+			break
 		}
 	}
 	return out
+}
+
+// keysInTheWay iterates over the keys with runs that hold or have reserved the room that a key lacks on a worker.
+func (d *decider) keysInTheWay(w *state.Worker, key state.KeyID) iter.Seq[state.KeyID] {
+	return func(yield func(state.KeyID) bool) {
+		for _, phase := range []state.BindingPhase{state.BindingFinishing, state.BindingBusy} {
+			for _, space := range w.RivalSpaces(key.Space()) {
+				for b := range d.view.BindingsInPhase(w.ID, phase, space) {
+					if !yield(b.ID) {
+						return
+					}
+				}
+			}
+		}
+		for need := range d.view.ReservationsBefore(w, key) {
+			if !yield(need.ID) {
+				return
+			}
+		}
+	}
 }
 
 // firstTaskRunsOfKey returns the queued task runs of the oldest runs that use a key and aren't deferred.

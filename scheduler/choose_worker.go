@@ -136,10 +136,15 @@ func (d *decider) bestWorker(t *state.TaskRun, among *candidates, need []definit
 	} else {
 		best, score = d.compareAllProfiles(t, among, need)
 	}
+	return best, reasonForScore(score)
+}
+
+// reasonForScore returns the reason for the choice of the worker with the best label score.
+func reasonForScore(score int64) string {
 	if score > 0 {
-		return best, ReasonLabels
+		return ReasonLabels
 	}
-	return best, ReasonLeastLoaded
+	return ReasonLeastLoaded
 }
 
 // compareAllProfiles returns the worker for [decider.bestWorker] and its label score, by looking at each group of equal

@@ -1,6 +1,9 @@
 package scheduler
 
 import (
+	"iter"
+	"slices"
+
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -17,9 +20,10 @@ func (d *decider) chooseWorkerForKey(run *state.Run, t *state.TaskRun) (*state.W
 	// A shared call would otherwise bring a key back to the worker that it has just left for the next call.
 	next := fsm.OvertakenCall(d.view, run)
 	if wait := run.Sticky.Disk; wait != nil {
-		w := d.bestWorkerOfDisk(run, t, next)
+		workers := d.view.WorkersOfDisk(t.Tenant, wait.Disk)
+		w, _ := d.bestWorkerAmong(workers, run, t, next)
 		if w == nil && next != nil && wait.IsHard() {
-			w = d.bestWorkerOfDisk(run, t, nil)
+			w, _ = d.bestWorkerAmong(workers, run, t, nil)
 		}
 		if w != nil || !wait.IsOver {
 			return w, ReasonDisk
@@ -33,25 +37,32 @@ func (d *decider) chooseWorkerForKey(run *state.Run, t *state.TaskRun) (*state.W
 	return d.bestWorkerForKey(run, t, nil)
 }
 
-// bestWorkerOfDisk is like bestWorkerForKey, among the workers that have the folder of the run's key.
-func (d *decider) bestWorkerOfDisk(run *state.Run, t, next *state.TaskRun) (best *state.Worker) {
-	var bestScore int64
-	for w := range d.view.WorkersOfDisk(t.Tenant, run.Sticky.Disk.Disk) {
+// bestWorkerAmong is like bestWorkerForKey, but examines each of some workers. The worker of the key's reservation comes first.
+func (d *decider) bestWorkerAmong(workers iter.Seq[*state.Worker], run *state.Run, t, next *state.TaskRun) (best *state.Worker, bestScore int64) {
+	need, avoided := d.view.KeyNeed(run.Sticky.ID), d.avoidedWorkers(run, t)
+	for w := range workers {
 		d.spend(1 + len(w.Labels))
-		canStart := fsm.RejectReason(d.view, w, t) == "" && d.view.HasRoomForKey(w, run.Sticky.ID.Space()) && d.suitsRun(w, run, t)
-		if !canStart || (next != nil && !fsm.CanRunAll(d.view, w, next)) {
+		canStart := fsm.RejectReason(d.view, w, t) == "" && d.view.HasRoomFor(w, run.Sticky.ID) && d.suitsRun(w, run, t)
+		if !canStart || (next != nil && !fsm.CanRunAll(d.view, w, next)) || slices.Contains(avoided, w.ID) {
 			continue
 		}
 		score, _ := LabelScore(d.view.Wishes(t), w.Labels)
+		if need != nil && need.Worker == w.ID {
+			return w, score
+		}
 		if best == nil || score > bestScore || (score == bestScore && LessLoaded(w, best)) {
 			best, bestScore = w, score
 		}
 	}
-	return best
+	return best, bestScore
 }
 
 // bestWorkerForKey is the search of chooseWorkerForKey. Unless next is nil, the worker must be able to run it too.
 func (d *decider) bestWorkerForKey(run *state.Run, t, next *state.TaskRun) (*state.Worker, string) {
+	if d.view.KeyNeed(run.Sticky.ID) != nil {
+		w, score := d.bestWorkerAmong(d.view.ServingWorkers(t.Tenant), run, t, next)
+		return w, reasonForScore(score)
+	}
 	space, among := run.Sticky.ID.Space(), d.candidatesForRun(run, t)
 	if len(among.profiles) == 0 && run.Sticky.Strategy == definition.StrategySoft {
 		among = d.candidatesForTask(t)
@@ -83,10 +94,7 @@ func (d *decider) bestWorkerForKey(run *state.Run, t, next *state.TaskRun) (*sta
 			best, bestScore, bestIsCrowded = w, score, isCrowded
 		}
 	}
-	if bestScore > 0 {
-		return best, ReasonLabels
-	}
-	return best, ReasonLeastLoaded
+	return best, reasonForScore(bestScore)
 }
 
 // fairShareOfKeys returns 1.25 times the mean number of keys of a space on the workers for a task run, rounded up.
@@ -107,7 +115,7 @@ func (d *decider) leastLoadedWorkerForKey(p *state.Profile, run *state.Run, t *s
 	for _, quiet := range []bool{false, true} {
 		for w := range d.view.FreeWorkers(p, quiet) {
 			d.spend(1 + len(w.Labels))
-			if !d.view.HasRoomForKey(w, space) || fsm.RejectReason(d.view, w, t) != "" || !d.suitsRun(w, run, t) {
+			if !d.view.HasRoomFor(w, run.Sticky.ID) || fsm.RejectReason(d.view, w, t) != "" || !d.suitsRun(w, run, t) {
 				continue
 			}
 			if d.view.CountKeysOn(w.ID, space) <= fairShare {
@@ -126,7 +134,7 @@ func (d *decider) leastLoadedWorkerForKey(p *state.Profile, run *state.Run, t *s
 
 // suitsRun reports whether a worker could take the key of a run if it were idle and had room.
 func (d *decider) suitsRun(w *state.Worker, run *state.Run, t *state.TaskRun) bool {
-	if !run.SuitsDisk(w) || d.view.IsOutdated(w, run.Sticky.ID.Space()) {
+	if !run.SuitsDisk(w) || d.view.IsOutdated(w, run.Sticky.ID.Space()) || !d.view.CouldHold(w, run.Sticky.ID) {
 		return false
 	}
 	if run.Sticky.Strategy == definition.StrategyHard {

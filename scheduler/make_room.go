@@ -20,7 +20,8 @@ import (
 // free run needs, or a displaced key itself. So an overdue call also makes room on the workers that have a free slot now, and counts
 // only the room that will come soon.
 //
-// Only calls become overdue, so keys that only workflows use never leave with unfinished runs.
+// Only calls become overdue, so keys that only workflows use never leave with unfinished runs. make_room_by_amount.go takes the same
+// steps for a key that needs an amount of a resource.
 
 const (
 	// maxEvictionsAtOnce limits the keys that close at the same time for the task runs of one cohort.
@@ -35,6 +36,9 @@ const (
 // are at their max, it evicts the keys that have been idle longest, but no more than keys wait in the cohort. It returns
 // true if a key is gone at once, because its worker has no free workflow.
 func (d *decider) makeRoomForKey(t *state.TaskRun) bool {
+	if d.makeRoomByAmount(t) {
+		return false
+	}
 	full := d.findFullWorkers(t)
 	return len(full.evicting) > 0 && d.evictForCohort(t, full.evicting, full.closing)
 }
@@ -57,13 +61,14 @@ func (d *decider) findFullWorkers(t *state.TaskRun) (full fullWorkers) {
 	}
 	full.space = space
 	isOverdue, hasRoomElsewhere := fsm.WaitForRoom(d.view, t) >= fsm.RoomPatience, false
+	avoided := d.avoidedWorkers(run, t)
 	for w := range d.view.ServingWorkers(t.Tenant) {
 		d.spend(1 + len(w.Labels))
-		if !d.suitsRun(w, run, t) {
+		if !d.suitsRun(w, run, t) || slices.Contains(avoided, w.ID) {
 			continue
 		}
 		hasSlot := isOverdue && fsm.RejectReason(d.view, w, t) == ""
-		if d.view.HasRoomForKey(w, space) {
+		if d.view.HasRoomFor(w, run.Sticky.ID) {
 			if !isOverdue || hasSlot {
 				return fullWorkers{} // the task run only waits for a slot, or for its turn
 			}
@@ -89,15 +94,8 @@ func (d *decider) findFullWorkers(t *state.TaskRun) (full fullWorkers) {
 
 // roomSoon is like roomAfterClosing, but returns 0 if the free runs wait for a slot. It adds the keys that wait only for shared calls.
 func (d *decider) roomSoon(w *state.Worker, space string, hasSlot bool) int {
-	isFreeing := false
-	for b := range d.view.BindingsOn(w.ID, state.BindingFreeing) {
-		d.spend(1)
-		if isFreeing = d.view.MustTaskRun(d.view.MustRun(b.FreeRun).Tasks[0]).Status.Held(); isFreeing {
-			break
-		}
-	}
 	room := 0
-	if hasSlot || isFreeing {
+	if hasSlot || d.isFreeing(w) {
 		room = d.roomAfterClosing(w, space)
 	}
 	for b := range d.view.BindingsInPhase(w.ID, state.BindingFinishing, space) {
@@ -106,6 +104,16 @@ func (d *decider) roomSoon(w *state.Worker, space string, hasSlot bool) int {
 		}
 	}
 	return room
+}
+
+// isFreeing reports whether a worker has begun a free run.
+func (d *decider) isFreeing(w *state.Worker) bool {
+	for b := range d.view.BindingsOn(w.ID, state.BindingFreeing) {
+		if d.spend(1); d.view.MustTaskRun(d.view.MustRun(b.FreeRun).Tasks[0]).Status.Held() {
+			return true
+		}
+	}
+	return false
 }
 
 // servesMuchLaterWork reports whether a worker's free slots would stay unused, or go to work that came fsm.RoomPatience after t.
@@ -127,7 +135,7 @@ func (d *decider) servesMuchLaterWork(id state.WorkerID, t *state.TaskRun) bool 
 	for examined := 0; ok && head.Task != t.ID && examined < state.LongQueue; examined++ {
 		earlier := d.view.MustTaskRun(head.Task)
 		r := d.view.MustRun(earlier.Run)
-		if hasRoom := !r.UsesKey() || d.view.HasRoomForKey(w, r.Sticky.ID.Space()); hasRoom && r.SuitsDisk(w) && isRival(earlier) {
+		if hasRoom := !r.UsesKey() || d.view.HasRoomFor(w, r.Sticky.ID); hasRoom && r.SuitsDisk(w) && isRival(earlier) {
 			return false
 		}
 		head, ok = d.view.NextServedCohort(head)
@@ -146,7 +154,7 @@ func (d *decider) makeRoomForOverdueCalls(cohorts cohortQueue) {
 			return
 		}
 		t, ok := d.view.TaskRun(head.Task)
-		if !ok || !t.IsAssignable() || fsm.WaitForRoom(d.view, t) < fsm.RoomPatience {
+		if !ok || !t.IsAssignable() || fsm.WaitForRoom(d.view, t) < fsm.RoomPatience || d.makeRoomByAmount(t) {
 			continue
 		}
 		full := d.findFullWorkers(t)

@@ -114,6 +114,8 @@ const (
 	KeyLeft
 	// NoMethod means that workers serve the class of a call, but none of them has its method.
 	NoMethod
+	// NoRoom means that the worker of a call lacked the amount of its key, so that the call has not begun.
+	NoRoom
 )
 
 var endCauseNames = [...]string{ //nolint:gochecknoglobals // a table that is never changed
@@ -121,6 +123,7 @@ var endCauseNames = [...]string{ //nolint:gochecknoglobals // a table that is ne
 	"CONDITION_BROKEN", "CONDITION_TOO_COSTLY", "CANCEL_REQUESTED", "CANCELLED_BY_WORKER", "CANCEL_CONDITION", "CONDITION_UNMET",
 	"PARENT_ENDED", "SKIP_CONDITION", "PARENTS_SKIPPED", "NOT_NEEDED", "LIMIT_KEY_BROKEN", "LIMIT_REACHED", "DISPLACED_BY_LIMIT",
 	"RATE_LIMIT_BROKEN", "QUEUE_TTL", "WORKFLOW_DELETED", "STATE_LIMIT", "STATE_CHANGED", "KEY_LEFT", "NO_METHOD",
+	"NO_ROOM",
 }
 
 // String returns the name in capitals, such as "TASK_FAILED".

@@ -598,6 +598,20 @@ const (
 	FolderLocked      Code = "FOLDER_LOCKED"
 )
 
+// Codes for calls that wait for the amount of their key, and for refused claims and reservations.
+const (
+	NoWorkerHasResource  Code = "NO_WORKER_WITH_RESOURCE"
+	WorkerLacksResource  Code = "NO_WORKER_WITH_RESOURCE/WORKER"
+	KeyTooLarge          Code = "KEY_TOO_LARGE"
+	ResourceFull         Code = "NO_ROOM_FOR_KEY/RESOURCE"
+	RoomReserved         Code = "NO_ROOM_FOR_KEY/RESERVED"
+	WorkerLacksAmount    Code = "NO_ROOM_FOR_KEY/AMOUNT"
+	ClassWithoutResource Code = "RESOURCE_UNDECLARED"
+	AmountOutOfRange     Code = "AMOUNT_OUT_OF_RANGE"
+	AmountNotFree        Code = "AMOUNT_NOT_FREE"
+	ReservationUseless   Code = "RESERVATION_USELESS"
+)
+
 // Codes for refused changes of folders and disks.
 const (
 	ClassWithoutFolder     Code = "FOLDER_UNDECLARED"

@@ -70,6 +70,7 @@ var endTexts = map[cause.End]string{ //nolint:gochecknoglobals // a table that i
 	cause.QueueTTLOver: "its workflow was paused, and it was queued for too long", cause.WorkflowDeleted: "its workflow was deleted",
 	cause.StateLimit: "its state would have exceeded a limit", cause.StateChanged: "the state of its key has changed during the call",
 	cause.KeyLeft: "its key has left the worker", cause.NoMethod: "no worker has its method",
+	cause.NoRoom: "its worker had too little room for its key",
 }
 
 func endText(e taskevent.Event) string {

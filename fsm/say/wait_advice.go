@@ -111,11 +111,27 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 	cause.KeyLineFull: {Wait, "{2} older runs of its key {1q} have not started", "one of them starts or ends", diagnosticCommand("limpet key get {1}"), ""},
 	cause.WorkersAtMax: {
 		Wait, "{2 suitable worker has|suitable workers have} no room for another key of the space {1q}", "one of their keys has been freed: a key that is closing, or else the next idle key", diagnosticCommand("limpet key list"),
-		"Each suitable worker has as many sticky keys as `max` in its label allows. The key that has been idle longest is freed. A key with unfinished runs leaves only for the call of a class that has waited for 10 s, and a class with `evict=False` keeps all its keys. A closing key counts until it is saved, and then makes room. If no key is closing, add workers, raise `max` (`max_keys` in a class), or free a key with `limpet key release`.",
+		"Each suitable worker has as many sticky keys as `max` in its label allows. The key that has been idle longest is freed. A key with unfinished runs leaves only for the call of a class that has waited for 10 s, and a class with `evict=False` keeps all its keys. A closing key counts until it is saved, and then makes room. If no key is closing, add workers, raise `max` (`max_keys` in a class), or free a key with `limpet key release`. A key with a [resource](../classes/resources.md) waits in the same way for its amount.",
 	},
 	cause.WorkersKeepKeys: {
 		Wait, "{2 suitable worker has|suitable workers have} no room for another key of the class {1q}, which evicts no keys", "one of their keys has been freed: a key that is closing, or else the next one that reaches its idle time or is released", diagnosticCommand("limpet key list"),
 		"",
+	},
+	cause.ResourceFull: {
+		Wait, "its key needs {3} {2}, and other keys hold the room on {4 suitable worker|suitable workers}", "enough keys of one worker have left: idle keys at once, and busy keys after 10 s, unless their class has evict=False", diagnosticCommand("limpet class get {1}"),
+		"",
+	},
+	cause.RoomReserved: {
+		Wait, "its key needs {3} {2}, and the worker {4q} is making room for it", "enough keys of this worker have ended their calls and closed, or another worker has room", diagnosticCommand("limpet class get {1}"),
+		"",
+	},
+	cause.KeyTooLarge: {
+		Blocked, "its key needs {3} {2}, but the largest suitable worker has {4}", "a worker with at least {3} {2} starts", diagnosticCommand("limpet class get {1}"),
+		"The key needs more of its class's [resource](../classes/resources.md) than any worker has in total, so no key is evicted for it. Its calls wait until their `start_timeout`. Start a larger worker, or correct the amount in the class and restart the workers.",
+	},
+	cause.NoWorkerHasResource: {
+		Blocked, "no suitable worker has the resource {2q} of the class {1q}", "a worker starts that has {2q} in its option resources", diagnosticCommand("limpet worker list"),
+		"The class declares a [resource](../classes/resources.md), and its workers were started without it. Give a worker its total, such as `resources={\"gpu\": 24}`. The name must be that of the class's attribute.",
 	},
 	cause.WorkersOutdated: {
 		Wait, "only workers with version {2} of the class {1q} get new keys, and none of them can take it now", "such a worker is connected and active, or all of them have stopped", diagnosticCommand("limpet worker list"),

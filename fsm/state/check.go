@@ -205,6 +205,8 @@ func (c *checker) checkTenants() {
 	c.checkIdempotencyRecords(used)
 	c.checkCallerKeys(used)
 	c.checkBindings(used)
+	c.checkHeldRooms()
+	c.checkKeyNeeds()
 	c.checkFilters(used)
 	c.checkRateLimits(used)
 	c.checkEvents(used)

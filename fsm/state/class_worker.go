@@ -17,8 +17,9 @@ type WorkerClass struct {
 	NeverEvicts, KeepsUntilIdle      bool
 	Unrecorded                       bool
 	SharedMethods, AtMostOnceMethods []string
-	Folder                           *FolderOptions // nil without a folder
-	Ports                            *PortOptions   // nil without a port
+	Folder                           *FolderOptions   // nil without a folder
+	Ports                            *PortOptions     // nil without a port
+	Resource                         *ResourceOptions // nil without a resource
 }
 
 // Fields implements codec.Object.
@@ -32,6 +33,7 @@ func (x *WorkerClass) Fields(c *codec.Codec) {
 	codec.Flag(c, 7, &x.Unrecorded)
 	codec.Opt(c, 8, &x.Folder)
 	codec.Opt(c, 9, &x.Ports)
+	codec.Opt(c, 10, &x.Resource)
 }
 
 func (x *WorkerClass) cost() int {
@@ -73,7 +75,8 @@ func lessClassVersion(a, b classVersionKey) bool {
 // would otherwise go to older code whenever a node fails.
 func (w *Worker) classVersionKeys() (keys []classVersionKey) {
 	for _, c := range w.Classes {
-		if c.Version > 0 && !w.IsLostOrDraining() {
+		lacksResource := c.Resource != nil && c.Resource.Total == 0
+		if c.Version > 0 && !w.IsLostOrDraining() && !lacksResource {
 			keys = append(keys, classVersionKey{w.Tenant, c.Space, c.Version, w.ID})
 		}
 	}

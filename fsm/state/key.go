@@ -372,6 +372,16 @@ func (v View) OldestKeyRun(id KeyID, stage KeyStage) *Run {
 	return v.MustRun(first.run)
 }
 
+// OldestOrdinaryRun is like [View.OldestKeyRun], but skips shared calls.
+func (v View) OldestOrdinaryRun(id KeyID, stage KeyStage) *Run {
+	for r := range v.KeyRuns(id, stage) {
+		if !v.IsSharedCall(r) {
+			return r
+		}
+	}
+	return nil
+}
+
 // KeyStages returns the stages of a key's unfinished runs, in the order in which the runs start.
 func KeyStages() [3]KeyStage { return [...]KeyStage{KeyStaying, KeyReady, KeyDeferred} }
 

@@ -23,7 +23,7 @@ type Binding struct {
 	Phase   BindingPhase
 	// End is the reason why the binding is closing, or 0 if it is open.
 	End KeyEnd
-	// IsDisplaced is true if the binding closes as aged, because another key has waited long for room.
+	// IsDisplaced is true if the binding closes as aged, because another key has waited long for room, or needs its amount.
 	IsDisplaced bool
 	// Warm is true if a task has completed under this binding; see [View.IsWarm].
 	Warm bool
@@ -51,6 +51,14 @@ type Binding struct {
 	// Traffic is nil unless a node has requests for the key's ports. LeavingSince is the time from which they get their grace, or 0.
 	Traffic      *Traffic
 	LeavingSince Instant
+	// Amount is what the key holds of its class's resource, or 0 if the cluster doesn't know its amount yet. IsClaimed is true if
+	// the process Process has been granted a claim, and so may have an instance.
+	Amount    Amount
+	IsClaimed bool
+	// HasFailedLoad is true if the key is closing after a failed load.
+	HasFailedLoad bool
+	// MakesRoomFor is the [KeyNeed.ReservedSeq] of the reservation for which the key closes, or 0.
+	MakesRoomFor Seq
 
 	group *bindingGroup // derived from Worker and ID
 }
@@ -80,6 +88,10 @@ func (b *Binding) Fields(c *codec.Codec) {
 	codec.Str(c, 21, &b.FolderHolder)
 	codec.Opt(c, 22, &b.Traffic)
 	codec.Num(c, 23, &b.LeavingSince)
+	codec.Num(c, 24, &b.Amount)
+	codec.Flag(c, 25, &b.IsClaimed)
+	codec.Flag(c, 26, &b.HasFailedLoad)
+	codec.Num(c, 27, &b.MakesRoomFor)
 }
 
 // ReportedEnd returns End as users see it. A displaced key closes like an aged one, which no new run can open again. But it counts as
@@ -139,7 +151,7 @@ const (
 	KeyDrained
 	// KeyReleased means that a run or an operator has asked for it.
 	KeyReleased
-	// KeyMoved means that only another worker can run the next run of the key.
+	// KeyMoved means that only another worker can run the next run of the key, or that its load has failed.
 	KeyMoved
 	// KeyLost means that the worker was lost. It gets no free run.
 	KeyLost
@@ -318,7 +330,7 @@ func (v View) spaceCounts(prefix string) (out []SpaceCount) {
 	return out
 }
 
-// HasRoomForKey reports whether another key of a space may be bound to a worker.
+// HasRoomForKey reports whether a worker has fewer keys of a space than its max. [View.HasRoomFor] also considers resources.
 func (v View) HasRoomForKey(w *Worker, space string) bool {
 	limit := w.KeyOptions(space).Max
 	return limit == 0 || v.CountKeysOn(w.ID, space) < limit
@@ -345,6 +357,10 @@ func (s *State) SetBinding(b *Binding) {
 		s.recountStickyKey(b.ID, s.KeyHasRuns(b.ID))
 		s.indexBinding(b)
 		return
+	}
+	if b.Amount != old.Amount {
+		s.countAmount(old, -1)
+		s.countAmount(b, 1)
 	}
 	b.group = old.group
 	if _, hasReplaced := t.bindingsOfWorkers.Set(bindingEntryOf(b)); !hasReplaced {
@@ -384,6 +400,7 @@ func (s *State) unindexBinding(b *Binding) {
 }
 
 func (s *State) countBinding(b *Binding, by int) {
+	s.countAmount(b, by)
 	counts := &tablesOf(s.View).bindingCounts
 	for _, key := range [...]string{workerCountPrefix(b.Worker) + b.ID.Space(), tenantCountPrefix(b.ID.Tenant()) + b.ID.Space()} {
 		if n, _ := counts.Get(key); n+by == 0 {

@@ -33,7 +33,8 @@ func (v View) slotBorrowerKeysOf(t *TaskRun) (keys [2]slotBorrowerKey, n int) {
 		keys[0].needs = v.requirementsOf(t, isPinned)
 	}
 	if t.IsAssignable() && !isPinned && r.UsesKey() {
-		keys[0].needs.labels += "/" + r.Sticky.ID.Space() + "/" + r.NeededDisk() // the worker may suit only some spaces and disks
+		// The worker may suit only some spaces, disks and amounts.
+		keys[0].needs.labels += "/" + r.Sticky.ID.Space() + "/" + r.NeededDisk() + v.KeyNeed(r.Sticky.ID).cohort()
 	}
 	switch {
 	case keys[0].worker == "", !t.IsAssignable() && (t.Paused || !r.UsesKey()):
@@ -224,9 +225,9 @@ func (v View) queuePositionOf(t *TaskRun) queuePosition {
 }
 
 // cohortOf returns the cohort of a task run. Task runs of the same cohort have the same requirements for a worker: they
-// execute the same task of the same version, with the same labels from the trigger, the same space of sticky keys, and
-// the same disk for the key's folder. A HARD run whose pin was cleared gets a cohort of its own. Such a run may have fewer unfinished tasks than a new run. So a worker may exist for it,
-// even if no worker can run all tasks of a new run.
+// execute the same task of the same version, with the same labels from the trigger, the same space of sticky keys, the
+// same disk for the key's folder, and the same [KeyNeed]. A HARD run whose pin was cleared gets a cohort of its own. Such a run may
+// have fewer unfinished tasks than a new run. So a worker may exist for it, even if no worker can run all tasks of a new run.
 func (v View) cohortOf(t *TaskRun) string {
 	cohort := v.Task(t).Cohort
 	if r, ok := v.Run(t.Run); ok {
@@ -236,6 +237,9 @@ func (v View) cohortOf(t *TaskRun) string {
 		}
 		if disk := r.NeededDisk(); disk != "" {
 			cohort += "/" + disk
+		}
+		if v.CountKeyNeeds() > 0 && r.UsesKey() {
+			cohort += v.KeyNeed(r.Sticky.ID).cohort()
 		}
 		if r.Unpinned > 0 && len(r.Tasks) > 1 && v.StrategyOf(r) == definition.StrategyHard {
 			cohort += "/" + string(r.ID)

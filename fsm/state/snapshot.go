@@ -64,6 +64,7 @@ const (
 	kindListUpload
 	kindDisk
 	kindDeletedFolder
+	kindKeyNeed
 )
 
 type snapshotHeader struct {

@@ -120,6 +120,7 @@ func (s *State) rebuild() {
 	})
 	tablesOf(s.View).payloadBytes += s.childKeyBytes()
 	s.rebuildBindings()
+	s.rebuildKeyNeeds()
 	s.rebuildRuns()
 	tablesOf(s.View).storedResults.rebuild()
 	tablesOf(s.View).versions.Scan(func(_ VersionID, v *Version) bool {

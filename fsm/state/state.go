@@ -72,6 +72,10 @@ type tables struct {
 	runsOfKeys        table.Groups[KeyID, keyRunEntry] // unfinished runs with a sticky key
 	stickyKeys        int                              // number of keys that are bound or have unfinished runs
 
+	keyNeeds     table.Map[KeyID, *KeyNeed]
+	reservations table.Index[reservationKey]
+	heldRooms    table.Map[string, Room] // the sums of the bindings' amounts, by worker and space
+
 	storedKeys   table.Trie[KeyID, *StoredKey]
 	listUploads  table.Map[KeyID, *ListUpload]
 	storedTotal  StoredTotal

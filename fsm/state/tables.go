@@ -72,6 +72,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	objectTableInfo(kindListUpload, func(t *tables) *table.Map[KeyID, *ListUpload] { return &t.listUploads }, func(u *ListUpload) KeyID { return u.Key }),
 	objectTableInfo(kindDisk, func(t *tables) *table.Map[string, *Disk] { return &t.disks }, (*Disk).key),
 	objectTableInfo(kindDeletedFolder, func(t *tables) *table.Map[string, *deletedFolder] { return &t.deletedFolders }, func(f *deletedFolder) string { return f.Key }),
+	objectTableInfo(kindKeyNeed, func(t *tables) *table.Map[KeyID, *KeyNeed] { return &t.keyNeeds }, func(n *KeyNeed) KeyID { return n.ID }),
 
 	mapTableInfo(func(t *tables) *table.Map[KeyID, struct{}] { return &t.awaitedKeys }),
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsByName }),
@@ -147,6 +148,8 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	},
 	setTableInfo(func(t *tables) *table.Index[topicAgeKey] { return &t.topicsByAge }, lessTopicAge),
 	mapTableInfo(func(t *tables) *table.Map[string, int] { return &t.bindingCounts }),
+	mapTableInfo(func(t *tables) *table.Map[string, Room] { return &t.heldRooms }),
+	setTableInfo(func(t *tables) *table.Index[reservationKey] { return &t.reservations }, lessReservation),
 	{make: func(*tables) {}, clone: func(from, to *tables) { to.batches = from.batches.Clone() }},
 }
 

@@ -22,6 +22,8 @@ const (
 	StepTimer
 	// BindingTimer is the time at which a sticky key has been idle or bound for too long, or needs another look.
 	BindingTimer
+	// NeedTimer is the next check of a key that waits for an amount, or the time at which its failed loads are forgotten.
+	NeedTimer
 	// ProducerTimer is the time at which the record of an idle producer of a topic is deleted.
 	ProducerTimer
 	// ListUploadTimer is the time at which the lists of an unfinished import are deleted.

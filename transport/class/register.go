@@ -94,7 +94,7 @@ func AddWorkerClasses(ctx context.Context, d *call.Cluster, cmd *limpetv1.Regist
 		if err := cmp.Or(input.NotNegative(field+": version", c.GetVersion()), input.Names(field+": methods", methods)); err != nil {
 			return err
 		}
-		if err := checkPortOptions(d, field+": ", c); err != nil {
+		if err := cmp.Or(checkPortOptions(d, field+": ", c), checkResourceOptions(d, field+": ", c, classes[:i])); err != nil {
 			return err
 		}
 		if c.GetFolder() == nil {

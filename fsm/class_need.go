@@ -1,0 +1,217 @@
+package fsm
+
+import (
+	"slices"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// A [state.KeyNeed] records two things that the next binding of a key depends on. It is deleted when it has neither.
+//
+//	part             begins                                               ends
+//	the amount       when a key with runs leaves a worker with its amount  with the next binding, or with the last run
+//	failed workers   with a failed load                                    when a call completes, or after failedLoadAge
+//
+// A key whose load has failed leaves its worker, and the scheduler prefers other workers for it; see scheduler/failed_load.go.
+//
+// A reservation depends on many things: its worker, the versions of the class, the key's disk, pauses and limits. None of them wakes the
+// key. Its timer checks them instead, and thereby also runs the scheduler, for which the end of a stay or of its patience matters.
+
+// These constants are part of the log's meaning.
+const (
+	// reservationTick is the time between two checks of a reservation. Other waiting keys are checked after each RoomPatience.
+	reservationTick = time.Second
+	failedLoadAge   = 10 * time.Minute
+	// maxFailedWorkers limits the failed workers of one key. From maxKeyNeeds records on, the failures of further keys aren't recorded.
+	maxFailedWorkers = 8
+	maxKeyNeeds      = 100_000
+)
+
+// copyNeed returns a copy of the record of a key, or an empty record.
+func copyNeed(s state.View, id state.KeyID) *state.KeyNeed {
+	if old := s.KeyNeed(id); old != nil {
+		return new(*old)
+	}
+	return &state.KeyNeed{ID: id}
+}
+
+// withoutAmount returns a new record that has only the failed workers of n.
+func withoutAmount(n *state.KeyNeed) *state.KeyNeed {
+	return &state.KeyNeed{ID: n.ID, FailedOn: n.FailedOn, FailedAt: n.FailedAt}
+}
+
+// storeNeed sets the timer of a record, which the caller owns, and stores it. It deletes an empty record.
+func (m *Machine) storeNeed(n *state.KeyNeed) {
+	s, id := m.st, n.ID
+	switch {
+	case n.Worker != "":
+		n.WakeAt = s.Now().Add(reservationTick)
+	case n.Amount > 0:
+		n.WakeAt = s.Now().Add(RoomPatience - s.Now().Sub(n.Since)%RoomPatience)
+	case len(n.FailedOn) > 0:
+		n.WakeAt = n.FailedAt.Add(failedLoadAge)
+	default:
+		n = nil
+	}
+	s.SetKeyNeed(id, n)
+}
+
+// keepAmount is called when the binding b has been deleted.
+func (m *Machine) keepAmount(b *state.Binding) {
+	s := m.st
+	if b.Amount == 0 || !s.KeyHasRuns(b.ID) {
+		return
+	}
+	if w, isKnown := s.Worker(b.Worker); isKnown && w.Resource(b.ID.Space()) != nil {
+		n := copyNeed(s.View, b.ID)
+		n.Resource, n.Amount, n.Since = w.Resource(b.ID.Space()).Name, b.Amount, s.Now()
+		n.ClaimWorker, n.ClaimProcess, n.AwaitedOn = w.ID, b.Process, awaitingWorkers(s.View, b.ID)
+		m.storeNeed(n)
+	}
+}
+
+// takeAmount is called when a key is bound to the worker w. It returns the amount that the binding holds from the start.
+func (m *Machine) takeAmount(id state.KeyID, w *state.Worker) state.Amount {
+	n := m.st.KeyNeed(id)
+	if n == nil {
+		return 0
+	}
+	amount := m.st.DemandOn(w, id).Amount
+	m.storeNeed(withoutAmount(n))
+	return amount
+}
+
+// dropUselessAmount is called when a key without a binding is settled.
+func (m *Machine) dropUselessAmount(id state.KeyID) {
+	s := m.st
+	if n := s.KeyNeed(id); n != nil && n.Amount > 0 && (!s.KeyHasRuns(id) || mustAskAgain(s.View, n)) {
+		m.storeNeed(withoutAmount(n))
+	}
+}
+
+// mustAskAgain reports whether an amount fits none of the present workers, and comes from a process that gets no more keys. Their code
+// may have a lower amount, and a key that always has calls would never learn it.
+func mustAskAgain(s state.View, n *state.KeyNeed) (hasWorker bool) {
+	space := n.ID.Space()
+	takesKeys := func(w *state.Worker) bool { return !w.IsLostOrDraining() && !s.IsOutdated(w, space) }
+	if w, isKnown := s.Worker(n.ClaimWorker); isKnown && w.Process == n.ClaimProcess && takesKeys(w) {
+		return false
+	}
+	for w := range s.WorkersOfClass(n.ID.Tenant(), space) {
+		if r := w.Resource(space); takesKeys(w) && (r == nil || r.Total > 0) {
+			if s.CouldHold(w, n.ID) {
+				return false
+			}
+			hasWorker = true
+		}
+	}
+	return hasWorker
+}
+
+// handleNeedTimer is called when the timer of a record is due.
+func (m *Machine) handleNeedTimer(old *state.KeyNeed) {
+	s, n := m.st, *old
+	if s.Now() >= n.FailedAt.Add(failedLoadAge) {
+		n.FailedOn, n.FailedAt = nil, 0
+	}
+	if n.Worker != "" && !usesReservation(s.View, &n) {
+		n.Worker, n.ReservedSeq, n.ReservedAt = "", 0, 0
+	}
+	if n.Amount > 0 {
+		n.AwaitedOn = awaitingWorkers(s.View, n.ID)
+	}
+	m.storeNeed(&n)
+	m.dropUselessAmount(n.ID)
+}
+
+// usesReservation reports whether a run of a key could start on the worker of its reservation, as soon as the room is free.
+func usesReservation(s state.View, n *state.KeyNeed) bool {
+	w, isKnown := s.Worker(n.Worker)
+	if !isKnown {
+		return false
+	}
+	couldStart := func(t *state.TaskRun) bool { return t.WantsWorker() && t.IsAssignable() && MayReserve(s, w, t) }
+	for r := range s.KeyRuns(n.ID, state.KeyReady) {
+		if len(taskRunsWhere(s, r, couldStart)) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// awaitingWorkers returns the workers on which a key waits for a call of the key id, and can't leave before that call has ended: it is
+// closing, or has its first call. A reservation there may need the room of the waiting key, so the key id must be able to pass it.
+func awaitingWorkers(s state.View, id state.KeyID) (out []state.WorkerID) {
+	for _, stage := range []state.KeyStage{state.KeyStaying, state.KeyReady} {
+		for r := range s.KeyRuns(id, stage) {
+			for _, b := range bindingsOfAncestors(s, r) {
+				if (b.End != 0 || b.StaysUntil == 0) && !slices.Contains(out, b.Worker) {
+					out = append(out, b.Worker)
+				}
+			}
+		}
+	}
+	return out
+}
+
+// noteFailedLoad is called before the attempt t fails. If the times of its report show that its load has failed, it closes the key.
+func (m *Machine) noteFailedLoad(t *state.TaskRun, times *limpetv1.CallTimes) {
+	s := m.st
+	if !s.Has(feature.FailedLoads) || times.GetLoadUs() == 0 || times.GetMethodUs() != 0 || !s.IsCall(t) {
+		return
+	}
+	r := s.MustRun(t.Run)
+	b, isBound := s.Binding(r.Sticky.ID)
+	if !isBound || b.Fence != t.Fence {
+		return
+	}
+	w := s.MustWorker(b.Worker)
+	if isBoundByIdentity := w.Identity != "" && !hasNothingToWaitFor(s.View, r, w); isBoundByIdentity {
+		return
+	}
+	// A key with an amount leaves even if it must come back, because it has no use for the amount now.
+	if b.Amount == 0 && (s.ResidentFolder(b.ID) != nil || !hasOtherWorker(s.View, w, t)) {
+		return
+	}
+	if s.KeyNeed(b.ID) != nil || s.CountKeyNeeds() < maxKeyNeeds {
+		n := copyNeed(s.View, b.ID)
+		n.FailedOn = append(slices.DeleteFunc(slices.Clone(n.FailedOn), func(id state.WorkerID) bool { return id == w.ID }), w.ID)
+		n.FailedOn, n.FailedAt = n.FailedOn[max(0, len(n.FailedOn)-maxFailedWorkers):], s.Now()
+		m.storeNeed(n)
+	}
+	failed := *b
+	failed.HasFailedLoad = true
+	s.SetBinding(&failed)
+	m.closeBinding(&failed, state.KeyMoved)
+}
+
+// hasOtherWorker reports whether a worker other than w takes keys for the call t.
+func hasOtherWorker(s state.View, w *state.Worker, t *state.TaskRun) bool {
+	id := s.MustRun(t.Run).Sticky.ID
+	for other := range s.WorkersOfClass(t.Tenant, id.Space()) {
+		if other.ID != w.ID && other.IsServing() && !s.IsOutdated(other, id.Space()) && s.CouldHold(other, id) && CanRun(s, other, t) {
+			return true
+		}
+	}
+	return false
+}
+
+// followsFailedLoad reports whether the call t, which is being queued for a retry, must let its key leave first. It keeps its turn
+// during its backoff, so that no later call passes it.
+func followsFailedLoad(s state.View, t *state.TaskRun, r *state.Run) bool {
+	if t.Failures == 0 || !r.UsesKey() || r.Sticky.Stage != state.KeyStaying {
+		return false
+	}
+	b, isBound := s.Binding(r.Sticky.ID)
+	return isBound && b.HasFailedLoad && s.IsCall(t)
+}
+
+// forgetFailedLoads is called when a task run of a bound key has completed.
+func (m *Machine) forgetFailedLoads(b *state.Binding) {
+	if m.st.KeyNeed(b.ID) != nil && !b.HasFailedLoad {
+		m.st.SetKeyNeed(b.ID, nil)
+	}
+}
