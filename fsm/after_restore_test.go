@@ -333,6 +333,11 @@ func stateFeatures() []stateFeature {
 			script("trigger more c.a sticky=c/1"),
 		},
 		{
+			"resources",
+			script(resourceClasses + gpuWorker("one", 5, 24) + loaded("c/a=12", "c/b=12") + asks("c/big=24", "c/huge=30")),
+			script("trigger more c.a sticky=c/big"),
+		},
+		{
 			"steps of methods",
 			script(firedTimer + `step fired.a plan 1
 				fail fired.a

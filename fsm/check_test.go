@@ -35,6 +35,8 @@ func newPlayerWithAllIndexes(t *testing.T) *scenarioPlayer {
 	p.playLines("workflow c.a NONE a:key=input.key;turns;stored", "import c/2 n=1 timer:due=a/0s timer:later=a/1h", "sleep 1ms")
 	p.playLines("workflow c.b NONE b:key=input.key;turns;stored", "worker publisher 1 c.b class.c=1 disk-id=a")
 	p.playLines("trigger told c.b sticky=c/3", "step told.b plan 1", "commit told.b n=1 event=1")
+	p.playText(`workflow d.a NONE a:key=input.key;space=d;turns
+		worker gpu 2 d.a class.d=0,has/gpu/2` + asks("d/loading=2", "d/waiting=1") + "reserve waiting.a gpu")
 	p.fillLongQueue()
 	p.apply(&limpetv1.Command{RequestId: []byte("remembered"), Remember: true, Kind: putLogs().Kind})
 	p.registerWorkflowForEvent("started", "event")

@@ -341,6 +341,7 @@ func damages() []damage {
 		{"workersByName", "names of workers"},
 		{"workersByFreeWorkflow", "free workflows of workers"},
 		{"workersByDisk", "disks of workers"},
+		{"reservations", "reservations"},
 		{"classVersions", "versions of classes"},
 		{"pausedTasks", "paused task runs"},
 		{"bindingsOfWorkers", "bindings of workers"},

@@ -230,7 +230,9 @@ func forgottenAssignments(v state.View) (problems []string) {
 			for w := range v.Workers() {
 				allowed := v.StrategyOf(r) == definition.StrategyNone || pinned && p.Worker == w.ID
 				if r.UsesKey() {
-					allowed = (allowed || !pinned && r.SuitsDisk(w) && v.HasRoomForKey(w, r.Sticky.ID.Space()) && !v.IsOutdated(w, r.Sticky.ID.Space())) && fsm.CanRunAll(v, w, t)
+					need := v.KeyNeed(r.Sticky.ID)
+					mayAvoid := need != nil && slices.Contains(need.FailedOn, w.ID) && fsm.WaitForRoom(v, t) < fsm.RoomPatience
+					allowed = (allowed || !pinned && !mayAvoid && r.SuitsDisk(w) && v.HasRoomFor(w, r.Sticky.ID) && !v.IsOutdated(w, r.Sticky.ID.Space())) && fsm.CanRunAll(v, w, t)
 				}
 				if allowed && w.Tenant == t.Tenant && fsm.RejectReason(v, w, t) == "" {
 					problems = append(problems, fmt.Sprintf("task %s of run %s waits, although worker %s can start it", v.Task(t).Name, r.ID, w.ID))

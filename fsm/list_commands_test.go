@@ -78,7 +78,9 @@ func listCommands(p *scenarioPlayer) []fsm.Command {
 func TestCommandHandlesEachElementOfItsList(t *testing.T) {
 	start := newPlayerForLists(t)
 	// The elements of the lists in these commands describe one object together.
-	covered := map[protoreflect.Name]bool{"register_worker": true, "add_wait": true, "evict_task": true, "put_settings": true, "mark_unused_steps": true}
+	covered := map[protoreflect.Name]bool{
+		"register_worker": true, "add_wait": true, "evict_task": true, "evict_sticky_key": true, "put_settings": true, "mark_unused_steps": true,
+	}
 	for _, whole := range listCommands(start) {
 		kind := whole.ProtoReflect().WhichOneof(commandKind).Name()
 		covered[kind] = true

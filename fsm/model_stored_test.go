@@ -84,10 +84,13 @@ func (m *model) putRandomStep() {
 	}, "%s, attempt %d, stores the step of a method", t.name(), attempt)
 }
 
-// changeRandomFolder sends a command about a folder. The model's workers have no disks, so none changes anything.
+// changeRandomFolder sends a command about a folder or a resource. The model's workers have neither, so none changes anything.
 func (m *model) changeRandomFolder() {
 	isUnknown := func() modelAnswer { return refusedAnswer(fsm.CodeNotFound) }
-	switch m.draw(0, 2, "command") {
+	switch m.draw(0, 3, "command") {
+	case 3:
+		claim := &limpetv1.ClaimResource{TenantId: testTenant, WorkerId: m.nextID(), Space: "stored", Key: "0", Amount: 1}
+		m.applyAndCompare(&limpetv1.Command{Kind: &limpetv1.Command_ClaimResource{ClaimResource: claim}}, isUnknown, "an unknown worker claims an amount")
 	case 0:
 		put := &limpetv1.PutFolder{TenantId: testTenant, WorkerId: m.nextID(), Space: "stored", Key: "0"}
 		m.applyAndCompare(&limpetv1.Command{Kind: &limpetv1.Command_PutFolder{PutFolder: put}}, isUnknown, "an unknown worker reports a folder")

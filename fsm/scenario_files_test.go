@@ -289,7 +289,7 @@ func (p *scenarioPlayer) playOther(verb string, args []string) {
 		}
 		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_PutWorkerLabels{PutWorkerLabels: c}})
 	default:
-		if !p.playDurable(verb, args) && !p.playStickyKey(verb, args) && !p.playStored(verb, args) && !p.playFolder(verb, args) && !p.playPort(verb, args) {
+		if !p.playDurable(verb, args) && !p.playStickyKey(verb, args) && !p.playStored(verb, args) && !p.playFolder(verb, args) && !p.playPort(verb, args) && !p.playResource(verb, args) {
 			p.t.Fatalf("unknown verb %q", verb)
 		}
 	}
@@ -359,6 +359,7 @@ func (p *scenarioPlayer) playWorker(args []string, attach bool) {
 			reg.Classes = append(reg.Classes, &limpetv1.WorkerClass{
 				Space: space, Version: int32(atoi(p.t, words[0])), NeverEvicts: slices.Contains(words, "no-evict"), KeepsUntilIdle: slices.Contains(words, "keeps"),
 				Unrecorded: slices.Contains(words, "unrecorded"), Folder: p.parseFolderOptions(words), Ports: p.parsePortOptions(words),
+				Resource: p.parseResourceOptions(words),
 			})
 			for class, i := reg.GetClasses()[len(reg.GetClasses())-1], 1; i < len(words); i++ {
 				if name, isShared := strings.CutPrefix(words[i], "shared/"); isShared {
@@ -477,6 +478,8 @@ func (p *scenarioPlayer) answerQuery(args []string) string {
 		return p.namesForIDs(p.answerStoredQuery(args))
 	case "folder", "disk", "delay":
 		return p.answerFolderQuery(args)
+	case "holds", "need":
+		return p.namesForIDs(p.answerResourceQuery(args))
 	case "route":
 		return p.namesForIDs(p.describeRoute(args[1]))
 	case "method-steps":

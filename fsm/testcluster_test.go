@@ -244,11 +244,11 @@ func (b *testCluster) registerWorkflow(name string, sticky limpetv1.Strategy, ta
 			def.Concurrency = parseLimit(b.t, v)
 		}
 		if v := t.opts["key"]; v != "" {
-			def.StickyKey = &limpetv1.StickyKeyDeclaration{Space: "c", Expression: v}
+			def.StickyKey = &limpetv1.StickyKeyDeclaration{Space: cmp.Or(t.opts["space"], "c"), Expression: v}
 		}
 		if t.opts["turns"] != "" { // the runs of a key take turns with those of other workflows
 			limit := concurrencyLimit(definition.GroupRoundRobin, 1, "string("+t.opts["key"]+")")
-			limit.Name, limit.TenantScoped = limpetv1.StickyKeyPrefix+"c", true
+			limit.Name, limit.TenantScoped = limpetv1.StickyKeyPrefix+cmp.Or(t.opts["space"], "c"), true
 			if t.opts["turns"] == "other" { // the same limit, but the state machine doesn't recognize it by its name
 				limit.Name = "other"
 			}

@@ -65,7 +65,8 @@ func TestEndNumbers(t *testing.T) {
 		{cause: StateChanged, name: "STATE_CHANGED"},
 		{cause: KeyLeft, name: "KEY_LEFT"},
 		{cause: NoMethod, name: "NO_METHOD"},
-		{cause: NoMethod + 1, name: "UNKNOWN"},
+		{cause: NoRoom, name: "NO_ROOM"},
+		{cause: NoRoom + 1, name: "UNKNOWN"},
 	} {
 		if c.cause != End(i) || c.cause.String() != c.name {
 			t.Errorf("cause %d: got %s with number %d, want %s", i, c.cause, c.cause, c.name)

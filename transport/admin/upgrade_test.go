@@ -37,9 +37,9 @@ func withFolder(ctx context.Context, disk string, folder *limpetv1.FolderOptions
 	return metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderClasses, string(header))
 }
 
-// withPorts adds the header with which a worker registers the class chat with ports.
-func withPorts(ctx context.Context) context.Context {
-	header, _ := proto.Marshal(&limpetv1.WorkerClasses{Classes: []*limpetv1.WorkerClass{{Space: "chat", Ports: &limpetv1.PortOptions{}}}})
+// withClass adds the header with which a worker registers a class.
+func withClass(ctx context.Context, c *limpetv1.WorkerClass) context.Context {
+	header, _ := proto.Marshal(&limpetv1.WorkerClasses{Classes: []*limpetv1.WorkerClass{c}})
 	return metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderClasses, string(header))
 }
 
@@ -123,10 +123,16 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 				WorkerName: "w", Labels: map[string]*compat.WorkerLabels{"limpet.key.chat": {StrValue: new("state=memory")}},
 			}))},
 			{feature.Folders, errorOf(limpetv1.NewMemberClient(sdk.Conn).CheckFolders(ctx, &limpetv1.CheckFoldersRequest{WorkerId: tokenID}))},
-			{feature.Ports, errorOf(sdk.Dispatcher.Register(withPorts(ctx), &compat.WorkerRegisterRequest{
+			{feature.Ports, errorOf(sdk.Dispatcher.Register(withClass(ctx, &limpetv1.WorkerClass{Space: "chat", Ports: &limpetv1.PortOptions{}}), &compat.WorkerRegisterRequest{
 				WorkerName: "w", Labels: map[string]*compat.WorkerLabels{"limpet.key.chat": {StrValue: new("state=memory")}},
 			}))},
 			{feature.Ports, openTunnel()},
+			{feature.Resources, errorOf(sdk.Dispatcher.Register(withClass(ctx, &limpetv1.WorkerClass{Space: "chat", Resource: &limpetv1.ResourceOptions{Name: "gpu"}}), &compat.WorkerRegisterRequest{
+				WorkerName: "w", Labels: map[string]*compat.WorkerLabels{"limpet.key.chat": {StrValue: new("state=memory")}},
+			}))},
+			{feature.Resources, errorOf(limpetv1.NewMemberClient(sdk.Conn).ClaimResource(ctx, &limpetv1.ClaimResourceRequest{
+				WorkerId: tokenID, Key: &limpetv1.FencedKey{Space: "chat", Key: "17", Fence: 1}, Amount: 1,
+			}))},
 			{feature.ValuesOnDisk, errorOf(a.ChangeSettings(ctx, &limpetv1.ChangeSettingsRequest{Settings: map[string]string{"erase-within": "1h"}}))},
 			{feature.MethodSteps, errorOf(limpetv1.NewMemberClient(sdk.Conn).LoadSteps(ctx, &limpetv1.LoadStepsRequest{TaskRunId: tokenID}))},
 			{feature.StepHistory, errorOf(limpetv1.NewMemberClient(sdk.Conn).PutStep(ctx, &limpetv1.PutStepRequest{

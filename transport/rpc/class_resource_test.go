@@ -1,0 +1,72 @@
+package rpc_test
+
+import (
+	"strings"
+	"testing"
+
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/limpet-dev/limpet/api/compat"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/transport/transporttest"
+)
+
+func TestRegisterChecksTheResourcesOfAWorker(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		type options = limpetv1.ResourceOptions
+		f, _ := newLiveFixture(t)
+		for _, c := range []struct {
+			resource *options
+			field    string
+		}{
+			{resource: &options{Name: "gpu", Total: 24}},
+			{resource: &options{Name: "GPU"}},
+			{resource: &options{Name: strings.Repeat("a", 32), Total: limpetv1.MaxAmount}},
+			{&options{Name: "gpu", Total: 25}, "resource.total"}, // the other class has 24
+			{&options{Name: "ram", Total: -1}, "resource.total"},
+			{&options{Name: "ram", Total: limpetv1.MaxAmount + 1}, "resource.total"},
+			{&options{}, "resource.name"},
+			{&options{Name: "größe"}, "resource.name"},
+			{&options{Name: strings.Repeat("a", 33)}, "resource.name"},
+			{transporttest.WithUnknownFields(&options{Name: "ram"}, 99), "space"},
+		} {
+			header, _ := proto.Marshal(&limpetv1.WorkerClasses{Classes: []*limpetv1.WorkerClass{
+				{Space: "chat", Resource: c.resource}, {Space: "other", Resource: &options{Name: "gpu", Total: 24}},
+			}})
+			ctx := metadata.AppendToOutgoingContext(asProcess(t.Context()), limpetv1.HeaderClasses, string(header))
+			label := &compat.WorkerLabels{StrValue: new("state=memory")}
+			res, err := f.client.Dispatcher.Register(ctx, &compat.WorkerRegisterRequest{
+				WorkerName: "w", Labels: map[string]*compat.WorkerLabels{"limpet.key.chat": label, "limpet.key.other": label},
+			})
+			if c.field != "" {
+				transporttest.WantError(t, err, transporttest.Invalid("header "+limpetv1.HeaderClasses+": "+c.field))
+				continue
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			want := state.ResourceOptions{Name: c.resource.GetName(), Total: state.Amount(c.resource.GetTotal())}
+			if got := f.cluster.View().MustWorker(state.WorkerID(res.GetWorkerId())).Resource("chat"); *got != want {
+				t.Errorf("got %v, want %v", got, want)
+			}
+		}
+	})
+}
+
+func TestClaimResourceChecksItsInput(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f, worker := newLiveFixture(t)
+		claim := func(fence, amount int64) error {
+			key := &limpetv1.FencedKey{Space: "chat", Key: "a", Fence: fence}
+			_, err := f.member.ClaimResource(asProcess(t.Context()), &limpetv1.ClaimResourceRequest{WorkerId: string(worker), Key: key, Amount: amount})
+			return err
+		}
+		transporttest.WantError(t, claim(0, 1), transporttest.Invalid("key.fence"))
+		transporttest.WantError(t, claim(1, 0), transporttest.Invalid("amount"))
+		transporttest.WantError(t, claim(1, limpetv1.MaxAmount+1), transporttest.Invalid("amount"))
+		transporttest.WantError(t, claim(1, 1), transporttest.Invalid("space")) // the class has no resource
+	})
+}
