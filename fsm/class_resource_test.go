@@ -126,13 +126,14 @@ func working(keys ...string) string {
 	return forKeys(keys, "complete KEY.a\ntrigger KEY1 SPACE.a sticky=SPACE/KEY\ntrigger KEY2 SPACE.a sticky=SPACE/KEY\nstart KEY1.a\nsleep 1ms\n")
 }
 
-func forKeys(keys []string, then string) (text string) {
+func forKeys(keys []string, then string) string {
+	var text strings.Builder
 	for _, k := range keys {
 		name, amount, _ := strings.Cut(k, "=")
 		space, key, _ := strings.Cut(name, "/")
-		text += strings.NewReplacer("SPACE", space, "KEY", key).Replace("\ntrigger KEY SPACE.a sticky=SPACE/KEY\nclaim KEY.a " + amount + "\n" + then)
+		text.WriteString(strings.NewReplacer("SPACE", space, "KEY", key).Replace("\ntrigger KEY SPACE.a sticky=SPACE/KEY\nclaim KEY.a " + amount + "\n" + then))
 	}
-	return text
+	return text.String()
 }
 
 func TestAmountsAreWrittenInTheUsersUnit(t *testing.T) {
