@@ -83,6 +83,10 @@ func (x Explainer) bindingFacts(v state.View, b *state.Binding, kind classKind) 
 	idle := say.Duration(b.IdleTime(options))
 	var leaves []string
 	switch {
+	case b.MakesRoomFor != 0:
+		leaves = append([]string{"now, to make room for another key"}, deferralFacts(v, b.ID, true)...)
+	case b.HasFailedLoad:
+		leaves = append([]string{"now, because its load has failed"}, deferralFacts(v, b.ID, true)...)
 	case b.IsDisplaced:
 		leaves = append([]string{"now, because another key has waited for room for " + say.Duration(fsm.RoomPatience)}, deferralFacts(v, b.ID, true)...)
 	case b.End != 0:
@@ -115,7 +119,7 @@ func (x Explainer) bindingFacts(v state.View, b *state.Binding, kind classKind) 
 	if b.End == 0 { // otherwise, leaves has it
 		traffic = trafficFacts(v, b)
 	}
-	return slices.Concat(facts("worker", holder), facts("traffic", traffic...), facts("leaves", leaves...), facts("saved", saved))
+	return slices.Concat(facts("worker", holder), heldAmountFacts(w, b), facts("traffic", traffic...), facts("leaves", leaves...), facts("saved", saved))
 }
 
 // WhyNotSaved returns why no free run would save the state of a key if it left its worker now, or "" if one would.
@@ -153,6 +157,10 @@ func keysOfWorkerFacts(v state.View, w *state.Worker) []*limpetv1.ExplainedFact 
 			text := fmt.Sprintf("%d key(s) of the %s %q: %d busy, %d idle, %d closing", c.Keys, kinds[c.Space].spaceNoun(), c.Space, busy, idle, c.Keys-busy-idle)
 			if !v.HasRoomForKey(w, c.Space) {
 				text += "; no room for more"
+			}
+			if r := w.Resource(c.Space); r != nil {
+				held, _ := v.HeldByClass(w.ID, c.Space)
+				text += fmt.Sprintf("; they hold %s of %s %s", held, r.Total, r.Name)
 			}
 			if fsm.KeepsKeysUntilIdle(w, c.Space) {
 				text += "; the class keeps them until their idle time is over"
@@ -328,7 +336,8 @@ func freeingFacts(v state.View, b *state.Binding) (out []string) {
 }
 
 // fullWorkerFacts lists the workers that could run a task run, but are outdated or have no room for its key.
-func fullWorkerFacts(v *tenantWorkers, t *state.TaskRun, space string) []string {
+func fullWorkerFacts(v *tenantWorkers, t *state.TaskRun, id state.KeyID) []string {
+	space := id.Space()
 	return firstFacts(func(yield func(string) bool) {
 		for _, w := range v.workers() {
 			if w.Lease.State != state.LeaseLive || !fsm.CanRunTask(v.View, w, v.Task(t)) {
@@ -340,16 +349,21 @@ func fullWorkerFacts(v *tenantWorkers, t *state.TaskRun, space string) []string 
 				}
 				continue
 			}
-			if v.HasRoomForKey(w, space) {
-				continue
-			}
-			keys, busy := v.CountKeysOn(w.ID, space), v.CountInPhase(w.ID, state.BindingBusy, space)
-			closing := keys - busy - v.CountInPhase(w.ID, state.BindingIdle, space)
-			if !yield(fmt.Sprintf("%s holds %d of at most %d keys: %d busy, %d closing", w.Name, keys, w.KeyOptions(space).Max, busy, closing)) {
+			if !v.HasRoomFor(w, id) && !yield(w.Name+" "+fullWorkerText(v.View, w, id)) {
 				return
 			}
 		}
 	})
+}
+
+func fullWorkerText(v state.View, w *state.Worker, id state.KeyID) string {
+	space := id.Space()
+	if w.Resource(space) != nil {
+		return lackOfAmountText(v, w, id)
+	}
+	keys, busy := v.CountKeysOn(w.ID, space), v.CountInPhase(w.ID, state.BindingBusy, space)
+	closing := keys - busy - v.CountInPhase(w.ID, state.BindingIdle, space)
+	return fmt.Sprintf("holds %d of at most %d keys: %d busy, %d closing", keys, w.KeyOptions(space).Max, busy, closing)
 }
 
 // versionFacts lists the workers that have the newest version of a class.

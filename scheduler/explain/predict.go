@@ -99,8 +99,15 @@ func findDestination(v state.View, w *state.Worker, t *state.TaskRun) (out desti
 			out.canRunLater = out.canRunLater || !folder.IsHard
 			continue
 		}
+		fitsInTotal, fitsNow := true, true
+		if r.UsesKey() {
+			fitsInTotal, fitsNow = fitsAfterMove(v, x.worker, r.Sticky.ID)
+		}
+		if !fitsInTotal {
+			continue
+		}
 		out.canRunLater = true
-		if r.UsesKey() && (!v.HasRoomForKey(x.worker, r.Sticky.ID.Space()) || staysOutdated(v, x.worker, w, r.Sticky.ID.Space())) {
+		if r.UsesKey() && (!fitsNow || staysOutdated(v, x.worker, w, r.Sticky.ID.Space())) {
 			continue
 		}
 		if x.worker.Fits(v.Task(t).Slots) && (best.worker == nil || x.isPreferredTo(&best)) {
@@ -148,6 +155,9 @@ func predictDrain(v state.View, w *state.Worker, r *state.Run, known map[string]
 	cohort := v.CohortOf(next)
 	if f := folderOfRun(v, r); f != nil {
 		cohort += fmt.Sprintf(" %s %t", f.Disk, f.IsHard)
+	}
+	if r.UsesKey() {
+		cohort += " " + amountOfKey(v, r.Sticky.ID).String()
 	}
 	to, ok := known[cohort]
 	if !ok {

@@ -61,7 +61,7 @@ func addQueueOfWorker(v state.View, place *limpetv1.QueuePlace, t *state.TaskRun
 	if w, ok := v.Worker(p.Worker); ok && w.IsServing() && v.IsCall(t) {
 		addCohorts(v, place, t, func(other *state.TaskRun) bool {
 			r := v.MustRun(other.Run)
-			return fsm.CanRun(v, w, other) && (!r.UsesKey() || v.HasRoomForKey(w, r.Sticky.ID.Space()))
+			return fsm.CanRun(v, w, other) && (!r.UsesKey() || v.HasRoomFor(w, r.Sticky.ID))
 		})
 	}
 }
