@@ -74,6 +74,9 @@ func newGetClass(c *client) *cobra.Command {
 A call first waits: for earlier calls of its key, for room for the key, or for a slot. If the key isn't in memory, the worker
 loads it. Then the method runs. Save is the time for the hooks save and close, and for finding the changes of a stored state.
 
+If the class declares a resource, HELD is the amount that its keys hold on a worker. FREE is the part of the worker's TOTAL
+that no class holds.
+
 The figures cover 10 to 15 minutes, or the time since the start of the node that answers. If very many keys have calls, the
 numbers of the busiest and the failing keys can be too low.`,
 		Annotations: map[string]string{"name": "CLASS"},
@@ -107,6 +110,7 @@ func (c *client) showClass(class *limpetv1.GetClassResponse, workers []*limpetv1
 		c.printField("versions", joinVersions(info.GetVersions(), ", "))
 	}
 	c.printField("keys", describeKeyRoom(info.GetRoom()))
+	c.printField("resource", describeClassResource(info.GetRoom().GetResource()))
 	if info.GetStored() || info.GetStoredKeys() > 0 {
 		c.printField("stored", fmt.Sprintf("%s in %d key(s)", formatBytes(info.GetStoredBytes()), info.GetStoredKeys()))
 	}
@@ -153,7 +157,8 @@ func classTables(class *limpetv1.GetClassResponse, workers []*limpetv1.WorkerKey
 	return []classTable{
 		{"TIME COUNT MEDIAN P99 MAX", timeRows(class.GetInfo().GetCalls())},
 		{"METHOD WORKERS CALLS/S CALLS FAILED *REFUSED MEDIAN P99 MAX +WAIT-P99 +TIMEOUT +RETRIES NOTE", rows(class.GetMethods(), methodRow)},
-		{"WORKER STATUS KEYS IDLE MAX-KEYS VERSION +WORKER-ID", rows(workers, classWorkerRow)},
+		{"WORKER STATUS KEYS IDLE MAX-KEYS ?HELD ?FREE ?TOTAL VERSION +WORKER-ID", rows(workers, classWorkerRow)},
+		{"WAITING-KEY AMOUNT ROOM", rows(class.GetWaitingForResource(), waitingKeyRow)},
 		keyTable("UNFINISHED CALLS OLDEST AGE +RUN", class.GetUnfinished(), func(k *limpetv1.RankedKey) []string {
 			return []string{fmt.Sprint(k.GetCalls()), orDash(k.GetMethod()), formatExactMillis(k.GetMs()), k.GetRunId()}
 		}),
@@ -216,13 +221,19 @@ func classWorkerRow(w *limpetv1.WorkerKeySpace) []string {
 	if w.GetMax() > 0 {
 		limit = fmt.Sprint(w.GetMax())
 	}
-	return []string{w.GetWorkerName(), w.GetWorkerStatus(), fmt.Sprint(w.GetKeys()), fmt.Sprint(w.GetIdle()), limit, fmt.Sprint(w.GetVersion()), w.GetWorker()}
+	return slices.Concat(
+		[]string{w.GetWorkerName(), w.GetWorkerStatus(), fmt.Sprint(w.GetKeys()), fmt.Sprint(w.GetIdle()), limit},
+		resourceCells(w), []string{fmt.Sprint(w.GetVersion()), w.GetWorker()},
+	)
 }
 
 func describeKeyRoom(r *limpetv1.KeyRoom) string {
 	limit := fmt.Sprint("room for ", r.GetMax())
 	if r.GetIsUnlimited() {
 		limit = "no limit"
+		if r.GetResource() != nil {
+			limit = "no max_keys"
+		}
 	}
 	text := fmt.Sprintf("%d in memory (%d idle), %s, %d waiting for a worker", r.GetKeys(), r.GetIdle(), limit, r.GetWaiting())
 	if r.GetWaitingForDisk() > 0 {

@@ -161,7 +161,7 @@ func (p *keyPage) facts() map[string]any {
 	described := messageToMap(p.DescribeKeyResponse)
 	for _, name := range []string{
 		"left", "methods", "is_stored_class", "hides_stored", "events", "latest_events", "watchers", "lacks_watchers", "near_limits", "folder",
-		"has_ports", "ports", "ports_error",
+		"has_ports", "ports", "ports_error", "load_failed_on",
 	} {
 		facts[name] = described[name]
 	}

@@ -48,6 +48,10 @@ func (c *client) showKeyPage(p *keyPage) error {
 
 // showClassFields prints the lines that only the key of a class has.
 func (c *client) showClassFields(p *keyPage) {
+	c.printField("resource", describeKeyResource(p.GetInUse().GetKey()))
+	if workers := p.GetLoadFailedOn(); len(workers) > 0 {
+		c.printField("failed on", strings.Join(workers, ", ")+"; the next load prefers other workers")
+	}
 	c.printField("traffic", describeTraffic(p.GetInUse().GetKey().GetTraffic()))
 	if p.GetPortsError() != "" {
 		c.printField("ports", "not shown: "+p.GetPortsError())

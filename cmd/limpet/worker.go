@@ -111,6 +111,7 @@ func (c *client) showWorker(res *limpetv1.GetWorkerResponse) error {
 	}
 	c.printField("slots", formatSlots(w))
 	c.printField("keys", formatKeySpaces(w))
+	c.showWorkerResources(res)
 	if d := res.GetDisk(); d != nil {
 		c.printField("disk", describeDisk(d))
 		c.printField("folders", countKeysOfDisk(d))

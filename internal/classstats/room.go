@@ -41,10 +41,12 @@ type Room struct {
 	WaitingForDisk int
 	// Needed counts the waiting keys, and the keys that can't be evicted from the workers that can get new keys. A further worker
 	// doesn't help the keys that wait for a disk, so they count only if the class has no worker: the first one may have their disk.
-	Needed int
+	// Keys that are too large for every worker don't count either.
+	Needed   int
+	Resource Resource
 }
 
-// Add adds the figures of another class.
+// Add adds the figures of another class, except for its resource.
 func (r *Room) Add(other Room) {
 	r.Workers += other.Workers
 	r.Max += other.Max
@@ -60,7 +62,8 @@ func (r *Room) Add(other Room) {
 
 // AcceptsKeys reports whether a worker of a class can get new keys, as soon as it has room.
 func AcceptsKeys(v state.View, w *state.Worker, class string) bool {
-	return w.IsServing() && !v.IsOutdated(w, class)
+	resource := w.Resource(class)
+	return w.IsServing() && !v.IsOutdated(w, class) && (resource == nil || resource.Total > 0)
 }
 
 // IsAway reports whether a worker is lost, has stopped or has drained. It can still hold keys, but serves no calls.
@@ -68,11 +71,11 @@ func IsAway(w *state.Worker) bool { return w.Lease.State == state.LeaseLost || w
 
 // RoomOf returns the room for the keys of a class.
 func RoomOf(v state.View, tenant state.TenantID, class string) Room {
-	room := Room{Keys: v.CountKeysOf(tenant, class)}
+	room := Room{Keys: v.CountKeysOf(tenant, class), Resource: resourceOf(v, tenant, class)}
 	for _, id := range keysWithRuns(v, tenant, class) {
 		if _, isBound := v.Binding(id); !isBound {
 			room.Waiting++
-			if waitsForDisk(v, id) {
+			if waitsForDisk(v, id) && !room.Resource.isTooLarge(v.KeyNeed(id)) {
 				room.WaitingForDisk++
 			}
 		}
@@ -102,9 +105,30 @@ func RoomOf(v state.View, tenant state.TenantID, class string) Room {
 		room.Max = 0
 	}
 	if room.Workers > 0 {
-		room.Needed -= room.WaitingForDisk
+		room.Needed -= room.Waiting - room.waitingForAnyWorker()
 	}
 	return room
+}
+
+// waitingForAnyWorker counts the waiting keys that a further worker like the present ones could get.
+func (r *Room) waitingForAnyWorker() int {
+	return max(0, r.Waiting-r.WaitingForDisk-r.Resource.TooLargeKeys)
+}
+
+// keysAboveMax counts the waiting keys for which max_keys leaves no room.
+func (r *Room) keysAboveMax() int {
+	if r.Max == 0 {
+		return 0
+	}
+	return max(0, min(r.waitingForAnyWorker(), r.Needed-r.Max))
+}
+
+// missingWorkers counts the further workers that the waiting keys need, because of max_keys or because of their amounts.
+func (r *Room) missingWorkers() int {
+	if keys := r.keysAboveMax(); keys > 0 {
+		return max((keys*r.Workers+r.Max-1)/r.Max, r.Resource.MissingWorkers)
+	}
+	return r.Resource.MissingWorkers
 }
 
 // waitsForDisk reports whether a key without a worker is held up by the disk of its folder. A short wait at a disk with a worker
@@ -162,20 +186,23 @@ type Advice struct{ Code, Text string }
 
 // Advise returns the advice for a class, based on its current room and its calls in the last minute.
 func Advise(v state.View, tenant state.TenantID, c state.Class, room Room, stats *Stats) Advice {
-	recent, forAnyWorker := stats.Total.LastMinute, room.Waiting-room.WaitingForDisk
+	recent, forAnyWorker := stats.Total.LastMinute, room.waitingForAnyWorker()
+	resource := room.Resource
 	switch full, withQueue := countWorkersWithoutSlot(v, tenant, c); {
 	case room.Workers == 0 && room.Waiting == 0:
-		return Advice{"NO_WORKER", "No worker accepts new keys of this class. Start one."}
+		return Advice{"NO_WORKER", "No worker accepts new keys of this class. " + resource.startAdvice()}
 	case room.Workers == 0 && room.WaitingForDisk > 0:
 		return Advice{"NO_WORKER", fmt.Sprintf("No worker accepts new keys of this class, and %s. Start the workers of the disks that have their folders; "+
 			"see `limpet disk list`.", count(room.Waiting, "key waits", "keys wait"))}
 	case room.Workers == 0:
-		return Advice{"NO_WORKER", fmt.Sprintf("No worker accepts new keys of this class, and %s. Start one.", count(room.Waiting, "key waits", "keys wait"))}
-	case !room.IsUnlimited && forAnyWorker > 0 && room.Needed > room.Max:
-		missing := min(forAnyWorker, room.Needed-room.Max)
-		workers := (missing*room.Workers + room.Max - 1) / room.Max
+		return Advice{"NO_WORKER", fmt.Sprintf("No worker accepts new keys of this class, and %s. %s", count(room.Waiting, "key waits", "keys wait"), resource.startAdvice())}
+	case resource.MissingWorkers > 0 && resource.WaitingKeys > 0:
+		return adviseOnMissingAmount(room)
+	case resource.TooLargeKeys > 0:
+		return adviseOnTooLargeKeys(resource)
+	case room.keysAboveMax() > 0:
 		return Advice{"NO_ROOM", fmt.Sprintf("Add %s, or raise max_keys. The workers have room for %s, and %s for room, because the keys in memory have calls, or are never evicted.",
-			count(workers, "worker", "workers"), count(room.Max, "key", "keys"), count(missing, "key waits", "keys wait"))}
+			count(room.missingWorkers(), "worker", "workers"), count(room.Max, "key", "keys"), count(room.keysAboveMax(), "key waits", "keys wait"))}
 	case room.WaitingForDisk > 0 && (forAnyWorker == 0 || full == 0):
 		return Advice{"NO_DISK", fmt.Sprintf("%s. A worker with another disk doesn't help: start a worker for each lost disk in `limpet disk list`, "+
 			"or raise max_keys and slots.", count(room.WaitingForDisk, "key waits for the disk of its folder", "keys wait for the disks of their folders"))}
@@ -186,10 +213,12 @@ func Advise(v state.View, tenant state.TenantID, c state.Class, room Room, stats
 		return Advice{"NO_SLOTS", fmt.Sprintf("Raise slots, or spread the keys with a lower max_keys. Calls wait for a slot on %d of %s. "+
 			"Another worker doesn't help, because their keys stay where they are.", withQueue, count(room.Workers, "worker", "workers"))}
 	case recent.Evictions > 0 && recent.Evictions*minEvictedShare >= recent.Calls && !hasFreeRoom(room):
-		return adviseOnEvictions(recent, stats.Total.Load.Percentile(50))
+		return adviseOnEvictions(room, recent, stats.Total.Load.Percentile(50))
 	case full > 0:
 		return Advice{"ENOUGH", fmt.Sprintf("No key waits for a slot, although all slots are in use on %d of %s. "+
 			"More workers don't speed up a single key, whose calls run one at a time.", full, count(room.Workers, "worker", "workers"))}
+	case resource.Name != "" && (room.IsUnlimited || room.Needed < room.Max):
+		return adviseOnEnoughAmount(resource)
 	case room.IsUnlimited:
 		return Advice{"ENOUGH", "No key waits for room or for a slot. The class has no max_keys, so watch the memory and the processor of its workers."}
 	case room.Needed >= room.Max:
@@ -199,19 +228,29 @@ func Advise(v state.View, tenant state.TenantID, c state.Class, room Room, stats
 		count(room.Max-room.Needed, "more key", "more keys"))}
 }
 
-func adviseOnEvictions(recent Counts, medianLoad time.Duration) Advice {
+func adviseOnEvictions(room Room, recent Counts, medianLoad time.Duration) Advice {
 	facts := fmt.Sprintf("In the last minute, %s to make room, during %s.",
 		count(int(recent.Evictions), "key has left memory", "keys have left memory"), count(int(recent.Calls), "call", "calls"))
 	if medianLoad < slowLoad {
 		return Advice{"ENOUGH", fmt.Sprintf("No further worker is needed, although the workers are full. %s "+
 			"A call of an evicted key waits briefly for room, but its load is quick (median %s).", facts, roughly(medianLoad))}
 	}
-	return Advice{"EVICTING", fmt.Sprintf("Add a worker, or raise max_keys, unless your keys rarely come back. %s "+
-		"An evicted key needs a load for its next call (median %s).", facts, roughly(medianLoad))}
+	remedy := "Add a worker, or raise max_keys"
+	if hasFreePlaces(room) { // so the resource is the limit
+		remedy = "Add a worker"
+	}
+	return Advice{"EVICTING", fmt.Sprintf("%s, unless your keys rarely come back. %s "+
+		"An evicted key needs a load for its next call (median %s).", remedy, facts, roughly(medianLoad))}
 }
 
-// hasFreeRoom reports whether at least a tenth of the room is free, for example because a worker has just been added.
+// hasFreeRoom reports whether new keys need no evictions, for example because a worker has just been added. Of a resource, a whole
+// worker must be free, because the remainders on the others can be too small for any key.
 func hasFreeRoom(room Room) bool {
+	return hasFreePlaces(room) && room.Resource.UsedWorkers < room.Workers
+}
+
+// hasFreePlaces reports whether at least a tenth of the sum of max_keys is free.
+func hasFreePlaces(room Room) bool {
 	return room.IsUnlimited || 10*(room.Max-room.Keys-room.Waiting) >= room.Max && room.Max-room.Keys > room.Waiting
 }
 

@@ -122,6 +122,7 @@ func (s *Service) GetClass(ctx context.Context, r *limpetv1.GetClassRequest) (*l
 		})
 	}
 	addNotableKeys(out, stats, c.sizes[class.Name])
+	out.WaitingForResource = longestWaitingKeys(c.view, c.tenant, func(need *state.KeyNeed) bool { return need.ID.Space() == class.Name })
 	return out, nil
 }
 
@@ -208,6 +209,7 @@ func keyRoom(class string, r classstats.Room) *limpetv1.KeyRoom {
 	return &limpetv1.KeyRoom{
 		Space: class, Keys: int64(r.Keys - r.Away), Idle: int64(r.Idle - r.AwayIdle), Away: int64(r.Away),
 		Max: int64(r.Max), IsUnlimited: r.IsUnlimited, Waiting: int64(r.Waiting), Needed: int64(r.Needed), WaitingForDisk: int64(r.WaitingForDisk),
+		Resource: classResource(r.Resource),
 	}
 }
 
@@ -220,10 +222,14 @@ func fullestKeyRooms(v state.View, tenant state.TenantID) (out []*limpetv1.KeyRo
 		}
 	}
 	share := func(r *limpetv1.KeyRoom) float64 {
-		if r.GetMax() == 0 {
-			return 0
+		var ofKeys, ofResource float64
+		if r.GetMax() > 0 {
+			ofKeys = float64(r.GetKeys()) / float64(r.GetMax())
 		}
-		return float64(r.GetKeys()) / float64(r.GetMax())
+		if x := r.GetResource(); x.GetTotal() > 0 {
+			ofResource = (x.GetHeld() + x.GetHeldByOthers()) / x.GetTotal()
+		}
+		return max(ofKeys, ofResource)
 	}
 	slices.SortStableFunc(out, func(a, b *limpetv1.KeyRoom) int {
 		return cmp.Or(cmp.Compare(b.GetWaiting(), a.GetWaiting()), cmp.Compare(share(b), share(a)))

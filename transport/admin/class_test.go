@@ -22,7 +22,6 @@ import (
 	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
-	"github.com/limpet-dev/limpet/transport/metrics"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -319,22 +318,13 @@ func TestAClassWithOnlyStoredKeysListsTheLargest(t *testing.T) {
 func TestMetricsShowTheRoomForKeys(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		c := newServedClass(t)
-		want := func(lines ...string) {
-			t.Helper()
-			page, err := metrics.Tenant(c.cluster.View(), c.cluster.Tenant, c.cluster.Wall())
-			for _, line := range lines {
-				if !strings.Contains(page, "\nlimpet_class_"+line+"\n") {
-					t.Errorf("%s is missing (error: %v)", line, err)
-				}
-			}
-		}
 		w := c.addWorker("a", 3, 10, &limpetv1.WorkerClass{NeverEvicts: true})
 		c.say("1", "2", "3", "4", "5", "6", "7")
 		c.end(w, "1,1,0", "")
-		want(`keys{class="chat",state="busy"} 2`, `keys{class="chat",state="idle"} 1`, `keys{class="chat",state="waiting"} 4`,
+		c.wantClassMetrics(`keys{class="chat",state="busy"} 2`, `keys{class="chat",state="idle"} 1`, `keys{class="chat",state="waiting"} 4`,
 			`keys_needed{class="chat"} 7`, `key_room{class="chat"} 3`, `workers{class="chat"} 1`)
 		c.addWorker("b", 0, 10, &limpetv1.WorkerClass{})
-		want(`key_room{class="chat"} +Inf`, `keys{class="chat",state="waiting"} 0`, `workers{class="chat"} 2`)
+		c.wantClassMetrics(`key_room{class="chat"} +Inf`, `keys{class="chat",state="waiting"} 0`, `workers{class="chat"} 2`)
 	})
 }
 

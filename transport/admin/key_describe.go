@@ -54,6 +54,7 @@ func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyReques
 	// Screens offer to call the remaining methods.
 	found.Methods = slices.DeleteFunc(found.Methods, func(m state.Method) bool { return m.Version.TimerOnly || isLoadMethod(m) })
 	out := &limpetv1.DescribeKeyResponse{Methods: found.MethodNames(), IsStoredClass: found.IsStored, Folder: keyFolderInfo(v, id), HasPorts: hasPorts}
+	out.LoadFailedOn = workersOfFailedLoads(v, id)
 	if id != asked {
 		out.ExactName = id.Name()
 	}

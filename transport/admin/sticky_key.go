@@ -35,7 +35,7 @@ func keyState(v state.View, id state.KeyID) string {
 func stickyKeyInfo(v state.View, id state.KeyID, reasons *waitReasonCache) *limpetv1.StickyKeyInfo {
 	out := &limpetv1.StickyKeyInfo{
 		Name: id.Name(), Space: id.Space(), Key: id.Key(), State: UnboundKey, StartedRuns: int64(v.CountKeyRuns(id, state.KeyStaying)),
-		WaitingRuns: int64(v.CountKeyRuns(id, state.KeyReady) + v.CountKeyRuns(id, state.KeyDeferred)),
+		WaitingRuns: int64(v.CountKeyRuns(id, state.KeyReady) + v.CountKeyRuns(id, state.KeyDeferred)), Resource: keyResource(v, id),
 	}
 	b, ok := v.Binding(id)
 	if !ok {

@@ -253,10 +253,12 @@ func keySpacesOn(v state.View, w *state.Worker, only string, limit int) (out []*
 		options, keys := w.KeyOptions(space), v.CountKeysOn(w.ID, space)
 		idle, busy := v.CountInPhase(w.ID, state.BindingIdle, space), v.CountInPhase(w.ID, state.BindingBusy, space)
 		class := w.Class(space)
+		held, _ := v.HeldByClass(w.ID, space)
 		out = append(out, &limpetv1.WorkerKeySpace{
 			Worker: string(w.ID), WorkerName: w.Name, WorkerStatus: w.StatusText(), Space: space,
 			Keys: int64(keys), Idle: int64(idle), Closing: int64(keys - idle - busy), Max: int64(options.Max), FreeWorkflow: options.Free,
 			Version: class.Version, NeverEvicts: class.NeverEvicts, KeepsUntilIdle: class.KeepsUntilIdle,
+			Resource: workerResource(v, w, class.Resource), Amount: held.Units(),
 		})
 	}
 	return out

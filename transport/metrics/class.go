@@ -158,7 +158,9 @@ func (m *Metrics) CountCall(r *state.Run, call classstats.Call) {
 // and without a worker counts as waiting.
 func (c *workloadStats) countRooms(v state.View, due []*classstats.DueTimers) {
 	rooms, sizes := map[string]classstats.Room{}, map[string]int{}
+	resources, dueKeys := map[string][]classstats.Room{}, map[state.KeyID]int{}
 	for _, d := range due {
+		dueKeys[d.Class] = d.UnboundKeys
 		sum := rooms[d.Class.Space()]
 		sum.Add(classstats.Room{Waiting: d.UnboundKeys, Needed: d.UnboundKeys})
 		rooms[d.Class.Space()], sizes[d.Class.Space()] = sum, sum.Waiting
@@ -168,18 +170,25 @@ func (c *workloadStats) countRooms(v state.View, due []*classstats.DueTimers) {
 			continue
 		}
 		for _, class := range v.Classes(t.ID) {
-			sum := rooms[class.Name]
-			sum.Add(classstats.RoomOf(v, t.ID, class.Name))
+			sum, room := rooms[class.Name], classstats.RoomOf(v, t.ID, class.Name)
+			sum.Add(room)
+			if room.Resource.Name != "" {
+				room.Waiting += dueKeys[state.NewKeyID(t.ID, class.Name, "").Class()]
+				resources[class.Name] = append(resources[class.Name], room)
+			}
 			rooms[class.Name], sizes[class.Name] = sum, sum.Keys+sum.Waiting+sum.Workers
 		}
 	}
 	label := keepLargestNames(sizes)
-	c.rooms = map[string]classstats.Room{otherLabel: {}}
+	c.rooms, c.resources = map[string]classstats.Room{otherLabel: {}}, map[string]resourceUse{otherLabel: {}}
 	for class, room := range rooms {
 		name := strings.ToValidUTF8(label(class), "?")
 		sum := c.rooms[name]
 		sum.Add(room)
 		c.rooms[name] = sum
+		for i := range resources[class] {
+			c.resources[name] = c.resources[name].plus(&resources[class][i])
+		}
 	}
 }
 
@@ -201,4 +210,5 @@ func (p metricSink) addRooms(c *workloadStats) {
 	p.addLabeledValues(prometheus.GaugeValue, "limpet_class_key_room", "Sum of max_keys of the workers that can get new keys; +Inf if one has no limit.", "class", limits...)
 	p.addLabeledValues(prometheus.GaugeValue, "limpet_class_keys_needed", "Keys that wait for a worker, and keys in memory that can't make room for them.", "class", needed...)
 	p.addLabeledValues(prometheus.GaugeValue, "limpet_class_workers", "Workers that can get new keys of a class.", "class", workers...)
+	p.addResources(c)
 }

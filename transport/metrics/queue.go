@@ -76,6 +76,7 @@ type workloadStats struct {
 	pins       map[pinKey]int
 	keys       map[string]int             // bound sticky keys by the label of their space
 	rooms      map[string]classstats.Room // by the label of their class
+	resources  map[string]resourceUse     // by the same labels
 	lateness   map[string]time.Duration   // of timers, by the label of their class
 	// hardKeysOnLostDisks is the number of keys whose calls can't run until a worker starts with their disk.
 	hardKeysOnLostDisks int

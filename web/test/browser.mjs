@@ -5,7 +5,7 @@ import { createRequire } from 'node:module';
 import { after, before, test } from 'node:test';
 import assert from 'node:assert/strict';
 import { launchChromium, menuOf, shown } from './chromium.mjs';
-import { busyKey, failedCall, freeRun, hostile, hostileKey, largeKey, leftKey, loadCall, portKey, refusedCall, slowCall, waitingCall } from './sample-classes.mjs';
+import { busyKey, failedCall, freeRun, hostile, hostileKey, largeKey, leftKey, loadCall, loadedModel, portKey, refusedCall, slowCall, waitingCall, waitingModel } from './sample-classes.mjs';
 import { durableRun, failedRun, keyedRun, lostKey, lostRun, oddKey, shownRun, workers } from './sample.mjs';
 import { serve } from './server.mjs';
 
@@ -24,6 +24,7 @@ const screens = {
   classes: '#/classes', class: '#/classes/assistant', 'class-full': '#/classes/kernel', 'class-unknown': '#/classes/nope', method: '#/workflows/assistant.ask',
   'key-busy': keyPath(busyKey), 'key-left': keyPath(leftKey), 'key-large': keyPath(largeKey), 'key-hostile': keyPath(hostileKey), 'key-new': '#/keys/assistant/new', 'key-unknown': keyPath('nope/1'),
   'key-ports': keyPath(portKey), 'key-ports-frozen': keyPath(`${portKey}-frozen`), 'call-loads': `#/runs/${loadCall}`,
+  'class-resource': '#/classes/llm', 'worker-resources': `#/workers/${workers[2].id}`, 'key-holds': keyPath(loadedModel), 'key-needs': keyPath(waitingModel),
   call: `#/runs/${slowCall}`, 'call-failed': `#/runs/${failedCall}`, 'call-refused': `#/runs/${refusedCall}`, 'call-waits': `#/runs/${waitingCall}`, 'call-frees': `#/runs/${freeRun}`,
   lab: '#/lab', members: '#/settings', tokens: '#/settings?tab=tokens', about: '#/settings?tab=about',
 };

@@ -11,6 +11,9 @@ export const leftKey = 'assistant/conv-4';
 export const largeKey = 'assistant/conv-2210';
 /** A key with ports, which only traffic keeps busy. */
 export const portKey = 'kernel/ada';
+/** A key that waits for its amount of a resource. */
+export const waitingModel = 'llm/qwen-14b';
+export const loadedModel = 'llm/llama-8b';
 /** A key whose name, state, timer, log and error contain HTML. */
 export const hostileKey = `assistant/a/../b?c#d%2F ${hostile}`;
 
@@ -20,16 +23,25 @@ const stats = (calls, failed, methodMs, waitMs = 0.8) => ({
   wait: times(calls, waitMs, waitMs * 40), load: times(Math.round(calls / 20), 42, 2100), method: times(calls, methodMs, methodMs * 6), save: times(calls, 0.3, 4.1),
 });
 const room = (space, keys, idle, max, waiting) => ({ space, keys: String(keys), idle: String(idle), max: String(max), isUnlimited: !max, waiting: String(waiting), needed: String(keys - idle + waiting) });
+const gpu = { name: 'gpu', total: 48, largestTotal: 24, held: 38.5, heldByOthers: 1.25, waiting: 28, waitingKeys: '2', tooLargeKeys: '1', missingWorkers: 1 };
+const need = (key, amount, more) => ({ key, name: 'gpu', amount, reservedWorker: '', reservedWorkerName: '', isTooLarge: false, ...more });
+const needs = [need(waitingModel, 14, { reservedWorker: holder.worker, reservedWorkerName: holder.workerName }), need(`llm/${hostile}`, 14), need('llm/llama-70b', 40.5, { isTooLarge: true })];
+export const workerResources = { resources: [{ name: 'gpu', total: 24, held: 22.25 }, { name: 'm'.repeat(32), total: 64e9, held: 12.5e9 }, { name: 'tpu', total: 0, held: 0 }], reservedFor: needs.slice(0, 1) };
 const classes = [
   { name: 'assistant', stored: true, methods: ['ask', 'history', 'summarize'], workers: 3, versions: [3, 2], room: room('assistant', 212, 187, 300, 0), unfinishedCalls: '26', storedKeys: '10412', storedBytes: '88200000', calls: { ...stats(38_200, 61 + 747, 310), refused: '747' } },
   { name: 'cart', stored: true, methods: ['add'], workers: 2, versions: [0], room: room('cart', 1840, 1838, 0, 0), unfinishedCalls: '2', storedKeys: '52007', storedBytes: '9100000', calls: stats(9100, 0, 0.4) },
   { name: 'kernel', stored: false, methods: ['run'], workers: 1, versions: [0], room: room('kernel', 3, 0, 3, 2), unfinishedCalls: '5', storedKeys: '0', storedBytes: '0', calls: stats(140, 9, 4200, 2900) },
+  { name: 'llm', stored: false, methods: ['complete'], workers: 2, versions: [0], room: { ...room('llm', 5, 1, 0, 3), resource: gpu }, unfinishedCalls: '9', storedKeys: '0', storedBytes: '0', calls: stats(620, 0, 1800, 40) },
 ];
 export const refusals = [{ workflow: 'assistant.ask', code: 'too_fast', calls: '700' }, { workflow: 'assistant.history', code: 'not_yours', calls: '47' }];
-export const keyRoom = [classes[2].room, classes[0].room, classes[1].room];
+export const keyRoom = [classes[3].room, classes[2].room, classes[0].room, classes[1].room];
 export const classWorkflows = classes.flatMap((c) => [...c.methods.map((m) => `${c.name}.${m}`), `${c.name}-free`]
   .map((name) => ({ id: name, name, className: c.name, sticky: 'HARD', versions: '1', tasks: 1, onLost: 'wait', workers: c.workers, notes: [] })));
-export const classWorkers = (space) => (classes.some((c) => c.name === space) ? [88, 71, 53] : [])
+const modelWorkers = [[3, 21, 22.25], [2, 17.5, 17.5]].map(([keys, amount, held], n) => ({
+  ...holder, worker: id(900 + n), workerName: `agents-${n + 1}`, space: 'llm', keys: String(keys), idle: String(n), closing: '0', max: '0', version: 0, amount, resource: { name: 'gpu', total: 24, held },
+}));
+export const classWorkers = (space) => (space === 'llm' ? modelWorkers : workersWithMaxKeys(space));
+const workersWithMaxKeys = (space) => (classes.some((c) => c.name === space) ? [88, 71, 53] : [])
   .map((keys, n) => ({ ...holder, worker: id(900 + n), workerName: `agents-${n + 1}`, space, keys: String(keys), idle: String(keys - 9 + (n >> 1) * 2), closing: '0', max: '100', version: n < 2 ? 3 : 2 }));
 
 /** Returns a finished call that began `seconds` ago. `ms` has its times: wait, load, method and save. */
@@ -125,7 +137,8 @@ const lostDisk = () => disk({ status: 'lost', workers: [], workerCount: 0, lastW
 
 const ports = [['debug', 27_113, 'NONE', 0, 0], ['jupyter', 20_417, 'RUNNING', 0, 14], ['preview', 24_980, 'ENDED', 3, 0], ['a'.repeat(32), 21_002, 'STARTING', 1, 0]]
   .map(([name, number, process, restarts, connections]) => ({ name, number, graceMs: '30000', process: `PROCESS_${process}`, restarts, connections, problem: process === 'ENDED' ? `vite has exited with code 1. Its last output:\nError: Cannot find module './vite.config.js' ${hostile}` : '' }));
-const withTraffic = ({ key, ...more }, traffic, changes) => ({ ...more, key: { ...key, traffic, ...changes } });
+const withKey = ({ key, ...more }, changes) => ({ ...more, key: { ...key, ...changes } });
+const withTraffic = (inUse, traffic, changes) => withKey(inUse, { traffic, ...changes });
 
 export function describeKey(name) {
   const known = classes.find((c) => name.startsWith(`${c.name}/`));
@@ -137,10 +150,12 @@ export function describeKey(name) {
       hasPorts: true, methods: [], portsError: "the worker hasn't answered within 1s",
       inUse: withTraffic(inMemory(name, []), { active: true, leaving: true, graceSeconds: 24 }, { state: 'closing', closingReason: 'drained' }),
     },
+    [loadedModel]: { inUse: withKey(inMemory(name, []), { resource: need(name, 8.5) }) },
+    [waitingModel]: { loadFailedOn: ['agents-2'], inUse: withKey(inMemory(name, []), { worker: '', workerName: '', state: 'unbound', resource: needs[0] }) },
     [largeKey]: { stored: stored(largeState), nearLimits: [{ limit: 'bytes', used: '860000', max: '1048576', largestField: 'lines' }] },
     [hostileKey]: { folder: { hard: true, waitMs: '0', disk: { ...lostDisk(), lastWorker: hostile } }, ...published([hostile]), inUse: inMemory(name, []), stored: stored({ [hostile]: hostile }, [timer(hostile, 'ask', { argument: JSON.stringify(hostile), problem: hostile })], [list(hostile)]) },
   }[name];
-  return { inUse: null, left: null, stored: null, hidesStored: false, nearLimits: [], latestEvents: [], ports: [], methods: known?.methods ?? [], isStoredClass: Boolean(known?.stored), ...data };
+  return { inUse: null, left: null, stored: null, hidesStored: false, nearLimits: [], latestEvents: [], ports: [], loadFailedOn: [], methods: known?.methods ?? [], isStoredClass: Boolean(known?.stored), ...data };
 }
 
 /** The reasons in the answer of Explain for the key with waiting calls. */
@@ -158,10 +173,10 @@ function getClass({ name }) {
     unfinished: isFull ? [] : [{ name: busyKey, calls: '2', runId: slowCall, method: 'ask', ms: 9900 }],
     slowest: rank(busyKey, (n) => ({ ms: 3920 / n, slowestPart: n === 1 ? 'load' : 'method' })),
     largest: info.stored ? rank(largeKey, (n) => ({ bytes: String(Math.round(860_000 / n ** 2)) })) : [],
-    refusals,
+    refusals, waitingForResource: info.room.resource ? needs : [],
     failingWithoutRefused: rank(busyKey, (n) => ({ calls: String(Math.ceil(21 / n ** 2)), runId: failedCall, method: 'summarize', error: 'TimeoutError: the model did not answer' })).slice(0, 4)
       .concat(isFull ? [{ name: hostileKey, calls: '1', runId: failedCall, method: 'run', error: hostile }] : []),
-    advice: isFull ? { code: 'NO_ROOM', text: 'Add 1 worker, or raise max_keys. The workers have room for 3 keys, and 2 keys wait for room.' } : { code: 'ENOUGH', text: 'No further worker is needed: 275 more keys can start at once.' },
+    advice: info.room.resource ? { code: 'NO_ROOM', text: 'Add 1 worker with 24 gpu. 2 keys wait for 28 in total, because the keys in memory have calls, or are never evicted.' } : isFull ? { code: 'NO_ROOM', text: 'Add 1 worker, or raise max_keys. The workers have room for 3 keys, and 2 keys wait for room.' } : { code: 'ENOUGH', text: 'No further worker is needed: 275 more keys can start at once.' },
     minutes: Array.from({ length: 15 }, (_, n) => ({ endMs: ago(840 - n * 60), calls: String(Math.round(2400 + 500 * Math.sin(n / 2))), failed: String(n % 5 === 3 ? 16 : 1) })),
   };
 }

@@ -1,5 +1,5 @@
 // Sample data of a busy cluster, for the tests of the dashboard. All times are relative to the current time.
-import { busyKey, callDetails, calls, classAnswers, classWorkers, classWorkflows, describeKey, hostile, keyLog, keyRoom, lineReasons, listCalls, methodSteps, refusals, slowCall } from './sample-classes.mjs';
+import { busyKey, callDetails, calls, classAnswers, classWorkers, classWorkflows, describeKey, hostile, keyLog, keyRoom, lineReasons, listCalls, methodSteps, refusals, slowCall, workerResources } from './sample-classes.mjs';
 
 const id = (n) => `${(0x7c1e4a00 + n * 7919).toString(16)}-52d1-7a3b-9f10-${String(n).padStart(12, '0')}`;
 // Returns a pseudo-random number that only depends on n, so that the screenshots of two test runs can be compared.
@@ -339,7 +339,7 @@ export const answers = {
   GetWorker: (q) => {
     const w = workers.find((x) => x.id === q.worker || x.name === q.worker) ?? workers[1];
     const blockers = [{ runId: id(3), workflow: 'train-model', taskRunId: id(503), task: 'train', status: 'RUNNING', endsInSeconds: 310 }, { runId: id(5), workflow: 'train-model', taskRunId: '', task: '', status: 'QUEUED', endsInSeconds: -1 }];
-    return { worker: w, drain: w.mode === 'draining' ? { drained: false, deadlineSeconds: 338, etaSeconds: 310, blockers, keys: '2', keyBlockers: [{ name: 'chat/17', state: 'closing' }, { name: 'kernel/ada', state: 'closing', traffic: { active: true, leaving: true, graceSeconds: 24 } }] } : null, pins: pins.filter((p) => p.worker === w.id).slice(0, 20), morePins: true };
+    return { worker: w, ...(w === workers[2] ? workerResources : { resources: [], reservedFor: [] }), drain: w.mode === 'draining' ? { drained: false, deadlineSeconds: 338, etaSeconds: 310, blockers, keys: '2', keyBlockers: [{ name: 'chat/17', state: 'closing' }, { name: 'kernel/ada', state: 'closing', traffic: { active: true, leaving: true, graceSeconds: 24 } }] } : null, pins: pins.filter((p) => p.worker === w.id).slice(0, 20), morePins: true };
   },
   ListPins: (q) => ({ pins: pins.filter((p) => !q.worker || p.workerName === q.worker).slice(0, q.limit || 50), more: false, next: '' }),
   ListStickyKeys: listKeys,

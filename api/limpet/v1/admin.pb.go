@@ -1597,7 +1597,11 @@ type GetWorkerResponse struct {
 	// True if more runs are pinned to the worker than pins contains.
 	MorePins bool `protobuf:"varint,4,opt,name=more_pins,json=morePins,proto3" json:"more_pins,omitempty"`
 	// Unset if the worker has no disk, or if the disk was forgotten.
-	Disk          *DiskInfo `protobuf:"bytes,5,opt,name=disk,proto3" json:"disk,omitempty"`
+	Disk *DiskInfo `protobuf:"bytes,5,opt,name=disk,proto3" json:"disk,omitempty"`
+	// The resources that the worker's classes declare, ordered by name.
+	Resources []*WorkerResource `protobuf:"bytes,6,rep,name=resources,proto3" json:"resources,omitempty"`
+	// Up to 10 waiting keys for which room is being made on this worker, the longest wait first.
+	ReservedFor   []*KeyResource `protobuf:"bytes,7,rep,name=reserved_for,json=reservedFor,proto3" json:"reserved_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1663,6 +1667,20 @@ func (x *GetWorkerResponse) GetMorePins() bool {
 func (x *GetWorkerResponse) GetDisk() *DiskInfo {
 	if x != nil {
 		return x.Disk
+	}
+	return nil
+}
+
+func (x *GetWorkerResponse) GetResources() []*WorkerResource {
+	if x != nil {
+		return x.Resources
+	}
+	return nil
+}
+
+func (x *GetWorkerResponse) GetReservedFor() []*KeyResource {
+	if x != nil {
+		return x.ReservedFor
 	}
 	return nil
 }
@@ -6617,7 +6635,9 @@ type StickyKeyInfo struct {
 	// True if the worker is lost, has stopped or has drained. It gets no free runs, but may return.
 	WorkerLost bool `protobuf:"varint,18,opt,name=worker_lost,json=workerLost,proto3" json:"worker_lost,omitempty"`
 	// Unset unless a node has reported requests at the key's ports.
-	Traffic       *TrafficInfo `protobuf:"bytes,19,opt,name=traffic,proto3" json:"traffic,omitempty"`
+	Traffic *TrafficInfo `protobuf:"bytes,19,opt,name=traffic,proto3" json:"traffic,omitempty"`
+	// Unset unless the class declares a resource, and a worker has reported the key's amount.
+	Resource      *KeyResource `protobuf:"bytes,20,opt,name=resource,proto3" json:"resource,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6785,6 +6805,13 @@ func (x *StickyKeyInfo) GetTraffic() *TrafficInfo {
 	return nil
 }
 
+func (x *StickyKeyInfo) GetResource() *KeyResource {
+	if x != nil {
+		return x.Resource
+	}
+	return nil
+}
+
 type KeySpaceCount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Space string                 `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
@@ -6859,8 +6886,11 @@ type WorkerKeySpace struct {
 	Version        int32 `protobuf:"varint,10,opt,name=version,proto3" json:"version,omitempty"`
 	NeverEvicts    bool  `protobuf:"varint,11,opt,name=never_evicts,json=neverEvicts,proto3" json:"never_evicts,omitempty"`
 	KeepsUntilIdle bool  `protobuf:"varint,12,opt,name=keeps_until_idle,json=keepsUntilIdle,proto3" json:"keeps_until_idle,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Unset unless the class declares a resource. amount is the part of its held amount that the keys of this space hold.
+	Resource      *WorkerResource `protobuf:"bytes,13,opt,name=resource,proto3" json:"resource,omitempty"`
+	Amount        float64         `protobuf:"fixed64,14,opt,name=amount,proto3" json:"amount,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WorkerKeySpace) Reset() {
@@ -6975,6 +7005,20 @@ func (x *WorkerKeySpace) GetKeepsUntilIdle() bool {
 		return x.KeepsUntilIdle
 	}
 	return false
+}
+
+func (x *WorkerKeySpace) GetResource() *WorkerResource {
+	if x != nil {
+		return x.Resource
+	}
+	return nil
+}
+
+func (x *WorkerKeySpace) GetAmount() float64 {
+	if x != nil {
+		return x.Amount
+	}
+	return 0
 }
 
 type GetStickyKeyRequest struct {
@@ -7180,7 +7224,9 @@ type DescribeKeyResponse struct {
 	// The ports of the key's instance, ordered by name, as its worker reports them. Empty without an instance.
 	Ports []*PortStatus `protobuf:"bytes,15,rep,name=ports,proto3" json:"ports,omitempty"`
 	// The reason why ports is empty although a worker holds the key.
-	PortsError    string `protobuf:"bytes,16,opt,name=ports_error,json=portsError,proto3" json:"ports_error,omitempty"`
+	PortsError string `protobuf:"bytes,16,opt,name=ports_error,json=portsError,proto3" json:"ports_error,omitempty"`
+	// The names of the workers on which a load of the key has failed recently. Its next load prefers other workers.
+	LoadFailedOn  []string `protobuf:"bytes,17,rep,name=load_failed_on,json=loadFailedOn,proto3" json:"load_failed_on,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7325,6 +7371,13 @@ func (x *DescribeKeyResponse) GetPortsError() string {
 		return x.PortsError
 	}
 	return ""
+}
+
+func (x *DescribeKeyResponse) GetLoadFailedOn() []string {
+	if x != nil {
+		return x.LoadFailedOn
+	}
+	return nil
 }
 
 // KeyFolderInfo describes the folder of a key.
@@ -12466,13 +12519,15 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x13is_companion_unseen\x18\x1a \x01(\bR\x11isCompanionUnseen\x12\x12\n" +
 	"\x04disk\x18\x1b \x01(\tR\x04disk\"*\n" +
 	"\x10GetWorkerRequest\x12\x16\n" +
-	"\x06worker\x18\x01 \x01(\tR\x06worker\"\xdc\x01\n" +
+	"\x06worker\x18\x01 \x01(\tR\x06worker\"\xd0\x02\n" +
 	"\x11GetWorkerResponse\x12-\n" +
 	"\x06worker\x18\x01 \x01(\v2\x15.limpet.v1.WorkerInfoR\x06worker\x12*\n" +
 	"\x05drain\x18\x02 \x01(\v2\x14.limpet.v1.DrainInfoR\x05drain\x12&\n" +
 	"\x04pins\x18\x03 \x03(\v2\x12.limpet.v1.PinInfoR\x04pins\x12\x1b\n" +
 	"\tmore_pins\x18\x04 \x01(\bR\bmorePins\x12'\n" +
-	"\x04disk\x18\x05 \x01(\v2\x13.limpet.v1.DiskInfoR\x04disk\"H\n" +
+	"\x04disk\x18\x05 \x01(\v2\x13.limpet.v1.DiskInfoR\x04disk\x127\n" +
+	"\tresources\x18\x06 \x03(\v2\x19.limpet.v1.WorkerResourceR\tresources\x129\n" +
+	"\freserved_for\x18\a \x03(\v2\x16.limpet.v1.KeyResourceR\vreservedFor\"H\n" +
 	"\bSlotInfo\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x12\n" +
 	"\x04used\x18\x02 \x01(\x05R\x04used\x12\x14\n" +
@@ -12898,7 +12953,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\aworkers\x18\x05 \x03(\v2\x19.limpet.v1.WorkerKeySpaceR\aworkers\x12!\n" +
 	"\fmore_workers\x18\x06 \x01(\bR\vmoreWorkers\x12\x14\n" +
 	"\x05bound\x18\a \x01(\x03R\x05bound\x12\x18\n" +
-	"\aunbound\x18\b \x01(\x03R\aunbound\"\xcd\x04\n" +
+	"\aunbound\x18\b \x01(\x03R\aunbound\"\x81\x05\n" +
 	"\rStickyKeyInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05space\x18\x02 \x01(\tR\x05space\x12\x10\n" +
@@ -12921,10 +12976,11 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\twaits_for\x18\x11 \x01(\tR\bwaitsFor\x12\x1f\n" +
 	"\vworker_lost\x18\x12 \x01(\bR\n" +
 	"workerLost\x120\n" +
-	"\atraffic\x18\x13 \x01(\v2\x16.limpet.v1.TrafficInfoR\atraffic\"9\n" +
+	"\atraffic\x18\x13 \x01(\v2\x16.limpet.v1.TrafficInfoR\atraffic\x122\n" +
+	"\bresource\x18\x14 \x01(\v2\x16.limpet.v1.KeyResourceR\bresource\"9\n" +
 	"\rKeySpaceCount\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x12\n" +
-	"\x04keys\x18\x02 \x01(\x03R\x04keys\"\xe4\x02\n" +
+	"\x04keys\x18\x02 \x01(\x03R\x04keys\"\xb3\x03\n" +
 	"\x0eWorkerKeySpace\x12\x16\n" +
 	"\x06worker\x18\x01 \x01(\tR\x06worker\x12\x1f\n" +
 	"\vworker_name\x18\x02 \x01(\tR\n" +
@@ -12939,7 +12995,9 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\aversion\x18\n" +
 	" \x01(\x05R\aversion\x12!\n" +
 	"\fnever_evicts\x18\v \x01(\bR\vneverEvicts\x12(\n" +
-	"\x10keeps_until_idle\x18\f \x01(\bR\x0ekeepsUntilIdle\")\n" +
+	"\x10keeps_until_idle\x18\f \x01(\bR\x0ekeepsUntilIdle\x125\n" +
+	"\bresource\x18\r \x01(\v2\x19.limpet.v1.WorkerResourceR\bresource\x12\x16\n" +
+	"\x06amount\x18\x0e \x01(\x01R\x06amount\")\n" +
 	"\x13GetStickyKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\xc9\x01\n" +
 	"\x14GetStickyKeyResponse\x12*\n" +
@@ -12949,7 +13007,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\rfree_workflow\x18\x04 \x01(\tR\ffreeWorkflow\x12\x1b\n" +
 	"\tnot_saved\x18\x05 \x01(\tR\bnotSaved\"(\n" +
 	"\x12DescribeKeyRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x9f\x05\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xc5\x05\n" +
 	"\x13DescribeKeyResponse\x126\n" +
 	"\x06in_use\x18\x01 \x01(\v2\x1f.limpet.v1.GetStickyKeyResponseR\x05inUse\x12+\n" +
 	"\x04left\x18\x02 \x01(\v2\x17.limpet.v1.KeyDepartureR\x04left\x120\n" +
@@ -12970,7 +13028,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\thas_ports\x18\x0e \x01(\bR\bhasPorts\x12+\n" +
 	"\x05ports\x18\x0f \x03(\v2\x15.limpet.v1.PortStatusR\x05ports\x12\x1f\n" +
 	"\vports_error\x18\x10 \x01(\tR\n" +
-	"portsError\"u\n" +
+	"portsError\x12$\n" +
+	"\x0eload_failed_on\x18\x11 \x03(\tR\floadFailedOn\"u\n" +
 	"\rKeyFolderInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04hard\x18\x02 \x01(\bR\x04hard\x12\x17\n" +
@@ -13597,42 +13656,44 @@ var file_limpet_v1_admin_proto_goTypes = []any{
 	(*RestoreSnapshotResponse)(nil),    // 164: limpet.v1.RestoreSnapshotResponse
 	(*KeyLimitUse)(nil),                // 165: limpet.v1.KeyLimitUse
 	(*DrainInfo)(nil),                  // 166: limpet.v1.DrainInfo
-	(WorkerMode)(0),                    // 167: limpet.v1.WorkerMode
-	(DrainKeys)(0),                     // 168: limpet.v1.DrainKeys
-	(*RefusalCount)(nil),               // 169: limpet.v1.RefusalCount
-	(*RunPoint)(nil),                   // 170: limpet.v1.RunPoint
-	(*CallTimes)(nil),                  // 171: limpet.v1.CallTimes
-	(*TrafficInfo)(nil),                // 172: limpet.v1.TrafficInfo
-	(*StoredKeyInfo)(nil),              // 173: limpet.v1.StoredKeyInfo
-	(*KeyEventInfo)(nil),               // 174: limpet.v1.KeyEventInfo
-	(*PortStatus)(nil),                 // 175: limpet.v1.PortStatus
-	(*ImportedKey)(nil),                // 176: limpet.v1.ImportedKey
-	(*ListPart)(nil),                   // 177: limpet.v1.ListPart
-	(*TenantLimits)(nil),               // 178: limpet.v1.TenantLimits
-	(*ListSettingsRequest)(nil),        // 179: limpet.v1.ListSettingsRequest
-	(*ChangeSettingsRequest)(nil),      // 180: limpet.v1.ChangeSettingsRequest
-	(*GetOverviewRequest)(nil),         // 181: limpet.v1.GetOverviewRequest
-	(*ListEventsRequest)(nil),          // 182: limpet.v1.ListEventsRequest
-	(*ListLogsRequest)(nil),            // 183: limpet.v1.ListLogsRequest
-	(*ListClassesRequest)(nil),         // 184: limpet.v1.ListClassesRequest
-	(*GetClassRequest)(nil),            // 185: limpet.v1.GetClassRequest
-	(*ReadListRequest)(nil),            // 186: limpet.v1.ReadListRequest
-	(*ExplainRequest)(nil),             // 187: limpet.v1.ExplainRequest
-	(*ListWaitingRequest)(nil),         // 188: limpet.v1.ListWaitingRequest
-	(*PlanDrainRequest)(nil),           // 189: limpet.v1.PlanDrainRequest
-	(*PlanRunRequest)(nil),             // 190: limpet.v1.PlanRunRequest
-	(*ListSettingsResponse)(nil),       // 191: limpet.v1.ListSettingsResponse
-	(*ChangeSettingsResponse)(nil),     // 192: limpet.v1.ChangeSettingsResponse
-	(*GetOverviewResponse)(nil),        // 193: limpet.v1.GetOverviewResponse
-	(*ListEventsResponse)(nil),         // 194: limpet.v1.ListEventsResponse
-	(*ListLogsResponse)(nil),           // 195: limpet.v1.ListLogsResponse
-	(*ListClassesResponse)(nil),        // 196: limpet.v1.ListClassesResponse
-	(*GetClassResponse)(nil),           // 197: limpet.v1.GetClassResponse
-	(*ReadListResponse)(nil),           // 198: limpet.v1.ReadListResponse
-	(*Explanation)(nil),                // 199: limpet.v1.Explanation
-	(*ListWaitingResponse)(nil),        // 200: limpet.v1.ListWaitingResponse
-	(*PlanDrainResponse)(nil),          // 201: limpet.v1.PlanDrainResponse
-	(*PlanRunResponse)(nil),            // 202: limpet.v1.PlanRunResponse
+	(*WorkerResource)(nil),             // 167: limpet.v1.WorkerResource
+	(*KeyResource)(nil),                // 168: limpet.v1.KeyResource
+	(WorkerMode)(0),                    // 169: limpet.v1.WorkerMode
+	(DrainKeys)(0),                     // 170: limpet.v1.DrainKeys
+	(*RefusalCount)(nil),               // 171: limpet.v1.RefusalCount
+	(*RunPoint)(nil),                   // 172: limpet.v1.RunPoint
+	(*CallTimes)(nil),                  // 173: limpet.v1.CallTimes
+	(*TrafficInfo)(nil),                // 174: limpet.v1.TrafficInfo
+	(*StoredKeyInfo)(nil),              // 175: limpet.v1.StoredKeyInfo
+	(*KeyEventInfo)(nil),               // 176: limpet.v1.KeyEventInfo
+	(*PortStatus)(nil),                 // 177: limpet.v1.PortStatus
+	(*ImportedKey)(nil),                // 178: limpet.v1.ImportedKey
+	(*ListPart)(nil),                   // 179: limpet.v1.ListPart
+	(*TenantLimits)(nil),               // 180: limpet.v1.TenantLimits
+	(*ListSettingsRequest)(nil),        // 181: limpet.v1.ListSettingsRequest
+	(*ChangeSettingsRequest)(nil),      // 182: limpet.v1.ChangeSettingsRequest
+	(*GetOverviewRequest)(nil),         // 183: limpet.v1.GetOverviewRequest
+	(*ListEventsRequest)(nil),          // 184: limpet.v1.ListEventsRequest
+	(*ListLogsRequest)(nil),            // 185: limpet.v1.ListLogsRequest
+	(*ListClassesRequest)(nil),         // 186: limpet.v1.ListClassesRequest
+	(*GetClassRequest)(nil),            // 187: limpet.v1.GetClassRequest
+	(*ReadListRequest)(nil),            // 188: limpet.v1.ReadListRequest
+	(*ExplainRequest)(nil),             // 189: limpet.v1.ExplainRequest
+	(*ListWaitingRequest)(nil),         // 190: limpet.v1.ListWaitingRequest
+	(*PlanDrainRequest)(nil),           // 191: limpet.v1.PlanDrainRequest
+	(*PlanRunRequest)(nil),             // 192: limpet.v1.PlanRunRequest
+	(*ListSettingsResponse)(nil),       // 193: limpet.v1.ListSettingsResponse
+	(*ChangeSettingsResponse)(nil),     // 194: limpet.v1.ChangeSettingsResponse
+	(*GetOverviewResponse)(nil),        // 195: limpet.v1.GetOverviewResponse
+	(*ListEventsResponse)(nil),         // 196: limpet.v1.ListEventsResponse
+	(*ListLogsResponse)(nil),           // 197: limpet.v1.ListLogsResponse
+	(*ListClassesResponse)(nil),        // 198: limpet.v1.ListClassesResponse
+	(*GetClassResponse)(nil),           // 199: limpet.v1.GetClassResponse
+	(*ReadListResponse)(nil),           // 200: limpet.v1.ReadListResponse
+	(*Explanation)(nil),                // 201: limpet.v1.Explanation
+	(*ListWaitingResponse)(nil),        // 202: limpet.v1.ListWaitingResponse
+	(*PlanDrainResponse)(nil),          // 203: limpet.v1.PlanDrainResponse
+	(*PlanRunResponse)(nil),            // 204: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
@@ -13647,246 +13708,250 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	166, // 9: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	69,  // 10: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
 	97,  // 11: limpet.v1.GetWorkerResponse.disk:type_name -> limpet.v1.DiskInfo
-	167, // 12: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
-	168, // 13: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
-	166, // 14: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
-	22,  // 15: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
-	26,  // 16: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
-	24,  // 17: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
-	25,  // 18: limpet.v1.WorkflowInfo.history:type_name -> limpet.v1.WorkflowVersion
-	23,  // 19: limpet.v1.WorkflowInfo.sticky_key:type_name -> limpet.v1.WorkflowKey
-	22,  // 20: limpet.v1.PauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	22,  // 21: limpet.v1.UnpauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	22,  // 22: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	22,  // 23: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	37,  // 24: limpet.v1.ListFailuresResponse.groups:type_name -> limpet.v1.FailureGroup
-	169, // 25: limpet.v1.ListFailuresResponse.refusals:type_name -> limpet.v1.RefusalCount
-	170, // 26: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
-	170, // 27: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
-	35,  // 28: limpet.v1.RetryRunsRequest.filter:type_name -> limpet.v1.ListRunsRequest
-	43,  // 29: limpet.v1.RetryRunsResponse.workflows:type_name -> limpet.v1.WorkflowRuns
-	44,  // 30: limpet.v1.RetryRunsResponse.skipped:type_name -> limpet.v1.RetryNote
-	44,  // 31: limpet.v1.RetryRunsResponse.notes:type_name -> limpet.v1.RetryNote
-	46,  // 32: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
-	47,  // 33: limpet.v1.RunInfo.call:type_name -> limpet.v1.CallInfo
-	171, // 34: limpet.v1.CallInfo.times:type_name -> limpet.v1.CallTimes
-	46,  // 35: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
-	69,  // 36: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
-	50,  // 37: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
-	60,  // 38: limpet.v1.GetRunResponse.steps:type_name -> limpet.v1.StepInfo
-	51,  // 39: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
-	46,  // 40: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
-	60,  // 41: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
-	69,  // 42: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
-	76,  // 43: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
-	77,  // 44: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
-	78,  // 45: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
-	172, // 46: limpet.v1.StickyKeyInfo.traffic:type_name -> limpet.v1.TrafficInfo
-	76,  // 47: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	46,  // 48: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
-	80,  // 49: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
-	84,  // 50: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
-	173, // 51: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	165, // 52: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
-	174, // 53: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
-	83,  // 54: limpet.v1.DescribeKeyResponse.folder:type_name -> limpet.v1.KeyFolderInfo
-	175, // 55: limpet.v1.DescribeKeyResponse.ports:type_name -> limpet.v1.PortStatus
-	97,  // 56: limpet.v1.KeyFolderInfo.disk:type_name -> limpet.v1.DiskInfo
-	76,  // 57: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	176, // 58: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
-	177, // 59: limpet.v1.UploadListPartRequest.part:type_name -> limpet.v1.ListPart
-	97,  // 60: limpet.v1.ListDisksResponse.disks:type_name -> limpet.v1.DiskInfo
-	102, // 61: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
-	102, // 62: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	102, // 63: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	109, // 64: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
-	109, // 65: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	109, // 66: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	116, // 67: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
-	116, // 68: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	116, // 69: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	116, // 70: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	125, // 71: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
-	125, // 72: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
-	130, // 73: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
-	130, // 74: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	130, // 75: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	130, // 76: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	139, // 77: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
-	146, // 78: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
-	146, // 79: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
-	151, // 80: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
-	178, // 81: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
-	178, // 82: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	151, // 83: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	178, // 84: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	151, // 85: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	151, // 86: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	160, // 87: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	160, // 88: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	0,   // 89: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
-	6,   // 90: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
-	8,   // 91: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
-	10,  // 92: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
-	179, // 93: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
-	180, // 94: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
-	181, // 95: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
-	182, // 96: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
-	12,  // 97: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
-	15,  // 98: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
-	18,  // 99: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
-	20,  // 100: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
-	31,  // 101: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
-	33,  // 102: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
-	27,  // 103: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
-	29,  // 104: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
-	35,  // 105: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
-	35,  // 106: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
-	35,  // 107: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
-	39,  // 108: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
-	48,  // 109: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
-	48,  // 110: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
-	183, // 111: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
-	52,  // 112: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
-	54,  // 113: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
-	56,  // 114: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
-	41,  // 115: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
-	58,  // 116: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
-	61,  // 117: limpet.v1.Admin.ForgetStep:input_type -> limpet.v1.ForgetStepRequest
-	63,  // 118: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
-	65,  // 119: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
-	67,  // 120: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
-	70,  // 121: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
-	72,  // 122: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
-	74,  // 123: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
-	79,  // 124: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
-	87,  // 125: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
-	81,  // 126: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
-	85,  // 127: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
-	184, // 128: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
-	185, // 129: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
-	89,  // 130: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
-	186, // 131: limpet.v1.Admin.ReadList:input_type -> limpet.v1.ReadListRequest
-	91,  // 132: limpet.v1.Admin.UploadListPart:input_type -> limpet.v1.UploadListPartRequest
-	93,  // 133: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
-	95,  // 134: limpet.v1.Admin.ListDisks:input_type -> limpet.v1.ListDisksRequest
-	98,  // 135: limpet.v1.Admin.ForgetDisk:input_type -> limpet.v1.ForgetDiskRequest
-	187, // 136: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
-	188, // 137: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
-	189, // 138: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
-	190, // 139: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
-	114, // 140: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
-	117, // 141: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
-	119, // 142: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
-	121, // 143: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
-	100, // 144: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
-	103, // 145: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
-	105, // 146: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
-	107, // 147: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
-	110, // 148: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
-	112, // 149: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
-	128, // 150: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
-	131, // 151: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
-	133, // 152: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
-	135, // 153: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
-	123, // 154: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
-	126, // 155: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
-	137, // 156: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
-	140, // 157: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
-	142, // 158: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
-	149, // 159: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
-	152, // 160: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
-	154, // 161: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
-	156, // 162: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
-	144, // 163: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
-	147, // 164: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
-	158, // 165: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
-	161, // 166: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
-	163, // 167: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
-	1,   // 168: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
-	7,   // 169: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
-	9,   // 170: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
-	11,  // 171: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
-	191, // 172: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
-	192, // 173: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
-	193, // 174: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
-	194, // 175: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
-	13,  // 176: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
-	16,  // 177: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
-	19,  // 178: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
-	21,  // 179: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
-	32,  // 180: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
-	34,  // 181: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
-	28,  // 182: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
-	30,  // 183: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
-	45,  // 184: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
-	36,  // 185: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
-	38,  // 186: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
-	40,  // 187: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
-	49,  // 188: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
-	49,  // 189: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
-	195, // 190: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
-	53,  // 191: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
-	55,  // 192: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
-	57,  // 193: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
-	42,  // 194: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
-	59,  // 195: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
-	62,  // 196: limpet.v1.Admin.ForgetStep:output_type -> limpet.v1.ForgetStepResponse
-	64,  // 197: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
-	66,  // 198: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
-	68,  // 199: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
-	71,  // 200: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
-	73,  // 201: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
-	75,  // 202: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
-	80,  // 203: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
-	88,  // 204: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
-	82,  // 205: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
-	86,  // 206: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
-	196, // 207: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
-	197, // 208: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
-	90,  // 209: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
-	198, // 210: limpet.v1.Admin.ReadList:output_type -> limpet.v1.ReadListResponse
-	92,  // 211: limpet.v1.Admin.UploadListPart:output_type -> limpet.v1.UploadListPartResponse
-	94,  // 212: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
-	96,  // 213: limpet.v1.Admin.ListDisks:output_type -> limpet.v1.ListDisksResponse
-	99,  // 214: limpet.v1.Admin.ForgetDisk:output_type -> limpet.v1.ForgetDiskResponse
-	199, // 215: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
-	200, // 216: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
-	201, // 217: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
-	202, // 218: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
-	115, // 219: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
-	118, // 220: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
-	120, // 221: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
-	122, // 222: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
-	101, // 223: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
-	104, // 224: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
-	106, // 225: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
-	108, // 226: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
-	111, // 227: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
-	113, // 228: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
-	129, // 229: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
-	132, // 230: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
-	134, // 231: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
-	136, // 232: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
-	124, // 233: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
-	127, // 234: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
-	138, // 235: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
-	141, // 236: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
-	143, // 237: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
-	150, // 238: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
-	153, // 239: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
-	155, // 240: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
-	157, // 241: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
-	145, // 242: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
-	148, // 243: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
-	159, // 244: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
-	162, // 245: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
-	164, // 246: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
-	168, // [168:247] is the sub-list for method output_type
-	89,  // [89:168] is the sub-list for method input_type
-	89,  // [89:89] is the sub-list for extension type_name
-	89,  // [89:89] is the sub-list for extension extendee
-	0,   // [0:89] is the sub-list for field type_name
+	167, // 12: limpet.v1.GetWorkerResponse.resources:type_name -> limpet.v1.WorkerResource
+	168, // 13: limpet.v1.GetWorkerResponse.reserved_for:type_name -> limpet.v1.KeyResource
+	169, // 14: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
+	170, // 15: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
+	166, // 16: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
+	22,  // 17: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
+	26,  // 18: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
+	24,  // 19: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
+	25,  // 20: limpet.v1.WorkflowInfo.history:type_name -> limpet.v1.WorkflowVersion
+	23,  // 21: limpet.v1.WorkflowInfo.sticky_key:type_name -> limpet.v1.WorkflowKey
+	22,  // 22: limpet.v1.PauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	22,  // 23: limpet.v1.UnpauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	22,  // 24: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	22,  // 25: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	37,  // 26: limpet.v1.ListFailuresResponse.groups:type_name -> limpet.v1.FailureGroup
+	171, // 27: limpet.v1.ListFailuresResponse.refusals:type_name -> limpet.v1.RefusalCount
+	172, // 28: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
+	172, // 29: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
+	35,  // 30: limpet.v1.RetryRunsRequest.filter:type_name -> limpet.v1.ListRunsRequest
+	43,  // 31: limpet.v1.RetryRunsResponse.workflows:type_name -> limpet.v1.WorkflowRuns
+	44,  // 32: limpet.v1.RetryRunsResponse.skipped:type_name -> limpet.v1.RetryNote
+	44,  // 33: limpet.v1.RetryRunsResponse.notes:type_name -> limpet.v1.RetryNote
+	46,  // 34: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
+	47,  // 35: limpet.v1.RunInfo.call:type_name -> limpet.v1.CallInfo
+	173, // 36: limpet.v1.CallInfo.times:type_name -> limpet.v1.CallTimes
+	46,  // 37: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
+	69,  // 38: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
+	50,  // 39: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
+	60,  // 40: limpet.v1.GetRunResponse.steps:type_name -> limpet.v1.StepInfo
+	51,  // 41: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
+	46,  // 42: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
+	60,  // 43: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
+	69,  // 44: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
+	76,  // 45: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
+	77,  // 46: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
+	78,  // 47: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
+	174, // 48: limpet.v1.StickyKeyInfo.traffic:type_name -> limpet.v1.TrafficInfo
+	168, // 49: limpet.v1.StickyKeyInfo.resource:type_name -> limpet.v1.KeyResource
+	167, // 50: limpet.v1.WorkerKeySpace.resource:type_name -> limpet.v1.WorkerResource
+	76,  // 51: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	46,  // 52: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
+	80,  // 53: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
+	84,  // 54: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
+	175, // 55: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	165, // 56: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
+	176, // 57: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
+	83,  // 58: limpet.v1.DescribeKeyResponse.folder:type_name -> limpet.v1.KeyFolderInfo
+	177, // 59: limpet.v1.DescribeKeyResponse.ports:type_name -> limpet.v1.PortStatus
+	97,  // 60: limpet.v1.KeyFolderInfo.disk:type_name -> limpet.v1.DiskInfo
+	76,  // 61: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	178, // 62: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
+	179, // 63: limpet.v1.UploadListPartRequest.part:type_name -> limpet.v1.ListPart
+	97,  // 64: limpet.v1.ListDisksResponse.disks:type_name -> limpet.v1.DiskInfo
+	102, // 65: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
+	102, // 66: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	102, // 67: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	109, // 68: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
+	109, // 69: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	109, // 70: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	116, // 71: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
+	116, // 72: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	116, // 73: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	116, // 74: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	125, // 75: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
+	125, // 76: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
+	130, // 77: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
+	130, // 78: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	130, // 79: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	130, // 80: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	139, // 81: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
+	146, // 82: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
+	146, // 83: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
+	151, // 84: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
+	180, // 85: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
+	180, // 86: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	151, // 87: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	180, // 88: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	151, // 89: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	151, // 90: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	160, // 91: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	160, // 92: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	0,   // 93: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
+	6,   // 94: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
+	8,   // 95: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
+	10,  // 96: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
+	181, // 97: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
+	182, // 98: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
+	183, // 99: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
+	184, // 100: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
+	12,  // 101: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
+	15,  // 102: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
+	18,  // 103: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
+	20,  // 104: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
+	31,  // 105: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
+	33,  // 106: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
+	27,  // 107: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
+	29,  // 108: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
+	35,  // 109: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
+	35,  // 110: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
+	35,  // 111: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
+	39,  // 112: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
+	48,  // 113: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
+	48,  // 114: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
+	185, // 115: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
+	52,  // 116: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
+	54,  // 117: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
+	56,  // 118: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
+	41,  // 119: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
+	58,  // 120: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
+	61,  // 121: limpet.v1.Admin.ForgetStep:input_type -> limpet.v1.ForgetStepRequest
+	63,  // 122: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
+	65,  // 123: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
+	67,  // 124: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
+	70,  // 125: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
+	72,  // 126: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
+	74,  // 127: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
+	79,  // 128: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
+	87,  // 129: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
+	81,  // 130: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
+	85,  // 131: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
+	186, // 132: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
+	187, // 133: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
+	89,  // 134: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
+	188, // 135: limpet.v1.Admin.ReadList:input_type -> limpet.v1.ReadListRequest
+	91,  // 136: limpet.v1.Admin.UploadListPart:input_type -> limpet.v1.UploadListPartRequest
+	93,  // 137: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
+	95,  // 138: limpet.v1.Admin.ListDisks:input_type -> limpet.v1.ListDisksRequest
+	98,  // 139: limpet.v1.Admin.ForgetDisk:input_type -> limpet.v1.ForgetDiskRequest
+	189, // 140: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
+	190, // 141: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
+	191, // 142: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
+	192, // 143: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
+	114, // 144: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
+	117, // 145: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
+	119, // 146: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
+	121, // 147: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
+	100, // 148: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
+	103, // 149: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
+	105, // 150: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
+	107, // 151: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
+	110, // 152: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
+	112, // 153: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
+	128, // 154: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
+	131, // 155: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
+	133, // 156: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
+	135, // 157: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
+	123, // 158: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
+	126, // 159: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
+	137, // 160: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
+	140, // 161: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
+	142, // 162: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
+	149, // 163: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
+	152, // 164: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
+	154, // 165: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
+	156, // 166: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
+	144, // 167: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
+	147, // 168: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
+	158, // 169: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
+	161, // 170: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
+	163, // 171: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
+	1,   // 172: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
+	7,   // 173: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
+	9,   // 174: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
+	11,  // 175: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
+	193, // 176: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
+	194, // 177: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
+	195, // 178: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
+	196, // 179: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
+	13,  // 180: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
+	16,  // 181: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
+	19,  // 182: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
+	21,  // 183: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
+	32,  // 184: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
+	34,  // 185: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
+	28,  // 186: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
+	30,  // 187: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
+	45,  // 188: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
+	36,  // 189: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
+	38,  // 190: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
+	40,  // 191: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
+	49,  // 192: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
+	49,  // 193: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
+	197, // 194: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
+	53,  // 195: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
+	55,  // 196: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
+	57,  // 197: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
+	42,  // 198: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
+	59,  // 199: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
+	62,  // 200: limpet.v1.Admin.ForgetStep:output_type -> limpet.v1.ForgetStepResponse
+	64,  // 201: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
+	66,  // 202: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
+	68,  // 203: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
+	71,  // 204: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
+	73,  // 205: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
+	75,  // 206: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
+	80,  // 207: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
+	88,  // 208: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
+	82,  // 209: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
+	86,  // 210: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
+	198, // 211: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
+	199, // 212: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
+	90,  // 213: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
+	200, // 214: limpet.v1.Admin.ReadList:output_type -> limpet.v1.ReadListResponse
+	92,  // 215: limpet.v1.Admin.UploadListPart:output_type -> limpet.v1.UploadListPartResponse
+	94,  // 216: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
+	96,  // 217: limpet.v1.Admin.ListDisks:output_type -> limpet.v1.ListDisksResponse
+	99,  // 218: limpet.v1.Admin.ForgetDisk:output_type -> limpet.v1.ForgetDiskResponse
+	201, // 219: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
+	202, // 220: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
+	203, // 221: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
+	204, // 222: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
+	115, // 223: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
+	118, // 224: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
+	120, // 225: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
+	122, // 226: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
+	101, // 227: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
+	104, // 228: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
+	106, // 229: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
+	108, // 230: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
+	111, // 231: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
+	113, // 232: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
+	129, // 233: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
+	132, // 234: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
+	134, // 235: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
+	136, // 236: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
+	124, // 237: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
+	127, // 238: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
+	138, // 239: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
+	141, // 240: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
+	143, // 241: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
+	150, // 242: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
+	153, // 243: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
+	155, // 244: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
+	157, // 245: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
+	145, // 246: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
+	148, // 247: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
+	159, // 248: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
+	162, // 249: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
+	164, // 250: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
+	172, // [172:251] is the sub-list for method output_type
+	93,  // [93:172] is the sub-list for method input_type
+	93,  // [93:93] is the sub-list for extension type_name
+	93,  // [93:93] is the sub-list for extension extendee
+	0,   // [0:93] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_admin_proto_init() }

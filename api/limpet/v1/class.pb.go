@@ -271,14 +271,16 @@ type KeyRoom struct {
 	Waiting int64 `protobuf:"varint,6,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	// Number of the waiting keys, and of the keys at these workers that can't make room for them: keys with calls, and idle
 	// keys that are never evicted. If it exceeds max, the class needs more workers. While the class has a worker, keys that wait
-	// for the disk of their folder don't count.
+	// for the disk of their folder don't count, nor do keys that are too large for every worker.
 	Needed int64 `protobuf:"varint,7,opt,name=needed,proto3" json:"needed,omitempty"`
 	// Number of keys whose worker is lost, has stopped or has drained. They don't count as in memory.
 	Away int64 `protobuf:"varint,8,opt,name=away,proto3" json:"away,omitempty"`
 	// Number of the waiting keys that can go only to a worker of the disk that has their folder.
 	WaitingForDisk int64 `protobuf:"varint,9,opt,name=waiting_for_disk,json=waitingForDisk,proto3" json:"waiting_for_disk,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Unset unless the class declares a resource. The cluster forgets that with the last worker of the class.
+	Resource      *ClassResource `protobuf:"bytes,10,opt,name=resource,proto3" json:"resource,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KeyRoom) Reset() {
@@ -374,6 +376,281 @@ func (x *KeyRoom) GetWaitingForDisk() int64 {
 	return 0
 }
 
+func (x *KeyRoom) GetResource() *ClassResource {
+	if x != nil {
+		return x.Resource
+	}
+	return nil
+}
+
+// ClassResource compares the amounts of a class's keys with the totals of its workers. Amounts are in the user's unit.
+type ClassResource struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The sum and the largest of the totals of the workers that can get new keys.
+	Total        float64 `protobuf:"fixed64,2,opt,name=total,proto3" json:"total,omitempty"`
+	LargestTotal float64 `protobuf:"fixed64,3,opt,name=largest_total,json=largestTotal,proto3" json:"largest_total,omitempty"`
+	// The amounts that the keys of this class and of other classes hold on these workers.
+	Held         float64 `protobuf:"fixed64,4,opt,name=held,proto3" json:"held,omitempty"`
+	HeldByOthers float64 `protobuf:"fixed64,5,opt,name=held_by_others,json=heldByOthers,proto3" json:"held_by_others,omitempty"`
+	// The amount and the number of the waiting keys whose size is known, except for the keys that are too large.
+	Waiting     float64 `protobuf:"fixed64,6,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	WaitingKeys int64   `protobuf:"varint,7,opt,name=waiting_keys,json=waitingKeys,proto3" json:"waiting_keys,omitempty"`
+	// Number of the waiting keys that need more than largest_total. It is 0 while the class has no worker.
+	TooLargeKeys int64 `protobuf:"varint,8,opt,name=too_large_keys,json=tooLargeKeys,proto3" json:"too_large_keys,omitempty"`
+	// Number of further workers with largest_total that the waiting keys need, because busy keys hold the room. The keys of other
+	// classes on the same workers count too.
+	MissingWorkers int32 `protobuf:"varint,9,opt,name=missing_workers,json=missingWorkers,proto3" json:"missing_workers,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *ClassResource) Reset() {
+	*x = ClassResource{}
+	mi := &file_limpet_v1_class_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClassResource) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClassResource) ProtoMessage() {}
+
+func (x *ClassResource) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_class_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClassResource.ProtoReflect.Descriptor instead.
+func (*ClassResource) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ClassResource) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ClassResource) GetTotal() float64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+func (x *ClassResource) GetLargestTotal() float64 {
+	if x != nil {
+		return x.LargestTotal
+	}
+	return 0
+}
+
+func (x *ClassResource) GetHeld() float64 {
+	if x != nil {
+		return x.Held
+	}
+	return 0
+}
+
+func (x *ClassResource) GetHeldByOthers() float64 {
+	if x != nil {
+		return x.HeldByOthers
+	}
+	return 0
+}
+
+func (x *ClassResource) GetWaiting() float64 {
+	if x != nil {
+		return x.Waiting
+	}
+	return 0
+}
+
+func (x *ClassResource) GetWaitingKeys() int64 {
+	if x != nil {
+		return x.WaitingKeys
+	}
+	return 0
+}
+
+func (x *ClassResource) GetTooLargeKeys() int64 {
+	if x != nil {
+		return x.TooLargeKeys
+	}
+	return 0
+}
+
+func (x *ClassResource) GetMissingWorkers() int32 {
+	if x != nil {
+		return x.MissingWorkers
+	}
+	return 0
+}
+
+// WorkerResource describes a resource of one worker. Amounts are in the user's unit.
+type WorkerResource struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// It is 0 if the worker lacks the resource.
+	Total float64 `protobuf:"fixed64,2,opt,name=total,proto3" json:"total,omitempty"`
+	// The amount that the keys of all classes hold.
+	Held          float64 `protobuf:"fixed64,3,opt,name=held,proto3" json:"held,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WorkerResource) Reset() {
+	*x = WorkerResource{}
+	mi := &file_limpet_v1_class_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WorkerResource) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WorkerResource) ProtoMessage() {}
+
+func (x *WorkerResource) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_class_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WorkerResource.ProtoReflect.Descriptor instead.
+func (*WorkerResource) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *WorkerResource) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *WorkerResource) GetTotal() float64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+func (x *WorkerResource) GetHeld() float64 {
+	if x != nil {
+		return x.Held
+	}
+	return 0
+}
+
+// KeyResource describes the amount of a resource that a key holds or waits for.
+type KeyResource struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Class and key, written like model/7b.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The name of the resource.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// In the user's unit.
+	Amount float64 `protobuf:"fixed64,3,opt,name=amount,proto3" json:"amount,omitempty"`
+	// For a waiting key: the ID and the name of the worker on which room is being made, if any.
+	ReservedWorker     string `protobuf:"bytes,4,opt,name=reserved_worker,json=reservedWorker,proto3" json:"reserved_worker,omitempty"`
+	ReservedWorkerName string `protobuf:"bytes,5,opt,name=reserved_worker_name,json=reservedWorkerName,proto3" json:"reserved_worker_name,omitempty"`
+	// True if the class has workers, but the total of each is less than amount.
+	IsTooLarge    bool `protobuf:"varint,6,opt,name=is_too_large,json=isTooLarge,proto3" json:"is_too_large,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyResource) Reset() {
+	*x = KeyResource{}
+	mi := &file_limpet_v1_class_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyResource) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyResource) ProtoMessage() {}
+
+func (x *KeyResource) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_class_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyResource.ProtoReflect.Descriptor instead.
+func (*KeyResource) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *KeyResource) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *KeyResource) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *KeyResource) GetAmount() float64 {
+	if x != nil {
+		return x.Amount
+	}
+	return 0
+}
+
+func (x *KeyResource) GetReservedWorker() string {
+	if x != nil {
+		return x.ReservedWorker
+	}
+	return ""
+}
+
+func (x *KeyResource) GetReservedWorkerName() string {
+	if x != nil {
+		return x.ReservedWorkerName
+	}
+	return ""
+}
+
+func (x *KeyResource) GetIsTooLarge() bool {
+	if x != nil {
+		return x.IsTooLarge
+	}
+	return false
+}
+
 // CallStats describes the calls that have ended within a window of time.
 type CallStats struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -398,7 +675,7 @@ type CallStats struct {
 
 func (x *CallStats) Reset() {
 	*x = CallStats{}
-	mi := &file_limpet_v1_class_proto_msgTypes[4]
+	mi := &file_limpet_v1_class_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -410,7 +687,7 @@ func (x *CallStats) String() string {
 func (*CallStats) ProtoMessage() {}
 
 func (x *CallStats) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_class_proto_msgTypes[4]
+	mi := &file_limpet_v1_class_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -423,7 +700,7 @@ func (x *CallStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallStats.ProtoReflect.Descriptor instead.
 func (*CallStats) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_class_proto_rawDescGZIP(), []int{4}
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CallStats) GetCalls() int64 {
@@ -502,7 +779,7 @@ type TimeStats struct {
 
 func (x *TimeStats) Reset() {
 	*x = TimeStats{}
-	mi := &file_limpet_v1_class_proto_msgTypes[5]
+	mi := &file_limpet_v1_class_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -514,7 +791,7 @@ func (x *TimeStats) String() string {
 func (*TimeStats) ProtoMessage() {}
 
 func (x *TimeStats) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_class_proto_msgTypes[5]
+	mi := &file_limpet_v1_class_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -527,7 +804,7 @@ func (x *TimeStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimeStats.ProtoReflect.Descriptor instead.
 func (*TimeStats) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_class_proto_rawDescGZIP(), []int{5}
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *TimeStats) GetCount() int64 {
@@ -568,7 +845,7 @@ type GetClassRequest struct {
 
 func (x *GetClassRequest) Reset() {
 	*x = GetClassRequest{}
-	mi := &file_limpet_v1_class_proto_msgTypes[6]
+	mi := &file_limpet_v1_class_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -580,7 +857,7 @@ func (x *GetClassRequest) String() string {
 func (*GetClassRequest) ProtoMessage() {}
 
 func (x *GetClassRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_class_proto_msgTypes[6]
+	mi := &file_limpet_v1_class_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -593,7 +870,7 @@ func (x *GetClassRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClassRequest.ProtoReflect.Descriptor instead.
 func (*GetClassRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_class_proto_rawDescGZIP(), []int{6}
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GetClassRequest) GetName() string {
@@ -629,13 +906,15 @@ type GetClassResponse struct {
 	Refusals []*RefusalCount `protobuf:"bytes,13,rep,name=refusals,proto3" json:"refusals,omitempty"`
 	// Like failing, but refused calls don't count.
 	FailingWithoutRefused []*RankedKey `protobuf:"bytes,14,rep,name=failing_without_refused,json=failingWithoutRefused,proto3" json:"failing_without_refused,omitempty"`
-	unknownFields         protoimpl.UnknownFields
-	sizeCache             protoimpl.SizeCache
+	// Up to 10 keys that wait for their amount of a resource, the longest wait first.
+	WaitingForResource []*KeyResource `protobuf:"bytes,15,rep,name=waiting_for_resource,json=waitingForResource,proto3" json:"waiting_for_resource,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *GetClassResponse) Reset() {
 	*x = GetClassResponse{}
-	mi := &file_limpet_v1_class_proto_msgTypes[7]
+	mi := &file_limpet_v1_class_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -647,7 +926,7 @@ func (x *GetClassResponse) String() string {
 func (*GetClassResponse) ProtoMessage() {}
 
 func (x *GetClassResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_class_proto_msgTypes[7]
+	mi := &file_limpet_v1_class_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -660,7 +939,7 @@ func (x *GetClassResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClassResponse.ProtoReflect.Descriptor instead.
 func (*GetClassResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_class_proto_rawDescGZIP(), []int{7}
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetClassResponse) GetInfo() *ClassInfo {
@@ -761,10 +1040,17 @@ func (x *GetClassResponse) GetFailingWithoutRefused() []*RankedKey {
 	return nil
 }
 
+func (x *GetClassResponse) GetWaitingForResource() []*KeyResource {
+	if x != nil {
+		return x.WaitingForResource
+	}
+	return nil
+}
+
 // CapacityAdvice says whether more workers would shorten the waits of a class.
 type CapacityAdvice struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// NO_WORKER, NO_ROOM, NO_SLOTS, NO_DISK, EVICTING or ENOUGH.
+	// NO_WORKER, NO_ROOM, NO_SLOTS, NO_DISK, TOO_LARGE, EVICTING or ENOUGH.
 	Code string `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
 	// One or two sentences, with the figures.
 	Text          string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
@@ -774,7 +1060,7 @@ type CapacityAdvice struct {
 
 func (x *CapacityAdvice) Reset() {
 	*x = CapacityAdvice{}
-	mi := &file_limpet_v1_class_proto_msgTypes[8]
+	mi := &file_limpet_v1_class_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -786,7 +1072,7 @@ func (x *CapacityAdvice) String() string {
 func (*CapacityAdvice) ProtoMessage() {}
 
 func (x *CapacityAdvice) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_class_proto_msgTypes[8]
+	mi := &file_limpet_v1_class_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -799,7 +1085,7 @@ func (x *CapacityAdvice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CapacityAdvice.ProtoReflect.Descriptor instead.
 func (*CapacityAdvice) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_class_proto_rawDescGZIP(), []int{8}
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CapacityAdvice) GetCode() string {
@@ -830,7 +1116,7 @@ type CallMinute struct {
 
 func (x *CallMinute) Reset() {
 	*x = CallMinute{}
-	mi := &file_limpet_v1_class_proto_msgTypes[9]
+	mi := &file_limpet_v1_class_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -842,7 +1128,7 @@ func (x *CallMinute) String() string {
 func (*CallMinute) ProtoMessage() {}
 
 func (x *CallMinute) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_class_proto_msgTypes[9]
+	mi := &file_limpet_v1_class_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -855,7 +1141,7 @@ func (x *CallMinute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallMinute.ProtoReflect.Descriptor instead.
 func (*CallMinute) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_class_proto_rawDescGZIP(), []int{9}
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CallMinute) GetEndMs() int64 {
@@ -907,7 +1193,7 @@ type MethodInfo struct {
 
 func (x *MethodInfo) Reset() {
 	*x = MethodInfo{}
-	mi := &file_limpet_v1_class_proto_msgTypes[10]
+	mi := &file_limpet_v1_class_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -919,7 +1205,7 @@ func (x *MethodInfo) String() string {
 func (*MethodInfo) ProtoMessage() {}
 
 func (x *MethodInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_class_proto_msgTypes[10]
+	mi := &file_limpet_v1_class_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -932,7 +1218,7 @@ func (x *MethodInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MethodInfo.ProtoReflect.Descriptor instead.
 func (*MethodInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_class_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MethodInfo) GetName() string {
@@ -1023,7 +1309,7 @@ type RankedKey struct {
 
 func (x *RankedKey) Reset() {
 	*x = RankedKey{}
-	mi := &file_limpet_v1_class_proto_msgTypes[11]
+	mi := &file_limpet_v1_class_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1035,7 +1321,7 @@ func (x *RankedKey) String() string {
 func (*RankedKey) ProtoMessage() {}
 
 func (x *RankedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_class_proto_msgTypes[11]
+	mi := &file_limpet_v1_class_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1048,7 +1334,7 @@ func (x *RankedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RankedKey.ProtoReflect.Descriptor instead.
 func (*RankedKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_class_proto_rawDescGZIP(), []int{11}
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RankedKey) GetName() string {
@@ -1121,7 +1407,7 @@ type RefusalCount struct {
 
 func (x *RefusalCount) Reset() {
 	*x = RefusalCount{}
-	mi := &file_limpet_v1_class_proto_msgTypes[12]
+	mi := &file_limpet_v1_class_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1133,7 +1419,7 @@ func (x *RefusalCount) String() string {
 func (*RefusalCount) ProtoMessage() {}
 
 func (x *RefusalCount) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_class_proto_msgTypes[12]
+	mi := &file_limpet_v1_class_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1146,7 +1432,7 @@ func (x *RefusalCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusalCount.ProtoReflect.Descriptor instead.
 func (*RefusalCount) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_class_proto_rawDescGZIP(), []int{12}
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RefusalCount) GetWorkflow() string {
@@ -1190,7 +1476,7 @@ type KeyLimitUse struct {
 
 func (x *KeyLimitUse) Reset() {
 	*x = KeyLimitUse{}
-	mi := &file_limpet_v1_class_proto_msgTypes[13]
+	mi := &file_limpet_v1_class_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1202,7 +1488,7 @@ func (x *KeyLimitUse) String() string {
 func (*KeyLimitUse) ProtoMessage() {}
 
 func (x *KeyLimitUse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_class_proto_msgTypes[13]
+	mi := &file_limpet_v1_class_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1215,7 +1501,7 @@ func (x *KeyLimitUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyLimitUse.ProtoReflect.Descriptor instead.
 func (*KeyLimitUse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_class_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KeyLimitUse) GetTenant() string {
@@ -1282,7 +1568,7 @@ type KeyEventInfo struct {
 
 func (x *KeyEventInfo) Reset() {
 	*x = KeyEventInfo{}
-	mi := &file_limpet_v1_class_proto_msgTypes[14]
+	mi := &file_limpet_v1_class_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1294,7 +1580,7 @@ func (x *KeyEventInfo) String() string {
 func (*KeyEventInfo) ProtoMessage() {}
 
 func (x *KeyEventInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_class_proto_msgTypes[14]
+	mi := &file_limpet_v1_class_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1307,7 +1593,7 @@ func (x *KeyEventInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyEventInfo.ProtoReflect.Descriptor instead.
 func (*KeyEventInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_class_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KeyEventInfo) GetIndex() int64 {
@@ -1362,7 +1648,7 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\fstored_bytes\x18\b \x01(\x03R\vstoredBytes\x12*\n" +
 	"\x05calls\x18\t \x01(\v2\x14.limpet.v1.CallStatsR\x05calls\x12)\n" +
 	"\x10unfinished_calls\x18\n" +
-	" \x01(\x03R\x0funfinishedCalls\"\xec\x01\n" +
+	" \x01(\x03R\x0funfinishedCalls\"\xa2\x02\n" +
 	"\aKeyRoom\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x12\n" +
 	"\x04keys\x18\x02 \x01(\x03R\x04keys\x12\x12\n" +
@@ -1372,7 +1658,31 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\awaiting\x18\x06 \x01(\x03R\awaiting\x12\x16\n" +
 	"\x06needed\x18\a \x01(\x03R\x06needed\x12\x12\n" +
 	"\x04away\x18\b \x01(\x03R\x04away\x12(\n" +
-	"\x10waiting_for_disk\x18\t \x01(\x03R\x0ewaitingForDisk\"\xbc\x02\n" +
+	"\x10waiting_for_disk\x18\t \x01(\x03R\x0ewaitingForDisk\x124\n" +
+	"\bresource\x18\n" +
+	" \x01(\v2\x18.limpet.v1.ClassResourceR\bresource\"\xa4\x02\n" +
+	"\rClassResource\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05total\x18\x02 \x01(\x01R\x05total\x12#\n" +
+	"\rlargest_total\x18\x03 \x01(\x01R\flargestTotal\x12\x12\n" +
+	"\x04held\x18\x04 \x01(\x01R\x04held\x12$\n" +
+	"\x0eheld_by_others\x18\x05 \x01(\x01R\fheldByOthers\x12\x18\n" +
+	"\awaiting\x18\x06 \x01(\x01R\awaiting\x12!\n" +
+	"\fwaiting_keys\x18\a \x01(\x03R\vwaitingKeys\x12$\n" +
+	"\x0etoo_large_keys\x18\b \x01(\x03R\ftooLargeKeys\x12'\n" +
+	"\x0fmissing_workers\x18\t \x01(\x05R\x0emissingWorkers\"N\n" +
+	"\x0eWorkerResource\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05total\x18\x02 \x01(\x01R\x05total\x12\x12\n" +
+	"\x04held\x18\x03 \x01(\x01R\x04held\"\xc8\x01\n" +
+	"\vKeyResource\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
+	"\x06amount\x18\x03 \x01(\x01R\x06amount\x12'\n" +
+	"\x0freserved_worker\x18\x04 \x01(\tR\x0ereservedWorker\x120\n" +
+	"\x14reserved_worker_name\x18\x05 \x01(\tR\x12reservedWorkerName\x12 \n" +
+	"\fis_too_large\x18\x06 \x01(\bR\n" +
+	"isTooLarge\"\xbc\x02\n" +
 	"\tCallStats\x12\x14\n" +
 	"\x05calls\x18\x01 \x01(\x03R\x05calls\x12\x16\n" +
 	"\x06failed\x18\x02 \x01(\x03R\x06failed\x12\x1c\n" +
@@ -1390,7 +1700,7 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\x06p99_ms\x18\x03 \x01(\x01R\x05p99Ms\x12\x15\n" +
 	"\x06max_ms\x18\x04 \x01(\x01R\x05maxMs\"%\n" +
 	"\x0fGetClassRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xb0\x05\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xfa\x05\n" +
 	"\x10GetClassResponse\x12(\n" +
 	"\x04info\x18\x01 \x01(\v2\x14.limpet.v1.ClassInfoR\x04info\x12%\n" +
 	"\x0ewindow_seconds\x18\x02 \x01(\x01R\rwindowSeconds\x12/\n" +
@@ -1409,7 +1719,8 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"unfinished\x18\f \x03(\v2\x14.limpet.v1.RankedKeyR\n" +
 	"unfinished\x123\n" +
 	"\brefusals\x18\r \x03(\v2\x17.limpet.v1.RefusalCountR\brefusals\x12L\n" +
-	"\x17failing_without_refused\x18\x0e \x03(\v2\x14.limpet.v1.RankedKeyR\x15failingWithoutRefused\"8\n" +
+	"\x17failing_without_refused\x18\x0e \x03(\v2\x14.limpet.v1.RankedKeyR\x15failingWithoutRefused\x12H\n" +
+	"\x14waiting_for_resource\x18\x0f \x03(\v2\x16.limpet.v1.KeyResourceR\x12waitingForResource\"8\n" +
 	"\x0eCapacityAdvice\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\"k\n" +
@@ -1470,49 +1781,54 @@ func file_limpet_v1_class_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_class_proto_rawDescData
 }
 
-var file_limpet_v1_class_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_limpet_v1_class_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_limpet_v1_class_proto_goTypes = []any{
 	(*ListClassesRequest)(nil),  // 0: limpet.v1.ListClassesRequest
 	(*ListClassesResponse)(nil), // 1: limpet.v1.ListClassesResponse
 	(*ClassInfo)(nil),           // 2: limpet.v1.ClassInfo
 	(*KeyRoom)(nil),             // 3: limpet.v1.KeyRoom
-	(*CallStats)(nil),           // 4: limpet.v1.CallStats
-	(*TimeStats)(nil),           // 5: limpet.v1.TimeStats
-	(*GetClassRequest)(nil),     // 6: limpet.v1.GetClassRequest
-	(*GetClassResponse)(nil),    // 7: limpet.v1.GetClassResponse
-	(*CapacityAdvice)(nil),      // 8: limpet.v1.CapacityAdvice
-	(*CallMinute)(nil),          // 9: limpet.v1.CallMinute
-	(*MethodInfo)(nil),          // 10: limpet.v1.MethodInfo
-	(*RankedKey)(nil),           // 11: limpet.v1.RankedKey
-	(*RefusalCount)(nil),        // 12: limpet.v1.RefusalCount
-	(*KeyLimitUse)(nil),         // 13: limpet.v1.KeyLimitUse
-	(*KeyEventInfo)(nil),        // 14: limpet.v1.KeyEventInfo
+	(*ClassResource)(nil),       // 4: limpet.v1.ClassResource
+	(*WorkerResource)(nil),      // 5: limpet.v1.WorkerResource
+	(*KeyResource)(nil),         // 6: limpet.v1.KeyResource
+	(*CallStats)(nil),           // 7: limpet.v1.CallStats
+	(*TimeStats)(nil),           // 8: limpet.v1.TimeStats
+	(*GetClassRequest)(nil),     // 9: limpet.v1.GetClassRequest
+	(*GetClassResponse)(nil),    // 10: limpet.v1.GetClassResponse
+	(*CapacityAdvice)(nil),      // 11: limpet.v1.CapacityAdvice
+	(*CallMinute)(nil),          // 12: limpet.v1.CallMinute
+	(*MethodInfo)(nil),          // 13: limpet.v1.MethodInfo
+	(*RankedKey)(nil),           // 14: limpet.v1.RankedKey
+	(*RefusalCount)(nil),        // 15: limpet.v1.RefusalCount
+	(*KeyLimitUse)(nil),         // 16: limpet.v1.KeyLimitUse
+	(*KeyEventInfo)(nil),        // 17: limpet.v1.KeyEventInfo
 }
 var file_limpet_v1_class_proto_depIdxs = []int32{
 	2,  // 0: limpet.v1.ListClassesResponse.classes:type_name -> limpet.v1.ClassInfo
 	3,  // 1: limpet.v1.ClassInfo.room:type_name -> limpet.v1.KeyRoom
-	4,  // 2: limpet.v1.ClassInfo.calls:type_name -> limpet.v1.CallStats
-	5,  // 3: limpet.v1.CallStats.wait:type_name -> limpet.v1.TimeStats
-	5,  // 4: limpet.v1.CallStats.load:type_name -> limpet.v1.TimeStats
-	5,  // 5: limpet.v1.CallStats.method:type_name -> limpet.v1.TimeStats
-	5,  // 6: limpet.v1.CallStats.save:type_name -> limpet.v1.TimeStats
-	2,  // 7: limpet.v1.GetClassResponse.info:type_name -> limpet.v1.ClassInfo
-	10, // 8: limpet.v1.GetClassResponse.methods:type_name -> limpet.v1.MethodInfo
-	11, // 9: limpet.v1.GetClassResponse.busiest:type_name -> limpet.v1.RankedKey
-	11, // 10: limpet.v1.GetClassResponse.slowest:type_name -> limpet.v1.RankedKey
-	11, // 11: limpet.v1.GetClassResponse.largest:type_name -> limpet.v1.RankedKey
-	11, // 12: limpet.v1.GetClassResponse.failing:type_name -> limpet.v1.RankedKey
-	8,  // 13: limpet.v1.GetClassResponse.advice:type_name -> limpet.v1.CapacityAdvice
-	9,  // 14: limpet.v1.GetClassResponse.minutes:type_name -> limpet.v1.CallMinute
-	11, // 15: limpet.v1.GetClassResponse.unfinished:type_name -> limpet.v1.RankedKey
-	12, // 16: limpet.v1.GetClassResponse.refusals:type_name -> limpet.v1.RefusalCount
-	11, // 17: limpet.v1.GetClassResponse.failing_without_refused:type_name -> limpet.v1.RankedKey
-	4,  // 18: limpet.v1.MethodInfo.calls:type_name -> limpet.v1.CallStats
-	19, // [19:19] is the sub-list for method output_type
-	19, // [19:19] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	7,  // 2: limpet.v1.ClassInfo.calls:type_name -> limpet.v1.CallStats
+	4,  // 3: limpet.v1.KeyRoom.resource:type_name -> limpet.v1.ClassResource
+	8,  // 4: limpet.v1.CallStats.wait:type_name -> limpet.v1.TimeStats
+	8,  // 5: limpet.v1.CallStats.load:type_name -> limpet.v1.TimeStats
+	8,  // 6: limpet.v1.CallStats.method:type_name -> limpet.v1.TimeStats
+	8,  // 7: limpet.v1.CallStats.save:type_name -> limpet.v1.TimeStats
+	2,  // 8: limpet.v1.GetClassResponse.info:type_name -> limpet.v1.ClassInfo
+	13, // 9: limpet.v1.GetClassResponse.methods:type_name -> limpet.v1.MethodInfo
+	14, // 10: limpet.v1.GetClassResponse.busiest:type_name -> limpet.v1.RankedKey
+	14, // 11: limpet.v1.GetClassResponse.slowest:type_name -> limpet.v1.RankedKey
+	14, // 12: limpet.v1.GetClassResponse.largest:type_name -> limpet.v1.RankedKey
+	14, // 13: limpet.v1.GetClassResponse.failing:type_name -> limpet.v1.RankedKey
+	11, // 14: limpet.v1.GetClassResponse.advice:type_name -> limpet.v1.CapacityAdvice
+	12, // 15: limpet.v1.GetClassResponse.minutes:type_name -> limpet.v1.CallMinute
+	14, // 16: limpet.v1.GetClassResponse.unfinished:type_name -> limpet.v1.RankedKey
+	15, // 17: limpet.v1.GetClassResponse.refusals:type_name -> limpet.v1.RefusalCount
+	14, // 18: limpet.v1.GetClassResponse.failing_without_refused:type_name -> limpet.v1.RankedKey
+	6,  // 19: limpet.v1.GetClassResponse.waiting_for_resource:type_name -> limpet.v1.KeyResource
+	7,  // 20: limpet.v1.MethodInfo.calls:type_name -> limpet.v1.CallStats
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_class_proto_init() }
@@ -1526,7 +1842,7 @@ func file_limpet_v1_class_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_class_proto_rawDesc), len(file_limpet_v1_class_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

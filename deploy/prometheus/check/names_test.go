@@ -261,6 +261,31 @@ func TestKEDAAsksForEnoughRoomForKeys(t *testing.T) {
 	}
 }
 
+func TestKEDAScalesAClassWithAResourceFromZero(t *testing.T) {
+	query, _ := readKEDAExample(t, "resources.yaml")
+	const ready, needed, waiting = "limpet_ready{", `limpet_class_workers_needed{class="model",`, `limpet_class_keys{class="model",state="waiting",`
+	for name, c := range map[string]struct {
+		values map[string]int
+		want   []float64
+	}{
+		"the class is unknown":                     {map[string]int{ready: 1, `limpet_class_workers_needed{class="other",`: 5}, []float64{1}},
+		"the workers are forgotten":                {map[string]int{ready: 1, waiting: 0}, []float64{0}},
+		"the workers are forgotten, and keys wait": {map[string]int{ready: 1, waiting: 7}, []float64{1}},
+		"the workers are empty":                    {map[string]int{ready: 1, needed: 0, waiting: 0}, []float64{0}},
+		"workers are missing":                      {map[string]int{ready: 1, needed: 3, waiting: 7}, []float64{3}},
+		"no node is ready":                         {map[string]int{ready: 0, needed: 3}, nil},
+		"no node is reached":                       {map[string]int{"up{": 0}, nil},
+	} {
+		var got []float64
+		for _, sample := range evaluate(t, query, c.values) {
+			got = append(got, sample.F)
+		}
+		if !slices.Equal(got, c.want) {
+			t.Errorf("%s: got %v workers, want %v", name, got, c.want)
+		}
+	}
+}
+
 // The workers have ten slots.
 func TestKEDAAsksForTheRightNumberOfWorkers(t *testing.T) {
 	query, scalesDown := readKEDAExample(t, "workers.yaml")

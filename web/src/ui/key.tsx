@@ -4,6 +4,7 @@ import { count, num } from '../lib/format';
 import { href } from '../lib/route';
 import type { KeyRoom as Room, StickyKeyInfo, TrafficInfo, WorkerKeySpace } from '../lib/types';
 import { Figure, Left, Slots } from './parts';
+import { amount, ResourceBar } from './resource';
 import { Status } from './status';
 import { WorkerName } from './worker';
 
@@ -17,8 +18,9 @@ export function KeyRoom({ s, children }: { s: WorkerKeySpace; children: Componen
   return (
     <div class="key-room">
       <span>{children}</span>
-      {num(s.max) ? <Slots used={num(s.keys)} total={num(s.max)} unit="keys" wide /> : <span class="figure">{count(s.keys)} <span class="muted">(no limit)</span></span>}
+      {num(s.max) ? <Slots used={num(s.keys)} total={num(s.max)} unit="keys" wide /> : <span class="figure">{count(s.keys)} <span class="muted">{s.resource ? (num(s.keys) === 1 ? 'key' : 'keys') : '(no limit)'}</span></span>}
       <a href={href(['keys'], { space: s.space, worker: s.worker })}>{count(num(s.keys) - num(s.idle) - num(s.closing))} busy, {count(s.idle)} idle{num(s.closing) > 0 && `, ${count(s.closing)} closing`}</a>
+      {s.resource && <><span class="muted resource-name">{s.resource.name}</span><ResourceBar r={s.resource} /><small class="muted">{s.amount !== s.resource.held && `${amount(s.amount)} by this class`}</small></>}
     </div>
   );
 }
@@ -40,17 +42,20 @@ function Usage({ room }: { room: Room }) {
   return <>{count(num(room.keys) - num(room.idle))} busy, {count(room.idle)} idle{num(room.away) > 0 && `, ${count(room.away)} away`}{waiting > 0 && <>, <b class="status wait">{count(waiting)} waiting</b></>}</>;
 }
 
+const resourceUse = ({ resource: r }: Room): string | undefined => (r ? `${amount(r.held)} of ${amount(r.total)} ${r.name}` : undefined);
+
 /** The keys of a class in the memory of all its workers, and the room for them. */
 export function ClassRoom({ room }: { room: Room }) {
   return (
     <>
-      {num(room.max) ? <Slots used={num(room.keys)} total={num(room.max)} unit="keys" /> : <span>{count(room.keys)} {room.isUnlimited && <span class="muted">(no limit)</span>}</span>}
+      {num(room.max) ? <Slots used={num(room.keys)} total={num(room.max)} unit="keys" /> : <span>{count(room.keys)} {room.isUnlimited && <span class="muted">({resourceUse(room) ?? 'no limit'})</span>}</span>}
       <small class="muted"><Usage room={room} /></small>
     </>
   );
 }
 
-/** Like ClassRoom, as a card. The number links to the address `to`. */
-export function RoomFigure({ label, room, to }: { label: string; room: Room; to: string }) {
-  return <Figure label={label} value={<a href={to}>{count(room.keys)} <small>{room.isUnlimited ? 'with no limit' : `of ${count(room.max)}`}</small></a>} note={<Usage room={room} />} />;
+/** Like ClassRoom, as a card. The number links to the address `to`. `hidesResource` is for pages on which the resource has its own card. */
+export function RoomFigure({ label, room, to, hidesResource }: { label: string; room: Room; to: string; hidesResource?: boolean }) {
+  const limit = hidesResource && room.resource ? 'no max_keys' : resourceUse(room) ?? 'no limit';
+  return <Figure label={label} value={<a href={to}>{count(room.keys)} <small>{room.isUnlimited ? `with ${limit}` : `of ${count(room.max)}`}</small></a>} note={<Usage room={room} />} />;
 }

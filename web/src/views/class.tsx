@@ -7,11 +7,12 @@ import { bytes, count, duration, fineDuration, num, percent, plural, rate } from
 import { useLive } from '../lib/live';
 import { go, href } from '../lib/route';
 import { countFailures } from '../lib/runs';
-import type { CallStats, CapacityAdvice, ClassInfo, GetClassResponse, MethodInfo, RankedKey } from '../lib/types';
+import type { CallStats, CapacityAdvice, ClassInfo, GetClassResponse, KeyResource, MethodInfo, RankedKey } from '../lib/types';
 import { Spark } from '../ui/chart';
 import { Icon } from '../ui/icons';
-import { KeyHolder, KeyRoom, RoomFigure } from '../ui/key';
+import { KeyHolder, KeyName, KeyRoom, RoomFigure } from '../ui/key';
 import { Card, Empty, Figure, Head, Pending } from '../ui/parts';
+import { amount, ResourceFigure, ResourceWait } from '../ui/resource';
 import { Status } from '../ui/status';
 import { Table, type Column } from '../ui/table';
 import { partTitles, statsColumns, timesLegend, versionsText, windowText } from './classes';
@@ -40,6 +41,7 @@ export function Class({ name }: { name: string }) {
         <Card class="flush" title="Time of a call" note={`finished in ${covered}`}><Times calls={info.calls} /></Card>
         <Workers space={name} evictions={num(data.evictions)} />
       </div>
+      {data.waitingForResource.length > 0 && <WaitingKeys keys={data.waitingForResource} />}
       {data.unfinished.length > 0 && (
         <Ranking title="Keys with unfinished calls" keys={data.unfinished} none="" value={(k) => duration(k.ms)}
           note={(k) => <a href={href(['runs', k.runId])}>{plural(num(k.calls), 'call runs or waits', 'calls run or wait')}; the oldest is {k.method}</a>} />
@@ -90,7 +92,8 @@ function Figures({ data, info }: { data: GetClassResponse; info: ClassInfo }) {
   const minutes = data.minutes.slice(0, -1); // the last minute is incomplete, and would look like a drop
   return (
     <div class="figures">
-      {info.room && <RoomFigure label="Keys in memory" room={info.room} to={href(['keys'], { space: info.name })} />}
+      {info.room && <RoomFigure label="Keys in memory" room={info.room} to={href(['keys'], { space: info.name })} hidesResource />}
+      {info.room?.resource && <ResourceFigure r={info.room.resource} />}
       <Figure label="Calls per second" value={rate(info.calls?.perSecond ?? 0)} note={`in the last minute; ${count(info.unfinishedCalls)} unfinished`}><Spark values={minutes.map((m) => num(m.calls))} /></Figure>
       <Figure label="Failed calls" value={calls ? percent(failed, calls) : '–'} note={calls ? `${count(failed)} of ${plural(calls, 'call')}${refusedNote(info.calls)}` : 'no finished calls'}><Spark values={minutes.map(countFailures)} tone="bad" /></Figure>
       {(info.stored || num(info.storedKeys) > 0) && <Figure label="Stored" value={bytes(info.storedBytes)} note={`in ${plural(num(info.storedKeys), 'key')}`} />}
@@ -120,6 +123,19 @@ function Workers({ space, evictions }: { space: string; evictions: number }) {
       {workers.slice(0, shownWorkers).map((w) => <KeyRoom key={w.worker} s={w}><KeyHolder k={w} />{w.version > 0 && <small class="muted"> version {w.version}</small>}</KeyRoom>)}
       {workers.length > shownWorkers && <p class="muted">and {plural(workers.length - shownWorkers, 'more worker')}</p>}
       {evictions > 0 && <p class="muted">{plural(evictions, 'key')} left memory to make room for other keys.</p>}
+    </Card>
+  );
+}
+
+function WaitingKeys({ keys }: { keys: KeyResource[] }) {
+  const title = `Keys that wait for ${keys[0].name}`;
+  return (
+    <Card class="flush" title={title} note="the longest wait first">
+      <Table label={title} rows={keys} id={(r) => r.key} columns={[
+        { title: 'Key', cell: (r) => <KeyName name={r.key} /> },
+        { title: 'Amount', right: true, cell: (r) => amount(r.amount) },
+        { title: 'Room', cell: (r) => <ResourceWait r={r} /> },
+      ]} />
     </Card>
   );
 }

@@ -11,6 +11,7 @@ import { ask } from '../ui/dialog';
 import { DiskId, DiskWorkers } from '../ui/disk';
 import { KeyHolder, Traffic } from '../ui/key';
 import { Ago, Card, Empty, Facts, Head, Lasting, Pending } from '../ui/parts';
+import { amount, ResourceWait } from '../ui/resource';
 import { Status } from '../ui/status';
 import { sentence, Why } from '../ui/why';
 import { WorkerName } from '../ui/worker';
@@ -64,6 +65,8 @@ export function Key({ name }: { name: string }) {
             : inUse && k?.worker ? <Holder k={k} inUse={inUse} isClass={isClass} hasPorts={hasPorts} at={at} />
               : left ? <Departure left={left} isClass={isClass} />
                 : <p>No worker holds this key{k ? ' yet.' : `. ${hasData ? `The next ${use} loads its stored state.` : `A ${use} creates its instance on a worker.`}`}</p>}
+          {k?.resource && !k.worker && <p>The key needs {amount(k.resource.amount)} {k.resource.name}: <ResourceWait r={k.resource} />.</p>}
+          {data.loadFailedOn.length > 0 && <p>Its load has failed on {data.loadFailedOn.join(', ')}. The next load prefers other workers.</p>}
         </Card>
         {isClass && (
           <div class="stack beside">
@@ -109,6 +112,7 @@ function Holder({ k, inUse, isClass, hasPorts, at }: { k: StickyKeyInfo; inUse: 
     <Facts rows={[
       ['Worker', <KeyHolder k={k} />],
       [isClass && !k.workerLost ? 'In memory for' : 'Held for', <Ago ms={num(k.sinceMs)} />],
+      ['Holds', k.resource && `${amount(k.resource.amount)} ${k.resource.name}`],
       ['Warm', !isClass && !k.workerLost && (k.warm ? 'yes' : 'not until a task has completed on this worker')],
       ['Fence', !isClass && <code>{k.fence}</code>],
       ['Idle for', k.state === 'idle' && <Lasting seconds={k.idleSeconds} at={at} />],

@@ -7,11 +7,12 @@ import { column } from '../lib/overview';
 import { groupLabel, isPlanned, mergeGroups } from '../lib/reasons';
 import { href } from '../lib/route';
 import { countFailures } from '../lib/runs';
-import type { DockedWorker, FailedRun, GetOverviewResponse, KeyRoom, NodeOverview, WaitingGroup } from '../lib/types';
+import type { ClassResource, DockedWorker, FailedRun, GetOverviewResponse, KeyRoom, NodeOverview, WaitingGroup } from '../lib/types';
 import { Spark } from '../ui/chart';
 import { Icon } from '../ui/icons';
 import { RoomFigure } from '../ui/key';
 import { Ago, Card, Empty, Figure, Head, Pending, Slots } from '../ui/parts';
+import { amount } from '../ui/resource';
 import { Status } from '../ui/status';
 import { WorkerName } from '../ui/worker';
 import { EventList } from './events';
@@ -32,6 +33,7 @@ export function Overview() {
       <Figures o={o} stats={stats} />
       <StorageProblems o={o} />
       {o.keyRoom.filter((room) => countWaitingForRoom(room) > 0 && !room.isUnlimited && num(room.needed) > num(room.max)).slice(0, 3).map((room) => <NoRoom key={room.space} room={room} />)}
+      {o.keyRoom.filter(({ resource: r }) => r && (num(r.tooLargeKeys) > 0 || lacksWorkers(r))).slice(0, 3).map((room) => <NoResource key={room.space} room={room} />)}
       {num(o.slotsTotal) === 0 && <Card><NoWorkers /></Card>}
       {stats.total ? <RunCharts stats={stats} /> : !stats.error && <Pending />}
       <div class="grid two">
@@ -78,8 +80,8 @@ function StorageProblems({ o }: { o: GetOverviewResponse }) {
   return <>{problems.map(([title, details]) => <p key={title} class="notice"><Icon name="alert" /><span><b>{title}</b> {details.charAt(0).toUpperCase() + details.slice(1)}</span></p>)}</>;
 }
 
-/** Leaves out the keys that wait for their disk, because another worker wouldn't help them. Without any worker, all keys count. */
-const countWaitingForRoom = (room: KeyRoom): number => num(room.waiting) - (num(room.max) ? num(room.waitingForDisk) : 0);
+/** Leaves out the keys that wait for their disk or fit no worker, because another worker wouldn't help them. Without any worker, all keys count. */
+const countWaitingForRoom = (room: KeyRoom): number => num(room.waiting) - (num(room.max) ? num(room.waitingForDisk) + num(room.resource?.tooLargeKeys) : 0);
 
 function NoRoom({ room }: { room: KeyRoom }) {
   const waiting = countWaitingForRoom(room);
@@ -89,6 +91,24 @@ function NoRoom({ room }: { room: KeyRoom }) {
       <span>
         <b>{plural(waiting, 'key')} of <a href={href(['classes', room.space])}>{room.space}</a> {waiting === 1 ? 'waits' : 'wait'} for room.</b>{' '}
         {num(room.max) ? `Its workers have room for ${plural(num(room.max), 'key')}, and the class needs ${count(room.needed)}. Add a worker, or raise max_keys.` : 'No worker can take new keys. Start a worker.'}
+      </span>
+    </p>
+  );
+}
+
+const lacksWorkers = (r: ClassResource): boolean => r.missingWorkers > 0 && num(r.waitingKeys) > 0;
+
+function NoResource({ room: { space, resource: r } }: { room: KeyRoom }) {
+  if (!r) return null;
+  const tooLarge = num(r.tooLargeKeys);
+  const waiting = tooLarge + num(r.waitingKeys);
+  return (
+    <p class="notice">
+      <Icon name="alert" />
+      <span>
+        <b>{plural(waiting, 'key')} of <a href={href(['classes', space])}>{space}</a> {waiting === 1 ? 'waits' : 'wait'} for {r.name}.</b>{' '}
+        {lacksWorkers(r) && `Add ${plural(r.missingWorkers, 'worker')}, because the keys in memory can’t make room. `}
+        {tooLarge > 0 && `${plural(tooLarge, 'key needs', 'keys need')} a worker with more than ${amount(r.largestTotal)}.`}
       </span>
     </p>
   );

@@ -12,6 +12,7 @@ import { DiskId } from '../ui/disk';
 import { Icon } from '../ui/icons';
 import { KeyName, KeyRoom, Traffic } from '../ui/key';
 import { Card, Facts, Head, Lasting, Left, Pending, Slots } from '../ui/parts';
+import { amount, ResourceBar } from '../ui/resource';
 import { Status } from '../ui/status';
 import { Table } from '../ui/table';
 import { sentence, Why } from '../ui/why';
@@ -52,6 +53,12 @@ export function Worker({ id }: { id: string }) {
         </Card>
         <Card title={`Why ${nouns().task}s wait`}><Why id={w.id} kind="worker" /></Card>
       </div>
+      {data.resources.length > 0 && (
+        <Card title="Resources">
+          {data.resources.map((r) => <div class="slot-row" key={r.name}><span>{r.name}</span><ResourceBar r={r} /></div>)}
+          {data.reservedFor.map((r) => <p key={r.key}>Room is being made for <KeyName name={r.key} />, which needs {amount(r.amount)} {r.name}.</p>)}
+        </Card>
+      )}
       {w.keySpaces?.length > 0 && (
         <Card title="Keys in memory" note={<a href={href(['keys'], { worker: w.id })}>Show all</a>}>
           {w.keySpaces.slice(0, 20).map((s) => <KeyRoom key={s.space} s={s}><span class="key">{s.space}</span>{s.version > 0 && <span class="muted"> version {s.version}</span>}</KeyRoom>)}

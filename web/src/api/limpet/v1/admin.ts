@@ -7,9 +7,11 @@ import type {
   GetClassResponse,
   KeyEventInfo,
   KeyLimitUse,
+  KeyResource,
   ListClassesRequest,
   ListClassesResponse,
   RefusalCount,
+  WorkerResource,
 } from "./class";
 import type { DrainKeys, TenantLimits, WorkerMode } from "./command";
 import type {
@@ -336,7 +338,13 @@ export interface GetWorkerResponse {
   /** True if more runs are pinned to the worker than pins contains. */
   morePins: boolean;
   /** Unset if the worker has no disk, or if the disk was forgotten. */
-  disk?: DiskInfo | undefined;
+  disk?:
+    | DiskInfo
+    | undefined;
+  /** The resources that the worker's classes declare, ordered by name. */
+  resources: WorkerResource[];
+  /** Up to 10 waiting keys for which room is being made on this worker, the longest wait first. */
+  reservedFor: KeyResource[];
 }
 
 export interface SlotInfo {
@@ -1210,7 +1218,11 @@ export interface StickyKeyInfo {
   /** True if the worker is lost, has stopped or has drained. It gets no free runs, but may return. */
   workerLost: boolean;
   /** Unset unless a node has reported requests at the key's ports. */
-  traffic?: TrafficInfo | undefined;
+  traffic?:
+    | TrafficInfo
+    | undefined;
+  /** Unset unless the class declares a resource, and a worker has reported the key's amount. */
+  resource?: KeyResource | undefined;
 }
 
 export interface KeySpaceCount {
@@ -1239,6 +1251,9 @@ export interface WorkerKeySpace {
   version: number;
   neverEvicts: boolean;
   keepsUntilIdle: boolean;
+  /** Unset unless the class declares a resource. amount is the part of its held amount that the keys of this space hold. */
+  resource?: WorkerResource | undefined;
+  amount: number;
 }
 
 export interface GetStickyKeyRequest {
@@ -1306,6 +1321,8 @@ export interface DescribeKeyResponse {
   ports: PortStatus[];
   /** The reason why ports is empty although a worker holds the key. */
   portsError: string;
+  /** The names of the workers on which a load of the key has failed recently. Its next load prefers other workers. */
+  loadFailedOn: string[];
 }
 
 /** KeyFolderInfo describes the folder of a key. */

@@ -60,13 +60,60 @@ export interface KeyRoom {
   /**
    * Number of the waiting keys, and of the keys at these workers that can't make room for them: keys with calls, and idle
    * keys that are never evicted. If it exceeds max, the class needs more workers. While the class has a worker, keys that wait
-   * for the disk of their folder don't count.
+   * for the disk of their folder don't count, nor do keys that are too large for every worker.
    */
   needed: string;
   /** Number of keys whose worker is lost, has stopped or has drained. They don't count as in memory. */
   away: string;
   /** Number of the waiting keys that can go only to a worker of the disk that has their folder. */
   waitingForDisk: string;
+  /** Unset unless the class declares a resource. The cluster forgets that with the last worker of the class. */
+  resource?: ClassResource | undefined;
+}
+
+/** ClassResource compares the amounts of a class's keys with the totals of its workers. Amounts are in the user's unit. */
+export interface ClassResource {
+  name: string;
+  /** The sum and the largest of the totals of the workers that can get new keys. */
+  total: number;
+  largestTotal: number;
+  /** The amounts that the keys of this class and of other classes hold on these workers. */
+  held: number;
+  heldByOthers: number;
+  /** The amount and the number of the waiting keys whose size is known, except for the keys that are too large. */
+  waiting: number;
+  waitingKeys: string;
+  /** Number of the waiting keys that need more than largest_total. It is 0 while the class has no worker. */
+  tooLargeKeys: string;
+  /**
+   * Number of further workers with largest_total that the waiting keys need, because busy keys hold the room. The keys of other
+   * classes on the same workers count too.
+   */
+  missingWorkers: number;
+}
+
+/** WorkerResource describes a resource of one worker. Amounts are in the user's unit. */
+export interface WorkerResource {
+  name: string;
+  /** It is 0 if the worker lacks the resource. */
+  total: number;
+  /** The amount that the keys of all classes hold. */
+  held: number;
+}
+
+/** KeyResource describes the amount of a resource that a key holds or waits for. */
+export interface KeyResource {
+  /** Class and key, written like model/7b. */
+  key: string;
+  /** The name of the resource. */
+  name: string;
+  /** In the user's unit. */
+  amount: number;
+  /** For a waiting key: the ID and the name of the worker on which room is being made, if any. */
+  reservedWorker: string;
+  reservedWorkerName: string;
+  /** True if the class has workers, but the total of each is less than amount. */
+  isTooLarge: boolean;
 }
 
 /** CallStats describes the calls that have ended within a window of time. */
@@ -138,11 +185,13 @@ export interface GetClassResponse {
   refusals: RefusalCount[];
   /** Like failing, but refused calls don't count. */
   failingWithoutRefused: RankedKey[];
+  /** Up to 10 keys that wait for their amount of a resource, the longest wait first. */
+  waitingForResource: KeyResource[];
 }
 
 /** CapacityAdvice says whether more workers would shorten the waits of a class. */
 export interface CapacityAdvice {
-  /** NO_WORKER, NO_ROOM, NO_SLOTS, NO_DISK, EVICTING or ENOUGH. */
+  /** NO_WORKER, NO_ROOM, NO_SLOTS, NO_DISK, TOO_LARGE, EVICTING or ENOUGH. */
   code: string;
   /** One or two sentences, with the figures. */
   text: string;
