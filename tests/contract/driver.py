@@ -47,6 +47,10 @@ A stored class with "folder" in its name has a SOFT folder.
 
 A class with "ports" in its name has the ports web and own. It is plain, or stored with a folder. With "portsidle", it
 has idle 2s. The caller's operation "url" returns the address for port and user, and "ticket" also accepts ports.
+
+A class with "sized" in its name has the resource gpu. If it is stored, each key needs 14. Otherwise it has room for ten
+keys, and its function creates KEY.asked and returns the number in KEY.amount, or fails with "no size" without that
+file. If the variable GPU is set, the worker has this total and one slot. Commas in CLASS separate several classes.
 """
 
 import contextlib
@@ -128,6 +132,8 @@ def step(do, text="", call=None, steps=()):
     serve JSON      starts the process of the port web, with "arguments", "env" and optionally "cwd"
     connect         connects to that port, and appends "connected" to KEY.events
     listen          answers requests at the port own with "KEY FENCE", in the worker's process, until close
+
+    A class with a resource has the step "amount", which appends the instance's amount to "values", as text.
 
     TypeScript's blobs are alternately a Buffer and a Uint8Array. TypeScript and Go invert a blob in place.
 

@@ -582,6 +582,26 @@ def add_ports(base):
     return PortProbe
 
 
+async def read_amount(key):
+    file_of(key, "asked").touch()
+    if not file_of(key, "amount").exists():
+        raise ValueError("no size")
+    return float(file_of(key, "amount").read_text())
+
+
+def add_resource(base, amount):
+    class SizedProbe(base):
+        gpu = limpet.Resource(amount)
+
+        async def _do(self, do, text, call, result):
+            if do == "amount":
+                result.setdefault("values", []).append(str(self.gpu.amount))
+            else:
+                await super()._do(do, text, call, result)
+
+    return SizedProbe
+
+
 def add_ring(base):
     class GuardedProbe(base):
         @limpet.method(timer_only="WITHOUT_OPTIONS" not in os.environ)
@@ -611,6 +631,9 @@ def declare(name):
     if "ports" in name:
         options |= {"idle": "2s"} if "idle" in name else {}
         base = add_ports(base)
+    if "sized" in name:
+        options |= {"max_keys": 10} if base is Probe else {}
+        base = add_resource(base, read_amount if base is Probe else 14)
     return app.stateful(name=name, **options)(type(name, (base,), {}))
 
 
@@ -748,9 +771,15 @@ async def serve_requests(answer):
         spawn(serve_request(answer, json.loads(line)))
 
 
+def serve_classes(names, drain_seconds):
+    options = {"slots": 2 if "live" in names else None, "drain_timeout": f"{drain_seconds}s"}
+    if "GPU" in os.environ:  # earlier releases lack the option
+        options |= {"slots": 1, "resources": {"gpu": float(os.environ["GPU"])}}
+    app.worker("probe", classes=[declare(name) for name in names.split(",")], **options).start()
+
+
 if __name__ == "__main__":
     if sys.argv[1] == "worker":
-        slots = 2 if "live" in sys.argv[2] else None
-        app.worker("probe", classes=[declare(sys.argv[2])], slots=slots, drain_timeout=f"{sys.argv[3]}s").start()
+        serve_classes(*sys.argv[2:])
     else:
         asyncio.run(serve_requests(Fake().answer if sys.argv[1] == "fake" else answer))

@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -34,6 +35,7 @@ type storedProbe struct {
 	version  *int
 	folder   func() limpet.Folder              // nil unless the class has a folder
 	usePorts func(context.Context, step) error // nil unless the class has ports
+	amount   func() float64                    // nil unless the class has a resource
 }
 
 type folderProbe struct {
@@ -158,6 +160,8 @@ func (p *storedProbe) do(ctx limpet.Context, state *storedState, s step, out *st
 		state.Lines = append(state.Lines, s.Text)
 	case "read":
 		out.Values = append(out.Values, state.Lines...)
+	case "amount":
+		out.Values = append(out.Values, fmt.Sprint(p.amount()))
 	case "grow":
 		state.Lines = append(state.Lines, strings.Repeat("x", int(number)))
 	case "edit":

@@ -58,6 +58,7 @@ type probe struct {
 	isFenced bool
 	version  *int
 	usePorts func(context.Context, step) error // nil unless the class has ports
+	amount   func() float64                    // nil unless the class has a resource
 
 	mu    sync.Mutex // shared methods use the lines too
 	lines []string
@@ -271,6 +272,8 @@ func (p *probe) do(ctx limpet.Context, s step, out *result) error {
 		out.Large = strings.Repeat("x", 5_000_000)
 	case "serve", "connect", "listen":
 		return p.usePorts(ctx, s)
+	case "amount":
+		out.Values = append(out.Values, fmt.Sprint(p.amount()))
 	case "later":
 		go p.later(ctx, s)
 	default:
@@ -351,6 +354,9 @@ func declare(c *limpet.Client, name string) limpet.AnyClass {
 	if strings.Contains(name, "ports") {
 		return declarePorts(c, name)
 	}
+	if strings.Contains(name, "sized") {
+		return declareSized(c, name)
+	}
 	if strings.HasPrefix(name, "stored") && os.Getenv("NOT_STORED") == "" {
 		return declareStored(c, name)
 	}
@@ -370,14 +376,20 @@ func declare(c *limpet.Client, name string) limpet.AnyClass {
 	return class
 }
 
-func serveClass(c *limpet.Client, name, drainSeconds string) error {
+func serveClasses(c *limpet.Client, names, drainSeconds string) error {
 	timeout, err := time.ParseDuration(drainSeconds + "s")
 	if err != nil {
 		return err
 	}
-	options := []limpet.WorkerOption{limpet.WithClasses(declare(c, name)), limpet.WithDrainTimeout(timeout)}
-	if strings.Contains(name, "live") {
+	options := []limpet.WorkerOption{limpet.WithDrainTimeout(timeout)}
+	for name := range strings.SplitSeq(names, ",") {
+		options = append(options, limpet.WithClasses(declare(c, name)))
+	}
+	if strings.Contains(names, "live") {
 		options = append(options, limpet.WithSlots(2))
+	}
+	if total, err := strconv.ParseFloat(os.Getenv("GPU"), 64); err == nil {
+		options = append(options, limpet.WithSlots(1), limpet.WithResources(map[string]float64{"gpu": total}))
 	}
 	worker, err := limpet.NewWorker(c, "probe", options...)
 	if err != nil {
@@ -403,7 +415,7 @@ func serve(mode string) error {
 		return err
 	}
 	if mode == "worker" {
-		return serveClass(c, os.Args[2], os.Args[3])
+		return serveClasses(c, os.Args[2], os.Args[3])
 	}
 	return serveRequests((&caller{client: c}).answer)
 }

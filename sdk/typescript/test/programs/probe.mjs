@@ -152,6 +152,8 @@ async function execute(instance, own, { do: action, text, call, steps = [] }, re
       return put([instance.folder.path]);
     case 'files':
       return put([instance.folder.isNew ? 'new' : 'kept', ...readdirSync(instance.folder.path).sort()]);
+    case 'amount':
+      return put([String(instance.gpu.amount)]);
     case 'serve': {
       const { arguments: command, ...options } = JSON.parse(text);
       return instance.web.start(command, { cwd: instance.folder?.path, ...options });
@@ -519,6 +521,20 @@ function withPorts(Base) {
   };
 }
 
+function readAmount(key) {
+  writeFileSync(fileOf(key, 'asked'), '');
+  if (!has(key, 'amount')) throw new RangeError('no size');
+  return Number(readFileSync(fileOf(key, 'amount'), 'utf8'));
+}
+
+/** sizedClass returns the class and the options with the resource gpu. */
+function sizedClass(Base, options) {
+  class Sized extends Base {
+    gpu = new limpet.Resource(options.state ? 14 : readAmount);
+  }
+  return [Sized, options.state ? options : { ...options, maxKeys: 10 }];
+}
+
 function declare(name) {
   if (classes.has(name)) return classes.get(name);
   const [type, options] =
@@ -529,10 +545,11 @@ function declare(name) {
         : [Probe, { name, maxKeys: 3, methods }];
   // Callers know all methods, except with the last release, which has neither these options nor Stored.
   const hasLiveMethods = mode === 'caller' ? limpet.Stored : isLive(name);
-  const declared = hasLiveMethods ? liveClass(type, options) : [type, options];
+  let declared = hasLiveMethods ? liveClass(type, options) : [type, options];
   if (name.includes('folder')) declared[0] = withFolder(declared[0]);
   if (name.includes('ports')) declared[0] = withPorts(declared[0]);
   if (name.includes('portsidle')) declared[1].idle = '2s';
+  if (name.includes('sized')) declared = sizedClass(...declared);
   classes.set(name, app.stateful(...(name.includes('guarded') ? guardedClass(...declared) : declared)));
   return classes.get(name);
 }
@@ -629,7 +646,9 @@ function describe(error) {
 const [mode, name, drainSeconds] = process.argv.slice(2);
 if (mode === 'worker') {
   const slots = isLive(name) ? 2 : undefined;
-  await app.worker('probe', { classes: [declare(name)], slots, drainTimeout: `${drainSeconds}s` }).start();
+  const classes = name.split(',').map(declare);
+  const gpu = process.env.GPU && { slots: 1, resources: { gpu: Number(process.env.GPU) } }; // earlier releases lack it
+  await app.worker('probe', { classes, slots, drainTimeout: `${drainSeconds}s`, ...gpu }).start();
 } else {
   for await (const line of createInterface({ input: process.stdin })) {
     const request = JSON.parse(line);
