@@ -99,6 +99,10 @@ var pythonPrograms = []pythonProgram{
 	{page: "docs/classes/ports.md", want: "<h1>Hello</h1>", use: `
 		limpet call site/ada write '<h1>Hello</h1>'
 		curl -H "Authorization: Bearer $HATCHET_CLIENT_TOKEN" $LIMPET_URL/api/v1/port/site/ada/web/index.html`},
+	{page: "docs/classes/resources.md", want: "huge holds 20 GB", use: `
+		for key in large small huge; do limpet call model/$key describe; done
+		limpet class get model
+		test "$(limpet key list --space model --no-headers | grep -o 'small\|large\|huge' | sort -u | xargs)" = "huge small"`},
 	{page: "docs/classes/steps.md", want: "paid ", use: `limpet call support/ann refund lamp`},
 	{page: "docs/classes/live-sessions.md", want: "{'step': 1} stopped True", use: `
 		python -c 'if True:

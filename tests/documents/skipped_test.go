@@ -23,7 +23,7 @@ var skippedCommands = []struct {
 	{regexp.MustCompile(`^limpet (run release-key|workflow (un)?pause|workflow delete|rate-limit (pause|resume)) `), "they need an object that an earlier page has not created; the tests of cmd/limpet run them"},
 	{regexp.MustCompile(`^curl .*/api/v1/call/order$`), "TestExamples"},
 	{chatCall, "TestPythonPrograms"},
-	{regexp.MustCompile(`/site/ada/web/|^limpet call site/ada `), "TestPythonPrograms"},
+	{regexp.MustCompile(`/site/ada/web/|^limpet call (site/ada|model/\w+) |^limpet class get model\b`), "TestPythonPrograms"},
 	{regexp.MustCompile(`^make (suite|trial)\b|/call/(chat|interpreter|shopper)/ada/`), "make suite NAME=examples"},
 	{regexp.MustCompile(`^p?kill `), "it would stop workers of other tests; the fault lab kills workers by process ID"},
 	{regexp.MustCompile(`^limpet top$`), "it needs a terminal; cmd/limpet tests it with one"},
