@@ -68,6 +68,8 @@ install() {
 			install_tool kubernetes 1.34.3-4.2.0-3.4.16 kubernetes_from_conda ;;
 		minio) # an S3 server, for the test of backups; needs micromamba
 			install_tool minio 2025.01.20.14.49.07 minio_from_conda ;;
+		llama) # llama.cpp for processors; needs micromamba
+			install_tool llama 9222 llama_from_conda ;;
 		peers) # the servers and SDKs of make peer-bench
 			install_tool restate-server 1.8.1 restate_from_npm
 			install_tool nats-server v2.15.3 from_go github.com/nats-io/nats-server/v2
@@ -174,6 +176,8 @@ kubernetes_from_conda() {
 }
 
 minio_from_conda() { from_conda minio-server="$version"; }
+
+llama_from_conda() { from_conda "llama.cpp=$version=cpu*"; }
 
 # from_conda PACKAGE=VERSION...
 from_conda() {

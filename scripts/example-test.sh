@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Tests the examples chat, browser, interpreter, postgres and conversation. suite.sh and trial.sh install the tools for
-# this script.
+# Tests the examples chat, browser, interpreter, postgres, conversation and models. suite.sh and trial.sh install the
+# tools for this script.
 #
 #	scripts/example-test.sh [ARGUMENT ...]                 the tests that need no language model; the arguments go to pytest
 #	scripts/example-test.sh --model [ARGUMENT ...]         the tests with the model, which installs 6 GB
@@ -8,6 +8,7 @@
 #	scripts/example-test.sh --conversation [ARGUMENT ...]  the test of examples/conversation, with its agent libraries
 #	scripts/example-test.sh --trial FLAG ...               the trial with the model; --help lists the flags
 #	scripts/example-test.sh --conversation-trial FLAG ...  the trial of examples/conversation
+#	scripts/example-test.sh --models-trial                 the trial of examples/models, which needs llama.cpp on the PATH
 #
 # The numbers of passed, failed and skipped tests are written to .cache/counts, and logs to .cache/examples.
 set -euo pipefail
@@ -20,6 +21,8 @@ if [ "${1:-}" = --model ] || [ "${1:-}" = --trial ]; then
 	part=examples-model selection=model requirements+=(examples/chat/requirements.txt)
 elif [ "${1:-}" = --conversation ] || [ "${1:-}" = --conversation-trial ]; then
 	part=conversation selection=conversation requirements+=(examples/conversation/requirements.txt)
+elif [ "${1:-}" = --models-trial ]; then
+	part=models requirements=(pyproject.toml examples/models/requirements.txt)
 fi
 venv=$PWD/.cache/venv-$part
 
@@ -43,6 +46,7 @@ install
 case ${1:-} in
 --trial) exec "$venv/bin/python" tests/examples/trial.py "${@:2}" ;;
 --conversation-trial) exec "$venv/bin/python" tests/examples/conversation_trial.py "${@:2}" ;;
+--models-trial) exec "$venv/bin/python" tests/examples/models_trial.py "${@:2}" ;;
 --model | --conversation) shift ;;
 --tabs) part=tabs selection=tabs && shift ;;
 esac

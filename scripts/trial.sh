@@ -71,6 +71,11 @@ conversation) # examples/conversation with 200 killed workers and 20 leaders
 	scripts/install-sdks.sh examples/conversation
 	scripts/example-test.sh --conversation-trial "$@"
 	;;
+models) # examples/models with llama.cpp and OpenAI's client (2 min)
+	need limpet uv
+	command -v llama-server >/dev/null || need llama
+	PATH=$PATH:$PWD/.tools/llama/bin scripts/example-test.sh --models-trial "$@"
+	;;
 folders) # 200 git checkouts under faults, and cleaning up (4 min)
 	need limpet python git=git
 	scripts/install-sdks.sh --newest

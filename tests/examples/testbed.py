@@ -16,6 +16,7 @@ ROOT = Path(__file__).resolve().parents[2]
 CHAT = ROOT / "examples/chat"
 BROWSER = ROOT / "examples/browser"
 INTERPRETER = ROOT / "examples/interpreter"
+MODELS = ROOT / "examples/models"
 CHAT_WORKER = Path(__file__).with_name("chat_worker.py")
 
 Process = subprocess.Popen[bytes]
@@ -49,8 +50,8 @@ class Testbed:
         until(f"the workers {names}", 300, lambda: bool(exited()) or self.cluster.live_workers() >= set(names), 0.3)
         assert not exited(), self.log(exited()[0])
 
-    def start_server(self, name: str, program: Path, port: int) -> None:
-        self.start(name, program, port)
+    def start_server(self, name: str, program: Path, port: int, **variables: str) -> None:
+        self.start(name, program, port, **variables)
         until(name, 60, lambda: socket.create_connection(("127.0.0.1", port)).close() or True)
 
     def log(self, name: str) -> str:
