@@ -78,7 +78,7 @@ func Run(ctx context.Context, cfg Config) (code int, err error) {
 	defer a.member.Close()
 	a.proxy = newProxy(a.nodes, a.dataDir, cfg.Token, a.member.Name, cfg.Logger)
 	if a.dev != nil {
-		a.proxy.onServing, a.proxy.onAttempt = a.dev.OnServing, a.dev.OnAttempt
+		a.proxy.onServing, a.proxy.attempts = a.dev.OnServing, newAttemptObserver(a.dev.OnAttempt)
 	}
 	stop, err := a.startLocalServers(ctx)
 	if err != nil {

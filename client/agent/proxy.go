@@ -55,8 +55,8 @@ type proxy struct {
 	gossipName func() string
 	// onServing is called when a worker can get tasks. It is nil, except in `limpet dev`.
 	onServing func(workerName string)
-	// onAttempt is called when an attempt starts or ends. It is nil, except in `limpet dev`.
-	onAttempt func(taskRun string, isRunning bool)
+	// attempts is nil, except in `limpet dev`.
+	attempts *attemptObserver
 	// streamingMethods contains the full names of all streaming methods. The proxy forwards all other calls as unary
 	// calls.
 	streamingMethods map[string]bool
@@ -166,8 +166,8 @@ func (p *proxy) handle(_ any, stream grpc.ServerStream) error {
 	if !ok {
 		return status.Error(codes.Internal, "the agent could not find the name of the called method")
 	}
-	if p.onAttempt != nil {
-		stream = observedStream{stream, method, p.onAttempt}
+	if p.attempts != nil {
+		stream = &observedStream{ServerStream: stream, method: method, attempts: p.attempts}
 	}
 	switch {
 	case method == methodListenV2 || method == methodListen:

@@ -24,7 +24,8 @@ type Mode struct {
 	Env []string
 	// OnServing is called when a worker of the program can get tasks, and again after each reconnection.
 	OnServing func(workerName string)
-	// OnAttempt is called before the program gets a task, and when the attempt is reported as ended or is cancelled.
+	// OnAttempt is called before the program gets a task, and when the attempt is reported as ended, is cancelled,
+	// or is refused its resource.
 	OnAttempt func(taskRun string, isRunning bool)
 	// OnDraining is called repeatedly while a drain waits.
 	OnDraining func(*limpetv1.DrainInfo)
