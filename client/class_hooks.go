@@ -79,6 +79,7 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, sta
 	}
 	task.times.addSince(loadPart, began)
 	e.needsRescue.Store(err == nil)
+	task.execution.hasLoaded.Store(err == nil)
 	if err != nil {
 		s.removeInstance(e)
 	}

@@ -11,7 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
-	"sync/atomic"
+	"sync"
 
 	"google.golang.org/grpc"
 
@@ -155,9 +155,34 @@ func toThousandths(units float64, round func(float64) float64) int64 {
 // resourcePool is a resource of one worker. Its amounts are in thousandths.
 type resourcePool struct {
 	total int64
+	sets  []*instanceSet
+	// isUnlimited is true in a fake cluster.
+	isUnlimited bool
+
+	mu sync.Mutex
 	// held is the sum for the instances in this process. It also includes instances whose keys have left without a free run.
-	held atomic.Int64
-	sets []*instanceSet
+	held int64
+	// released is closed and replaced whenever held shrinks.
+	released chan struct{}
+}
+
+// tryHold holds an amount, and returns nil. If the amount isn't free, it returns a channel that is closed at the next release.
+func (p *resourcePool) tryHold(amount int64) (released <-chan struct{}) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.held+amount > p.total && !p.isUnlimited {
+		return p.released
+	}
+	p.held += amount
+	return nil
+}
+
+func (p *resourcePool) release(amount int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.held -= amount
+	close(p.released)
+	p.released = make(chan struct{})
 }
 
 // addResources checks the worker's totals, and creates a pool for each resource that one of its classes declares.
@@ -177,7 +202,7 @@ func (w *Worker) addResources() error {
 		}
 		name, set := c.resource.name, w.instances[c.name]
 		if w.resources[name] == nil {
-			w.resources[name] = &resourcePool{total: toThousandths(w.resourceTotals[name], math.Floor)}
+			w.resources[name] = &resourcePool{total: toThousandths(w.resourceTotals[name], math.Floor), released: make(chan struct{})}
 		}
 		set.pool = w.resources[name]
 		set.pool.sets = append(set.pool.sets, set)
@@ -185,17 +210,19 @@ func (w *Worker) addResources() error {
 	return nil
 }
 
-// warnOfResources logs the totals that no class uses, and the classes for which the worker has no total.
-func (w *Worker) warnOfResources() {
+// openResources logs the totals that no class uses, and the classes for which the worker has no total. In a fake cluster, it removes the limits.
+func (w *Worker) openResources(isFake bool) {
+	for _, pool := range w.resources {
+		pool.isUnlimited = isFake
+	}
 	log := w.client.cfg.warningLogger().With("worker", w.name)
 	for _, name := range slices.Sorted(maps.Keys(w.resourceTotals)) {
 		if w.resources[name] == nil {
 			log.Warn("limpet: WithResources has a resource that no class of the worker declares", "resource", name, "declared", slices.Sorted(maps.Keys(w.resources)))
 		}
 	}
-	hasFakeCluster := w.isReloadDue != nil // it grants every claim
 	for _, c := range w.classes {
-		if c.resource != nil && w.resources[c.resource.name].total == 0 && !hasFakeCluster {
+		if c.resource != nil && w.resources[c.resource.name].total == 0 && !isFake {
 			log.Warn("limpet: the worker gets no keys of a class, because it lacks the class's resource; set a total with WithResources",
 				"class", c.name, "resource", c.resource.name)
 		}
@@ -242,14 +269,36 @@ func (s *instanceSet) claimResource(task *taskContext, e *instanceEntry, fence i
 		return ErrCancelled
 	}
 	task.execution.hasResource.Store(true)
+	if err := s.holdAmount(task, e.key, request.GetAmount()); err != nil {
+		return err
+	}
 	e.resource, e.heldAmount = Resource{units}, request.GetAmount()
-	if s.pool.held.Add(e.heldAmount) > s.pool.total {
-		// The cluster has room, so some instances belong to keys that have left, for example while this worker was lost.
-		for _, set := range s.pool.sets {
-			set.sweep(task, 0)
+	return nil
+}
+
+// holdAmount waits until a granted amount is also free in this process. Instances can outlive their keys, for example if the worker
+// was lost, and the cluster no longer counts them.
+func (s *instanceSet) holdAmount(task *taskContext, key string, amount int64) error {
+	if s.pool.tryHold(amount) == nil {
+		return nil
+	}
+	for _, set := range s.pool.sets {
+		set.sweep(task, 0)
+	}
+	for hasWarned := false; task.Err() == nil; hasWarned = true {
+		released := s.pool.tryHold(amount)
+		if released == nil {
+			return nil
+		}
+		if !hasWarned {
+			s.log.Warn("limpet: a load waits for its resource, until the instances whose keys have left this worker are closed", "key", key, "resource", s.class.resource.name)
+		}
+		select {
+		case <-released:
+		case <-task.Done():
 		}
 	}
-	return nil
+	return context.Cause(task)
 }
 
 func (s *instanceSet) evaluateAmount(task *taskContext, e *instanceEntry) (units float64, _ error) {
@@ -299,8 +348,8 @@ func (s *instanceSet) bindResource(e *instanceEntry) {
 
 // releaseResource is called when an instance and its processes have ended. The cluster learns that from the report of the attempt.
 func (s *instanceSet) releaseResource(e *instanceEntry) {
-	if s.pool != nil {
-		s.pool.held.Add(-e.heldAmount)
+	if e.heldAmount > 0 {
+		s.pool.release(e.heldAmount)
 		e.resource, e.heldAmount = Resource{}, 0
 	}
 }

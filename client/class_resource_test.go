@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -252,21 +254,87 @@ func TestKeyReturnsBeforeItsClaimIsRefused(t *testing.T) {
 	})
 }
 
-func TestInstanceOfALostKeyIsClosedBeforeItsAmountIsUsedAgain(t *testing.T) {
-	testModels(t, 0, func(_ *testing.T, s *modelService) {
-		s.wantAmount(s.begin(s.draft, "lost"), 14)
-		s.wantSteps("amount lost, claim 14000, folder lost, load lost, ask lost")
-		s.lostKey.Store("lost")
-		s.units.Store(10.0)
-		s.wantAmount(s.begin(s.ask, "a"), 10)
-		s.wantSteps("amount a, claim 10000, folder a, load a, ask a")
-		s.wantAmount(s.begin(s.ask, "b"), 10)
-		s.wantSteps("amount b, claim 10000, close lost, folder b, load b, ask b")
+func TestFailureAfterACompleteLoadIsNoFailedLoad(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := &modelService{counterService: newCounterService(t)}
+		cluster := limpettest.New(t, s.logOption(), limpet.WithDialOptions(grpc.WithChainUnaryInterceptor(s.interceptCall)))
+		cluster.StartWorker(s.declare(cluster.Client(), limpet.ClassOptions{}))
+		s.stored["a"] = storedCounter{lastCall: "invalid"}
+		s.wantFailure(s.addOnce, "LastCall")
+		s.wantSteps("load a, close a, report failure")
+		if times := strings.Split(fmt.Sprint(s.failureTimes.Load()), ","); times[0] == "0" || times[1] != "1" {
+			t.Errorf("got the call times %v, want a time for the load, and 1 for the method", times)
+		}
+	})
+}
 
-		s.lostKey.Store("a")
-		s.units.Store(4.0) // fits, because the closed instance no longer counts
-		s.wantAmount(s.begin(s.ask, "c"), 4)
-		s.wantSteps("amount c, claim 4000, folder c, load c, ask c")
+// sizedCounter needs the amount in its key, such as 14 for "14-a".
+type sizedCounter struct {
+	counter
+
+	GPU limpet.Resource
+}
+
+// testOwnTotal runs a worker with a total of 24 and two classes. The test starts it, so the fake can't remove its limit, but grants all claims.
+func testOwnTotal(t *testing.T, limit time.Duration, test func(_ *modelService, add, addOther *limpet.Method[amount, int])) {
+	t.Helper()
+	testkit.Within(t, limit, func(t *testing.T) {
+		s := &modelService{counterService: newCounterService(t)}
+		client := limpettest.New(t, limpet.WithLogger(slog.New(slog.NewTextHandler(s, nil))), limpet.WithDialOptions(grpc.WithChainUnaryInterceptor(s.interceptCall))).Client()
+		options := []limpet.WorkerOption{limpet.WithResources(map[string]float64{"gpu": 24}), limpet.WithoutGossip(), limpet.WithDrainTimeout(0)}
+		declare := func(name string) *limpet.Method[amount, int] {
+			class := limpet.NewClass(client, name, func() *sizedCounter { return &sizedCounter{counter: counter{service: s.counterService}} }, limpet.ClassOptions{})
+			class.SetAmount(func(_ limpet.Context, key string) (float64, error) {
+				return strconv.ParseFloat(strings.Split(key, "-")[0], 64)
+			})
+			method := limpet.NewMethod(class, "add", (*sizedCounter).Add, limpet.WithExecutionTimeout(10*time.Second))
+			options = append(options, limpet.WithClasses(class))
+			return method
+		}
+		add, addOther := declare("one"), declare("other")
+		w, err := limpet.NewWorker(client, "w", options...)
+		wantNoError(t, err)
+		var running sync.WaitGroup
+		running.Go(func() { _ = w.Run(t.Context()) }) // reports the unsaved counters
+		defer running.Wait()
+		defer w.Stop()
+		synctest.Wait()
+		test(s, add, addOther)
+	})
+}
+
+func TestInstanceOfALostKeyIsClosedBeforeItsAmountIsUsedAgain(t *testing.T) {
+	testOwnTotal(t, 0, func(s *modelService, add, addOther *limpet.Method[amount, int]) {
+		s.start(addOther, "14-lost")
+		s.lostKey.Store("14-lost")
+		s.start(add, "10-a")
+		s.wantSteps("claim 14000, load 14-lost, add 14-lost, claim 10000, load 10-a, add 10-a")
+		s.start(add, "14-b")
+		s.wantSteps("claim 14000, close 14-lost, load 14-b, add 14-b")
+	})
+}
+
+func TestLoadWaitsUntilItsAmountIsFreeInTheProcess(t *testing.T) {
+	testOwnTotal(t, 15*time.Second, func(s *modelService, add, addOther *limpet.Method[amount, int]) {
+		returned, closed := make(chan struct{}), make(chan struct{})
+		s.on("load", failStep) // a failed load holds nothing
+		s.start(add, "24-failed")
+		s.wantSteps("claim 24000, load 24-failed, close 24-failed, report failure")
+		s.on("add", blockUntil(returned))
+		s.on("close", blockUntil(closed))
+		s.start(addOther, "14-lost")
+		s.lostKey.Store("14-lost")
+
+		_, err := s.start(add, "14-late").Result(s.t.Context())
+		wantCode(s.t, err, limpet.CodeTimeout)
+		s.wantLog("a load waits for its resource", "key=14-late")
+		s.start(add, "14-a")
+		s.wantSteps("claim 14000, load 14-lost, add 14-lost, claim 14000, claim 14000")
+		close(returned)
+		time.Sleep(5 * time.Second)
+		s.wantSteps("close 14-lost")
+		close(closed)
+		s.wantSteps("load 14-a, add 14-a")
 	})
 }
 

@@ -52,8 +52,10 @@ type execution struct {
 	discardsResult atomic.Bool
 	// hasResource is true once the attempt of a call has got its claim granted, or has begun its method.
 	hasResource atomic.Bool
-	logs        logOrder
-	times       *callTimes // nil unless the task belongs to a class
+	// hasLoaded is true if the attempt has completed the load of an instance.
+	hasLoaded atomic.Bool
+	logs      logOrder
+	times     *callTimes // nil unless the task belongs to a class
 }
 
 // start executes an attempt in a new goroutine, unless the worker already knows the assignment. A
@@ -152,6 +154,10 @@ func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable 
 			if text = methodErrorText(err); isFinalMethodError(err) {
 				err = NonRetryable(err)
 			}
+		}
+		if e.hasLoaded.Load() {
+			// Nodes would take a failure without a time for the method for a failed load, and free the amount of a loaded instance.
+			e.times[methodPart].CompareAndSwap(0, 1)
 		}
 		e.logs.latest.Load().wait()
 		w.report(a, compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, text, err, e.times)

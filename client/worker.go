@@ -239,7 +239,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	defer w.stopReporting()
 	// The worker continues after the end of ctx, until it is drained.
 	w.isReloadDue, _ = ctx.Value(member.ReloadsKey{}).(func(any, int) bool)
-	w.warnOfResources()
+	w.openResources(w.isReloadDue != nil)
 	if err := w.openDisk(ctx); err != nil {
 		return err
 	}
