@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 from pydantic import PydanticUserError, ValidationError
 
 from limpet._base import _log, _options
+from limpet._base._amounts import Amount
 from limpet._base._generics import TypeArguments, arguments_of, substitute
 from limpet._base._values import ChangedValueError, Codec, Encoded, explain
 from limpet._errors import BadArgumentError, NonRetryableError
@@ -308,7 +309,7 @@ class PortOptions:
 @dataclass(frozen=True)
 class ResourceOptions:
     name: str
-    source: int | Callable[[str], float | Awaitable[float]]  # thousandths, or the user's function of the key
+    source: Amount | Callable[[str], float | Awaitable[float]]
 
 
 @dataclass(frozen=True, eq=False)

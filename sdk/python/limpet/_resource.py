@@ -19,20 +19,20 @@ class Resource:
     `async`. It runs in the worker's event loop before each `load`, and its error fails that load.
     """
 
-    _held: int | None = None  # set in the copies that `__get__` returns
+    _held: float | None = None  # set in the copies that `__get__` returns
 
     def __init__(self, amount: float | Callable[[str], float | Awaitable[float]]) -> None:
         self._source = amount if callable(amount) else _amounts.read_amount("amount of a Resource", amount)
 
     @property
     def amount(self) -> float:
-        """The amount that this instance holds, rounded up to thousandths. It works from `__init__` on."""
+        """The amount that this instance holds, as it was declared or returned. It works from `__init__` on."""
         if self._held is None:
             raise AttributeError(
                 "this Resource belongs to no key: declare it in the body of a class, and use it through self in a "
                 "method or hook"
             )
-        return self._held / _amounts.PER_UNIT
+        return self._held
 
     def __get__(self, instance: object, owner: type[Any] | None = None) -> Self:
         if not isinstance(instance, Stateful):

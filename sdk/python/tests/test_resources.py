@@ -20,7 +20,7 @@ from limpet._wire import thread
 from limpet._wire.connection import Code, RpcError
 from limpet._wire.link import COMPLETED, FAILED, RESOURCE, START, Link, Offer
 from limpet._wire.messages import Message, message_type, rpc
-from limpet.testing import FakeCluster
+from limpet.testing import DevCluster, FakeCluster
 from tests.test_folders import declare
 from tests.test_reports_wire import wait_until
 from tests.virtual_time import in_virtual_time, now
@@ -60,7 +60,8 @@ def new_app() -> limpet.App:
     ],
 )
 def test_amounts_are_rounded_up_and_totals_down(value: float, amount: int, total: int) -> None:
-    assert (_amounts.read_amount("amount", value), _amounts.read_totals({"gpu": value})) == (amount, {"gpu": total})
+    assert _amounts.read_amount("amount", value) == (float(value), amount)
+    assert _amounts.read_totals({"gpu": value}) == {"gpu": total}
 
 
 @pytest.mark.parametrize("amount", [0, *BAD_NUMBERS], ids=lambda value: f"{value!r:.20}")
@@ -143,9 +144,9 @@ async def test_fake_runs_the_function_before_each_load_and_has_no_limit(base: An
     gpu = limpet.Resource((lambda key: asyncio.sleep(0, sizes[key])) if is_async else sizes.__getitem__)
     cls = declare(base, app := limpet.App(), gpu=gpu, __init__=init, held=held, assign=assign)
     async with FakeCluster(app, resources={"gpu": 24}) as cluster:
-        assert [await cls.key(key).held() for key in ("small", "huge")] == [0.001, 1e9]
+        assert [await cls.key(key).held() for key in ("small", "huge")] == [0.0004, 1e9]
         sizes["small"] = 2
-        assert await cls.key("small").held() == 0.001
+        assert await cls.key("small").held() == 0.0004
         await cluster.release(cls, "small")
         assert await cls.key("small").held() == 2
         for calling, problem in [
@@ -155,6 +156,25 @@ async def test_fake_runs_the_function_before_each_load_and_has_no_limit(base: An
         ]:
             with pytest.raises(limpet.CallError, match=problem):
                 await calling()
+
+
+models = limpet.App()
+
+
+@models.stateful
+class SizedModel(limpet.Stateful):
+    gpu = limpet.Resource(float)
+
+    async def held(self) -> float:
+        return self.gpu.amount
+
+
+async def test_default_worker_of_a_real_cluster_gets_resources(limpet_cluster: DevCluster) -> None:
+    with limpet_cluster.worker(models, resources={"gpu": 0.3}):
+        assert [await SizedModel.key(key).held() for key in ("0.1", "0.2", "0.3")] == [0.1, 0.2, 0.3]
+    refusal = pytest.raises(ValueError, match="must not be set with command")
+    with refusal, limpet_cluster.worker(models, command=["unused"], resources={"gpu": 1}):
+        pass
 
 
 # Orders of events that only a real cluster produces

@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 from fractions import Fraction
 from numbers import Real
-from typing import Any
+from typing import Any, NamedTuple
 
 PER_UNIT = 1000
 NAME_PATTERN = r"[A-Za-z0-9_]{1,32}"
@@ -13,11 +13,17 @@ NAME_RULE = "1 to 32 ASCII letters, digits and underscores"
 _MAX_UNITS = 10**12
 
 
-def read_amount(field: str, value: Any) -> int:
-    """Returns the amount of a key in thousandths. It rounds up, so that a key never uses more than it holds."""
+class Amount(NamedTuple):
+    """The amount of a key."""
+
+    given: float
+    thousandths: int  # rounded up, so that a key never uses more than it holds
+
+
+def read_amount(field: str, value: Any) -> Amount:
     if not _is_in_range(value) or value == 0:
         raise ValueError(f"{field} is {value!r:.100}: must be a number above 0 and up to 10^12")
-    return max(-(-_to_millionths(value) // 1000), 1)
+    return Amount(float(value), max(-(-_to_millionths(value) // 1000), 1))
 
 
 def read_totals(resources: Mapping[str, float] | None) -> dict[str, int]:

@@ -19,7 +19,8 @@ import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any, NoReturn, TypeVar
 
-from limpet._base import _amounts, _log
+from limpet._base import _log
+from limpet._base._amounts import Amount, read_amount
 from limpet._base._stack import stack_of
 from limpet._child_keys import index_calls
 from limpet._declare import Class, Method, ResourceOptions
@@ -107,7 +108,7 @@ class Hooks:
             instance = object.__new__(self._class.type)
             vars(instance).update(key=task.key, fence=fence, _limpet_task=task)
             if amount:
-                instance._limpet_amount = amount.amount
+                instance._limpet_amount = amount.given
             if folder:
                 instance._limpet_folder = folder.locked.path, folder.locked.is_new
             if ports:
@@ -157,7 +158,7 @@ class Hooks:
         amount = await self._compute_amount(task, resource)
         raise_if_cancelled(task)
         try:
-            is_granted = await task.claim_resource(fence, amount)
+            is_granted = await task.claim_resource(fence, amount.thousandths)
         except ClusterError as error:
             raise HookError(f"can't claim the resource {resource.name} of {self.title(task.key)}: {error}") from None
         if not is_granted:
@@ -168,13 +169,13 @@ class Hooks:
             _end_stale(task)
         return await self._pool.hold(amount, self.title(task.key))
 
-    async def _compute_amount(self, task: Task, resource: ResourceOptions) -> int:
-        if isinstance(function := resource.source, int):
+    async def _compute_amount(self, task: Task, resource: ResourceOptions) -> Amount:
+        if isinstance(function := resource.source, Amount):
             return function
 
-        async def compute() -> int:
+        async def compute() -> Amount:
             result = function(task.key)
-            return _amounts.read_amount("its result", await result if inspect.isawaitable(result) else result)
+            return read_amount("its result", await result if inspect.isawaitable(result) else result)
 
         return await self.run_hook(f"the function of the resource {resource.name}", compute, task.key, task)
 

@@ -10,12 +10,13 @@ import math
 from collections.abc import Awaitable, Callable
 
 from limpet._base import _log
+from limpet._base._amounts import Amount
 
 _SWEEP_PAUSE_SECONDS = 1
 
 
 class ResourcePool:
-    """All classes of a worker with the same resource share a pool. Amounts are in thousandths."""
+    """All classes of a worker with the same resource share a pool. `total` and `held` are in thousandths."""
 
     def __init__(self, total: float = math.inf) -> None:
         self._total = total
@@ -23,29 +24,29 @@ class ResourcePool:
         # Each class adds a function that closes its unused instances whose keys have left.
         self.sweeps: list[Callable[[], Awaitable[None]]] = []
 
-    async def hold(self, amount: int, title: str) -> "HeldAmount":
+    async def hold(self, amount: Amount, title: str) -> "HeldAmount":
         """Waits until an amount is free, and holds it. `title` names the new instance in the log."""
-        if not await self._make_room(amount):
+        if not await self._make_room(amount.thousandths):
             _log.warning(f"{title} waits for its resource until instances whose keys have left this worker are closed")
-            while not await self._make_room(amount):
+            while not await self._make_room(amount.thousandths):
                 await asyncio.sleep(_SWEEP_PAUSE_SECONDS)
-        self.held += amount
+        self.held += amount.thousandths
         return HeldAmount(self, amount)
 
-    async def _make_room(self, amount: int) -> bool:
+    async def _make_room(self, thousandths: int) -> bool:
         for sweep in self.sweeps:
-            if self.held + amount > self._total:
+            if self.held + thousandths > self._total:
                 await sweep()
-        return self.held + amount <= self._total
+        return self.held + thousandths <= self._total
 
 
 class HeldAmount:
-    def __init__(self, pool: ResourcePool, amount: int) -> None:
+    def __init__(self, pool: ResourcePool, amount: Amount) -> None:
         self._pool: ResourcePool | None = pool
-        self.amount = amount
+        self.given, self._thousandths = amount
 
     def release(self) -> None:
         """Returns the amount to its pool. A second call has no effect."""
         if self._pool:
-            self._pool.held -= self.amount
+            self._pool.held -= self._thousandths
             self._pool = None
