@@ -116,9 +116,9 @@ func (s *modelService) onNextClaim(answer func(*limpetv1.ClaimResourceResponse) 
 	s.answerClaim.Store(&answer)
 }
 
-func (s *modelService) begin(method *limpet.Method[struct{}, float64], key string) *limpet.Call[float64] {
+func (s *modelService) begin(method *limpet.Method[struct{}, float64]) *limpet.Call[float64] {
 	s.t.Helper()
-	call, err := method.Start(s.t.Context(), key, struct{}{})
+	call, err := method.Start(s.t.Context(), "a", struct{}{})
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -153,14 +153,14 @@ func (s *modelService) wantEmptyLog() {
 
 func TestResourceIsClaimedBeforeEachLoad(t *testing.T) {
 	testModels(t, 0, func(t *testing.T, s *modelService) {
-		s.wantAmount(s.begin(s.ask, "a"), 14)
-		s.wantAmount(s.begin(s.peek, "a"), 14)
+		s.wantAmount(s.begin(s.ask), 14)
+		s.wantAmount(s.begin(s.peek), 14)
 		s.wantSteps("amount a, claim 14000, folder a, load a, ask a, ask a")
 
 		firstFence := s.claimedFence.Load()
 		s.units.Store(100.0) // the fake has no limit
 		s.cluster.SetState("model", "a", map[string]int{"other": 1})
-		s.wantAmount(s.begin(s.ask, "a"), 100)
+		s.wantAmount(s.begin(s.ask), 100)
 		s.wantSteps("close a, amount a, claim 100000, folder a, load a, ask a")
 		if got := s.claimedFence.Load(); got <= firstFence {
 			t.Errorf("the reload has claimed with the fence %d, want the renewed fence above %d", got, firstFence)
@@ -175,7 +175,7 @@ func TestAmountsAreRoundedUp(t *testing.T) {
 			math.Nextafter(0.3, 1): 300, math.Nextafter(2, 1): 2000, 1.1: 1100, 1.0001: 1001, 1e-9: 1, 1e12 - 1: 1e15 - 1000, 1e12: 1e15,
 		} {
 			s.units.Store(units)
-			s.wantAmount(s.begin(s.ask, "a"), units)
+			s.wantAmount(s.begin(s.ask), units)
 			wantNoError(t, s.cluster.Release("model", "a"))
 			s.wantSteps(fmt.Sprintf("amount a, claim %d, folder a, load a, ask a, close a", want))
 		}
@@ -223,7 +223,7 @@ func TestClaimIsRepeatedOnlyAfterATransientError(t *testing.T) {
 		s.wantSteps("amount a, claim 14000, report failure")
 
 		s.onNextClaim(func(*limpetv1.ClaimResourceResponse) error { return status.Error(codes.Unavailable, "no leader") })
-		s.wantAmount(s.begin(s.ask, "a"), 14)
+		s.wantAmount(s.begin(s.ask), 14)
 		s.wantSteps("amount a, claim 14000, claim 14000, folder a, load a, ask a")
 	})
 }
@@ -232,8 +232,8 @@ func TestRefusedClaimEndsItsAttemptsQuietly(t *testing.T) {
 	testModels(t, 0, func(_ *testing.T, s *modelService) {
 		proceed := make(chan struct{})
 		s.onNextClaim(func(res *limpetv1.ClaimResourceResponse) error { <-proceed; res.IsStale = true; return nil })
-		s.begin(s.ask, "a")
-		s.begin(s.peek, "a")
+		s.begin(s.ask)
+		s.begin(s.peek)
 		close(proceed)
 		s.wantSteps("amount a, claim 14000")
 		s.wantEmptyLog()
@@ -244,9 +244,9 @@ func TestKeyReturnsBeforeItsClaimIsRefused(t *testing.T) {
 	testModels(t, 0, func(_ *testing.T, s *modelService) {
 		proceed := make(chan struct{})
 		s.onNextClaim(func(res *limpetv1.ClaimResourceResponse) error { <-proceed; res.IsStale = true; return nil })
-		s.begin(s.ask, "a")
+		s.begin(s.ask)
 		s.cluster.DeleteState("model", "a") // raises the fence
-		returned := s.begin(s.peek, "a")
+		returned := s.begin(s.peek)
 		close(proceed)
 		s.wantAmount(returned, 14)
 		s.wantSteps("amount a, claim 14000, amount a, claim 14000, folder a, load a, ask a")
@@ -399,7 +399,7 @@ func TestFakeNeedsNoTotal(t *testing.T) {
 		class := limpet.NewClass(cluster.Client(), "model", func() *plainModel { return new(plainModel) }, limpet.ClassOptions{})
 		ask := limpet.NewMethod(class, "ask", func(m *plainModel, _ limpet.Context, _ struct{}) (float64, error) { return m.GPU.Amount(), nil })
 		cluster.StartWorker(limpet.WithClasses(class))
-		s.wantAmount(s.begin(ask, "a"), 14)
+		s.wantAmount(s.begin(ask), 14)
 		s.wantEmptyLog()
 	})
 }

@@ -12,7 +12,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
 
-// attemptObserver tells `limpet dev` when attempts start and end. It remembers their keys, because a refused claim of a resource ends
+// attemptObserver reports the starts and ends of attempts to `limpet dev`. It remembers their keys, because a refused claim of a resource ends
 // the attempts of its key without a report or a cancellation.
 type attemptObserver struct {
 	onAttempt func(taskRun string, isRunning bool)
