@@ -18,12 +18,13 @@ import (
 // A key whose load has failed leaves its worker, and the scheduler prefers other workers for it; see scheduler/failed_load.go.
 //
 // A reservation depends on many things: its worker, the versions of the class, the key's disk, pauses and limits. None of them wakes the
-// key. Its timer checks them instead, and thereby also runs the scheduler, for which the end of a stay or of its patience matters.
+// key. Its timer checks them instead. The timer also causes a log entry, without which the scheduler wouldn't notice that time has passed.
 
 // These constants are part of the log's meaning.
 const (
 	// reservationTick is the time between two checks of a reservation. Other waiting keys are checked after each RoomPatience.
 	reservationTick = time.Second
+	askAgainPause   = time.Second
 	failedLoadAge   = 10 * time.Minute
 	// maxFailedWorkers limits the failed workers of one key. From maxKeyNeeds records on, the failures of further keys aren't recorded.
 	maxFailedWorkers = 8
@@ -47,16 +48,27 @@ func withoutAmount(n *state.KeyNeed) *state.KeyNeed {
 func (m *Machine) storeNeed(n *state.KeyNeed) {
 	s, id := m.st, n.ID
 	switch {
-	case n.Worker != "":
-		n.WakeAt = s.Now().Add(reservationTick)
 	case n.Amount > 0:
-		n.WakeAt = s.Now().Add(RoomPatience - s.Now().Sub(n.Since)%RoomPatience)
+		n.WakeAt = nextNeedCheck(n, s.Now())
 	case len(n.FailedOn) > 0:
 		n.WakeAt = n.FailedAt.Add(failedLoadAge)
 	default:
 		n = nil
 	}
 	s.SetKeyNeed(id, n)
+}
+
+// nextNeedCheck returns the time for the timer of a key that waits for its amount. All keys have the same ticks, and so share log entries.
+func nextNeedCheck(n *state.KeyNeed, now state.Instant) state.Instant {
+	tick := RoomPatience
+	if n.Worker != "" {
+		tick = reservationTick
+	}
+	next := now.Add(tick - time.Duration(now)%tick)
+	if overdueAt := n.Since.Add(RoomPatience); overdueAt > now {
+		return min(next, overdueAt)
+	}
+	return next
 }
 
 // keepAmount is called when the binding b has been deleted.
@@ -68,7 +80,8 @@ func (m *Machine) keepAmount(b *state.Binding) {
 	if w, isKnown := s.Worker(b.Worker); isKnown && w.Resource(b.ID.Space()) != nil {
 		n := copyNeed(s.View, b.ID)
 		n.Resource, n.Amount, n.Since = w.Resource(b.ID.Space()).Name, b.Amount, s.Now()
-		n.ClaimWorker, n.ClaimProcess, n.AwaitedOn = w.ID, b.Process, awaitingWorkers(s.View, b.ID)
+		n.ClaimWorker, n.ClaimProcess = w.ID, b.Process
+		n.AwaitedOn = awaitingWorkers(s.View, n)
 		m.storeNeed(n)
 	}
 }
@@ -92,23 +105,26 @@ func (m *Machine) dropUselessAmount(id state.KeyID) {
 	}
 }
 
-// mustAskAgain reports whether an amount fits none of the present workers, and comes from a process that gets no more keys. Their code
-// may have a lower amount, and a key that always has calls would never learn it.
-func mustAskAgain(s state.View, n *state.KeyNeed) (hasWorker bool) {
+// mustAskAgain reports whether an amount fits none of the present workers, and comes from a process that gets no more keys. Newer code
+// may compute a lower amount, which a key that always has calls would never learn. The pause prevents a loop if the key returns to the
+// same process, as a child can in a drain.
+func mustAskAgain(s state.View, n *state.KeyNeed) bool {
 	space := n.ID.Space()
 	takesKeys := func(w *state.Worker) bool { return !w.IsLostOrDraining() && !s.IsOutdated(w, space) }
-	if w, isKnown := s.Worker(n.ClaimWorker); isKnown && w.Process == n.ClaimProcess && takesKeys(w) {
+	w, isKnown := s.Worker(n.ClaimWorker)
+	if isCurrent := isKnown && w.Process == n.ClaimProcess && takesKeys(w); isCurrent || s.Now().Sub(n.Since) < askAgainPause {
 		return false
 	}
+	hasWorkerToAsk := false
 	for w := range s.WorkersOfClass(n.ID.Tenant(), space) {
 		if r := w.Resource(space); takesKeys(w) && (r == nil || r.Total > 0) {
 			if s.CouldHold(w, n.ID) {
 				return false
 			}
-			hasWorker = true
+			hasWorkerToAsk = hasWorkerToAsk || w.IsServing()
 		}
 	}
-	return hasWorker
+	return hasWorkerToAsk
 }
 
 // handleNeedTimer is called when the timer of a record is due.
@@ -121,7 +137,7 @@ func (m *Machine) handleNeedTimer(old *state.KeyNeed) {
 		n.Worker, n.ReservedSeq, n.ReservedAt = "", 0, 0
 	}
 	if n.Amount > 0 {
-		n.AwaitedOn = awaitingWorkers(s.View, n.ID)
+		n.AwaitedOn = awaitingWorkers(s.View, &n)
 	}
 	m.storeNeed(&n)
 	m.dropUselessAmount(n.ID)
@@ -142,13 +158,15 @@ func usesReservation(s state.View, n *state.KeyNeed) bool {
 	return false
 }
 
-// awaitingWorkers returns the workers on which a key waits for a call of the key id, and can't leave before that call has ended: it is
-// closing, or has its first call. A reservation there may need the room of the waiting key, so the key id must be able to pass it.
-func awaitingWorkers(s state.View, id state.KeyID) (out []state.WorkerID) {
+// awaitingWorkers returns the workers on which a key with an amount awaits a call of the waiting key n. A reservation there may need the
+// room of that caller, so n must be able to pass it. That is likely if the caller is closing or has its first call. Any other caller
+// matters only if a victim waits for it in turn. Then n passes after RoomPatience, because a stream of calls could starve the reservation.
+func awaitingWorkers(s state.View, n *state.KeyNeed) (out []state.WorkerID) {
+	isOverdue := s.Now().Sub(n.Since) >= RoomPatience
 	for _, stage := range []state.KeyStage{state.KeyStaying, state.KeyReady} {
-		for r := range s.KeyRuns(id, stage) {
+		for r := range s.KeyRuns(n.ID, stage) {
 			for _, b := range bindingsOfAncestors(s, r) {
-				if (b.End != 0 || b.StaysUntil == 0) && !slices.Contains(out, b.Worker) {
+				if (isOverdue || b.End != 0 || b.StaysUntil == 0) && !slices.Contains(out, b.Worker) {
 					out = append(out, b.Worker)
 				}
 			}

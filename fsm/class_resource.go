@@ -51,7 +51,8 @@ func (m *Machine) claimResource(c *limpetv1.ClaimResource) (Result, *Refusal) {
 		return Result{Ignored: true}, nil
 	}
 	next := *b
-	switch next.Amount = amount; {
+	next.Amount = amount
+	switch {
 	case fitsClaim(s.View, w, b, amount):
 		next.IsClaimed = true
 		s.SetBinding(&next)
@@ -157,12 +158,35 @@ func MayReserve(v state.View, w *state.Worker, t *state.TaskRun) bool {
 		return false
 	}
 	room := v.LargestRoom(w, space)
-	for _, b := range bindingsOfAncestors(v, r) { // they can't leave before t has ended
-		if b.Worker == w.ID && w.SharesResource(space, b.ID.Space()) && !neverEvicts(v, b) {
+	for _, b := range rivalAncestors(v, w, r) {
+		if !neverEvicts(v, b) {
 			room = room.Minus(state.RoomOfKey(b.ID, b.Amount, space))
 		}
 	}
 	return room.Covers(demand)
+}
+
+// RoomForCall returns the room on a worker for the key of the queued task run t. It doesn't count on closing keys that wait for t.
+func RoomForCall(v state.View, w *state.Worker, t *state.TaskRun) state.Outlook {
+	r := v.MustRun(t.Run)
+	room, space := v.RoomFor(w, r.Sticky.ID), r.Sticky.ID.Space()
+	for _, b := range rivalAncestors(v, w, r) {
+		if b.End == 0 {
+			continue
+		}
+		held := state.RoomOfKey(b.ID, b.Amount, space)
+		if room.Later = room.Later.Minus(held); IsBetweenCalls(v, b.ID) {
+			room.Soon = room.Soon.Minus(held)
+		}
+	}
+	return room
+}
+
+// rivalAncestors returns the bindings on a worker that hold some of the resource of the run r, and can't leave before r has ended.
+func rivalAncestors(v state.View, w *state.Worker, r *state.Run) []*state.Binding {
+	return slices.DeleteFunc(bindingsOfAncestors(v, r), func(b *state.Binding) bool {
+		return b.Worker != w.ID || !w.SharesResource(r.Sticky.ID.Space(), b.ID.Space())
+	})
 }
 
 // bindingsOfAncestors returns the different bindings with an amount whose runs may wait for the run r.
@@ -203,7 +227,8 @@ type resourceCounts struct {
 
 func (c *resourceCounts) add(v state.View, w *state.Worker, id state.KeyID) {
 	r := w.Resource(id.Space())
-	switch c.name, c.largestTotal = r.Name, max(c.largestTotal, r.Total); {
+	c.name, c.largestTotal = r.Name, max(c.largestTotal, r.Total)
+	switch {
 	case r.Total == 0:
 		c.withoutResource++
 	case !v.CouldHold(w, id):

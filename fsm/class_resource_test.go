@@ -11,6 +11,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/scheduler"
 )
 
 // playResource plays the commands of scenarios about resources. It returns false for other verbs. A worker's class takes the word
@@ -168,8 +169,13 @@ func TestClaimOfAnAmount(t *testing.T) {
 			? next.b => QUEUED attempt=0
 			complete r.a
 			? gets next.b => two warm...`},
+		{"a child in a drain is asked only once", "start old.a\ndrain one" + gpuWorker("two", 1, 10) + `pause two
+			trigger r c.a sticky=c/x parent=old.a
+			claim r.a 14
+			sleep 1m
+			? r.a => QUEUED attempt=1`},
 		{"a drain doesn't wait for the key", "complete old.a\nrelease-key c/old\nfree c/old\n" + waiter + "drain one\nclaim r.a 30\n? worker one => ...drained"},
-		{"a lost worker passes the amount on", gpuWorker("two", 3, 10) + "lose one\n? need c/old => none\n? holds two => old=0"},
+		{"a smaller worker is asked after a loss", gpuWorker("two", 3, 10) + "lose one\n? need c/old => 14\nsleep 10s\n? holds two => old=0"},
 		{"a key takes its amount along", gpuWorker("two", 3, 10) + gpuWorker("three", 3, 20) + "lose one\n? holds three => old=14"},
 	})
 	playWithRestores(t, resourceClasses+gpuWorker("one", 3, 24, "plain", "plain identity=i incarnation=first")+loaded("c/x=14", "c/y=8")+"exit one", []scenario{
@@ -222,6 +228,17 @@ func TestJustEnoughIdleKeysLeave(t *testing.T) {
 		{"on one worker only", one + loaded("c/a=12") + "pause one" + gpuWorker("two", 5, 24) + loaded("c/b=12", "c/c=12") + "resume one\npause two" + loaded("c/d=12") +
 			"resume two" + asks("c/x=24") + "? holds one => a=12 d=12\n? holds two => b=12- c=12-"},
 		{"not on a draining or outdated worker", one + loaded("c/a=24") + gpuWorker("two", 5, 24, "class.c=0", "class.c=1") + loaded("c/b=24") + asks("c/x=1") + "? holds one => a=24\n? holds two => b=24-"},
+		{"while a deploy renames the resource", one + loaded("c/a=24") + "pause one" + gpuWorker("two", 5, 24, "has/gpu", "has/vram") + loaded("c/b=24") + "resume one" +
+			asks("c/x=12") + "? x.a => QUEUED...\n? holds one => a=24-"},
+		{"for a call of a close hook", one + loaded("c/a=12", "d/b=12") + `release-key c/a
+			name-free c/a
+			trigger x d.a sticky=d/x parent=free.a
+			claim x.a 12
+			? holds one => a=12- b=12-`},
+		{"although a worker without a slot has room", one + asks("c/a=24") + "start a.a" + asks("c/x=24") + `sleep 10s
+			workflow other NONE a:timeout=1h
+			trigger long other priority=3` + gpuWorker("two", 1, 24, "plain", "other") + "start long.a\ncomplete a.a\n? holds one => a=24-"},
+		{"none for a move to a worker that is too small", gpuWorker("one", 5, 24, "c.b ", "") + loaded("c/a=14") + gpuWorker("two", 5, 10) + "trigger r c.b sticky=c/a\n? holds one => a=14"},
 		{"for each waiting key", one + loaded("c/a=8", "c/b=8", "c/c=8") + asks("c/x=8", "c/y=8") + "? holds one => a=8- b=8- c=8"},
 		{"one victim for two keys", one + loaded("c/a=16", "c/b=8") + asks("c/x=8", "c/y=8") + "? holds one => a=16- b=8\nfree c/a\n? holds one => b=8 x=8 y=8"},
 		{"with one slot", gpuWorker("one", 1, 24) + loaded("c/a=12", "c/b=12") + asks("c/x=24") + `trigger again c.a sticky=c/b
@@ -265,10 +282,17 @@ func TestBusyKeysLeaveForAnAmount(t *testing.T) {
 		{"a key that becomes idle waits", "complete b1.a\ncomplete b2.a\nsleep 9s\n? holds one => a=8- b=8 c=4"},
 		{"it leaves if the call takes long", "complete b1.a\ncomplete b2.a\nsleep 10s\n? holds one => a=8- b=8- c=4\nfree c/b\n? x.a => ASSIGNED..."},
 		{"the victim's own call passes the reservation", "trigger keep c.a sticky=c/c\ntrigger y c.a sticky=c/y parent=a1.a\nclaim y.a 4\n? holds one => a=8- b=8 c=4 y=4"},
-		{"the call of another key doesn't", "trigger keep c.a sticky=c/c\ntrigger y c.a sticky=c/y parent=b1.a\nclaim y.a 4\n? holds one => a=8- b=8 c=4"},
+		{"the call of another key passes later", `trigger keep c.a sticky=c/c
+			trigger y c.a sticky=c/y parent=b1.a
+			claim y.a 4
+			sleep 9999ms
+			? holds one => a=8- b=8 c=4
+			sleep 1ms
+			? y.a => ASSIGNED...`},
 	})
 	playWithRestores(t, given, []scenario{
 		{"not the key that waits for the call", "trigger x c.a sticky=c/x parent=a1.a\nclaim x.a 12\nsleep 10s\n? holds one => a=8 b=8- c=4"},
+		{"no room is expected from that key", "release-key c/a\ntrigger x c.a sticky=c/x parent=a1.a\nclaim x.a 12\nsleep 10s\n? holds one => a=8- b=8- c=4"},
 		{"none if that key leaves too little", "trigger x c.a sticky=c/x parent=a1.a\nclaim x.a 17\nsleep 1m\n? holds one => a=8 b=8 c=4\n? need c/x => 17"},
 		{"none before all victims have had their stay", asks("c/new=2", "c/x=24") + "start new.a\nsleep 10s\n? need c/x => 24 on one" + asks("c/y=1") + `
 			? holds one => a=8 b=8 c=4 new=2
@@ -293,4 +317,40 @@ func TestCommandThatReservesRoomIsChecked(t *testing.T) {
 		{"an unknown victim", "reserve x.a one c/none\n? refusal => ...IN_USE..."},
 		{"a worker that is too small", "reserve x.a small\n? refusal => ...RESERVATION_USELESS..."},
 	})
+}
+
+// A pass that used up its steps on keys that can't start would be repeated without end, and never reach later work.
+func TestManyWaitingKeysHideNoOtherWork(t *testing.T) {
+	const workers, sizes = 50, 60
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.skipsInvariantChecks = true
+	p.playText(resourceClasses + "no-scheduler")
+	for i := range workers {
+		p.playText(gpuWorker(fmt.Sprint("w", i), 4, 100) + fmt.Sprintf("trigger k c.a sticky=c/k%d\nassign k.a w%[1]d\nclaim k.a 100", i))
+	}
+	for i := range sizes {
+		p.playText(fmt.Sprintf("trigger x c.a sticky=c/x%d\nassign x.a w0\nclaim x.a %[1]d", i+1))
+	}
+	p.playText("trigger other plain")
+	draft := p.m.Draft(p.m.Stamp())
+	for passes, cursor := 1, scheduler.Decide(draft, state.Cursor{}); cursor != (state.Cursor{}); passes++ {
+		if cursor = scheduler.Decide(draft, cursor); passes == 20 {
+			t.Fatal("the passes don't end")
+		}
+	}
+	p.apply(draft.Entry().Commands...)
+	p.playText("? other.a => ASSIGNED...")
+}
+
+func TestWaitingKeysShareTheirTimers(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(resourceClasses + gpuWorker("one", 4, 24))
+	for i := range 20 {
+		p.playText(asks(fmt.Sprint("c/x", i, "=30")) + "sleep 20ms")
+	}
+	p.playText("sleep 130s") // after the calls' own checks
+	before := len(p.entries)
+	if p.playText("sleep 1m"); len(p.entries)-before != 7 {
+		t.Errorf("got %d entries in a minute, want six and the end of the sleep", len(p.entries)-before)
+	}
 }

@@ -55,7 +55,8 @@ import (
 //     pin. The first assignment binds the key and pins its runs in one command.
 //   - A closing key has no Ready run, and its free run starts after its last Staying run. So the state is saved before
 //     any task of the key starts on another worker.
-//   - Closing keys count towards the worker's max, so a worker never has more keys than that.
+//   - Closing keys count towards the worker's max, so a worker never has more keys than that. In a class with a resource,
+//     a key counts only when it has its amount, without which it has no instance.
 //   - Each binding, each process of its worker and each era has a higher fence than the one before. A worker can also
 //     ask for a higher one; see renewFence.
 

@@ -14,6 +14,9 @@ const maxDecideSteps = 100_000
 // taskRunCost is the number of steps that the scheduler counts for reading a task run and the labels that it asks for.
 const taskRunCost = 50
 
+// workerCheckCost is the number of steps for checking whether one worker can take a key.
+const workerCheckCost = 10
+
 // budget counts the steps of a call of Decide. One step is about the cost of reading one label or one record.
 type budget struct {
 	remainingSteps int
@@ -35,6 +38,13 @@ func (b *budget) isExhausted() bool {
 // assignment will pin the run. The search is then more expensive, because it first looks for a worker for the whole
 // run.
 func (d *decider) searchCost(t *state.TaskRun, willPin bool) int {
+	if need := d.needOf(t); need != nil { // its search examines each worker, and for an amount also their keys
+		workers := d.view.UsageOf(t.Tenant).Workers
+		if need.Amount == 0 {
+			return taskRunCost + workerCheckCost*workers
+		}
+		return taskRunCost*(1+workers) + d.view.CountKeysOf(t.Tenant, need.ID.Space())
+	}
 	each := 1 + len(d.view.Wishes(t))
 	if d.hasRanking(t) { // the search counts its own steps
 		run := d.view.MustRun(t.Run)
@@ -51,6 +61,14 @@ func (d *decider) searchCost(t *state.TaskRun, willPin bool) int {
 		}
 	}
 	return cost
+}
+
+// needOf returns the record of the key of a task run, or nil.
+func (d *decider) needOf(t *state.TaskRun) *state.KeyNeed {
+	if d.view.CountKeyNeeds() == 0 || !d.view.MustRun(t.Run).UsesKey() {
+		return nil
+	}
+	return d.view.KeyNeed(d.view.MustRun(t.Run).Sticky.ID)
 }
 
 // nextPosition returns the position at which the next call of Decide continues in one of the two lists of a

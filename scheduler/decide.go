@@ -279,7 +279,11 @@ func (d *decider) assignCohorts(cohorts cohortQueue) {
 		// An earlier assignment may have removed the task run from its cohort: by pinning its run, or by taking the last
 		// place at its limit. That says nothing about the rest of the cohort.
 		if _, isPinned := d.view.Pin(t.Run); !isPinned && t.IsAssignable() {
-			if !d.assignUnpinned(t) {
+			if steps := d.remainingSteps; !d.assignUnpinned(t) {
+				// selectCohorts has paid for this search. If it used up the steps too, each pass would end at the same cohorts.
+				if d.needOf(t) != nil {
+					d.remainingSteps = steps
+				}
 				cohorts.removeFirst()
 				d.abandonCohort(t)
 				continue

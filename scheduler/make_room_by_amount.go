@@ -13,7 +13,7 @@ import (
 // can need several victims on one worker. So the key gets a plan for each worker, and reserves its amount where the plan is best.
 //
 // No key leaves for a plan that is incomplete. An overdue key without a complete plan reserves a worker all the same. No other key comes
-// there then, so the present ones have soon had their stay.
+// there then, so the plan is complete when the present keys have ended their first call and their stay.
 //
 // A reservation stays on its worker for fsm.RoomPatience. After that, it moves if the plan of another worker is faster.
 
@@ -76,8 +76,7 @@ func (p *roomPlan) lastUse() (latest state.Seq) {
 // makeRoomByAmount reserves room for the key of a task run that has found no worker. It returns false if the key needs no amount on any
 // suitable worker, so that only max_keys can be in its way.
 func (d *decider) makeRoomByAmount(t *state.TaskRun) (needsAmount bool) {
-	run := d.view.MustRun(t.Run)
-	need := d.view.KeyNeed(run.Sticky.ID)
+	run, need := d.view.MustRun(t.Run), d.needOf(t)
 	if need == nil || need.Amount == 0 {
 		return false
 	}
@@ -91,7 +90,8 @@ func (d *decider) makeRoomByAmount(t *state.TaskRun) (needsAmount bool) {
 			continue
 		}
 		hasDemand := d.view.DemandOn(w, need.ID).Amount > 0
-		switch needsAmount = needsAmount || hasDemand; {
+		needsAmount = needsAmount || hasDemand
+		switch {
 		case !d.view.HasRoomFor(w, need.ID):
 			if hasDemand && (!isTied || w.ID == need.Worker) {
 				workers = append(workers, w)
@@ -120,14 +120,11 @@ func (d *decider) choosePlan(t *state.TaskRun, need *state.KeyNeed, workers []*s
 	for _, w := range workers {
 		switch p := d.planRoom(w, t); {
 		case p == nil:
-		case w.ID == need.Worker:
+		case w.ID == need.Worker && !waitsForSlot:
 			own = p
 		default:
 			others = append(others, p)
 		}
-	}
-	if waitsForSlot {
-		own = nil
 	}
 	// While all work waits long for slots, room on a further worker wouldn't start t sooner; see servesMuchLaterWork.
 	lacksOnlySlot := waitsForSlot || (own != nil && own.pace == afterSlot)
@@ -147,11 +144,11 @@ func (d *decider) choosePlan(t *state.TaskRun, need *state.KeyNeed, workers []*s
 
 // planRoom returns the fastest plan for the key of t on a worker, or nil if the key can't reserve this worker now.
 func (d *decider) planRoom(w *state.Worker, t *state.TaskRun) *roomPlan {
-	need := d.view.KeyNeed(d.view.MustRun(t.Run).Sticky.ID)
+	need := d.needOf(t)
 	if !fsm.MayReserve(d.view, w, t) {
 		return nil
 	}
-	room, demand := d.view.RoomFor(w, need.ID), d.view.DemandOn(w, need.ID)
+	room, demand := fsm.RoomForCall(d.view, w, t), d.view.DemandOn(w, need.ID)
 	isOverdue, isOwn := fsm.WaitForRoom(d.view, t) >= fsm.RoomPatience, w.ID == need.Worker
 	plan := &roomPlan{worker: w}
 	plan.score, _ = LabelScore(d.view.Wishes(t), w.Labels)
@@ -162,7 +159,7 @@ func (d *decider) planRoom(w *state.Worker, t *state.TaskRun) *roomPlan {
 	d.spend(taskRunCost + earlier)
 	// Free runs get slots before new keys do. So the first key would wait for the victims of all the others.
 	wouldDelayOthers := earlier > 0 && plan.pace == afterSlot && !isOverdue
-	followsIncompletePlan := earlier > 0 && !room.Later.Covers(state.Room{})
+	followsIncompletePlan := earlier > 0 && !d.view.RoomFor(w, need.ID).Later.Covers(state.Room{})
 	if !isOwn && (earlier >= maxReservations || wouldDelayOthers || followsIncompletePlan) {
 		return nil
 	}
@@ -186,7 +183,7 @@ func (d *decider) planRoom(w *state.Worker, t *state.TaskRun) *roomPlan {
 		plan.pace = afterCalls
 		return plan
 	}
-	betweenCalls, inCalls := d.busyVictims(w, t, search)
+	betweenCalls, inCalls := d.busyVictims(w, t, search.space)
 	if search.add(betweenCalls); !search.isComplete() {
 		plan.pace, search.missing = afterCalls, demand.Beyond(room.Later)
 		search.add(inCalls)
@@ -221,10 +218,11 @@ func (d *decider) idleVictims(w *state.Worker, t *state.TaskRun, search victimSe
 	return keys
 }
 
-// busyVictims returns the keys of a worker that the call t may displace. In both lists, the key that was held longest comes first.
-func (d *decider) busyVictims(w *state.Worker, t *state.TaskRun, search victimSearch) (betweenCalls, inCalls []*state.Binding) {
+// busyVictims returns the keys of a worker that the call t of the space own may displace. In both lists, the key that was held
+// longest comes first.
+func (d *decider) busyVictims(w *state.Worker, t *state.TaskRun, own string) (betweenCalls, inCalls []*state.Binding) {
 	var keys []*state.Binding
-	for _, space := range evictableSpaces(w, search.space) {
+	for _, space := range evictableSpaces(w, own) {
 		for b := range d.view.BindingsInPhase(w.ID, state.BindingBusy, space) {
 			if d.spend(1); fsm.MayBeVictim(d.view, t, b) {
 				keys = append(keys, b)

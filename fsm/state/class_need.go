@@ -62,7 +62,7 @@ func (n *KeyNeed) cohort() string {
 	case n.Worker != "":
 		return "/reserved/" + n.ID.Key()
 	}
-	return fmt.Sprint("/needs/", n.Resource, "/", n.Amount, n.AwaitedOn, n.FailedOn)
+	return fmt.Sprint("/needs/", n.Amount, n.AwaitedOn, n.FailedOn)
 }
 
 // reservationKey orders reservations by their worker, and then the oldest first.

@@ -130,20 +130,25 @@ func (v View) HeldAmount(w *Worker, name string) (sum Amount) {
 }
 
 // DemandOn returns the room that a key without a binding needs on a worker. It is zero if the key's class has no resource there, or
-// if the cluster doesn't know the key's amount of it.
+// if the cluster doesn't know the key's amount. A deploy can rename the resource, so the name doesn't matter.
 func (v View) DemandOn(w *Worker, id KeyID) Room {
-	if need := v.KeyNeed(id); need != nil {
-		if r := w.Resource(id.Space()); r != nil && r.Name == need.Resource {
-			return RoomOfKey(id, need.Amount, id.Space())
-		}
+	if need := v.KeyNeed(id); need != nil && w.Resource(id.Space()) != nil {
+		return RoomOfKey(id, need.Amount, id.Space())
 	}
 	return Room{}
 }
 
-// CouldHold reports whether a worker has enough of the resource of a key without a binding, if it holds no other key.
+// CouldHold reports whether a worker has enough of the resource of a key, if it holds no other key.
 func (v View) CouldHold(w *Worker, id KeyID) bool {
 	r := w.Resource(id.Space())
-	return r == nil || (r.Total > 0 && r.Total >= v.DemandOn(w, id).Amount)
+	if r == nil {
+		return true
+	}
+	amount := v.DemandOn(w, id).Amount
+	if b, isBound := v.Binding(id); isBound {
+		amount = b.Amount
+	}
+	return r.Total > 0 && r.Total >= amount
 }
 
 // HasRoomFor reports whether a key without a binding may be bound to a worker.
