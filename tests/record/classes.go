@@ -22,6 +22,7 @@ const (
 	cartClass   = "cart"
 	secretClass = "secret" // its calls are not recorded
 	filesClass  = "files"
+	modelClass  = "model" // its keys begin with their amounts
 	// heldMethod is paused, so the call of its timer stays unfinished.
 	heldMethod = "held"
 	// sharedKey gets calls in all rounds.
@@ -57,6 +58,20 @@ type files struct {
 	Web    limpet.Port
 }
 
+// model is stored, because the identity of its worker would otherwise keep a key there after a failed load.
+type model struct {
+	limpet.Stored[cartState]
+
+	GPU limpet.Resource
+}
+
+func (m *model) Load(limpet.Context) error {
+	if strings.Contains(m.Key, "broken") {
+		return errors.New("no weights")
+	}
+	return nil
+}
+
 // classes has the methods of the recording's classes.
 type classes struct {
 	all []limpet.AnyClass
@@ -65,7 +80,7 @@ type classes struct {
 	add, ring, held, hold, pay *limpet.Method[string, int]
 	stall, owe                 *limpet.Method[string, int]
 	countRings, clear, whisper *limpet.Method[string, int]
-	write                      *limpet.Method[string, int]
+	write, predict             *limpet.Method[string, int]
 }
 
 func newClasses(sdk *limpet.Client) (c classes) {
@@ -132,7 +147,14 @@ func newClasses(sdk *limpet.Client) (c classes) {
 	c.write = limpet.NewMethod(folders, "write", func(x *files, _ limpet.Context, text string) (int, error) {
 		return 0, os.WriteFile(filepath.Join(x.Folder.Path(), "text"), []byte(text), 0o600)
 	})
-	c.all = []limpet.AnyClass{chats, carts, secrets, folders}
+
+	models := limpet.NewClass(sdk, modelClass, func() *model { return &model{} }, limpet.ClassOptions{Idle: 24 * time.Hour})
+	models.SetAmount(func(_ limpet.Context, key string) (float64, error) {
+		amount, _, _ := strings.Cut(key, "-")
+		return strconv.ParseFloat(amount, 64)
+	})
+	c.predict = limpet.NewMethod(models, "predict", func(*model, limpet.Context, string) (int, error) { return 0, nil }, limpet.WithScheduleTimeout(24*time.Hour))
+	c.all = []limpet.AnyClass{chats, carts, secrets, folders, models}
 	return c
 }
 
@@ -194,6 +216,20 @@ func (w *work) writeFiles(ctx context.Context, n int, text string) error {
 	_, secondErr := w.write.Call(ctx, kept, text)
 	_, otherErr := w.write.Call(ctx, deleted, text)
 	return errors.Join(firstErr, secondErr, otherErr, w.command("key", "delete", filesClass+"/"+deleted, "--yes")(ctx))
+}
+
+// loadModels leaves a key that holds an amount, a key whose load has failed, and a key that waits because it fits no worker.
+func (w *work) loadModels(ctx context.Context, n int, text string) error {
+	round := strconv.Itoa(n)
+	if _, err := w.predict.Call(ctx, "1-broken-"+round, text); err == nil {
+		return errors.New("the broken model has loaded")
+	}
+	_, heldErr := w.predict.Call(ctx, "2.5-held-"+round, text)
+	waiting, startErr := w.predict.Start(ctx, "70-waiting-"+round, text)
+	if err := errors.Join(heldErr, startErr); err != nil {
+		return err
+	}
+	return w.awaitRun(waiting.RunID(), func(r *limpetv1.GetRunResponse) bool { return r.GetTasks()[0].GetWhyCode() == "KEY_TOO_LARGE" })(ctx)
 }
 
 // failTimer leaves a timer that pauses, with the error of one step and the call of another.

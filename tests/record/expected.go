@@ -153,7 +153,7 @@ func (r *recording) askAboutStickyKeys(ctx context.Context) error {
 
 func (r *recording) askAboutStoredKeys(ctx context.Context) error {
 	r.expected.StoredKeys = map[string]expectedStoredKey{}
-	for _, class := range []string{cartClass, secretClass, filesClass} {
+	for _, class := range []string{cartClass, secretClass, filesClass, modelClass} {
 		list, err := limpetv1.NewMemberClient(r.conn).ListStates(ctx, &limpetv1.ListStatesRequest{Space: class, Limit: pageSize, WithValues: true})
 		if err != nil {
 			return err

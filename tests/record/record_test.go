@@ -113,11 +113,17 @@ func checkRareFields(t *testing.T, path string) {
 		hasSteps = hasSteps || s.CountMethodSteps(task.ID) == 2
 	}
 	kept, _ := keys.Get(state.NewKeyID(tenant.ID, filesClass, "kept-4"))
+	held, isHeld := s.Binding(state.NewKeyID(tenant.ID, modelClass, "2.5-held-4"))
+	waiting, broken := s.KeyNeed(state.NewKeyID(tenant.ID, modelClass, "70-waiting-4")), s.KeyNeed(state.NewKeyID(tenant.ID, modelClass, "1-broken-4"))
 	for field, isSet := range map[string]bool{
 		"DurableLog.IsOfMethod":         hasSteps,
 		"DurableStep.ErrorKind":         len(failed.Steps) == 1 && failed.Steps[0].ErrorKind == state.StepUnstorable && failed.Steps[0].Turn == 1,
 		"StoredKey.Folder":              s.FolderOf(kept) != nil && tenant.FolderHome != "",
 		"WorkerClass.Ports":             slices.ContainsFunc(slices.Collect(s.Workers()), (*state.Worker).HasPorts),
+		"WorkerClass.Resource":          isHeld && s.MustWorker(held.Worker).Class(modelClass).Resource != nil,
+		"Binding.Amount":                isHeld && held.Amount == 2500,
+		"KeyNeed.Amount":                waiting != nil && waiting.Amount == 70_000,
+		"KeyNeed.FailedOn":              broken != nil && len(broken.FailedOn) == 1,
 		"KeyTimer.Calls":                len(failed.Calls) == 1,
 		"Lease.IsRestored":              isRestored,
 		"WorkerClass.Unrecorded":        isUnrecorded,

@@ -96,7 +96,8 @@ func (w *work) restoreAbsentWorker(ctx context.Context, path string) error {
 func (w *work) startWorkers(ctx context.Context) (stop func(), err error) {
 	for _, name := range []string{"worker-1", "worker-2"} {
 		worker, err := limpet.NewWorker(w.sdk, name, limpet.WithWorkflows(w.echo, w.bill, w.paused, w.inbox, w.hard), limpet.WithClasses(w.all...),
-			limpet.WithIdentity(name), limpet.WithoutGossip(), limpet.WithDrainTimeout(time.Millisecond), limpet.WithDisk(filepath.Join(w.cluster.LogDir, "disk")))
+			limpet.WithIdentity(name), limpet.WithoutGossip(), limpet.WithDrainTimeout(time.Millisecond), limpet.WithDisk(filepath.Join(w.cluster.LogDir, "disk")),
+			limpet.WithResources(map[string]float64{"gpu": 24}))
 		if err != nil {
 			return nil, err
 		}
@@ -152,7 +153,7 @@ func (w *work) doRound(ctx context.Context, n int) error {
 	}
 	for _, do := range []func(ctx context.Context, n int, text string) error{
 		w.runWorkflows, w.leaveRunsUnfinished, w.useInboxes, w.publishMessages, w.callChats, w.callCarts, w.failTimer, w.importAndDeleteCarts, w.callWithTicket,
-		w.timeOutCalls, w.writeFiles, w.parkCart,
+		w.timeOutCalls, w.writeFiles, w.loadModels, w.parkCart,
 	} {
 		if err := do(ctx, n, text); err != nil {
 			return fmt.Errorf("round %d: %w", n, err)
