@@ -68,9 +68,9 @@ def task_of(bed, run):
     return task
 
 
-def test_instance_knows_its_amount(one_caller, new_key):
-    keys = new_key(2.5), new_key(prefix="storedsized")
-    assert use(one_caller, *keys, *keys) == [2.5, 14, 2.5, 14]
+def test_instance_knows_its_amount_before_rounding(one_caller, new_key):
+    keys = new_key(2.5001), new_key(prefix="storedsized")
+    assert use(one_caller, *keys, *keys) == [2.5001, 14] * 2
     assert [key.events() for key in keys] == [["load"], ["load"]]
 
 
