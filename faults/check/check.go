@@ -78,6 +78,11 @@ func All() []Checker {
 		{"I43", "Once a step of a method has returned, all later attempts get its outcome and don't run its function; only the current attempt stores steps.", MethodSteps},
 		{"I44", "A folder has the files of its key's previous instance, or is new and empty, and one instance has it at a time.", FolderFiles},
 		{"I45", "A key keeps its folder until it is deleted or forgotten, or a SOFT key has waited for its disk in vain.", KeptFolders},
+		{"I46", "The instances of a worker never hold more of a resource than it has.", Amounts},
+		{"I47", "A key that fits on a worker gets there within a limited time.", Turns},
+		{"I48", "No key is evicted in vain, and the freed amount goes to the key that has waited for it.", Evictions},
+		{"I49", "A refused claim uses no retry, and its call waits without a slot.", RefusedClaims},
+		{"I50", "After a failed load, the next attempt goes to another worker if one has room.", FailedLoads},
 		{"fit", "A task goes only to a worker that may take it.", Eligibility},
 		{"reads", "A run that somebody was told of is found by every later read, at any node.", Reads},
 	}

@@ -599,7 +599,7 @@ func TestCheckersFindPlantedViolations(t *testing.T) {
 	for _, c := range check.All() {
 		checkers[c.Invariant] = c.Check
 	}
-	for _, c := range slices.Concat(plantedHistories, plantedKeyHistories(), plantedCommitHistories(), plantedTimerHistories(), plantedEventHistories(), plantedSharedCallHistories(), plantedOptionHistories(), plantedMethodStepHistories(), plantedFolderHistories()) {
+	for _, c := range slices.Concat(plantedHistories, plantedKeyHistories(), plantedCommitHistories(), plantedTimerHistories(), plantedEventHistories(), plantedSharedCallHistories(), plantedOptionHistories(), plantedMethodStepHistories(), plantedFolderHistories(), plantedResourceHistories()) {
 		t.Run(c.invariant+" "+c.name, func(t *testing.T) {
 			got := fmt.Sprint(checkers[c.invariant](c.h))
 			if (c.want == "" && got != "[]") || !strings.Contains(got, c.want) {

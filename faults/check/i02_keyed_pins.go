@@ -27,7 +27,7 @@ func (r *keyedRun) record(e history.Event) {
 		r.isShared = e.Mode == history.SharedMethod
 	case e.Kind == history.TimerStarted:
 		r.isTimerCall = true
-	case e.Kind == history.Ended && r.isTimerCall:
+	case e.Kind == history.Ended && (r.isTimerCall || followsFailedLoad(e)):
 		r.assignedAt = 0
 	case e.Kind == history.Assigned:
 		r.assignedAt = e.Index
@@ -47,7 +47,8 @@ func (r *keyedRun) record(e history.Event) {
 
 // KeyedPins checks a part of the invariants I2 and I3 for runs with a sticky key. Such a run follows its key to another
 // worker only before its first assignment under the key's binding, or after its worker was lost. In the second case, a
-// HARD run with finished work must end at once, unless its on_lost setting lets it move. A replayed run is like a new one.
+// HARD run with finished work must end at once, unless its on_lost setting lets it move. A replayed run is like a new one,
+// and so is a call after a refused claim or a failed load.
 func KeyedPins(h history.History) []Violation {
 	f := violationList{invariant: "I2"}
 	runs, losses := map[string]keyedRun{}, lossTracker{}
@@ -63,7 +64,7 @@ func KeyedPins(h history.History) []Violation {
 			losses.record(e)
 		case e.Kind == history.KeyUnbound:
 			unboundAt[e.Key] = append(unboundAt[e.Key], e.Index)
-			if e.Mode == history.OutdatedProcess {
+			if e.Mode == history.OutdatedProcess || e.Mode == history.RefusedClaim {
 				outdatedAt[e.Key] = e.Index
 			}
 		case e.Kind == history.KeyClosing, e.Kind == history.KeyOpened, e.Kind == history.KeyBound:

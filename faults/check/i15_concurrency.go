@@ -8,7 +8,8 @@ import (
 
 // Concurrency checks invariant I15: no more runs or task runs are in progress than a concurrency limit allows. Within
 // one log entry, a run may end and another run may take its place, in any order. So the checker compares the numbers
-// only after each log entry. The call of a timer counts only during its attempts.
+// only after each log entry. The call of a timer counts only during its attempts, and so does a call that follows its key
+// after a failed load.
 func Concurrency(h history.History) []Violation {
 	f := violationList{invariant: "I15"}
 	unfinished := map[string]map[string]bool{} // limit -> its unfinished runs or task runs
@@ -45,7 +46,7 @@ func Concurrency(h history.History) []Violation {
 			isTimerCall[e.Run] = true
 		case history.Ended:
 			for limit, all := range unfinished {
-				if countsTasks(limit) || isTimerCall[e.Run] {
+				if countsTasks(limit) || isTimerCall[e.Run] || followsFailedLoad(e) {
 					delete(all, countedID(limit, e))
 				}
 			}

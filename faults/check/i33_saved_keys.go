@@ -5,6 +5,7 @@ import "github.com/limpet-dev/limpet/faults/history"
 // SavedKeys checks invariant I33: a sticky key leaves a live worker only after the worker has executed its free run, unless a
 // deadline has passed, or an operator has asked to discard the state. A free run that has failed was executed, or has
 // missed a deadline. A worker whose drain completes counts as live, and so does a worker that restarts with its keys.
+// A key whose claim was refused has no state to save.
 func SavedKeys(h history.History) []Violation {
 	f := violationList{invariant: "I33"}
 	freeRuns, statuses, mayBeCancelled, losses := map[string]string{}, map[string]string{}, map[string]bool{}, lossTracker{}
@@ -21,7 +22,7 @@ func SavedKeys(h history.History) []Violation {
 			mayBeCancelled[e.Run] = true
 		case e.Kind == history.Lease:
 			losses.record(e)
-		case e.Kind == history.KeyUnbound && k.bound[e.Key].Task != "":
+		case e.Kind == history.KeyUnbound && k.bound[e.Key].Task != "" && e.Mode != history.RefusedClaim:
 			lease := losses[e.Worker]
 			hasJustDrained := lease.Cause == history.Drained && lease.Index == e.Index && e.Mode != history.MayLeaveRestart
 			if !losses.isLost(e) || hasJustDrained || e.Mode == history.MustAwaitRestart {

@@ -5,6 +5,7 @@ import "github.com/limpet-dev/limpet/faults/history"
 // CallOrder checks invariant I34: the calls of one key start in the order in which the cluster has received them. A call may
 // start earlier if an ordinary task of its key, a closing key or a draining worker may wait for it. A method never waits for
 // a call of its own key. Shared calls, calls of removed methods, and calls that were replayed or retried are ignored.
+// After a refused claim or a failed load, a call must keep its place.
 func CallOrder(h history.History) []Violation {
 	c := callOrderChecker{runs: map[string]*orderedRun{}, isClosing: map[string]bool{}, isDraining: map[string]bool{}}
 	c.invariant = "I34"
@@ -17,6 +18,7 @@ type orderedRun struct {
 	created                         history.Event
 	worker                          string // of its latest assignment
 	hasEnded, isReplayed, delaysEnd bool   // delaysEnd is true if a closing key or a drain has waited for the run
+	hasStarted                      bool   // an attempt has begun the method, or was followed by a backoff
 }
 
 func (r *orderedRun) isCall() bool { return r.created.Mode != "" }
@@ -50,6 +52,10 @@ func (c *callOrderChecker) record(e history.Event) {
 		r.isReplayed = true
 	case e.Kind == history.RunFinal, e.Kind == history.Replayed:
 		r.hasEnded = e.Kind == history.RunFinal
+	case e.Kind == history.Ended && (e.Mode == history.RefusedClaim || e.Mode == history.FailedLoad) && e.Status != statusBackoff && !r.hasStarted:
+		r.worker = ""
+	case e.Kind == history.Ended:
+		r.hasStarted = true
 	case e.Kind == history.Assigned:
 		if r.worker == "" && r.takesTurns() {
 			c.started = append(c.started, e)

@@ -191,9 +191,9 @@ const (
 	// NotExplained records that the explanation Detail leaves out Cause, which lets the task run continue.
 	CannotWake   Kind = "state.cannot-wake"
 	NotExplained Kind = "state.not-explained"
-	// KeyBound records that the sticky key Key is bound to Worker. Slots is the number of keys that Worker has room for, or
-	// 0 for no limit. Task is the name of its free workflow, or empty. KeyUnbound records the end of this binding. In one
-	// log entry, all KeyUnbound events come first.
+	// KeyBound records that the sticky key Key is bound to Worker with Fence. Slots is the number of keys that Worker has room
+	// for, or 0 if a binding needs no room. Task is the name of its free workflow, or empty. KeyUnbound records the end of this
+	// binding. In one log entry, all KeyUnbound events come first.
 	KeyBound   Kind = "state.key-bound"
 	KeyUnbound Kind = "state.key-unbound"
 	// KeyClosing records that the binding of Key has begun to close for Cause, and KeyOpened that it stays after all. In
@@ -204,6 +204,7 @@ const (
 	FenceRenewed Kind = "state.fence-renewed"
 	// RunCreated records a new Run with the sticky key Key, which the task run TaskRun of the run Parent has started. Either may
 	// be empty. Order is the number of the run. Mode is Method for the call of a class, and KeyState is Freeing for a free run.
+	// If the class declares a resource, Amount is the key's amount, and Slots the number of attempts that may fail.
 	RunCreated Kind = "state.run-created"
 	// FreeRunCreated records that Run is a new run that frees the state of Key.
 	FreeRunCreated Kind = "state.free-run-created"
@@ -458,6 +459,11 @@ type Event struct {
 
 	Class  *ClassOptions `json:"class,omitempty"`
 	Folder *Folder       `json:"folder,omitempty"`
+
+	// Amount is a part of a resource, in thousandths. Candidates contains the IDs of workers.
+	Amount     int64    `json:"amount,omitempty"`
+	Room       *Room    `json:"room,omitempty"`
+	Candidates []string `json:"candidates,omitempty"`
 }
 
 // History is a list of events in the order in which they were recorded.

@@ -98,7 +98,7 @@ func (w *world) checkBackup(file string, known []string, read history.Event) {
 			w.fail("the values of a backup: %v", err)
 		}
 	}
-	for b := range v.Bindings(tenant, "") {
+	for _, b := range boundKeys(v) {
 		w.checkRestoredKey(v, b)
 	}
 }

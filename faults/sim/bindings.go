@@ -27,20 +27,25 @@ func keyOptionsOf(v state.View, id state.WorkerID) (o keyOptions) {
 		return o
 	}
 	for _, l := range w.Labels {
-		if l.Key != limpetv1.StickyKeyPrefix+keySpace {
-			continue
+		if l.Key == limpetv1.StickyKeyPrefix+keySpace {
+			return parseKeyOptions(l.Text)
 		}
-		for word := range strings.FieldsSeq(l.Text) { // the simulation writes only valid labels
-			switch name, value, _ := strings.Cut(word, "="); name {
-			case "max":
-				o.max, _ = strconv.Atoi(value)
-			case "idle":
-				o.idle, _ = time.ParseDuration(value)
-			case "age":
-				o.age, _ = time.ParseDuration(value)
-			case "free":
-				o.free = value
-			}
+	}
+	return o
+}
+
+// parseKeyOptions reads the text of a label. The simulation writes only valid labels.
+func parseKeyOptions(text string) (o keyOptions) {
+	for word := range strings.FieldsSeq(text) {
+		switch name, value, _ := strings.Cut(word, "="); name {
+		case "max":
+			o.max, _ = strconv.Atoi(value)
+		case "idle":
+			o.idle, _ = time.ParseDuration(value)
+		case "age":
+			o.age, _ = time.ParseDuration(value)
+		case "free":
+			o.free = value
 		}
 	}
 	return o
@@ -60,13 +65,19 @@ func (d *entryDiff) recordBindings() {
 		if e.Mode = d.restartMode(old); d.hasOutdatedProcess(old) {
 			e.Mode = history.OutdatedProcess
 		}
+		if d.refusedKeys[id] {
+			e.Mode = history.RefusedClaim
+		}
 		d.bindings = append(d.bindings, e)
 		delete(d.previous.bindings, id)
 	}
 	for b := range d.view.Bindings(tenant, "") {
 		if d.previous.bindings[b.ID] == nil {
 			o := keyOptionsOf(d.view, b.Worker)
-			d.bindings = append(d.bindings, history.Event{Kind: history.KeyBound, Key: b.ID.Name(), Worker: string(b.Worker), Slots: o.max, Task: o.free})
+			if d.observer.resources != nil { // only a claimed key needs room, which the checker of I46 counts
+				o.max = 0
+			}
+			d.bindings = append(d.bindings, history.Event{Kind: history.KeyBound, Key: b.ID.Name(), Worker: string(b.Worker), Fence: b.Fence, Slots: o.max, Task: o.free})
 			d.recordBindingChange(&state.Binding{Fence: b.Fence}, b)
 		}
 		d.previous.bindings[b.ID] = b
@@ -132,6 +143,9 @@ func (d *entryDiff) recordBindingChange(old, b *state.Binding) {
 
 // recordKeyDeadline records that a key begins to close because of its idle time, its age or a drain.
 func (d *entryDiff) recordKeyDeadline(old, b *state.Binding) {
+	if d.idleVictims[b.ID] {
+		return
+	}
 	if old.End == 0 && b.End == state.KeyDrained {
 		d.recordLastHandOver(b)
 	}
@@ -159,6 +173,10 @@ func (d *entryDiff) recordNewRun(r *state.Run) {
 		e.Key = r.Sticky.ID.Name()
 	}
 	e.Mode = callMode(d.view.MustVersion(r.Version).Name)
+	if e.Mode != "" && e.Mode != history.RemovedMethod && d.observer.resources != nil {
+		_, method := taskOf(d.view.Task(d.view.MustTaskRun(r.Tasks[0])).Action)
+		e.Amount, e.Slots = amountOf(e.Key), 1+int(method.retries)
+	}
 	if r.IsTimerCall() {
 		d.recordTimerRun(r)
 	}

@@ -24,6 +24,7 @@ type execution struct {
 	cursor     string           // belongs to the state that a method of the stored class sees
 	// folderError is set if a method of the stored class has not got its folder.
 	folderError error
+	times       *limpetv1.CallTimes // set if the load of an instance with a resource has failed
 }
 
 func (b *execution) event(kind history.Kind) history.Event {
@@ -41,6 +42,9 @@ func (b *execution) execute() {
 	first := w.anyNode()
 	w.background.Go(func() { b.report(history.OpStarted, first) })
 	w.recorder.Add(b.beginEvent())
+	if !b.prepareInstance(first) {
+		return
+	}
 	if b.plan.StoresClass && isMethod(f.name) {
 		b.executeStoredCall(first)
 		return
@@ -208,7 +212,7 @@ func (b *execution) command(op, output string) *limpetv1.Command {
 		}}}
 	case history.OpFailed, history.OpFailedWithoutRetry:
 		return &limpetv1.Command{Kind: &limpetv1.Command_ReportFailed{ReportFailed: &limpetv1.ReportFailed{
-			TenantId: b.tenant, TaskRunId: task, Attempt: attempt, Error: "it failed by chance", NoRetry: op == history.OpFailedWithoutRetry,
+			TenantId: b.tenant, TaskRunId: task, Attempt: attempt, Error: "it failed by chance", NoRetry: op == history.OpFailedWithoutRetry, Times: b.times,
 		}}}
 	case history.OpCancelled:
 		return &limpetv1.Command{Kind: &limpetv1.Command_ReportCancelled{ReportCancelled: &limpetv1.ReportCancelled{

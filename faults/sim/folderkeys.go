@@ -62,10 +62,10 @@ func (d *entryDiff) idleWorkerOfDisk(id state.KeyID, disk string) state.WorkerID
 			calls = append(calls, t)
 		}
 	}
-	isIdle := func(v state.View, id state.WorkerID) bool {
-		w, ok := v.Worker(id)
+	isIdle := func(v state.View, worker state.WorkerID) bool {
+		w, ok := v.Worker(worker)
 		lacksSlots := func(t *state.TaskRun) bool { return !w.Fits(d.view.Task(t).Slots) }
-		return ok && w.Disk == disk && w.IsServing() && !isOutdated(v, w) && v.HasRoomForKey(w, keySpace) && !slices.ContainsFunc(calls, lacksSlots)
+		return ok && w.Disk == disk && w.IsServing() && !isOutdated(v, w) && d.observer.hasRoomFor(v, w, id) && !slices.ContainsFunc(calls, lacksSlots)
 	}
 	for w := range d.view.WorkersOfDisk(tenant, disk) {
 		if len(calls) > 0 && isIdle(d.before, w.ID) && isIdle(d.view, w.ID) {

@@ -305,7 +305,7 @@ type folderCalls struct{ in *workerProcess }
 // GetFolder implements [workerdisk.Cluster].
 func (c folderCalls) GetFolder(ctx context.Context, r *limpetv1.GetFolderRequest) (*limpetv1.GetFolderResponse, error) {
 	r.WorkerId = c.in.workerID()
-	return sendFolderRequest(ctx, c.in, r, limpetv1.MemberClient.GetFolder, (*class.Service).GetFolder)
+	return sendMemberRequest(ctx, c.in, r, limpetv1.MemberClient.GetFolder, (*class.Service).GetFolder)
 }
 
 // PutFolder implements [workerdisk.Cluster].
@@ -313,7 +313,7 @@ func (c folderCalls) PutFolder(ctx context.Context, r *limpetv1.PutFolderRequest
 	if r.WorkerId = c.in.workerID(); r.GetChange().GetHolder() != "" {
 		c.in.world.recorder.Add(history.Event{Kind: history.FolderHandled, Cause: history.LockAwaited})
 	}
-	return sendFolderRequest(ctx, c.in, r, limpetv1.MemberClient.PutFolder, (*class.Service).PutFolder)
+	return sendMemberRequest(ctx, c.in, r, limpetv1.MemberClient.PutFolder, (*class.Service).PutFolder)
 }
 
 // CheckFolders implements [workerdisk.Cluster].
@@ -324,11 +324,11 @@ func (c folderCalls) CheckFolders(ctx context.Context, r *limpetv1.CheckFoldersR
 	if len(r.GetRemoved()) > 0 {
 		c.in.world.recorder.Add(history.Event{Kind: history.FolderHandled, Cause: history.RemovalConfirmed})
 	}
-	return sendFolderRequest(ctx, c.in, r, limpetv1.MemberClient.CheckFolders, (*class.Service).CheckFolders)
+	return sendMemberRequest(ctx, c.in, r, limpetv1.MemberClient.CheckFolders, (*class.Service).CheckFolders)
 }
 
-// sendFolderRequest is like sendAttemptRequest, but repeats the request while no node answers. A frozen process gets its answer late.
-func sendFolderRequest[Request, Answer any](
+// sendMemberRequest is like sendAttemptRequest, but repeats the request while no node answers. A frozen process gets its answer late.
+func sendMemberRequest[Request, Answer any](
 	ctx context.Context, in *workerProcess, r Request,
 	overGRPC func(limpetv1.MemberClient, context.Context, Request, ...grpc.CallOption) (*Answer, error),
 	atNode func(*class.Service, context.Context, Request) (*Answer, error),

@@ -138,6 +138,9 @@ func planWithAllOperations(seed uint64) *sim.Plan {
 		if p.StoreClass(); seed%8 == 5 {
 			p.DeclareFolder(history.Soft)
 			p.Steps = append(p.Steps, sim.Step{At: s, For: 16 * s, Operation: sim.UseFolders}, sim.Step{At: s, For: 16 * s, Operation: sim.UsePorts})
+			for i := range p.Workers {
+				p.Workers[i].Resource = &sim.ResourcePlan{Total: 8}
+			}
 		}
 	}
 	// Freeze the workers, so that they don't connect to another node before the leader has noticed that their node is

@@ -63,7 +63,7 @@ func callMode(workflow string) string {
 		return history.OnceMethod
 	case workflow == removedMethod:
 		return history.RemovedMethod
-	case isMethod(workflow):
+	case isCallOfClass(workflow):
 		return history.Method
 	}
 	return ""
@@ -101,7 +101,7 @@ func (k *worker) classOfNextProcess() *history.ClassOptions {
 
 // labels returns all labels with which the process registers, sorted by key.
 func (in *workerProcess) labels() []*limpetv1.Label {
-	list := in.plan.labels()
+	list := in.plan.withModelLabel(in.plan.labels())
 	if c := in.class; c != nil {
 		list = append(list, &limpetv1.Label{Key: labelClass, Text: fmt.Sprint(c.Version, c.NeverEvicts, c.KeepsUntilIdle)})
 		slices.SortFunc(list, func(a, b *limpetv1.Label) int { return cmp.Compare(a.GetKey(), b.GetKey()) })
@@ -111,7 +111,7 @@ func (in *workerProcess) labels() []*limpetv1.Label {
 
 // classes returns the classes that the process declares.
 func (in *workerProcess) classes() []*limpetv1.WorkerClass {
-	if in.class == nil && in.disk == nil && !in.world.plan.hasPorts() {
+	if in.class == nil && in.disk == nil && in.plan.Resource == nil && !in.world.plan.hasPorts() {
 		return nil
 	}
 	declared := &limpetv1.WorkerClass{Space: keySpace}
@@ -127,7 +127,7 @@ func (in *workerProcess) classes() []*limpetv1.WorkerClass {
 	case history.Hard:
 		declared.Folder = &limpetv1.FolderOptions{Hard: true}
 	}
-	return []*limpetv1.WorkerClass{declared}
+	return in.plan.withModelClass(declared)
 }
 
 // withClasses adds the header with the classes of the process to the context of a registration.
@@ -176,7 +176,7 @@ func (w *world) useLiveClass(host string, length time.Duration) {
 // callLiveMethod calls a random method of liveMethods, mostly for a key that is running a call or closing.
 func (w *world) callLiveMethod(host string) {
 	view, key := w.observer.latest().view, w.randomStickyKey()
-	busy := slices.DeleteFunc(slices.Collect(view.Bindings(tenant, "")), func(b *state.Binding) bool { return b.Phase == state.BindingIdle })
+	busy := slices.DeleteFunc(boundKeys(view), func(b *state.Binding) bool { return b.Phase == state.BindingIdle })
 	if len(busy) > 0 && w.chance(0.6) {
 		key = busy[w.randomIndex(len(busy))].ID.Key()
 	}

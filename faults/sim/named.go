@@ -27,7 +27,7 @@ func NamedPlans() []Named {
 	for i, worker := range slices.Repeat([]string{"w2", "w3", "w1"}, 3) {
 		deploys = append(deploys, Step{At: time.Duration(3+2*i) * s, For: 100 * time.Millisecond, Operation: WorkerCrash, Targets: []string{worker}})
 	}
-	return slices.Concat(diskPlans(), rareCasePlans(), overloadPlans(), folderPlans(), trafficPlans(), []Named{
+	return slices.Concat(diskPlans(), rareCasePlans(), overloadPlans(), folderPlans(), trafficPlans(), resourcePlans(), []Named{
 		{"leader-isolated-with-its-workers", []Step{
 			{At: 4 * s, For: 6 * s, Operation: IsolateLeader},
 			{At: 4 * s, For: 6 * s, Operation: WorkerCut, Targets: []string{"w1", "n2", "n3"}},
@@ -323,6 +323,7 @@ func diskPlans() []Named {
 // there are three workers with identities and a free workflow. If methods take steps, there are no other calls.
 // The same applies with folders, whose strategy is the step's target, in an overload, and if nodes are upgraded; they then begin at the last level with values in memory.
 // If a step UseLiveClass has an Amount, it is the idle time of all keys, and the workers have no other limit for keys.
+// A step ProbeResources selects the workers, and there are no other calls.
 func (n Named) Plan(seed uint64) *Plan {
 	p := newPlanWithoutClasses(seed)
 	p.Nodes = 3
@@ -349,6 +350,10 @@ func (n Named) Plan(seed uint64) *Plan {
 			p.Steps = slices.Clone(n.Steps)
 			p.Length = s.At + s.For + time.Second
 			p.limitWorkers(s.Targets[0])
+		}
+		if s.Operation == ProbeResources { // it comes first
+			p.Steps, p.Length = slices.Clone(n.Steps), 0
+			p.prepareResourceProbe(s.Targets)
 		}
 		if s.Operation == UseClasses {
 			p.useOnlyThreeWorkers()

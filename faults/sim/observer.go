@@ -67,6 +67,8 @@ type observer struct {
 	unchecked map[string]bool
 	fail      func(format string, args ...any)
 	onApplied func(*fsm.Entry, state.View) // called once for each entry; may be nil
+	// resources contains the resource of each worker by its name. It is nil unless the classes declare one.
+	resources map[string]*ResourcePlan
 	// commands counts the commands in the log by kind.
 	commands map[string]int
 }
@@ -207,6 +209,7 @@ func (t *observer) recordApplied(node string, index, term uint64, e *fsm.Entry, 
 		d.checkParkedKeys(t.newest.parked)
 		d.recordStoredKeys(before.view)
 		d.checkStoredLimit(before, t.newest)
+		d.recordResources()
 		d.checkTurns()
 	}
 	d.recordChanges()
@@ -244,6 +247,7 @@ type lastSeen struct {
 	replacements map[string]state.Seq          // when imports and deletions of stored keys have succeeded, by call
 	diskWaits    map[state.KeyID]state.Instant // since when keys without a worker have waited for their disk
 	traffic      map[state.KeyID]*seenTraffic
+	failedLoads  map[state.KeyID]int64 // the fence of the latest failed load
 }
 
 func newLastSeen() lastSeen {
@@ -252,6 +256,7 @@ func newLastSeen() lastSeen {
 		tasks: map[state.TaskRunID]*state.TaskRun{}, pins: map[state.RunID]*state.Pin{}, schedules: map[state.ScheduleID]*state.Schedule{}, events: map[string]bool{},
 		rateUnitsAt: map[state.TaskRunID]state.Instant{}, durableLogs: map[state.TaskRunID]*state.DurableLog{}, steps: map[string]seenStep{},
 		bindings: map[state.KeyID]*state.Binding{}, replacements: map[string]state.Seq{}, diskWaits: map[state.KeyID]state.Instant{},
+		failedLoads: map[state.KeyID]int64{},
 	}
 }
 
@@ -267,6 +272,11 @@ type entryDiff struct {
 	index    uint64
 	at       time.Duration // true time at which the leader created the entry
 	instant  state.Instant
+
+	// refusedKeys contains the keys whose claim the entry has refused, and idleVictims the idle keys that it has evicted for an
+	// amount. endModes contains the Mode for the attempts that a refused claim or a failed load has ended.
+	refusedKeys, idleVictims map[state.KeyID]bool
+	endModes                 map[attempt]string
 
 	// Events about the changes of the entry. They are recorded in the order of these fields. Otherwise, the checkers
 	// might see, for example, a new assignment before the end of the assignment that released its slots.
@@ -431,7 +441,7 @@ func (d *entryDiff) recordTask(old, t *state.TaskRun) {
 		if hasKeyLeft(t, old.Attempt) {
 			e.Cause, e.Limit = history.KeyLeft, d.timeLeftInDrain(t.Run)
 		}
-		d.ends = append(d.ends, e)
+		d.ends = append(d.ends, d.withLoadOutcome(e, old))
 	}
 	if wasHeld && t.Released && !old.Released && t.Attempt == old.Attempt {
 		d.ends = append(d.ends, history.Event{Kind: history.SlotsReleased, Run: string(t.Run), TaskRun: string(t.ID), Attempt: t.Attempt, Worker: string(t.Worker)})

@@ -66,7 +66,7 @@ func (w *world) recordOverdue() {
 		}
 		known = deadlines
 		seen := map[waitingTask]time.Duration{}
-		for t, on := range assignableTasks(n.view) {
+		for t, on := range w.assignableTasks(n.view) {
 			pin, _ := n.view.Pin(t.Run)
 			diskWait, _ := requiredDiskWait(n.view, n.view.MustRun(t.Run), n.view.MustWorker(on))
 			here := waitingTask{t.ID, t.Attempt, pin, diskWait}
@@ -126,7 +126,7 @@ func (w *world) checkTimersInBackoff(v state.View) {
 func storedDeadlines(n latestState) iter.Seq2[string, state.Instant] {
 	v := n.view
 	return func(yield func(string, state.Instant) bool) {
-		if !eachKeyDeadline(v, yield) || !eachStoredKeyDeadline(n, yield) {
+		if !eachKeyDeadline(v, yield) || !eachNeedDeadline(v, yield) || !eachStoredKeyDeadline(n, yield) {
 			return
 		}
 		for w := range v.Workers() {
@@ -175,7 +175,7 @@ func allowedWait(v state.View, t *state.TaskRun, on state.WorkerID) time.Duratio
 }
 
 // assignableTasks returns the queued task runs that could be executed now, each with a worker that could execute it.
-func assignableTasks(v state.View) iter.Seq2[*state.TaskRun, state.WorkerID] {
+func (w *world) assignableTasks(v state.View) iter.Seq2[*state.TaskRun, state.WorkerID] {
 	return func(yield func(*state.TaskRun, state.WorkerID) bool) {
 		for r := range v.Runs(false) {
 			queued := slices.DeleteFunc(slices.Clone(r.Tasks), func(id state.TaskRunID) bool {
@@ -186,7 +186,7 @@ func assignableTasks(v state.View) iter.Seq2[*state.TaskRun, state.WorkerID] {
 			})
 			for _, id := range queued {
 				t, _ := v.TaskRun(id)
-				if on := assignableWorker(v, t, len(queued) == 1); on != "" && !yield(t, on) {
+				if on := assignableWorker(v, t, len(queued) == 1, w.observer); on != "" && !yield(t, on) {
 					return
 				}
 			}
@@ -222,14 +222,17 @@ func drainingWorkerFor(v state.View, t *state.TaskRun) state.WorkerID {
 // assignableWorker returns a worker that could execute the task run now, or "". The parameter alone is true if no other
 // task run of the same run is queued. Otherwise, a SOFT run that has no worker yet may wait for a worker with enough
 // slots for all of its queued tasks.
-func assignableWorker(v state.View, t *state.TaskRun, alone bool) state.WorkerID {
+func assignableWorker(v state.View, t *state.TaskRun, alone bool, o *observer) state.WorkerID {
 	pin, pinned := v.Pin(t.Run)
 	r := v.MustRun(t.Run)
 	strategy := v.StrategyOf(r)
+	needsBinding := r.UsesKey() && !pinned
+	if needsBinding && o.resources != nil {
+		return o.workerForSizedKey(v, t)
+	}
 	if w := drainingWorkerFor(v, t); w != "" && !pinned {
 		return w
 	}
-	needsBinding := r.UsesKey() && !pinned
 	if needsBinding && (strategy == definition.StrategyHard || alone || t.Overflow) {
 		return cmp.Or(workerForNewKey(v, t, 0), workerForNewKey(v, t, folderWait))
 	}

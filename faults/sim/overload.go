@@ -61,7 +61,7 @@ func (p *Plan) limitWorkers(resource string) {
 // hasProbes reports whether the plan measures waits. All tasks are short then, and methods change nothing.
 func (p *Plan) hasProbes() bool {
 	return slices.ContainsFunc(p.Steps, func(s Step) bool {
-		return s.Operation == Overload || s.Operation == ProbeLostDisk || s.Operation == ProbeFullDisk
+		return s.Operation == Overload || s.Operation == ProbeLostDisk || s.Operation == ProbeFullDisk || s.Operation == ProbeResources
 	})
 }
 
@@ -187,7 +187,7 @@ func (d *entryDiff) wasPassed(t, call *state.TaskRun) bool {
 		if _, isPinned := v.Pin(t.Run); isPinned || !exists || !waiting.IsAssignable() || !isKnown || !w.IsServing() || w.Steps.Closed || !fsm.CanRunAll(v, w, waiting) {
 			return false
 		}
-		if r.UsesKey() && (isOutdated(v, w) || !v.HasRoomForKey(w, keySpace) || !v.MustRun(t.Run).SuitsDisk(w)) {
+		if r.UsesKey() && (isOutdated(v, w) || !d.observer.hasRoomFor(v, w, r.Sticky.ID) || !v.MustRun(t.Run).SuitsDisk(w)) {
 			return false
 		}
 	}

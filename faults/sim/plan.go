@@ -62,6 +62,8 @@ type WorkerPlan struct {
 	// Folder is the strategy of the stored class's folder, or empty. If SharesVolume is set, the worker has the volume of the first worker.
 	Folder       string
 	SharesVolume bool
+	// Resource is nil unless the classes declare a resource.
+	Resource *ResourcePlan
 	// SDK is the name of the published SDK that the program uses. If it is empty, the program uses no SDK.
 	SDK string
 }
@@ -84,6 +86,9 @@ func (w WorkerPlan) String() string {
 	}
 	if w.Class != nil {
 		fmt.Fprint(&b, *w.Class)
+	}
+	if w.Resource != nil {
+		fmt.Fprintf(&b, "%+v", *w.Resource)
 	}
 	return b.String()
 }
@@ -146,6 +151,9 @@ const (
 	UsePorts        Operation = "use-ports"         // report traffic for the keys of a stored class, for the time For; the workers then declare ports
 	ProbeLostDisk   Operation = "probe-lost-disk"   // measure how long SOFT keys wait for a lost disk; the workers need DeclareFolder
 	ProbeFullDisk   Operation = "probe-full-disk"   // like ProbeLostDisk, for keys whose disk has no room
+	UseResources    Operation = "use-resources"     // call keys of many sizes for the time For; the workers need a Resource
+	ProbeResources  Operation = "probe-resources"   // register both classes with a resource; all tasks are short, so waits have a limit
+	KeepBusy        Operation = "keep-busy"         // the keys in Targets, such as model/a@2, have calls for the time For; needs ProbeResources
 	Restore         Operation = "restore"           // create a backup, and restore it after the time For; only folders are checked afterwards
 	Backup          Operation = "backup"            // create a backup and read it
 )
@@ -252,6 +260,7 @@ func NewPlan(seed uint64) *Plan {
 	randomizer{rand.New(rand.NewPCG(seed, 30))}.addDamage(p)      //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 31))}.addFolders(p)     //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 32))}.addPorts(p)       //nolint:gosec // repeatable on purpose
+	randomizer{rand.New(rand.NewPCG(seed, 33))}.addResources(p)   //nolint:gosec // repeatable on purpose
 	p.Sort()
 	return p
 }

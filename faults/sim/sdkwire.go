@@ -2,8 +2,10 @@ package sim
 
 import (
 	"context"
+	"fmt"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/limpet-dev/limpet/api/compat"
@@ -50,6 +52,9 @@ func (s *sdk) callService(ctx context.Context, cmd *limpetv1.Command, assignment
 		}
 		report(compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED, string(k.ReportCompleted.GetOutput()), false)
 	case *limpetv1.Command_ReportFailed:
+		if t := k.ReportFailed.GetTimes(); t != nil {
+			ctx = metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderCallTimes, fmt.Sprintf("%d,%d,%d", t.GetLoadUs(), t.GetMethodUs(), t.GetSaveUs()))
+		}
 		report(compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, k.ReportFailed.GetError(), k.ReportFailed.GetNoRetry())
 	case *limpetv1.Command_ReportCancelled:
 		report(compat.StepActionEventType_STEP_EVENT_TYPE_CANCELLED, "", false)

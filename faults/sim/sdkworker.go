@@ -70,7 +70,8 @@ func (in *workerProcess) registerSDK() error {
 		return err
 	}
 	r := &compat.WorkerRegisterRequest{
-		WorkerName: in.host, Actions: in.plan.withStoredActions(sdkActions(in.plan.HasOldProgram)), SlotConfig: map[string]int32{}, Labels: sdkLabels(in.labels()),
+		WorkerName: in.host, Actions: in.plan.withModelActions(in.plan.withStoredActions(sdkActions(in.plan.HasOldProgram))),
+		SlotConfig: map[string]int32{}, Labels: sdkLabels(in.labels()),
 		RuntimeInfo: &compat.RuntimeInfo{Language: &s.language},
 	}
 	for _, x := range in.plan.slots() {
@@ -92,6 +93,7 @@ func (in *workerProcess) registerSDK() error {
 		e.Detail = history.IgnoresCancellation
 	}
 	in.world.recorder.Add(e)
+	in.recordResource(e.Worker)
 	return nil
 }
 

@@ -26,6 +26,7 @@ var (
 	firstSeed         = flag.Uint64("from", 1, "the first seed")
 	seedsPerNamedPlan = flag.Int("times", 1, "number of seeds for each named scenario")
 	onlyStored        = flag.Bool("stored", false, "skip the seeds of random scenarios without a stored class")
+	onlyResources     = flag.Bool("resources", false, "skip the seeds of random scenarios without a resource")
 	playsPerSeed      = flag.Int("repeat", 1, "number of times to play each scenario; the same seed can have different results")
 	startTimeLimit    = flag.Duration("bound", 0, "start no scenario after this time; 0 for no limit")
 	stopAfterFailure  = flag.Bool("first", false, "start no scenario after the first failure")
@@ -80,7 +81,7 @@ func playSeeds(t *testing.T, first, count uint64) {
 					return
 				}
 				p := sim.NewPlan(seed)
-				if *onlyStored && !p.Workers[0].StoresClass {
+				if (*onlyStored && !p.Workers[0].StoresClass) || (*onlyResources && !p.HasResources()) {
 					continue
 				}
 				t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -234,6 +235,9 @@ func (c *eventCounts) count(out *sim.Outcome) {
 	}
 	for what, n := range folderCases(out.History) {
 		c.counts["folders: "+what] += n
+	}
+	for what, n := range resourceCases(out.History) {
+		c.counts["resources: "+what] += n
 	}
 	for _, e := range out.History {
 		switch {

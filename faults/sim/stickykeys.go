@@ -223,9 +223,14 @@ func (w *world) registerKeyedWorkflows(host string) bool {
 	return ok
 }
 
+// boundKeys returns the bindings of keySpace.
+func boundKeys(v state.View) []*state.Binding {
+	return slices.DeleteFunc(slices.Collect(v.Bindings(tenant, "")), func(b *state.Binding) bool { return b.ID.Space() != keySpace })
+}
+
 // keyToRelease returns a random key. In most cases, a worker has it.
 func (w *world) keyToRelease() string {
-	if bound := slices.Collect(w.observer.latest().view.Bindings(tenant, "")); len(bound) > 0 && w.chance(0.8) {
+	if bound := boundKeys(w.observer.latest().view); len(bound) > 0 && w.chance(0.8) {
 		return bound[w.randomIndex(len(bound))].ID.Key()
 	}
 	return w.randomStickyKey()
@@ -334,7 +339,7 @@ func (b *execution) beginEvent() history.Event {
 		b.world.fail("task run %s was triggered with the sticky key %q, and received %q", b.key.task, wanted, key)
 	}
 	if key != "" {
-		e.Key, e.KeyState, e.Strategy = keySpace+"/"+key, told[limpetv1.MetadataPinState], cmp.Or(e.Strategy, history.Hard)
+		e.Key, e.KeyState, e.Strategy = spaceOf(b.action)+"/"+key, told[limpetv1.MetadataPinState], cmp.Or(e.Strategy, history.Hard)
 		e.Fence, _ = strconv.ParseInt(told[limpetv1.MetadataPinFence], 10, 64) // 0 without a fence
 	} else if e.Key, e.Fence = b.freedKey(); e.Key != "" {
 		e.KeyState, e.Strategy = history.Freeing, history.Hard

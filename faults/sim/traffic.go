@@ -49,7 +49,7 @@ func (p *Plan) hasPorts() bool {
 // usePorts reports requests for bound keys for the given time. Some requests outlast their key, and some reports get lost.
 func (w *world) usePorts(host string, length time.Duration) {
 	for end := time.Now().Add(length); time.Now().Before(end) && sleep(w.ctx, w.drawDurationBetween(0, 1200*time.Millisecond)) == nil; {
-		bound := slices.Collect(w.observer.latest().view.Bindings(tenant, keySpace+"/"))
+		bound := boundKeys(w.observer.latest().view)
 		if len(bound) == 0 {
 			continue
 		}
@@ -147,7 +147,7 @@ func (d *entryDiff) keepsInstances(b *state.Binding) bool {
 func (d *entryDiff) checkTrafficOf(id state.KeyID, seen *seenTraffic) bool {
 	old, wasBound := d.before.Binding(id)
 	b, isBound := d.view.Binding(id)
-	if isBound = isBound && wasBound && b.Since == old.Since; !wasBound || !d.keepsInstances(old) || (isBound && b.Fence != old.Fence) {
+	if isBound = isBound && wasBound && b.Since == old.Since; !wasBound || d.refusedKeys[id] || !d.keepsInstances(old) || (isBound && b.Fence != old.Fence) {
 		return false
 	}
 	now, w := d.view.Now(), d.view.MustWorker(old.Worker)

@@ -57,15 +57,17 @@ type workerProcess struct {
 	class      *history.ClassOptions // nil unless the class is live
 	disk       *processDisk          // nil unless the class has a folder
 
-	mu         sync.Mutex
-	id         string
-	leaving    bool          // the process has unsubscribed, or will soon
-	stopping   bool          // the process has paused its worker, and evicts its waiting tasks
-	frozen     chan struct{} // closed when the process is thawed; nil if it isn't frozen
-	received   map[attempt]bool
-	executions map[*execution]context.CancelFunc
-	instances  map[string]*instance // of the stored class, by key
-	versions   map[string]stateCopy // the states that these instances have had, for shared calls
+	mu             sync.Mutex
+	id             string
+	leaving        bool          // the process has unsubscribed, or will soon
+	stopping       bool          // the process has paused its worker, and evicts its waiting tasks
+	frozen         chan struct{} // closed when the process is thawed; nil if it isn't frozen
+	received       map[attempt]bool
+	executions     map[*execution]context.CancelFunc
+	instances      map[string]*instance      // of the stored class, by key
+	versions       map[string]stateCopy      // the states that these instances have had, for shared calls
+	sizedInstances map[string]*sizedInstance // of both classes with a resource, by space and key
+	heldAmount     int64                     // by these instances
 
 	sdk           *sdk               // nil if the process calls the nodes directly, without gRPC
 	closeStream   context.CancelFunc // ends the stream of assignments
@@ -91,6 +93,7 @@ func (k *worker) start() {
 	}
 	in := &workerProcess{worker: k, name: fmt.Sprintf("%s-%d", k.host, k.startCount), generation: fmt.Sprint(k.generation), received: map[attempt]bool{}, executions: map[*execution]context.CancelFunc{}}
 	in.instances, in.versions, in.class = map[string]*instance{}, map[string]stateCopy{}, k.classOfNextProcess()
+	in.sizedInstances = map[string]*sizedInstance{}
 	in.ctx, in.kill = context.WithCancel(k.world.ctx)
 	k.current = in
 	if k.plan.Folder != "" {
@@ -264,7 +267,7 @@ func (in *workerProcess) register(node string) error {
 	ctx, cancel := context.WithTimeout(in.ctx, 5*time.Second)
 	defer cancel()
 	cmd := &limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: &limpetv1.RegisterWorker{
-		TenantId: in.tenant, WorkerId: in.world.uuid(), Name: in.host, Actions: in.plan.withStoredActions(actions(in.plan.HasOldProgram)), Sdk: "GO",
+		TenantId: in.tenant, WorkerId: in.world.uuid(), Name: in.host, Actions: in.plan.withModelActions(in.plan.withStoredActions(actions(in.plan.HasOldProgram))), Sdk: "GO",
 		Slots: in.plan.slots(), Labels: in.labels(), Classes: in.classes(), Disk: in.diskID(),
 		Identity: in.identity, Incarnation: in.name, Generation: in.generation,
 	}}}
@@ -287,6 +290,7 @@ func (in *workerProcess) register(node string) error {
 		in.id = res.IDs[0]
 		in.mu.Unlock()
 		in.world.recorder.Add(history.Event{Kind: history.WorkerStart, Worker: res.IDs[0], Incarnation: in.name, Slots: in.plan.Slots, Units: in.plan.units()})
+		in.recordResource(res.IDs[0])
 		return nil
 	})
 }
@@ -418,8 +422,8 @@ func (in *workerProcess) startTask(node string, a *compat.AssignedAction) {
 	in.world.recorder.Add(history.Event{
 		Kind: history.Received, Node: node, Worker: in.id, Incarnation: in.name, Run: a.GetWorkflowRunId(), TaskRun: key.task, Attempt: key.number,
 	})
-	usesLibrary := in.plan.StoresClass || in.world.takesMethodSteps.Load()
-	isLibraryCall := usesLibrary && isMethod(a.GetActionId())
+	usesLibrary := in.plan.StoresClass || in.plan.Resource != nil || in.world.takesMethodSteps.Load()
+	isLibraryCall := usesLibrary && isCallOfClass(a.GetActionId())
 	if in.received[key] && (in.sdk == nil || isLibraryCall) { // SDKs execute a repeated assignment, but the libraries don't
 		return
 	}

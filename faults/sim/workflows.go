@@ -163,7 +163,7 @@ func workflowsWithRuns() []workflow {
 // taskOf returns the workflow and the task for an action.
 func taskOf(action string) (workflow, task) {
 	action = strings.TrimSuffix(action, limpetv1.StoredActionSuffix)
-	for _, f := range slices.Concat(workflows(), parallelWorkflows(), keyedWorkflows(), classWorkflows(), storedMethods(), liveMethods()) {
+	for _, f := range slices.Concat(workflows(), parallelWorkflows(), keyedWorkflows(), classWorkflows(), storedMethods(), liveMethods(), modelWorkflows()) {
 		for _, s := range f.tasks {
 			if f.name+":"+s.name == action {
 				return f, s
@@ -193,7 +193,7 @@ func (f workflow) definition() *limpetv1.WorkflowDefinition {
 		d.StickyKey = &limpetv1.StickyKeyDeclaration{Space: keySpace, Expression: stickyKeyExpression}
 	}
 	if f.hasKeyInInput {
-		d.StickyKey = &limpetv1.StickyKeyDeclaration{Space: keySpace, Expression: classKeyExpression}
+		d.StickyKey = &limpetv1.StickyKeyDeclaration{Space: spaceOf(f.name), Expression: classKeyExpression}
 	}
 	if f.event != "" {
 		d.EventTriggers = []string{f.event}

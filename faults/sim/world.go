@@ -54,6 +54,7 @@ type world struct {
 	usesStoredLists atomic.Bool
 	isClassStored   atomic.Bool // all methods of the stored class are registered
 	killsDuringLoad atomic.Bool
+	hasModels       atomic.Bool // the second class is registered
 
 	volumes *volumes // nil unless the class has a folder
 
@@ -77,6 +78,7 @@ func newWorld(p *Plan, log io.Writer) *world {
 	w.ctx, w.stopAll = context.WithCancel(context.Background())
 	w.observer = newObserver(w.recorder, p.lease(), w.fail)
 	w.observer.onApplied, w.observer.sharesHeartbeats = p.OnApplied, p.onlyStopsProcesses()
+	w.observer.resources = p.resourcesByHost()
 	w.clients = &clients{world: w, subscriptions: map[string]bool{}, sdks: map[string]*sdk{}}
 	w.key = &limpetv1.PutKey{Id: "key-0", Private: []byte("not a real key"), Public: []byte("nor this")}
 	if p.usesSDKs() {
