@@ -6,9 +6,7 @@ import (
 	"iter"
 	"math"
 	"slices"
-	"strconv"
 
-	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -23,13 +21,11 @@ const maxPackedKeys = 1000
 type Resource struct {
 	Name string
 	// Total and LargestTotal are the sum and the maximum of the totals of the workers that can get new keys. Held and HeldByOthers
-	// are the amounts that the keys of this class and of other classes hold there. The sums are in the user's unit, because
-	// thousandths could overflow.
-	Total, Held, HeldByOthers float64
-	LargestTotal              state.Amount
+	// are the amounts that the keys of this class and of other classes hold there.
+	Total, LargestTotal, Held, HeldByOthers state.Amount
 	// Waiting and WaitingKeys are the amount and the number of the waiting keys whose size is known, except for the TooLargeKeys,
 	// which no worker could hold. A class without a worker has no such keys, because its next worker can have any total.
-	Waiting                   float64
+	Waiting                   state.Amount
 	WaitingKeys, TooLargeKeys int
 	// LargestWaiting is the largest amount of any waiting key.
 	LargestWaiting state.Amount
@@ -42,7 +38,6 @@ type Resource struct {
 func resourceOf(v state.View, tenant state.TenantID, class string) (r Resource) {
 	var workers []*state.Worker
 	var formerName string
-	var total, held, heldByOthers amountSum
 	isServed := false
 	for w := range v.WorkersOfClass(tenant, class) {
 		options, accepts := w.Resource(class), AcceptsKeys(v, w, class)
@@ -57,7 +52,7 @@ func resourceOf(v state.View, tenant state.TenantID, class string) (r Resource) 
 		r.Name, r.LargestTotal, workers = options.Name, max(r.LargestTotal, options.Total), append(workers, w)
 		all := v.HeldAmount(w, r.Name)
 		own, _ := v.HeldByClass(w.ID, class)
-		total, held, heldByOthers = total+amountSum(options.Total), held+amountSum(own), heldByOthers+amountSum(all-own)
+		r.Total, r.Held, r.HeldByOthers = addAmounts(r.Total, options.Total), addAmounts(r.Held, own), addAmounts(r.HeldByOthers, all-own)
 		if all > 0 {
 			r.UsedWorkers++
 		}
@@ -66,16 +61,13 @@ func resourceOf(v state.View, tenant state.TenantID, class string) (r Resource) 
 		r.Name = formerName
 	}
 	if r.Name != "" {
-		r.Total, r.Held, r.HeldByOthers = total.units(), held.units(), heldByOthers.units()
 		r.addWaitingKeys(v, tenant, class, workers)
 	}
 	return r
 }
 
-// amountSum adds thousandths without an overflow. Unlike a sum of units, it has no rounding errors at usual sizes.
-type amountSum float64
-
-func (s amountSum) units() float64 { return float64(s) / limpetv1.AmountsPerUnit }
+// addAmounts limits the sum, because the largest amounts of 10,000 workers or keys would overflow.
+func addAmounts(a, b state.Amount) state.Amount { return min(a+b, math.MaxInt64/2) }
 
 // WaitingNeeds iterates over the needs of the keys that wait for their amount. It reads up to maxKeyReads needs.
 func WaitingNeeds(v state.View, tenant state.TenantID) iter.Seq[*state.KeyNeed] {
@@ -94,7 +86,6 @@ func WaitingNeeds(v state.View, tenant state.TenantID) iter.Seq[*state.KeyNeed] 
 
 // addWaitingKeys counts the waiting keys of a class, and the workers that are missing beside its present workers.
 func (r *Resource) addWaitingKeys(v state.View, tenant state.TenantID, class string, workers []*state.Worker) {
-	var waiting amountSum
 	var packed []*state.KeyNeed
 	for need := range WaitingNeeds(v, tenant) {
 		if need.Resource != r.Name {
@@ -107,13 +98,13 @@ func (r *Resource) addWaitingKeys(v state.View, tenant state.TenantID, class str
 				continue
 			}
 			r.WaitingKeys++
-			waiting += amountSum(need.Amount)
+			r.Waiting = addAmounts(r.Waiting, need.Amount)
 		}
 		if len(packed) < maxPackedKeys && !waitsForDisk(v, need.ID) {
 			packed = append(packed, need)
 		}
 	}
-	r.Waiting, r.MissingWorkers = waiting.units(), r.countMissingWorkers(v, workers, packed)
+	r.MissingWorkers = r.countMissingWorkers(v, workers, packed)
 }
 
 // isTooLarge is like [IsTooLarge], for a key of the class. need can be nil.
@@ -213,9 +204,9 @@ func (r *Resource) startAdvice() string {
 func adviseOnMissingAmount(room Room) Advice {
 	r := room.Resource
 	text := fmt.Sprintf("Add %s with %s %s. %s for %s in total, because the keys in memory have calls, or are never evicted.",
-		count(room.missingWorkers(), "worker", "workers"), r.LargestTotal, r.Name, count(r.WaitingKeys, "key waits", "keys wait"), formatUnits(r.Waiting))
+		count(room.missingWorkers(), "worker", "workers"), r.LargestTotal, r.Name, count(r.WaitingKeys, "key waits", "keys wait"), r.Waiting)
 	if r.HeldByOthers > 0 {
-		text += " Other classes use these workers too, and the number includes their needs."
+		text += " The number of workers includes the needs of the other classes on them."
 	}
 	if r.TooLargeKeys > 0 {
 		text += " " + adviseOnTooLargeKeys(r).Text
@@ -224,18 +215,14 @@ func adviseOnMissingAmount(room Room) Advice {
 }
 
 func adviseOnTooLargeKeys(r Resource) Advice {
-	return Advice{"TOO_LARGE", fmt.Sprintf("Start a worker with at least %s %s. %s no worker, because the largest has %s. More workers of that size don't help.",
-		r.LargestWaiting, r.Name, count(r.TooLargeKeys, "key fits", "keys fit"), r.LargestTotal)}
+	return Advice{"TOO_LARGE", fmt.Sprintf("%s no worker, because the largest has %s. Start a worker with at least %s %s.",
+		count(r.TooLargeKeys, "key fits", "keys fit"), r.LargestTotal, r.LargestWaiting, r.Name)}
 }
 
 func adviseOnEnoughAmount(r Resource) Advice {
-	use := fmt.Sprintf("Keys hold %s of %s %s.", formatUnits(r.Held+r.HeldByOthers), formatUnits(r.Total), r.Name)
+	use := fmt.Sprintf("Keys hold %s of %s %s.", r.Held+r.HeldByOthers, r.Total, r.Name)
 	if r.WaitingKeys > 0 {
 		return Advice{"ENOUGH", fmt.Sprintf("No further worker is needed: evicting idle keys makes enough room for %s. %s", count(r.WaitingKeys, "waiting key", "waiting keys"), use)}
 	}
 	return Advice{"ENOUGH", "No key waits for room or for a slot. " + use}
-}
-
-func formatUnits(units float64) string {
-	return strconv.FormatFloat(math.Round(units*limpetv1.AmountsPerUnit)/limpetv1.AmountsPerUnit, 'f', -1, 64)
 }

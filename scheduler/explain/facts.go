@@ -144,6 +144,10 @@ func objectionText(v state.View, w *state.Worker, t *state.TaskRun, why cause.Re
 		return leaseFact(v, w)
 	case cause.PinnedElsewhere:
 		return "is not the worker that the run is pinned to"
+	case cause.WorkerLacksAmount:
+		if id := v.MustRun(t.Run).Sticky.ID; !v.CouldHold(w, id) {
+			return lackOfAmountText(v, w, id)
+		}
 	case cause.WorkerAtMax:
 		if v.IsCall(t) {
 			return "has reached max_keys"

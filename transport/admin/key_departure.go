@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"math"
+	"slices"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/fsm/taskevent"
 	"github.com/limpet-dev/limpet/internal/classstats"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/taskerror"
@@ -135,11 +137,21 @@ func stayOf(v state.View, r *state.Run) (stay keyStay) {
 		return stayOfFreeRun(v, r)
 	}
 	for _, t := range v.TasksOf(r) {
-		if t.Fence > stay.fence && t.Worker != "" {
+		if t.Fence > stay.fence && t.Worker != "" && !wasTurnedAway(t) {
 			stay = keyStay{fence: t.Fence, worker: t.Worker, epoch: t.Epoch}
 		}
 	}
 	return stay
+}
+
+// wasTurnedAway reports whether the last worker of a call lacked the amount of its key, and therefore never loaded the key.
+func wasTurnedAway(t *state.TaskRun) bool {
+	for _, e := range slices.Backward(t.Events()) {
+		if e.Kind == taskevent.Assigned || e.Kind == taskevent.Reassigned {
+			return e.Cause == cause.NoRoom
+		}
+	}
+	return false
 }
 
 func stayOfFreeRun(v state.View, r *state.Run) keyStay {
@@ -176,7 +188,7 @@ func departureText(reason string) string {
 	case state.KeyReleased.String():
 		return "it was released"
 	case state.KeyMoved.String():
-		return "only another worker could continue with it"
+		return "only another worker could continue with it, or its load has failed"
 	}
 	return "the reason was not recorded"
 }

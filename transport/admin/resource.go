@@ -20,8 +20,8 @@ func classResource(r classstats.Resource) *limpetv1.ClassResource {
 		return nil
 	}
 	return &limpetv1.ClassResource{
-		Name: r.Name, Total: r.Total, LargestTotal: r.LargestTotal.Units(), Held: r.Held, HeldByOthers: r.HeldByOthers,
-		Waiting: r.Waiting, WaitingKeys: int64(r.WaitingKeys), TooLargeKeys: int64(r.TooLargeKeys), MissingWorkers: int32(r.MissingWorkers),
+		Name: r.Name, Total: r.Total.Units(), LargestTotal: r.LargestTotal.Units(), Held: r.Held.Units(), HeldByOthers: r.HeldByOthers.Units(),
+		Waiting: r.Waiting.Units(), WaitingKeys: int64(r.WaitingKeys), TooLargeKeys: int64(r.TooLargeKeys), MissingWorkers: int32(r.MissingWorkers),
 	}
 }
 

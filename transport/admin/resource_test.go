@@ -166,6 +166,9 @@ func TestPagesShowWhatIsHeldAndWhatWaits(t *testing.T) {
 		wantMessages(t, "the worker's reservations", worker.GetReservedFor(), next)
 		wantMessages(t, "the waiting keys", c.get().GetWaitingForResource(), tooLarge, next)
 		wantMessage(t, "the waiting key", c.describe("next").GetInUse().GetKey().GetResource(), next)
+		if left := c.describe("next").GetLeft(); left != nil {
+			t.Errorf("a key that was never loaded has left a worker: %v", left)
+		}
 		wantMessage(t, "the closing key", c.describe("idle").GetInUse().GetKey().GetResource(), &limpetv1.KeyResource{Key: "chat/idle", Name: "gpu", Amount: 20.5})
 		c.wantClassMetrics(`resource_capacity{class="chat"} 24`, `resource_held{class="chat"} 20.5`, `resource_waiting{class="chat"} 14`)
 	})

@@ -14,7 +14,7 @@ type resourceUse struct {
 
 func (u resourceUse) plus(room *classstats.Room) resourceUse {
 	r := room.Resource
-	return resourceUse{u.total + r.Total, u.held + r.Held, u.waiting + r.Waiting, u.workersNeeded + room.WorkersNeeded()}
+	return resourceUse{u.total + r.Total.Units(), u.held + r.Held.Units(), u.waiting + r.Waiting.Units(), u.workersNeeded + room.WorkersNeeded()}
 }
 
 func (p metricSink) addResources(c *workloadStats) {

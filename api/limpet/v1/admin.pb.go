@@ -6886,9 +6886,10 @@ type WorkerKeySpace struct {
 	Version        int32 `protobuf:"varint,10,opt,name=version,proto3" json:"version,omitempty"`
 	NeverEvicts    bool  `protobuf:"varint,11,opt,name=never_evicts,json=neverEvicts,proto3" json:"never_evicts,omitempty"`
 	KeepsUntilIdle bool  `protobuf:"varint,12,opt,name=keeps_until_idle,json=keepsUntilIdle,proto3" json:"keeps_until_idle,omitempty"`
-	// Unset unless the class declares a resource. amount is the part of its held amount that the keys of this space hold.
-	Resource      *WorkerResource `protobuf:"bytes,13,opt,name=resource,proto3" json:"resource,omitempty"`
-	Amount        float64         `protobuf:"fixed64,14,opt,name=amount,proto3" json:"amount,omitempty"`
+	// Unset unless the class declares a resource.
+	Resource *WorkerResource `protobuf:"bytes,13,opt,name=resource,proto3" json:"resource,omitempty"`
+	// The amount of that resource that the keys of this space hold.
+	Amount        float64 `protobuf:"fixed64,14,opt,name=amount,proto3" json:"amount,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -26,7 +26,7 @@ const labels: Record<string, string> = {
   KEY_CLOSING: 'Key closing',
   KEY_WORKER_AWAY: 'Worker of key away',
   NO_ROOM_FOR_KEY: 'No room for key',
-  KEY_TOO_LARGE: 'Key fits no worker',
+  KEY_TOO_LARGE: 'Key too large',
   NO_WORKER_WITH_RESOURCE: 'No worker with the resource',
   WAITING_FOR_DISK: 'Waiting for disk of folder',
   NEWER_VERSION_AWAITED: 'Waiting for newest version',

@@ -13,14 +13,15 @@ export function KeyName({ name }: { name: string }) {
   return <a class="key" href={href(['keys', name])}><bdi>{name}</bdi></a>;
 }
 
-/** A row with the number of keys of one space on one worker, and the room for them. The children are its label. */
-export function KeyRoom({ s, children }: { s: WorkerKeySpace; children: ComponentChildren }) {
+/** A row with the number of keys of one space on one worker, and the room for them. The children are its label. `hidesTotal` leaves out the total of the resource. */
+export function KeyRoom({ s, hidesTotal, children }: { s: WorkerKeySpace; hidesTotal?: boolean; children: ComponentChildren }) {
   return (
     <div class="key-room">
       <span>{children}</span>
       {num(s.max) ? <Slots used={num(s.keys)} total={num(s.max)} unit="keys" wide /> : <span class="figure">{count(s.keys)} <span class="muted">{s.resource ? (num(s.keys) === 1 ? 'key' : 'keys') : '(no limit)'}</span></span>}
       <a href={href(['keys'], { space: s.space, worker: s.worker })}>{count(num(s.keys) - num(s.idle) - num(s.closing))} busy, {count(s.idle)} idle{num(s.closing) > 0 && `, ${count(s.closing)} closing`}</a>
-      {s.resource && <><span class="muted resource-name">{s.resource.name}</span><ResourceBar r={s.resource} /><small class="muted">{s.amount !== s.resource.held && `${amount(s.amount)} by this class`}</small></>}
+      {s.resource && <><span class="muted resource-name">{s.resource.name}</span>{hidesTotal ? <span>{amount(s.amount)} <span class="muted">held</span></span>
+        : <><ResourceBar r={s.resource} /><small class="muted">{s.amount !== s.resource.held && `${amount(s.amount)} by this class`}</small></>}</>}
     </div>
   );
 }

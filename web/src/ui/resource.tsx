@@ -9,7 +9,7 @@ export const amount = (units: number): string => units.toLocaleString('en-US', {
 
 /** The amount that all classes hold on a worker, and the worker's total. */
 export function ResourceBar({ r }: { r: WorkerResource }) {
-  if (!r.total) return <span class="muted">none, so the worker gets no keys that need it</span>;
+  if (!r.total) return <span class="muted">none, so no keys</span>;
   return <Slots used={r.held} total={r.total} unit={r.name} wide />;
 }
 

@@ -61,7 +61,7 @@ export function Worker({ id }: { id: string }) {
       )}
       {w.keySpaces?.length > 0 && (
         <Card title="Keys in memory" note={<a href={href(['keys'], { worker: w.id })}>Show all</a>}>
-          {w.keySpaces.slice(0, 20).map((s) => <KeyRoom key={s.space} s={s}><span class="key">{s.space}</span>{s.version > 0 && <span class="muted"> version {s.version}</span>}</KeyRoom>)}
+          {w.keySpaces.slice(0, 20).map((s) => <KeyRoom key={s.space} s={s} hidesTotal><span class="key">{s.space}</span>{s.version > 0 && <span class="muted"> version {s.version}</span>}</KeyRoom>)}
         </Card>
       )}
       {data.pins.length > 0 && !onlyClasses.value && (

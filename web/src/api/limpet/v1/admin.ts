@@ -1251,8 +1251,11 @@ export interface WorkerKeySpace {
   version: number;
   neverEvicts: boolean;
   keepsUntilIdle: boolean;
-  /** Unset unless the class declares a resource. amount is the part of its held amount that the keys of this space hold. */
-  resource?: WorkerResource | undefined;
+  /** Unset unless the class declares a resource. */
+  resource?:
+    | WorkerResource
+    | undefined;
+  /** The amount of that resource that the keys of this space hold. */
   amount: number;
 }
 
