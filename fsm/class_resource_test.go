@@ -298,6 +298,13 @@ func TestBusyKeysLeaveForAnAmount(t *testing.T) {
 			? holds one => a=8 b=8 c=4 new=2
 			complete new.a
 			? holds one => a=8- b=8- c=4- new=2-`},
+		{"a reservation without victims moves at once", asks("c/new=2") + "start new.a\npause one" + gpuWorker("two", 9, 24) + asks("c/d=24") +
+			"start d.a\nresume one" + asks("c/x=24") + `sleep 10s
+			? need c/x => 24 on one
+			complete d.a
+			? need c/x => 24 on two
+			? holds two => d=24-
+			? holds one => a=8 b=8 c=4 new=2`},
 		{"the reservation moves to a faster worker", "pause one" + gpuWorker("two", 9, 24) + asks("c/d=24") + "start d.a\nresume one" + asks("c/x=12") + `sleep 10s
 			? need c/x => 12 on one
 			complete d.a

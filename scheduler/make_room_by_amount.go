@@ -15,7 +15,8 @@ import (
 // No key leaves for a plan that is incomplete. An overdue key without a complete plan reserves a worker all the same. No other key comes
 // there then, so the plan is complete when the present keys have ended their first call and their stay.
 //
-// A reservation stays on its worker for fsm.RoomPatience. After that, it moves if the plan of another worker is faster.
+// A reservation stays on its worker for fsm.RoomPatience, so that its victims don't leave in vain. After that, or while its plan is
+// incomplete, it moves if the plan of another worker is faster.
 
 // maxReservations limits the reservations of one resource on a worker, because each check for room reads them.
 const maxReservations = 32
@@ -81,7 +82,7 @@ func (d *decider) makeRoomByAmount(t *state.TaskRun) (needsAmount bool) {
 		return false
 	}
 	isOverdue, avoided := fsm.WaitForRoom(d.view, t) >= fsm.RoomPatience, d.avoidedWorkers(run, t)
-	isTied := need.Worker != "" && d.view.Now().Sub(need.ReservedAt) < fsm.RoomPatience
+	isTied := d.isTiedToReservation(t, need)
 	var workers []*state.Worker
 	waitsForSlot := false
 	for w := range d.view.ServingWorkers(t.Tenant) {
@@ -111,6 +112,16 @@ func (d *decider) makeRoomByAmount(t *state.TaskRun) (needsAmount bool) {
 		d.assignParked(plan.worker.ID, true, 0) // the free runs
 	}
 	return needsAmount
+}
+
+// isTiedToReservation reports whether the key of t has a reservation that must not move yet.
+func (d *decider) isTiedToReservation(t *state.TaskRun, need *state.KeyNeed) bool {
+	w, isReserved := d.view.Worker(need.Worker)
+	if !isReserved || d.view.Now().Sub(need.ReservedAt) >= fsm.RoomPatience {
+		return false
+	}
+	plan := d.planRoom(w, t)
+	return plan == nil || plan.pace != afterStays
 }
 
 // choosePlan returns the best plan for the key of t on some workers, or nil. waitsForSlot is true if another worker has room already.
