@@ -470,7 +470,7 @@ test('a large state is shown in parts, and its fields can be searched', async (t
 test('the workflows behind a class are not listed, but a method can be paused', async (t) => {
   const { own, page, faults, dialog, sent } = await openAlone(t, '#/workflows');
   own.now.answers.PauseWorkflow = () => ({});
-  await page.getByText('The methods of 3 classes').waitFor();
+  await page.getByText('The methods of 4 classes').waitFor();
   assert.equal(await page.getByText('assistant').count(), 0);
   await page.locator('main').getByRole('link', { name: 'Classes' }).click();
   await page.getByRole('link', { name: 'assistant' }).click();
