@@ -303,6 +303,12 @@ async def test_wait_for_a_lost_key_ends_with_its_call() -> None:
     assert now() == 2 and new.events == ["claim 1"] and old.pool.held == 14_000
 
 
+def test_class_with_only_a_resource_is_swept_every_few_seconds() -> None:
+    for members, is_quick in ({}, False), ({"gpu": limpet.Resource(1)}, True):
+        declared = declaration_of(declare(limpet.Stateful, **members)).cls
+        assert Instances(declared, SimpleNamespace()).needs_quick_sweeps == is_quick
+
+
 # The reports and the log of a worker
 
 

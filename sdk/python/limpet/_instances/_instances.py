@@ -95,7 +95,7 @@ class Instances:
         self.close_all = leftovers.close_all
         self.report_remaining = leftovers.report_remaining
         self.is_recorded = cls.is_recorded
-        self.needs_quick_sweeps = bool(cls.folder or cls.ports)
+        self.needs_quick_sweeps = bool(cls.folder or cls.ports or cls.resource)
         self._stop_deadline = math.inf
         self.is_reload_due: IsReloadDue | None = None  # a fake cluster sets it
 

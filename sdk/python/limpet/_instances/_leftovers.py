@@ -3,7 +3,7 @@
 A worker that was lost and has returned isn't told which keys have left it. So a *sweep* asks the cluster about the
 unused instances, and closes the instances of such keys. A class with a folder is swept every few seconds, because
 another worker of the same disk may be waiting for the lock of such an instance. So is a class with a port, whose server
-would otherwise run beside its successor.
+would otherwise run beside its successor, and a class with a resource, whose amount the cluster counts as free.
 
 A stopping worker that gets no free runs *rescues* the instances of a class with `fenced=True`: it saves them, and keeps
 them in case the cluster returns. The key may have moved meanwhile, so only the store's check makes this safe.
