@@ -116,6 +116,11 @@ test('each compiled form of a Resource causes a trial, but other classes do not'
     'this.item = new Map; Resource(1)',
     'this.cache = new e(14)',
     '/* this.memory = new Resource(14) */',
+    'const resource = new Resource(attributes)',
+    'this.describe = () => { return new Resource(attributes) }',
+    'this.sdk = new NodeSDK({ resource: new Resource(attributes) })',
+    'this.gpu = new Map()',
+    'this.gpu = new Device({ index: 0 })',
   ];
   const resources = [
     'this.memory = new Resource(14)',
@@ -124,6 +129,8 @@ test('each compiled form of a Resource causes a trial, but other classes do not'
     'this.memory = new __module$5b$x["Resource"](1)',
     '__publicField(this, "memory", new Resource2(1))',
     'this.memory = isLarge ? new Resource(14) : new Resource(2)',
+    'this.memory = isLarge ? share(a, b) : new Resource(2)',
+    'this.memory = (__runInitializers(this, initializers), new Resource(14))',
     'this.gpu=new e(14)',
     'this.gpu=new(r(7).a)(t=>1)',
   ];

@@ -100,6 +100,8 @@ export function mayDeclarePort(type: unknown): boolean {
 /** `new`, a class, and a first argument that is no object and no text. The group has the class. */
 const newWithAmount =
   /\bnew\b\s*((?:\((?:[^()]|\([^()]*\))*\)|[\w$]+)(?:\s*\.\s*[\w$]+|\[[^\]]*\])*)\s*\((?!\s*[{)"'`])/g;
+/** The end of the text before a value that goes into a variable, a result or an object literal, and so into no field. */
+const beforeOtherValue = /(?:\b(?:const|let|var)\s+[\w$]+\s*=|\breturn|[{,]\s*[\w$]+\s*:)\s*$/;
 const resourceClass = /\bResource(?:\$?\d+)?\W*$/;
 
 /**
@@ -112,13 +114,15 @@ export function countResources(type: unknown, names: readonly string[]): number 
   const text = Function.prototype.toString.call(type);
   if (!['Resource', ...names].some((word) => text.includes(word))) return inherited; // codeOf is slow
   const code = codeOf(type);
-  const starts = [...code.matchAll(newWithAmount)].flatMap(({ 1: name = '', index }) =>
-    resourceClass.test(name) ? index : [],
+  const constructions = [...code.matchAll(newWithAmount)];
+  const resources = constructions.filter(
+    ({ 1: name = '', index }) => resourceClass.test(name) && !beforeOtherValue.test(code.slice(0, index)),
   );
-  const fields = [...code.matchAll(newField)].filter(
-    ({ 0: start, 1: field = '', index }) =>
-      names.includes(field) || starts.some((position) => position > index && position < index + start.length),
+  const fields = [...code.matchAll(newField)].filter(({ 0: start, 1: field = '', index: begin }) =>
+    (names.includes(field) ? constructions : resources).some(
+      ({ index }) => index > begin && index < begin + start.length,
+    ),
   );
   // A condition can stand between the field and `new`, and then only one of its branches runs.
-  return inherited + (fields.length || Math.min(starts.length, 1));
+  return inherited + (fields.length || Math.min(resources.length, 1));
 }
