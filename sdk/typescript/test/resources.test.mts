@@ -410,6 +410,20 @@ test('the free run waits for a slow close', async (t) => {
   assert.equal(reports.at(-1)?.run, 'free');
 });
 
+test('the free run waits for a load that has outlasted its call, so that close can free its memory', async (t) => {
+  const loaded = new Gate();
+  const { events, reports, send, pass } = playedWorker(t, { 'load 14': () => loaded.opened });
+  await send('work', '14', 1);
+  await send('work', '14', 1, { actionType: actionTypes.cancel });
+  await send('free', '14', 1);
+  await pass(1000);
+  await pass(590_000);
+  assert.deepEqual([events.at(-1), reports], ['load 14', []]);
+  loaded.open();
+  await settle();
+  assert.deepEqual([events.at(-1), reports.map(({ run }) => run)], ['close 14', ['free']]);
+});
+
 test('a load that would exceed the total waits until the instances of lost keys have closed', async (t) => {
   const closed = new Gate();
   const { events, staleKeys, send } = playedWorker(t, { 'close 14': () => closed.opened });

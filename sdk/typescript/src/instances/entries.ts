@@ -75,7 +75,9 @@ export class Entries extends Map<string, Entry> {
       if (task.signal.aborted) clearInterval(timer);
       if (!entry?.running || !entry.task?.signal.aborted) return;
       entry.running.stalledSince ??= Date.now();
-      const seconds = Math.max(stalledSeconds, kind === 'call' ? entry.running.patienceSeconds : 0);
+      // A load that is given up goes on, and close can't free the memory that it takes later. The server of a port is ended.
+      const loadsResource = entry.resource && !entry.wasLoaded && !entry.ports;
+      const seconds = Math.max(stalledSeconds, kind === 'call' || loadsResource ? entry.running.patienceSeconds : 0);
       if (Date.now() - entry.running.stalledSince < seconds * 1000) return;
       const error = new Error(
         `${titleOf(this.definition, task.key)} is replaced: a method or hook is still running ${seconds} s after its call has ended`,
