@@ -293,14 +293,18 @@ async def test_load_waits_for_the_instance_of_a_lost_key_of_another_class(
     assert sum("waits for its resource" in line for line in logged) == warnings
 
 
+@pytest.mark.parametrize("slow", ["work", "close"])
 @in_virtual_time
-async def test_wait_for_a_lost_key_ends_with_its_call() -> None:
-    old = Worker({"work": asyncio.Event().wait})
+async def test_wait_for_a_lost_key_ends_with_its_call(slow: str) -> None:
+    old = Worker({slow: lambda: asyncio.sleep(500)})
     await old.call()
+    old.has_lost_keys = True
     task = await (new := Worker({}, old.pool)).call()
     task.cancel("timeout")
     await asyncio.wait([task.running])
-    assert now() == 2 and new.events == ["claim 1"] and old.pool.held == 14_000
+    assert now() == pytest.approx(2) and new.events == ["claim 1"] and old.pool.held == 14_000
+    await asyncio.sleep(500)
+    assert old.pool.held == (0 if slow == "close" else 14_000)
 
 
 def test_class_with_only_a_resource_is_swept_every_few_seconds() -> None:

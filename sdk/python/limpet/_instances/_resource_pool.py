@@ -36,7 +36,7 @@ class ResourcePool:
     async def _make_room(self, thousandths: int) -> bool:
         for sweep in self.sweeps:
             if self.held + thousandths > self._total:
-                await sweep()
+                await asyncio.shield(sweep())  # the end of the call must not wait for another key's `close`
         return self.held + thousandths <= self._total
 
 
