@@ -269,6 +269,20 @@ func TestFreedRoomIsKeptForItsKey(t *testing.T) {
 	})
 }
 
+// The scheduler examines the call y1 before the reservation of x ends, and y2 after that.
+func TestCallsKeepTheirOrderWhenAReservationEnds(t *testing.T) {
+	given := resourceClasses + gpuWorker("one", 9, 10) + working("c/b=4") + loaded("c/a=4") +
+		"trigger y0 c.a sticky=c/y\ntrigger y1 c.a sticky=c/y" + asks("d/x=6") + `
+		claim y0.a 2
+		cancel y0
+		trigger y2 c.b sticky=c/y
+		? need d/x => 6 on one
+		? need c/y => 2`
+	playWithRestores(t, given, []scenario{
+		{"x goes to a new worker", gpuWorker("two", 9, 10, " c.a c.b ", " ") + "? holds two => x=6\n? y1.a => ASSIGNED...\n? y2.b => QUEUED..."},
+	})
+}
+
 func TestBusyKeysLeaveForAnAmount(t *testing.T) {
 	given := resourceClasses + gpuWorker("one", 9, 24) + working("c/a=8", "c/b=8") + loaded("c/c=4") + "sleep 10s"
 	checkDeadlines(t, []deadlineCase{{"ten seconds after the claim", func(p *scenarioPlayer) time.Duration {

@@ -108,6 +108,7 @@ func (d *decider) makeRoomByAmount(t *state.TaskRun) (needsAmount bool) {
 		return needsAmount
 	}
 	if d.tryCommand(fsm.NewReservation(t, plan.worker.ID, plan.victims[:min(len(plan.victims), fsm.MaxVictims)])) {
+		d.hasChangedReservations = true
 		d.incomplete = true                     // the key has left its cohort, whose next key needs room too
 		d.assignParked(plan.worker.ID, true, 0) // the free runs
 	}
