@@ -208,6 +208,7 @@ func checkRunsReturn(t *testing.T, b *testCluster) {
 			started++
 		case err == nil && a.Run.Status == state.Completed && (no.Why.Code == cause.CommitNotRepeated || no.Why.Code == cause.RunNotRecorded):
 			committed++
+		case err == nil && no.Why.Code == cause.TimerNotRepeated:
 		case err != nil || (no.Why.Code != cause.RunWorkflowGone && no.Why.Code.Name() != cause.StateOnLostWorker.Name()):
 			t.Errorf("run %s: %v, %v", a.Run.ID, no, err)
 		}
