@@ -13,7 +13,7 @@ import (
 //
 //	part             begins                                               ends
 //	the amount       when a key with runs leaves a worker with its amount  with the next binding, or with the last run
-//	failed workers   with a failed load                                    when a call completes, or after failedLoadAge
+//	failed workers   with a failed load                                    after failedLoadAge, or with a completed call there
 //
 // A key whose load has failed leaves its worker, and the scheduler prefers other workers for it; see scheduler/failed_load.go.
 //
@@ -196,7 +196,7 @@ func (m *Machine) noteFailedLoad(t *state.TaskRun, times *limpetv1.CallTimes) {
 	}
 	if s.KeyNeed(b.ID) != nil || s.CountKeyNeeds() < maxKeyNeeds {
 		n := copyNeed(s.View, b.ID)
-		n.FailedOn = append(slices.DeleteFunc(slices.Clone(n.FailedOn), func(id state.WorkerID) bool { return id == w.ID }), w.ID)
+		n.FailedOn = append(withoutWorker(n.FailedOn, w.ID), w.ID)
 		n.FailedOn, n.FailedAt = n.FailedOn[max(0, len(n.FailedOn)-maxFailedWorkers):], s.Now()
 		m.storeNeed(n)
 	}
@@ -227,9 +227,16 @@ func followsFailedLoad(s state.View, t *state.TaskRun, r *state.Run) bool {
 	return isBound && b.HasFailedLoad && s.IsCall(t)
 }
 
-// forgetFailedLoads is called when a task run of a bound key has completed.
-func (m *Machine) forgetFailedLoads(b *state.Binding) {
-	if m.st.KeyNeed(b.ID) != nil && !b.HasFailedLoad {
-		m.st.SetKeyNeed(b.ID, nil)
+// forgetFailedLoad is called when a task run of a bound key has completed. The failures on other workers still count. A broken worker
+// stays empty, and so would get each next load of the key.
+func (m *Machine) forgetFailedLoad(b *state.Binding) {
+	if old := m.st.KeyNeed(b.ID); old != nil && !b.HasFailedLoad && slices.Contains(old.FailedOn, b.Worker) {
+		n := *old
+		n.FailedOn = withoutWorker(n.FailedOn, b.Worker)
+		m.storeNeed(&n)
 	}
+}
+
+func withoutWorker(all []state.WorkerID, w state.WorkerID) []state.WorkerID {
+	return slices.DeleteFunc(slices.Clone(all), func(id state.WorkerID) bool { return id == w })
 }

@@ -16,7 +16,8 @@ func TestKeyLeavesAfterAFailedLoad(t *testing.T) {
 	const fails = "fail-load r.b\nfree c/x\n"
 	playWithRestores(t, given, []scenario{
 		{"to another worker", two + "fail-load r.b\n? key c/x => one freeing moved\nfree c/x\n? gets r.b => two cold...\n? next.a => QUEUED attempt=0\n? need c/x => 0 not one"},
-		{"a completed call ends the preference", two + fails + "complete r.b\n? need c/x => none"},
+		{"also for a later load", two + fails + "cancel next\ncomplete r.b\nrelease-key c/x\nfree c/x\ntrigger later c.a sticky=c/x\n? gets later.a => two..."},
+		{"a completed call clears its worker", two + fails + fails + "complete r.b\n? need c/x => 0 not two"},
 		{"the attempts go round", two + plainWorker("three", 1) + fails + "? gets r.b => two...\n" + fails + "? gets r.b => three...\n" + fails + "? gets r.b => one..."},
 		{"for the next call too", two + "cancel r\nfail-load next.a\nfree c/x\ntrigger later c.a sticky=c/x\n? gets later.a => two..."},
 		{"not after a failed method", two + "fail-method r.b\n? gets r.b => one...\n? need c/x => none"},

@@ -10,7 +10,7 @@ import (
 
 // A class can declare a resource, of which each key needs an amount. The amount is a second measure of room, beside the places of
 // max_keys ([state.Room]). This file gives amounts to keys and makes room for them. class_need.go keeps the record of a waiting key,
-// and scheduler/make_room_by_amount.go chooses the worker and the keys that leave it.
+// class_resource_reason.go says why it waits, and scheduler/make_room_by_amount.go chooses the worker and the keys that leave it.
 //
 // Only the worker's code knows a key's amount. So a new key is bound to any worker with the resource, and takes no room yet. The worker
 // claims the amount before it loads the key:
@@ -153,17 +153,21 @@ func MayBeVictim(v state.View, t *state.TaskRun, b *state.Binding) bool {
 // MayReserve reports whether the key of the queued task run t waits for an amount, and evictions on a worker could supply it.
 func MayReserve(v state.View, w *state.Worker, t *state.TaskRun) bool {
 	r := v.MustRun(t.Run)
-	space, demand := r.Sticky.ID.Space(), v.DemandOn(w, r.Sticky.ID)
-	if demand.Amount == 0 || w.IsLostOrDraining() || w.Mode == state.ModePaused || v.IsOutdated(w, space) || !r.SuitsDisk(w) || !CanRun(v, w, t) {
-		return false
-	}
+	demand := v.DemandOn(w, r.Sticky.ID)
+	takesKeys := !w.IsLostOrDraining() && w.Mode != state.ModePaused && !v.IsOutdated(w, r.Sticky.ID.Space())
+	return demand.Amount > 0 && takesKeys && r.SuitsDisk(w) && CanRun(v, w, t) && largestRoomFor(v, w, r).Covers(demand)
+}
+
+// largestRoomFor is like [state.View.LargestRoom], but doesn't count on the keys that wait for the run r.
+func largestRoomFor(v state.View, w *state.Worker, r *state.Run) state.Room {
+	space := r.Sticky.ID.Space()
 	room := v.LargestRoom(w, space)
 	for _, b := range rivalAncestors(v, w, r) {
 		if !neverEvicts(v, b) {
 			room = room.Minus(state.RoomOfKey(b.ID, b.Amount, space))
 		}
 	}
-	return room.Covers(demand)
+	return room
 }
 
 // RoomForCall returns the room on a worker for the key of the queued task run t. It doesn't count on closing keys that wait for t.
@@ -200,59 +204,4 @@ func bindingsOfAncestors(v state.View, r *state.Run) (out []*state.Binding) {
 		}
 	}
 	return out
-}
-
-// checkRoom returns an objection if a key without a binding can't be bound to a worker for lack of room.
-func checkRoom(v state.View, w *state.Worker, id state.KeyID) objection {
-	switch r := w.Resource(id.Space()); {
-	case v.HasRoomFor(w, id):
-		return objection{}
-	case r == nil:
-		return objection{cause.WorkerAtMax, id.Space()}
-	case r.Total == 0:
-		return objection{cause.WorkerLacksResource, r.Name}
-	case v.RoomFor(w, id).Now.Amount < v.DemandOn(w, id).Amount:
-		return objection{cause.WorkerLacksAmount, r.Name}
-	}
-	return objection{cause.WorkerAtMax, id.Space()}
-}
-
-// resourceCounts counts the workers that could run a waiting call, but lack the amount of its key.
-type resourceCounts struct {
-	name string
-	// withoutResource, tooSmall and full count the workers whose total is 0, is less than the key's amount, or is enough.
-	withoutResource, tooSmall, full int
-	largestTotal                    state.Amount
-}
-
-func (c *resourceCounts) add(v state.View, w *state.Worker, id state.KeyID) {
-	r := w.Resource(id.Space())
-	c.name, c.largestTotal = r.Name, max(c.largestTotal, r.Total)
-	switch {
-	case r.Total == 0:
-		c.withoutResource++
-	case !v.CouldHold(w, id):
-		c.tooSmall++
-	default:
-		c.full++
-	}
-}
-
-// reason returns why a key waits if the other workers, of which there are atMax, have reached max_keys.
-func (c *resourceCounts) reason(v state.View, id state.KeyID, atMax int) cause.Reason {
-	if c.tooSmall+c.full+atMax == 0 {
-		return cause.Because(cause.NoWorkerHasResource, id.Space(), c.name)
-	}
-	if c.full == 0 && atMax > 0 {
-		return cause.Because(cause.WorkersAtMax, id.Space(), itoa(atMax))
-	}
-	need := v.KeyNeed(id)
-	args := []string{id.Space(), c.name, need.Amount.String()}
-	if c.full == 0 {
-		return cause.Because(cause.KeyTooLarge, append(args, c.largestTotal.String())...)
-	}
-	if w, isReserved := v.Worker(need.Worker); isReserved {
-		return cause.Because(cause.RoomReserved, append(args, truncate(w.Name, maxQuotedValue))...)
-	}
-	return cause.Because(cause.ResourceFull, append(args, itoa(c.full+atMax))...)
 }

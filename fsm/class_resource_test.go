@@ -307,7 +307,7 @@ func TestBusyKeysLeaveForAnAmount(t *testing.T) {
 	playWithRestores(t, given, []scenario{
 		{"not the key that waits for the call", "trigger x c.a sticky=c/x parent=a1.a\nclaim x.a 12\nsleep 10s\n? holds one => a=8 b=8- c=4"},
 		{"no room is expected from that key", "release-key c/a\ntrigger x c.a sticky=c/x parent=a1.a\nclaim x.a 12\nsleep 10s\n? holds one => a=8- b=8- c=4"},
-		{"none if that key leaves too little", "trigger x c.a sticky=c/x parent=a1.a\nclaim x.a 17\nsleep 1m\n? holds one => a=8 b=8 c=4\n? need c/x => 17"},
+		{"none if that key leaves too little", "trigger x c.a sticky=c/x parent=a1.a\nclaim x.a 17\nsleep 1m\n? holds one => a=8 b=8 c=4\n? why x.a => NO_ROOM_FOR_KEY/CALLER(c, gpu, 17, c/a)"},
 		{"none before all victims have had their stay", asks("c/new=2", "c/x=24") + "start new.a\nsleep 10s\n? need c/x => 24 on one" + asks("c/y=1") + `
 			? holds one => a=8 b=8 c=4 new=2
 			complete new.a

@@ -365,7 +365,7 @@ func (m *Machine) markKeyWarm(t *state.TaskRun) {
 	if !isBound || b.Fence != t.Fence {
 		return
 	}
-	m.forgetFailedLoads(b)
+	m.forgetFailedLoad(b)
 	if staysNew := b.HasNewFence && s.IsSharedCall(r); !b.Warm || b.HasNewFence != staysNew {
 		warm := *b
 		warm.Warm, warm.HasNewFence = true, staysNew

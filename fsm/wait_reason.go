@@ -473,8 +473,8 @@ func (s *workerCounts) countWorkers(c candidate, version *state.Version, alike [
 		switch o := c.checkKey(); {
 		case o.code == cause.WorkerOutdated:
 			s.outdated++
-		case o.code == cause.WorkerLacksResource, o.code == cause.WorkerLacksAmount:
-			s.resource.add(c.view, w, c.run.Sticky.ID)
+		case o.code == cause.WorkerLacksResource, o.code == cause.WorkerTooSmallForKey, o.code == cause.WorkerLacksAmount:
+			s.resource.add(c.view, w, c.run)
 		case o.code != "":
 			if s.atMax++; w.Class(o.name).NeverEvicts {
 				s.neverEvicting++

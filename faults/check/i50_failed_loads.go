@@ -7,8 +7,8 @@ import (
 )
 
 // FailedLoads checks invariant I50: after a failed load, the next attempt goes to a worker on which no load of the key has failed,
-// if such a worker has room and a slot. That doesn't apply if an identity or a folder binds the key. A completed call ends the
-// preference. No history lasts the ten minutes after which it also ends. Shared calls and the calls of other runs may stay with a
+// if such a worker has room and a slot. That doesn't apply if an identity or a folder binds the key. A completed call clears its
+// worker. No history lasts the ten minutes after which failures are forgotten. Shared calls and the calls of other runs may stay with a
 // closing key, so only their next binding counts.
 func FailedLoads(h history.History) []Violation {
 	f := violationList{invariant: "I50"}
@@ -27,7 +27,7 @@ func FailedLoads(h history.History) []Violation {
 		case e.Kind == history.Ended && e.Mode == history.FailedLoad && e.Detail != history.StaysAfterFailedLoad:
 			failedOn[a.Key], mustLeave[e.TaskRun] = append(failedOn[a.Key], e.Worker), a.Fence
 		case e.Kind == history.Ended && e.Status == history.Completed && a.KeyState != history.Freeing:
-			delete(failedOn, a.Key)
+			failedOn[a.Key] = slices.DeleteFunc(failedOn[a.Key], func(worker string) bool { return worker == a.Worker })
 		case e.Kind == history.KeyPlaced && slices.Contains(failedOn[e.Key], e.Worker):
 			isUntried := func(worker string) bool { return !slices.Contains(failedOn[e.Key], worker) }
 			if i := slices.IndexFunc(e.Candidates, isUntried); i >= 0 {

@@ -603,6 +603,8 @@ const (
 	NoWorkerHasResource  Code = "NO_WORKER_WITH_RESOURCE"
 	WorkerLacksResource  Code = "NO_WORKER_WITH_RESOURCE/WORKER"
 	KeyTooLarge          Code = "KEY_TOO_LARGE"
+	WorkerTooSmallForKey Code = "KEY_TOO_LARGE/WORKER"
+	RoomHeldByCaller     Code = "NO_ROOM_FOR_KEY/CALLER"
 	ResourceFull         Code = "NO_ROOM_FOR_KEY/RESOURCE"
 	RoomReserved         Code = "NO_ROOM_FOR_KEY/RESERVED"
 	WorkerLacksAmount    Code = "NO_ROOM_FOR_KEY/AMOUNT"

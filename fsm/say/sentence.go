@@ -62,6 +62,8 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.NoWorkerHasResource:    {text: "no suitable worker has the resource {2q} of the class {1q}"},
 	cause.WorkerLacksResource:    {text: "doesn't have the resource {1q}"},
 	cause.KeyTooLarge:            {text: "its key needs {3} {2}, but the largest suitable worker has {4}"},
+	cause.WorkerTooSmallForKey:   {text: "has less {1} in total than the key needs"},
+	cause.RoomHeldByCaller:       {text: "its key needs {3} {2}, but {4q} holds that room, and can't leave while it waits for this call"},
 	cause.ResourceFull:           {text: "its key needs {3} {2}, and other keys hold the room on {4 suitable worker|suitable workers}"},
 	cause.RoomReserved:           {text: "its key needs {3} {2}, and the worker {4q} is making room for it"},
 	cause.WorkerLacksAmount:      {text: "has too little free {1} for the key"},

@@ -121,13 +121,17 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 		Wait, "its key needs {3} {2}, and other keys hold the room on {4 suitable worker|suitable workers}", "enough keys of one worker have left: idle keys at once, and busy keys after 10 s, unless their class has evict=False", diagnosticCommand("limpet class get {1}"),
 		"",
 	},
+	cause.RoomHeldByCaller: {
+		Blocked, "its key needs {3} {2}, but {4q} holds that room, and can't leave while it waits for this call", "another worker with at least {3} {2} starts, or the caller ends", diagnosticCommand("limpet class get {1}"),
+		"",
+	},
 	cause.RoomReserved: {
 		Wait, "its key needs {3} {2}, and the worker {4q} is making room for it", "enough keys of this worker have ended their calls and closed, or another worker has room", diagnosticCommand("limpet class get {1}"),
 		"",
 	},
 	cause.KeyTooLarge: {
-		Blocked, "its key needs {3} {2}, but the largest suitable worker has {4}", "a worker with at least {3} {2} starts", diagnosticCommand("limpet class get {1}"),
-		"The key needs more of its class's [resource](../classes/resources.md) than any worker has in total, so no key is evicted for it. Its calls wait until their `start_timeout`. Start a larger worker, or correct the amount in the class and restart the workers.",
+		Blocked, "its key needs {3} {2}, but the largest suitable worker has {4}", "a worker with at least {3} {2} starts, or you correct the amount and restart all workers", diagnosticCommand("limpet class get {1}"),
+		"The key needs more of its class's [resource](../classes/resources.md) than any worker has in total, so no key is evicted for it. Its calls wait until their `start_timeout`. Start a larger worker, or correct the amount in the class and restart all workers.",
 	},
 	cause.NoWorkerHasResource: {
 		Blocked, "no suitable worker has the resource {2q} of the class {1q}", "a worker starts that has {2q} in its option resources", diagnosticCommand("limpet worker list"),

@@ -24,7 +24,7 @@ func factsForReason(v *tenantWorkers, t *state.TaskRun, why cause.Reason) []stri
 			return deferralFacts(v.View, r.Sticky.ID, v.IsCall(t))
 		}
 		switch space := r.Sticky.ID.Space(); why.Code { //nolint:exhaustive // the other codes follow
-		case cause.WorkersAtMax, cause.WorkersKeepKeys, cause.ResourceFull, cause.RoomReserved, cause.KeyTooLarge, cause.NoWorkerHasResource:
+		case cause.WorkersAtMax, cause.WorkersKeepKeys, cause.ResourceFull, cause.RoomReserved, cause.RoomHeldByCaller, cause.KeyTooLarge, cause.NoWorkerHasResource:
 			return fullWorkerFacts(v, t, r.Sticky.ID)
 		case cause.WorkersOutdated:
 			return versionFacts(v, space)
@@ -144,10 +144,8 @@ func objectionText(v state.View, w *state.Worker, t *state.TaskRun, why cause.Re
 		return leaseFact(v, w)
 	case cause.PinnedElsewhere:
 		return "is not the worker that the run is pinned to"
-	case cause.WorkerLacksAmount:
-		if id := v.MustRun(t.Run).Sticky.ID; !v.CouldHold(w, id) {
-			return lackOfAmountText(v, w, id)
-		}
+	case cause.WorkerTooSmallForKey:
+		return lackOfAmountText(v, w, v.MustRun(t.Run).Sticky.ID)
 	case cause.WorkerAtMax:
 		if v.IsCall(t) {
 			return "has reached max_keys"
