@@ -11,7 +11,9 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -29,6 +31,14 @@ import (
 
 // maxUnits limits amounts and totals, in the user's unit.
 const maxUnits = limpetv1.MaxAmount / limpetv1.AmountsPerUnit
+
+const (
+	// maxAmountWait limits the wait for an amount that is still held in this process. Only a failed load sends the key to another
+	// worker. A call that times out leaves it here.
+	maxAmountWait = 20 * time.Second
+	// maxNamedHolders limits the instances in the error of such a load.
+	maxNamedHolders = 10
+)
 
 var resourceNamePattern = regexp.MustCompile(fmt.Sprintf(`^[A-Za-z0-9_]{1,%d}$`, limpetv1.MaxResourceNameBytes))
 
@@ -162,27 +172,62 @@ type resourcePool struct {
 	mu sync.Mutex
 	// held is the sum for the instances in this process. It also includes instances whose keys have left without a free run.
 	held int64
+	// holders contains the titles of these instances, oldest first.
+	holders []string
 	// released is closed and replaced whenever held shrinks.
 	released chan struct{}
 }
 
 // tryHold holds an amount, and returns nil. If the amount isn't free, it returns a channel that is closed at the next release.
-func (p *resourcePool) tryHold(amount int64) (released <-chan struct{}) {
+func (p *resourcePool) tryHold(title string, amount int64) (released <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.held+amount > p.total && !p.isUnlimited {
 		return p.released
 	}
 	p.held += amount
+	p.holders = append(p.holders, title)
 	return nil
 }
 
-func (p *resourcePool) release(amount int64) {
+func (p *resourcePool) release(title string, amount int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.held -= amount
+	i := slices.Index(p.holders, title)
+	p.holders = slices.Delete(p.holders, i, i+1)
 	close(p.released)
 	p.released = make(chan struct{})
+}
+
+// startSweeps closes the unused instances whose keys have left, in the background, because a Close may never return. It returns
+// a channel that is closed when the sweeps of all classes have ended.
+func (p *resourcePool) startSweeps(ctx context.Context) <-chan struct{} {
+	swept := make(chan struct{})
+	go func() {
+		defer close(swept)
+		var sweeps sync.WaitGroup
+		for _, set := range p.sets {
+			sweeps.Go(func() { set.sweep(ctx, 0) })
+		}
+		sweeps.Wait()
+	}()
+	return swept
+}
+
+// shortageError describes why an amount of the resource isn't free after maxAmountWait.
+func (p *resourcePool) shortageError(name string, amount int64) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	units := func(thousandths int64) string {
+		return strconv.FormatFloat(float64(thousandths)/limpetv1.AmountsPerUnit, 'f', -1, 64)
+	}
+	holders := strings.Join(p.holders[:min(len(p.holders), maxNamedHolders)], ", ")
+	if unnamed := len(p.holders) - maxNamedHolders; unnamed > 0 {
+		holders += fmt.Sprintf(" and %d more", unnamed)
+	}
+	return fmt.Errorf("it has waited %v s for %s of the resource %s, but %s of the worker's total of %s is still held by %s; "+
+		"look for a method or hook that doesn't return", maxAmountWait.Seconds(), units(amount), name, units(p.held), units(p.total), holders)
 }
 
 // addResources checks the worker's totals, and creates a pool for each resource that one of its classes declares.
@@ -269,7 +314,7 @@ func (s *instanceSet) claimResource(task *taskContext, e *instanceEntry, fence i
 		return ErrCancelled
 	}
 	task.execution.hasResource.Store(true)
-	if err := s.holdAmount(task, e.key, request.GetAmount()); err != nil {
+	if err := s.holdAmount(task, e, request.GetAmount()); err != nil {
 		return err
 	}
 	e.resource, e.heldAmount = Resource{units}, request.GetAmount()
@@ -277,28 +322,34 @@ func (s *instanceSet) claimResource(task *taskContext, e *instanceEntry, fence i
 }
 
 // holdAmount waits until a granted amount is also free in this process. Instances can outlive their keys, for example if the worker
-// was lost, and the cluster no longer counts them.
-func (s *instanceSet) holdAmount(task *taskContext, key string, amount int64) error {
-	if s.pool.tryHold(amount) == nil {
+// was lost, and the cluster no longer counts them. It returns an error after maxAmountWait, or when the attempt ends.
+func (s *instanceSet) holdAmount(task *taskContext, e *instanceEntry, amount int64) error {
+	title, name := s.title(e), s.class.resource.name
+	released := s.pool.tryHold(title, amount)
+	if released == nil {
 		return nil
 	}
-	for _, set := range s.pool.sets {
-		set.sweep(task, 0)
-	}
-	for hasWarned := false; task.Err() == nil; hasWarned = true {
-		released := s.pool.tryHold(amount)
-		if released == nil {
-			return nil
-		}
-		if !hasWarned {
-			s.log.Warn("limpet: a load waits for its resource, until the instances whose keys have left this worker are closed", "key", key, "resource", s.class.resource.name)
-		}
+	swept, deadline := s.pool.startSweeps(task), time.After(maxAmountWait)
+	for released != nil {
+		hasSweepEnded := false
 		select {
 		case <-released:
+		case <-swept:
+			swept, hasSweepEnded = nil, true
 		case <-task.Done():
+		case <-deadline:
+			err := s.pool.shortageError(name, amount)
+			s.log.Error("limpet: Load failed", "key", e.key, "error", err)
+			return fmt.Errorf("load of %s failed: %w", title, err)
+		}
+		if task.Err() != nil {
+			return context.Cause(task)
+		}
+		if released = s.pool.tryHold(title, amount); released != nil && hasSweepEnded {
+			s.log.Warn("limpet: a load waits for its resource, until the instances whose keys have left this worker are closed", "key", e.key, "resource", name)
 		}
 	}
-	return context.Cause(task)
+	return nil
 }
 
 func (s *instanceSet) evaluateAmount(task *taskContext, e *instanceEntry) (units float64, _ error) {
@@ -349,7 +400,7 @@ func (s *instanceSet) bindResource(e *instanceEntry) {
 // releaseResource is called when an instance and its processes have ended. The cluster learns that from the report of the attempt.
 func (s *instanceSet) releaseResource(e *instanceEntry) {
 	if e.heldAmount > 0 {
-		s.pool.release(e.heldAmount)
+		s.pool.release(s.title(e), e.heldAmount)
 		e.resource, e.heldAmount = Resource{}, 0
 	}
 }

@@ -58,7 +58,9 @@ type modelService struct {
 	lostKey atomic.Value
 	// failureTimes has the call times of the latest reported failure.
 	failureTimes atomic.Value
-	claimedFence atomic.Int64
+	// isFailureFinal is true if that report forbids a retry.
+	isFailureFinal atomic.Bool
+	claimedFence   atomic.Int64
 }
 
 func testModels(t *testing.T, limit time.Duration, test func(*testing.T, *modelService)) {
@@ -90,6 +92,7 @@ func (s *modelService) interceptCall(ctx context.Context, method string, request
 	if r, ok := request.(*compat.StepActionEvent); ok && r.GetEventType() == compat.StepActionEventType_STEP_EVENT_TYPE_FAILED {
 		headers, _ := metadata.FromOutgoingContext(ctx)
 		s.failureTimes.Store(headers[limpetv1.HeaderCallTimes][0])
+		s.isFailureFinal.Store(r.GetShouldNotRetry())
 		_ = s.step(nil, "report", "failure")
 	}
 	err := invoke(ctx, method, request, reply, conn, opts...)
@@ -276,7 +279,8 @@ type sizedCounter struct {
 }
 
 // testOwnTotal runs a worker with a total of 24 and two classes. The test starts it, so the fake can't remove its limit, but grants all claims.
-func testOwnTotal(t *testing.T, limit time.Duration, test func(_ *modelService, add, addOther *limpet.Method[amount, int])) {
+// Its methods have the given timeout.
+func testOwnTotal(t *testing.T, limit, timeout time.Duration, test func(_ *modelService, add, addOther *limpet.Method[amount, int])) {
 	t.Helper()
 	testkit.Within(t, limit, func(t *testing.T) {
 		s := &modelService{counterService: newCounterService(t)}
@@ -287,7 +291,7 @@ func testOwnTotal(t *testing.T, limit time.Duration, test func(_ *modelService, 
 			class.SetAmount(func(_ limpet.Context, key string) (float64, error) {
 				return strconv.ParseFloat(strings.Split(key, "-")[0], 64)
 			})
-			method := limpet.NewMethod(class, "add", (*sizedCounter).Add, limpet.WithExecutionTimeout(10*time.Second))
+			method := limpet.NewMethod(class, "add", (*sizedCounter).Add, limpet.WithExecutionTimeout(timeout))
 			options = append(options, limpet.WithClasses(class))
 			return method
 		}
@@ -304,7 +308,7 @@ func testOwnTotal(t *testing.T, limit time.Duration, test func(_ *modelService, 
 }
 
 func TestInstanceOfALostKeyIsClosedBeforeItsAmountIsUsedAgain(t *testing.T) {
-	testOwnTotal(t, 0, func(s *modelService, add, addOther *limpet.Method[amount, int]) {
+	testOwnTotal(t, 0, time.Minute, func(s *modelService, add, addOther *limpet.Method[amount, int]) {
 		s.start(addOther, "14-lost")
 		s.lostKey.Store("14-lost")
 		s.start(add, "10-a")
@@ -315,7 +319,7 @@ func TestInstanceOfALostKeyIsClosedBeforeItsAmountIsUsedAgain(t *testing.T) {
 }
 
 func TestLoadWaitsUntilItsAmountIsFreeInTheProcess(t *testing.T) {
-	testOwnTotal(t, 15*time.Second, func(s *modelService, add, addOther *limpet.Method[amount, int]) {
+	testOwnTotal(t, 15*time.Second, 10*time.Second, func(s *modelService, add, addOther *limpet.Method[amount, int]) {
 		returned, closed := make(chan struct{}), make(chan struct{})
 		s.on("load", failStep) // a failed load holds nothing
 		s.start(add, "24-failed")
@@ -335,6 +339,48 @@ func TestLoadWaitsUntilItsAmountIsFreeInTheProcess(t *testing.T) {
 		s.wantSteps("close 14-lost")
 		close(closed)
 		s.wantSteps("load 14-a, add 14-a")
+	})
+}
+
+func TestLoadFailsAfter20SecondsWithoutRoom(t *testing.T) {
+	for _, stuck := range []string{"add", "close"} {
+		testOwnTotal(t, 20*time.Second, time.Minute, func(s *modelService, add, addOther *limpet.Method[amount, int]) {
+			returned := make(chan struct{})
+			s.on(stuck, blockUntil(returned))
+			s.start(addOther, "14-lost")
+			s.lostKey.Store("14-lost")
+			testkit.Takes(s.t, 20*time.Second, func() {
+				_, err := s.start(add, "12.5-a").Result(s.t.Context())
+				wantCode(s.t, err, limpet.CodeCrash, `load of one "12.5-a" failed: it has waited 20 s for 12.5 of the resource gpu, `+
+					`but 14 of the worker's total of 24 is still held by other "14-lost"; look for a method or hook that doesn't return`)
+			})
+			if times := strings.Split(fmt.Sprint(s.failureTimes.Load()), ","); times[0] != "20000000" || times[1] != "0" {
+				t.Errorf("got the call times %v, want 20 s for the load, and none for the method", times)
+			}
+			if s.isFailureFinal.Load() {
+				t.Error("the failure forbids a retry")
+			}
+			close(returned)
+			synctest.Wait()
+			_, err := s.start(add, "12.5-a").Result(s.t.Context())
+			wantNoError(s.t, err)
+		})
+	}
+}
+
+func TestWaitForTheCloseOfAnotherKeyEndsWithItsCall(t *testing.T) {
+	testOwnTotal(t, 10*time.Second, 10*time.Second, func(s *modelService, add, addOther *limpet.Method[amount, int]) {
+		closed := make(chan struct{})
+		defer close(closed)
+		s.on("close", blockUntil(closed))
+		s.start(addOther, "14-lost")
+		s.lostKey.Store("14-lost")
+		testkit.Takes(s.t, 10*time.Second, func() {
+			_, err := s.start(add, "14-a").Result(s.t.Context())
+			wantCode(s.t, err, limpet.CodeTimeout)
+		})
+		s.start(add, "14-a") // claims only if the first attempt has released the key's lock
+		s.wantSteps("claim 14000, load 14-lost, add 14-lost, claim 14000, close 14-lost, claim 14000")
 	})
 }
 

@@ -16,7 +16,7 @@ export interface ResourcePolicy {
 }
 
 /** The cluster counts in whole thousandths of the user's unit, so that its sums are exact. */
-const thousandthsPerUnit = 1000;
+export const thousandthsPerUnit = 1000;
 const maxUnits = 1e12;
 
 const aName: Rule = {

@@ -447,7 +447,7 @@ test('the amount of a close that was given up stays held until it returns', asyn
   assert.equal(reports.at(-1)?.run, 'free');
   await send('work', '12', 2);
   await send('peek', '10', 3); // a waiting key holds nothing
-  await pass(30_000);
+  await pass(19_000);
   assert.deepEqual([events.includes('load 12'), events.at(-1)], [false, 'peek 10']);
   assert.match(logged.at(-1) ?? '', /Model '12' waits for the resource gpu/);
   closed.open();
@@ -461,9 +461,52 @@ test('the wait for a busy instance of a lost key ends with its call', async (t) 
   await send('work', '14', 1);
   staleKeys.add('14');
   await send('peek', '12', 2);
-  await pass(60_000);
+  await pass(19_000);
+  assert.equal(instances.size, 2);
   await send('peek', '12', 2, { actionType: actionTypes.cancel });
   assert.deepEqual([events.at(-1), instances.size], ['claim 12000 at 2', 1]);
+});
+
+for (const [stuck, run] of [
+  ['work 14', 'peek'],
+  ['close 14', 'work'],
+] as const) {
+  test(`the load for ${run} fails after 20 s if "${stuck}" doesn't return`, async (t) => {
+    const returned = new Gate();
+    const { events, logged, reports, staleKeys, send, pass } = playedWorker(t, { [stuck]: () => returned.opened });
+    await send('work', '14', 1);
+    staleKeys.add('14');
+    reports.length = 0;
+    await send(run, '12.5', 2);
+    await pass(19_999);
+    assert.equal(reports.length, 0);
+    await pass(1);
+    assert.deepEqual(reports, [{ run, hasFailed: true, isFinal: false, times: [true, false] }]);
+    assert.equal(
+      logged.find((line) => line.startsWith('load of'))?.split('\n')[0],
+      "load of Model '12.5' failed: it has waited 20 s for 12.5 of the resource gpu, but 14 of the worker's total of 24 " +
+        "is still held by Model '14'; look for a method or hook that doesn't return",
+    );
+    returned.open();
+    await settle();
+    await send(run, '12.5', 3);
+    assert.deepEqual(events.slice(-2), ['load 12.5', `${run} 12.5`]);
+  });
+}
+
+test('a stuck sweep hides no room, and the error names ten holders', async (t) => {
+  const { pass } = playedWorker(t);
+  const resources = new LocalResources(new Map([['gpu', 6000]]));
+  resources.addClass('gpu', () => new Gate().opened);
+  const hold = (title: string) => resources.hold('gpu', { title, amount: 500 }, t.signal, () => {});
+  const releases = await Promise.all(Array.from({ length: 12 }, (_, i) => hold(`k${i}`)));
+  const next = hold('next');
+  releases[0]?.();
+  await pass(500);
+  await next;
+  const failed = assert.rejects(hold('last'), /by k1, k2, .* k10 and 2 more;/);
+  await pass(20_000);
+  await failed;
 });
 
 test('a failure between the load and the method is no failed load', () => {

@@ -167,7 +167,7 @@ class Hooks:
                     other.cancel("its key doesn't fit on this worker")
             self._fences.forget(task.key, fence)
             _end_stale(task)
-        return await self._pool.hold(amount, self.title(task.key))
+        return await self._pool.hold(resource.name, amount, self.title(task.key))
 
     async def _compute_amount(self, task: Task, resource: ResourceOptions) -> Amount:
         if isinstance(function := resource.source, Amount):
