@@ -37,7 +37,7 @@ const (
 	// RefusedClaim means that the worker lacked the amount that it has claimed for the key.
 	RefusedClaim = "refused claim"
 	// FailedLoad means that the worker has reported a failed load for the attempt. Detail of the Ended event is then StaysAfterFailedLoad
-	// if an identity or a folder binds the key.
+	// if an identity or a folder binds the key, or if the call stays because a deploy has replaced its workflow.
 	FailedLoad           = "failed load"
 	StaysAfterFailedLoad = "stays"
 	// AfterFailedLoad means that the attempt has ended for another reason, after a load under the same binding had failed.
@@ -82,17 +82,18 @@ func (r Room) Fits(key string, amount int64, stays func(Holder) bool) bool {
 
 // String returns the limits and the holders.
 func (r Room) String() string {
-	text := fmt.Sprintf("total %d, max_keys %d", r.Total, r.MaxKeys)
+	var text strings.Builder
+	fmt.Fprintf(&text, "total %d, max_keys %d", r.Total, r.MaxKeys)
 	for _, x := range r.Holders {
-		text += fmt.Sprintf("; %s has %d", x.Key, x.Amount)
+		fmt.Fprintf(&text, "; %s has %d", x.Key, x.Amount)
 		switch {
 		case x.IsVictim:
-			text += " and is evicted"
+			text.WriteString(" and is evicted")
 		case x.IsLeaving:
-			text += " and is leaving"
+			text.WriteString(" and is leaving")
 		case x.IsReserved:
-			text += " reserved"
+			text.WriteString(" reserved")
 		}
 	}
-	return text
+	return text.String()
 }

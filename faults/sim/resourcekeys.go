@@ -94,7 +94,9 @@ func (d *entryDiff) withLoadOutcome(e history.Event, t *state.TaskRun) history.E
 		e.Mode = history.AfterFailedLoad
 	case e.Mode == history.FailedLoad:
 		isBoundByIdentity := d.before.MustWorker(t.Worker).Identity != "" && !t.Commits // the cluster has the state of a stored key
-		if isBoundByIdentity || d.before.ResidentFolder(r.Sticky.ID) != nil {
+		flow, isKnown := d.before.WorkflowByID(d.before.MustVersion(t.Version).Workflow)
+		mayNeedOldCode := isKnown && flow.Latest != t.Version && d.view.MustRun(r.ID).Sticky.Stage == state.KeyStaying
+		if isBoundByIdentity || mayNeedOldCode || d.before.ResidentFolder(r.Sticky.ID) != nil {
 			e.Detail = history.StaysAfterFailedLoad
 		}
 	}
@@ -127,10 +129,23 @@ func (d *entryDiff) recordEviction(before, after state.View, c *limpetv1.EvictSt
 		if old, wasBound := before.Binding(keyIDOf(x.Key)); wasBound && old.End == 0 && x.IsLeaving {
 			room.Holders[i].IsVictim, d.idleVictims[old.ID] = true, !before.IsInUse(old)
 		}
+		if x.IsLeaving && isCalledBy(before, t, keyIDOf(x.Key)) { // for example by its free run
+			room.Holders[i].IsFinishing = true
+		}
 	}
 	d.bindings = append(d.bindings, history.Event{
 		Kind: history.RoomReserved, Key: id.Name(), Worker: string(w.ID), Amount: amountOf(id.Name()), Room: room, Candidates: d.observer.workersWithRoom(before, t),
 	})
+}
+
+// isCalledBy reports whether an ancestor of a task run uses or frees a key.
+func isCalledBy(v state.View, t *state.TaskRun, id state.KeyID) bool {
+	for above, ok := v.Run(v.MustRun(t.Run).ParentRun); ok; above, ok = v.Run(above.ParentRun) {
+		if above.Sticky != nil && above.Sticky.ID == id {
+			return true
+		}
+	}
+	return false
 }
 
 // recordGrants records the keys to which one command has given their amount.

@@ -236,7 +236,7 @@ func (w *world) callSizedKey(host, name string) string {
 	return w.startCall(w.ctx, host, &limpetv1.RunSpec{Workflow: map[string]string{keySpace: sayMethod, modelSpace: answerMethod}[space]}, classInput{Key: key})
 }
 
-// keepBusy gives some keys three unfinished calls for the given time.
+// keepBusy starts a call whenever one of the keys has fewer than three unfinished calls, for the given time.
 func (w *world) keepBusy(host string, keys []string, length time.Duration) {
 	end := time.Now().Add(length)
 	for _, name := range keys {
