@@ -11,7 +11,6 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -32,13 +31,9 @@ import (
 // maxUnits limits amounts and totals, in the user's unit.
 const maxUnits = limpetv1.MaxAmount / limpetv1.AmountsPerUnit
 
-const (
-	// maxAmountWait limits the wait for an amount that is still held in this process. Only a failed load sends the key to another
-	// worker. A call that times out leaves it here.
-	maxAmountWait = 20 * time.Second
-	// maxNamedHolders limits the instances in the error of such a load.
-	maxNamedHolders = 10
-)
+// maxAmountWait limits the wait for an amount that is still held in this process. Only a failed load sends the key to another
+// worker. A call that times out leaves it here.
+const maxAmountWait = 20 * time.Second
 
 var resourceNamePattern = regexp.MustCompile(fmt.Sprintf(`^[A-Za-z0-9_]{1,%d}$`, limpetv1.MaxResourceNameBytes))
 
@@ -172,30 +167,25 @@ type resourcePool struct {
 	mu sync.Mutex
 	// held is the sum for the instances in this process. It also includes instances whose keys have left without a free run.
 	held int64
-	// holders contains the titles of these instances, oldest first.
-	holders []string
 	// released is closed and replaced whenever held shrinks.
 	released chan struct{}
 }
 
 // tryHold holds an amount, and returns nil. If the amount isn't free, it returns a channel that is closed at the next release.
-func (p *resourcePool) tryHold(title string, amount int64) (released <-chan struct{}) {
+func (p *resourcePool) tryHold(amount int64) (released <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.held+amount > p.total && !p.isUnlimited {
 		return p.released
 	}
 	p.held += amount
-	p.holders = append(p.holders, title)
 	return nil
 }
 
-func (p *resourcePool) release(title string, amount int64) {
+func (p *resourcePool) release(amount int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.held -= amount
-	i := slices.Index(p.holders, title)
-	p.holders = slices.Delete(p.holders, i, i+1)
 	close(p.released)
 	p.released = make(chan struct{})
 }
@@ -222,12 +212,8 @@ func (p *resourcePool) shortageError(name string, amount int64) error {
 	units := func(thousandths int64) string {
 		return strconv.FormatFloat(float64(thousandths)/limpetv1.AmountsPerUnit, 'f', -1, 64)
 	}
-	holders := strings.Join(p.holders[:min(len(p.holders), maxNamedHolders)], ", ")
-	if unnamed := len(p.holders) - maxNamedHolders; unnamed > 0 {
-		holders += fmt.Sprintf(" and %d more", unnamed)
-	}
-	return fmt.Errorf("it has waited %v s for %s of the resource %s, but %s of the worker's total of %s is still held by %s; "+
-		"look for a method or hook that doesn't return", maxAmountWait.Seconds(), units(amount), name, units(p.held), units(p.total), holders)
+	return fmt.Errorf("it has waited %v s for %s of the resource %s, but %s of the worker's total of %s is still held by other keys; "+
+		"look for a method or hook that doesn't return", maxAmountWait.Seconds(), units(amount), name, units(p.held), units(p.total))
 }
 
 // addResources checks the worker's totals, and creates a pool for each resource that one of its classes declares.
@@ -324,8 +310,8 @@ func (s *instanceSet) claimResource(task *taskContext, e *instanceEntry, fence i
 // holdAmount waits until a granted amount is also free in this process. Instances can outlive their keys, for example if the worker
 // was lost, and the cluster no longer counts them. It returns an error after maxAmountWait, or when the attempt ends.
 func (s *instanceSet) holdAmount(task *taskContext, e *instanceEntry, amount int64) error {
-	title, name := s.title(e), s.class.resource.name
-	released := s.pool.tryHold(title, amount)
+	name := s.class.resource.name
+	released := s.pool.tryHold(amount)
 	if released == nil {
 		return nil
 	}
@@ -340,12 +326,12 @@ func (s *instanceSet) holdAmount(task *taskContext, e *instanceEntry, amount int
 		case <-deadline:
 			err := s.pool.shortageError(name, amount)
 			s.log.Error("limpet: Load failed", "key", e.key, "error", err)
-			return fmt.Errorf("load of %s failed: %w", title, err)
+			return fmt.Errorf("load of %s failed: %w", s.title(e), err)
 		}
 		if task.Err() != nil {
 			return context.Cause(task)
 		}
-		if released = s.pool.tryHold(title, amount); released != nil && hasSweepEnded {
+		if released = s.pool.tryHold(amount); released != nil && hasSweepEnded {
 			s.log.Warn("limpet: a load waits for its resource, until the instances whose keys have left this worker are closed", "key", e.key, "resource", name)
 		}
 	}
@@ -400,7 +386,7 @@ func (s *instanceSet) bindResource(e *instanceEntry) {
 // releaseResource is called when an instance and its processes have ended. The cluster learns that from the report of the attempt.
 func (s *instanceSet) releaseResource(e *instanceEntry) {
 	if e.heldAmount > 0 {
-		s.pool.release(s.title(e), e.heldAmount)
+		s.pool.release(e.heldAmount)
 		e.resource, e.heldAmount = Resource{}, 0
 	}
 }

@@ -352,7 +352,7 @@ func TestLoadFailsAfter20SecondsWithoutRoom(t *testing.T) {
 			testkit.Takes(s.t, 20*time.Second, func() {
 				_, err := s.start(add, "12.5-a").Result(s.t.Context())
 				wantCode(s.t, err, limpet.CodeCrash, `load of one "12.5-a" failed: it has waited 20 s for 12.5 of the resource gpu, `+
-					`but 14 of the worker's total of 24 is still held by other "14-lost"; look for a method or hook that doesn't return`)
+					`but 14 of the worker's total of 24 is still held by other keys; look for a method or hook that doesn't return`)
 			})
 			if times := strings.Split(fmt.Sprint(s.failureTimes.Load()), ","); times[0] != "20000000" || times[1] != "0" {
 				t.Errorf("got the call times %v, want 20 s for the load, and none for the method", times)

@@ -320,24 +320,24 @@ async def test_load_fails_after_20_seconds_without_room(slow: str, method: str, 
     title, error = f"{old.cls.type.__name__} 'k'", task.running.exception()
     message = (
         f"load of {title} failed: it has waited 20 s for 14 of the resource gpu, but 14 of the worker's total of 24 "
-        f"is still held by {title}; look for a method or hook that doesn't return"
+        "is still held by other keys; look for a method or hook that doesn't return"
     )
     assert type(error) is limpet.HookError and str(error) == logged[-1] == message
     task.times.note_failure()
     assert task.times.load.microseconds > 0 and task.times.method.microseconds == 0
     await asyncio.sleep(500)
-    assert await (await new.call(method)).running == {"output": None} and old.pool.holders == [title]
+    assert await (await new.call(method)).running == {"output": None} and old.pool.held == 14_000
 
 
 @in_virtual_time
-async def test_stuck_sweep_hides_no_room_and_the_error_names_ten_holders() -> None:
+async def test_stuck_sweep_hides_no_room() -> None:
     pool, half = ResourcePool(6000), _amounts.read_amount("amount", 0.5)
     pool.sweeps.append(lambda: asyncio.sleep(500))
     held = [await pool.hold("gpu", half, f"k{i}") for i in range(12)]
     asyncio.get_running_loop().call_later(4.5, held[0].release)
     await pool.hold("gpu", half, "next")
     assert now() == pytest.approx(5)
-    with pytest.raises(limpet.HookError, match=r"for 0\.5 of .* by k1, k2, .* k10 and 2 more;"):
+    with pytest.raises(limpet.HookError, match=r"for 0\.5 of .* but 6 of"):
         await pool.hold("gpu", half, "last")
     assert now() == pytest.approx(25)
 

@@ -485,7 +485,7 @@ for (const [stuck, run] of [
     assert.equal(
       logged.find((line) => line.startsWith('load of'))?.split('\n')[0],
       "load of Model '12.5' failed: it has waited 20 s for 12.5 of the resource gpu, but 14 of the worker's total of 24 " +
-        "is still held by Model '14'; look for a method or hook that doesn't return",
+        "is still held by other keys; look for a method or hook that doesn't return",
     );
     returned.open();
     await settle();
@@ -494,17 +494,17 @@ for (const [stuck, run] of [
   });
 }
 
-test('a stuck sweep hides no room, and the error names ten holders', async (t) => {
+test('a stuck sweep hides no room', async (t) => {
   const { pass } = playedWorker(t);
   const resources = new LocalResources(new Map([['gpu', 6000]]));
   resources.addClass('gpu', () => new Gate().opened);
-  const hold = (title: string) => resources.hold('gpu', { title, amount: 500 }, t.signal, () => {});
-  const releases = await Promise.all(Array.from({ length: 12 }, (_, i) => hold(`k${i}`)));
-  const next = hold('next');
+  const hold = () => resources.hold('gpu', 500, t.signal, () => {});
+  const releases = await Promise.all(Array.from({ length: 12 }, hold));
+  const next = hold();
   releases[0]?.();
   await pass(500);
   await next;
-  const failed = assert.rejects(hold('last'), /by k1, k2, .* k10 and 2 more;/);
+  const failed = assert.rejects(hold(), /but 6 of/);
   await pass(20_000);
   await failed;
 });

@@ -16,7 +16,6 @@ from limpet._base._amounts import PER_UNIT, Amount
 from limpet._errors import HookError
 
 _MAX_WAIT_SECONDS = 20
-_MAX_NAMED_HOLDERS = 10
 
 Sweep = Callable[[], Coroutine[None, None, None]]
 
@@ -27,7 +26,6 @@ class ResourcePool:
     def __init__(self, total: float = math.inf) -> None:
         self._total = total
         self.held = 0
-        self.holders: list[str] = []  # the titles of the instances, oldest first
         # Each class adds a function that closes its unused instances whose keys have left.
         self.sweeps: list[Sweep] = []
         self._sweeping: dict[Sweep, asyncio.Task[None]] = {}
@@ -41,8 +39,7 @@ class ResourcePool:
             _log.error(message := f"load of {title} failed: {self._describe_shortage(name, amount)}")
             raise HookError(message)
         self.held += amount.thousandths
-        self.holders.append(title)
-        return HeldAmount(self, amount, title)
+        return HeldAmount(self, amount)
 
     def _fits(self, amount: Amount) -> bool:
         return self.held + amount.thousandths <= self._total
@@ -69,24 +66,19 @@ class ResourcePool:
 
     def _describe_shortage(self, name: str, amount: Amount) -> str:
         needed, held, total = (f"{n / PER_UNIT:.15g}" for n in (amount.thousandths, self.held, self._total))
-        holders = ", ".join(self.holders[:_MAX_NAMED_HOLDERS])
-        if (unnamed := len(self.holders) - _MAX_NAMED_HOLDERS) > 0:
-            holders += f" and {unnamed} more"
         return (
             f"it has waited {_MAX_WAIT_SECONDS} s for {needed} of the resource {name}, but {held} of the worker's "
-            f"total of {total} is still held by {holders}; look for a method or hook that doesn't return"
+            f"total of {total} is still held by other keys; look for a method or hook that doesn't return"
         )
 
 
 class HeldAmount:
-    def __init__(self, pool: ResourcePool, amount: Amount, title: str) -> None:
+    def __init__(self, pool: ResourcePool, amount: Amount) -> None:
         self._pool: ResourcePool | None = pool
         self.given, self._thousandths = amount
-        self._title = title
 
     def release(self) -> None:
         """Returns the amount to its pool. A second call has no effect."""
         if self._pool:
             self._pool.held -= self._thousandths
-            self._pool.holders.remove(self._title)
             self._pool = None

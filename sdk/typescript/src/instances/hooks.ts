@@ -81,13 +81,12 @@ export class Hooks {
       entry.isClaiming = true;
       await task.claimResource?.(entry.fence, thousandths);
       entry.isClaiming = false;
-      const holder = { title: titleOf(this.definition, entry.key), amount: thousandths };
       const warn = () =>
         this.log.warn(
-          `${holder.title} waits for the resource ${policy.name}, ` +
+          `${titleOf(this.definition, entry.key)} waits for the resource ${policy.name}, ` +
             'until the instances whose keys have left this worker are closed',
         );
-      entry.resource = { amount, release: await this.resources.hold(policy.name, holder, task.signal, warn) };
+      entry.resource = { amount, release: await this.resources.hold(policy.name, thousandths, task.signal, warn) };
       task.times?.end();
     } catch (cause) {
       task.times?.end();

@@ -3,13 +3,6 @@ import { thousandthsPerUnit } from '../resource.js';
 
 const sweepPauseMs = 500;
 const maxWaitSeconds = 20;
-const maxNamedHolders = 10;
-
-interface Holder {
-  /** The class and the key of the instance. */
-  readonly title: string;
-  readonly amount: number;
-}
 
 /**
  * LocalResources counts the amounts that the instances of all classes in a worker hold, in thousandths.
@@ -20,7 +13,6 @@ interface Holder {
  */
 export class LocalResources {
   readonly #held = new Map<string, number>();
-  readonly #holders = new Map<string, Set<Holder>>();
   readonly #sweeps = new Map<string, (() => Promise<void>)[]>();
 
   /** A resource without a total has no limit here. */
@@ -46,12 +38,10 @@ export class LocalResources {
    * hold closes leftovers until an amount is free, and then holds it. It calls onWait once if it must wait, and rejects if
    * the signal aborts, or after maxWaitSeconds. The caller must call the result once, when the instance is gone.
    */
-  async hold(name: string, holder: Holder, signal: AbortSignal, onWait: () => void): Promise<() => void> {
+  async hold(name: string, amount: number, signal: AbortSignal, onWait: () => void): Promise<() => void> {
     const held = () => this.#held.get(name) ?? 0;
     const total = this.totals.get(name) ?? Number.POSITIVE_INFINITY;
-    const fits = () => held() + holder.amount <= total;
-    const holders = this.#holders.get(name) ?? new Set();
-    this.#holders.set(name, holders);
+    const fits = () => held() + amount <= total;
     if (!fits()) {
       onWait();
       let isOverdue = false;
@@ -59,28 +49,23 @@ export class LocalResources {
         isOverdue = true;
       });
       while (!fits()) {
-        if (isOverdue) throw new Error(describeShortage(name, holder.amount, held(), total, [...holders]));
+        if (isOverdue) throw new Error(describeShortage(name, amount, held(), total));
         const paused = Promise.race([pause(sweepPauseMs), deadline]);
         const swept = Promise.all((this.#sweeps.get(name) ?? []).map((sweep) => sweep()));
         await untilAborted(Promise.race([swept, paused]), [signal]); // another key's close may never return
         if (!fits()) await untilAborted(paused, [signal]);
       }
     }
-    this.#held.set(name, held() + holder.amount);
-    holders.add(holder);
-    return () => {
-      if (holders.delete(holder)) this.#held.set(name, held() - holder.amount);
-    };
+    this.#held.set(name, held() + amount);
+    return () => void this.#held.set(name, held() - amount);
   }
 }
 
-function describeShortage(name: string, needed: number, held: number, total: number, holders: Holder[]): string {
+function describeShortage(name: string, needed: number, held: number, total: number): string {
   const units = (thousandths: number) => thousandths / thousandthsPerUnit;
-  const titles = holders.slice(0, maxNamedHolders).map(({ title }) => title);
-  const more = holders.length > titles.length ? ` and ${holders.length - titles.length} more` : '';
   return (
     `it has waited ${maxWaitSeconds} s for ${units(needed)} of the resource ${name}, ` +
-    `but ${units(held)} of the worker's total of ${units(total)} is still held by ${titles.join(', ')}${more}; ` +
+    `but ${units(held)} of the worker's total of ${units(total)} is still held by other keys; ` +
     "look for a method or hook that doesn't return"
   );
 }
