@@ -113,7 +113,8 @@ func (c *client) withoutWarnings() *client {
 // explainWaits prints each restart of a call, and each new reason why it waits, until ctx is done. It returns an error
 // earlier if no node has answered for the time of --timeout, because the library would try for ever.
 func (c *client) explainWaits(ctx context.Context, runID string, printer *callPrinter) error {
-	answeredAt, lastReason, lastAttempt := time.Now(), "", int32(0)
+	answeredAt, lastReason := time.Now(), ""
+	var lastAttempt, lastRestarts int32
 	return c.do(ctx, 0, func(ctx context.Context, a limpetv1.AdminClient) error {
 		for {
 			select {
@@ -121,17 +122,18 @@ func (c *client) explainWaits(ctx context.Context, runID string, printer *callPr
 				return nil
 			case <-time.After(callCheckInterval):
 			}
-			res, err := withinTimeout(ctx, c, a.GetRun, &limpetv1.GetRunRequest{Id: runID})
+			res, err := withinTimeout(ctx, c, a.GetRun, &limpetv1.GetRunRequest{Id: runID, Events: true})
 			if code := status.Code(err); code != codes.Unavailable && code != codes.DeadlineExceeded {
 				answeredAt = time.Now()
 			} else if c.timeout > 0 && time.Since(answeredAt) > c.timeout {
 				return status.Errorf(codes.Unavailable, "no answer within %s", c.timeout)
 			}
 			for _, t := range res.GetTasks() {
-				if attempt := t.GetAttempt() + res.GetRun().GetRestarts(); attempt > lastAttempt {
+				restarts := res.GetRun().GetRestarts()
+				if restarts > lastRestarts || hasRestartedSince(t, lastAttempt) {
 					printer.printRestart()
-					lastAttempt = attempt
 				}
+				lastAttempt, lastRestarts = max(lastAttempt, t.GetAttempt()), max(lastRestarts, restarts) // another node can lag
 				if t.GetWhy() != "" && t.GetWhyCode() != lastReason {
 					printer.printNote("the call waits: " + describeWait(t) + "; Ctrl-C cancels it")
 				}
@@ -139,6 +141,18 @@ func (c *client) explainWaits(ctx context.Context, runID string, printer *callPr
 			}
 		}
 	})
+}
+
+// hasRestartedSince reports whether the attempt first of a task, or a later attempt, has failed or lost its worker. An attempt
+// whose worker had too little room for the key doesn't count, because the method has not begun.
+func hasRestartedSince(t *limpetv1.TaskRunInfo, first int32) bool {
+	restarts := t.GetAttempt() - first
+	for _, e := range t.GetEvents() {
+		if e.GetAttempt() >= first && e.GetCause() == cause.NoRoom.String() {
+			restarts--
+		}
+	}
+	return restarts > 0
 }
 
 // describeWait returns the reason why the task of a call waits.

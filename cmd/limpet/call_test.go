@@ -48,6 +48,13 @@ func (o *liveOutput) await(t *testing.T, text string) {
 
 type calledClass struct{ limpet.Instance }
 
+// tooLargeClass needs more than the total of the worker of serveCalledClass.
+type tooLargeClass struct {
+	limpet.Instance
+
+	GPU limpet.Resource `amount:"30"`
+}
+
 // serveCalledClass starts a worker with the class "chat", and returns the flags for its cluster. The method "hold" streams
 // "before", waits for a value in proceed, and streams "after".
 func serveCalledClass(t *testing.T, d *devcluster.Cluster, proceed <-chan struct{}) (flags []string, stop func()) {
@@ -87,7 +94,9 @@ func serveCalledClass(t *testing.T, d *devcluster.Cluster, proceed <-chan struct
 		}
 		return struct{}{}, os.ErrClosed
 	}, limpet.WithRetries(1))
-	w, err := limpet.NewWorker(c, "chat-1", limpet.WithClasses(class), limpet.WithoutGossip())
+	models := limpet.NewClass(c, "model", func() *tooLargeClass { return &tooLargeClass{} }, limpet.ClassOptions{})
+	limpet.NewMethod(models, "ask", func(*tooLargeClass, limpet.Context, struct{}) (string, error) { return "", nil })
+	w, err := limpet.NewWorker(c, "chat-1", limpet.WithClasses(class, models), limpet.WithResources(map[string]float64{"gpu": 24}), limpet.WithoutGossip())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -182,7 +191,13 @@ func TestCallPrintsStreamsResultsAndErrors(t *testing.T) {
 		}
 	}
 
+	refused := startBackgroundCall(t, flags, "model/huge", "ask")
 	repeated := startBackgroundCall(t, flags, "chat/c", "silent")
+	refused.errs.await(t, "30 gpu")
+	refused.interrupt()
+	if <-refused.code; strings.Contains(refused.errs.String(), "starts again") {
+		t.Errorf("a refused claim is reported as a restart: %s", &refused.errs)
+	}
 	repeated.errs.await(t, "starts again")
 	repeated.interrupt()
 	<-repeated.code

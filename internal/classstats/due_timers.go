@@ -116,7 +116,7 @@ func isFirstAttemptQueued(v state.View, t *state.KeyTimer) bool {
 		return false
 	}
 	task := v.MustTaskRun(v.MustRun(t.Run).Tasks[0])
-	return task.Status == state.Queued && task.Attempt == 0
+	return task.Status == state.Queued && !task.Past.HasRestart(0, task.Attempt)
 }
 
 func (f *dueTimerFinder) addBacklogs() {

@@ -49,7 +49,7 @@ func newServedClass(t *testing.T) *servedClass {
 }
 
 // addWorker starts a worker of the class. maxKeys is 0 for no limit.
-func (c *servedClass) addWorker(name string, maxKeys, slots int32, options *limpetv1.WorkerClass) *transporttest.Stream {
+func (c *servedClass) addWorker(name string, maxKeys, slots int32, options *limpetv1.WorkerClass, moreActions ...string) *transporttest.Stream {
 	c.t.Helper()
 	label := "free=chat-free state=memory idle=24h"
 	if maxKeys > 0 {
@@ -58,7 +58,7 @@ func (c *servedClass) addWorker(name string, maxKeys, slots int32, options *limp
 	options.Space = "chat"
 	header, _ := proto.Marshal(&limpetv1.WorkerClasses{Classes: []*limpetv1.WorkerClass{options}})
 	res, err := c.client.Dispatcher.Register(metadata.AppendToOutgoingContext(transporttest.Context(c.t), limpetv1.HeaderClasses, string(header)), &compat.WorkerRegisterRequest{
-		WorkerName: name, Actions: []string{"chat.say:say", "chat-free:free"}, SlotConfig: map[string]int32{"default": slots},
+		WorkerName: name, Actions: append([]string{"chat.say:say", "chat-free:free"}, moreActions...), SlotConfig: map[string]int32{"default": slots},
 		Labels: map[string]*compat.WorkerLabels{"limpet.key.chat": {StrValue: &label}},
 	})
 	must(c.t)(res, err)

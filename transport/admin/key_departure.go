@@ -148,7 +148,7 @@ func stayOf(v state.View, r *state.Run) (stay keyStay) {
 func wasTurnedAway(t *state.TaskRun) bool {
 	for _, e := range slices.Backward(t.Events()) {
 		if e.Kind == taskevent.Assigned || e.Kind == taskevent.Reassigned {
-			return e.Cause == cause.NoRoom
+			return e.IsRefusedClaim()
 		}
 	}
 	return false

@@ -1,6 +1,8 @@
 package admin_test
 
 import (
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
@@ -22,6 +24,11 @@ func withGPU(units int64) *limpetv1.WorkerClass {
 func (c *servedClass) claim(key string, units float64) {
 	c.t.Helper()
 	c.say(key)
+	c.claimForBoundKey(key, units)
+}
+
+func (c *servedClass) claimForBoundKey(key string, units float64) {
+	c.t.Helper()
 	synctest.Wait()
 	b, isBound := c.cluster.View().Binding(state.NewKeyID(c.cluster.Tenant, "chat", key))
 	if !isBound {
@@ -191,6 +198,25 @@ func TestMetricsAskForAWorkerAfterTheLastOneIsGone(t *testing.T) {
 		c.wantClassMetrics(`keys{class="chat",state="waiting"} 0`)
 		c.say("1")
 		c.wantClassMetrics(`keys{class="chat",state="waiting"} 1`)
+	})
+}
+
+func TestATimerIsStillLateAfterARefusedClaim(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := newServedClass(t)
+		putChat(t, c.client.Conn, &limpetv1.ClassOptions{Stored: true})
+		c.addWorker("a", 0, 10, withGPU(24), "chat.say:say:stored")
+		c.store(c.ctx, "chat/huge", 1)
+		c.cluster.Advance(time.Hour)
+		c.claimForBoundKey("huge", 40)
+		c.cluster.Advance(40 * time.Second)
+		node, m := c.cluster.Nodes[0], metrics.New("")
+		m.AddNodeMetrics(node, node.Connections)
+		page := httptest.NewRecorder()
+		m.Handler().ServeHTTP(page, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
+		if want := `limpet_timer_lateness_seconds{class="chat"} 40`; !strings.Contains(page.Body.String(), want) {
+			t.Errorf("%s is missing", want)
+		}
 	})
 }
 

@@ -372,8 +372,10 @@ func (r *reader) readText(view state.View, b *batch) bool {
 			continue
 		}
 		if t.Attempt > c.output.Attempt {
+			if t.Past.HasRestart(c.output.Attempt, t.Attempt) {
+				b.add(c.item(limpetv1.WatchItem_CALL))
+			}
 			c.output = call.OutputCursor{Attempt: t.Attempt}
-			b.add(c.item(limpetv1.WatchItem_CALL))
 		}
 		if !r.withText {
 			continue

@@ -58,7 +58,7 @@ func (s *taskStatusCounts) add(v state.View, t *state.TaskRun) {
 	if s.Oldest == nil || created.Before(*s.Oldest) {
 		s.Oldest = &created
 	}
-	if t.Attempt == 0 && (s.OldestFirst == nil || created.Before(*s.OldestFirst)) {
+	if !t.Past.HasRestart(0, t.Attempt) && (s.OldestFirst == nil || created.Before(*s.OldestFirst)) {
 		s.OldestFirst = &created
 	}
 	for _, c := range claimsOf(v, t) {

@@ -13,10 +13,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/rest"
@@ -387,6 +389,38 @@ func TestWatcherFollowsLostCancelledAndTimedCalls(t *testing.T) {
 		s.want("start", "call peek")
 		b.commit(task, &limpetv1.Commit{Events: []string{"1"}})
 		s.want("1", "end peek COMPLETED")
+	})
+}
+
+func TestWatcherSeesNoRestartAfterARefusedClaim(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newRoomCluster(t)
+		b.cluster.LoseLease(t, b.workerID, "test")
+		addWorker := func(name string, total int64) (state.WorkerID, *transporttest.Stream) {
+			header, _ := proto.Marshal(&limpetv1.WorkerClasses{Classes: []*limpetv1.WorkerClass{
+				{Space: "chat", Resource: &limpetv1.ResourceOptions{Name: "gpu", Total: total}},
+			}})
+			r := workerRequest(name, "chat.say:call"+limpetv1.StoredActionSuffix)
+			r.Labels = map[string]*compat.WorkerLabels{"limpet.key.chat": {StrValue: new("state=memory")}}
+			res, err := b.client.Dispatcher.Register(metadata.AppendToOutgoingContext(t.Context(), limpetv1.HeaderClasses, string(header)), r)
+			b.must(res, err)
+			id := state.WorkerID(res.GetWorkerId())
+			return id, b.client.Listen(t, id)
+		}
+		b.workerID, b.worker = addWorker("small", 1)
+		s := b.watchAt(b.handler, watchPath+"?text=true")
+		b.begin("say")
+		s.want("start", "call say")
+		bound, _ := b.cluster.View().Binding(state.NewKeyID(b.cluster.Tenant, "chat", "a"))
+		b.must(b.member.ClaimResource(t.Context(), &limpetv1.ClaimResourceRequest{
+			WorkerId: string(b.workerID), Key: &limpetv1.FencedKey{Space: "chat", Key: "a", Fence: bound.Fence}, Amount: 2,
+		}))
+		b.cluster.LoseLease(t, b.workerID, "test") // it holds no call now
+		b.workerID, b.worker = addWorker("large", 2)
+		b.stream(b.nextTask(), 0, "one")
+		s.want("chunk say one")
+		b.cluster.LoseLease(t, b.workerID, "test")
+		s.want("call say")
 	})
 }
 

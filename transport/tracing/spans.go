@@ -212,7 +212,7 @@ func (m *spanBuilder) addAttempt(t *state.TaskRun, x attempt, task string, run [
 	for _, e := range x.events {
 		last.Events = append(last.Events, &tracepb.Span_Event{TimeUnixNano: unixNanos(e.Wall), Name: e.Name(), Attributes: []*commonpb.KeyValue{stringAttribute("limpet.worker", m.workerName(e.Worker))}})
 	}
-	if k := x.lastEvent.Kind; k == taskevent.Failed || k == taskevent.Reassigned {
+	if k := x.lastEvent.Kind; k == taskevent.Failed || (k == taskevent.Reassigned && !x.lastEvent.IsRefusedClaim()) {
 		why := x.lastEvent.Cause.String()
 		last.Status = &tracepb.Status{Code: tracepb.Status_STATUS_CODE_ERROR, Message: why}
 		if m.includesErrorTexts {

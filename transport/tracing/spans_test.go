@@ -81,6 +81,18 @@ func TestSpansOfAttempts(t *testing.T) {
 	}
 }
 
+func TestOnlyARefusedClaimIsNoErrorAmongReassignments(t *testing.T) {
+	for why, isError := range map[cause.End]bool{cause.NoRoom: false, cause.LeaseLost: true} {
+		task := &state.TaskRun{ID: "t", Attempt: 1, Status: state.Cancelled, QueuedWall: 20, FinishedWall: 30, Past: taskevent.List{
+			{Kind: taskevent.Assigned, Wall: 12, Worker: "w1"}, {Kind: taskevent.Reassigned, Wall: 20, Cause: why},
+		}}
+		archived := &state.Archived{Run: &state.Run{ID: "r", Status: state.Cancelled}, Tasks: []*state.TaskRun{task}}
+		if got := formatSpans(spansOf(fsm.NewMachine().View(), archived, nil, false))[1]; strings.Contains(got, "error") != isError {
+			t.Errorf("an attempt that ends with %s has the span %q", why, got)
+		}
+	}
+}
+
 // In an earlier build, traces contained the first 256 bytes of the error text of a failed task. In many companies,
 // everybody can read the traces.
 func TestTracesContainNoUserData(t *testing.T) {
