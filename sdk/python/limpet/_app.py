@@ -10,7 +10,7 @@ from limpet._base import _options
 from limpet._base._settings import Settings, read_environment
 from limpet._call import Declaration, Transport, declaration_of
 from limpet._cluster._transport import ClusterTransport
-from limpet._declare import Class, LoadMethod, find_methods
+from limpet._declare import Class, LoadMethod, check_class_members, find_methods
 from limpet._folder import find_folder
 from limpet._port import find_ports
 from limpet._resource import find_resource
@@ -135,6 +135,7 @@ class App:
                 )
             if fenced is True and is_stored:
                 raise ValueError(f"fenced of {title} is True: remove it, because the cluster stores the class's state")
+            check_class_members(owner)
             ports = find_ports(owner)
             cls = Class(
                 owner,

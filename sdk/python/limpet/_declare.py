@@ -339,6 +339,42 @@ class Class:
         return f"{self.name}.{method.name.lower()}"
 
 
+class KeyMember:
+    """The base of `Folder`, `Port` and `Resource`, which only take effect as objects in the body of a class."""
+
+    _example_arguments = ""
+
+    def _belongs_to_key(self) -> bool:
+        """True for the copy that an instance gets from its class."""
+        raise NotImplementedError
+
+
+def check_class_members(cls: type[Any]) -> None:
+    """Raises `TypeError` for a declaration without parentheses."""
+    for name, member in find_members(cls, type).items():
+        if issubclass(member, KeyMember):
+            raise TypeError(
+                f"{cls.__name__}.{name} is the class {member.__name__} itself, which declares nothing: "
+                f"write {_example_declaration(name, member)}"
+            )
+
+
+def check_instance_members(instance: object) -> None:
+    """Raises `TypeError` for a declaration that `__init__` or `load` has assigned to an instance."""
+    for name, member in vars(instance).items():
+        is_class = issubclass(type(member), type)  # isinstance would run the code of lazy proxies
+        kind = member if is_class else type(member)
+        if issubclass(kind, KeyMember) and (is_class or not member._belongs_to_key()):
+            raise TypeError(
+                f"self.{name} is a {kind.__name__} that the class doesn't declare, so it has no effect: "
+                f"write {_example_declaration(name, kind)} in the body of {type(instance).__name__}"
+            )
+
+
+def _example_declaration(name: str, kind: type[KeyMember]) -> str:
+    return f"{name} = limpet.{kind.__name__}({kind._example_arguments})"
+
+
 def find_members(cls: type[Any], kind: type[T]) -> dict[str, T]:
     """Returns the own and inherited attributes of a class that have a given type, by name."""
     members: dict[str, Any] = {name: inspect.getattr_static(cls, name, None) for name in dir(cls)}

@@ -5,14 +5,14 @@ from pathlib import Path
 from typing import Any, Literal, NoReturn, Self
 
 from limpet._base import _options
-from limpet._declare import FolderOptions, find_members
+from limpet._declare import FolderOptions, KeyMember, find_members
 from limpet._stored import Stored
 
 _DEFAULT_WAIT = timedelta(seconds=40)  # outlasts a drain, so that a restart of the worker loses nothing
 _MAX_WAIT_HOURS = 24
 
 
-class Folder:
+class Folder(KeyMember):
     """A directory for each key of a `Stored` class, on the worker's `disk`: `folder = limpet.Folder(sticky="SOFT")`.
 
     It has the files that the key's previous instance left there. Otherwise, it is empty, and `is_new` is true. A failed
@@ -23,6 +23,7 @@ class Folder:
     there: calls wait for the disk until their `start_timeout`.
     """
 
+    _example_arguments = 'sticky="SOFT"'
     _opened: tuple[Path, bool] | None = None  # set in the copies that `__get__` returns
 
     def __init__(self, *, sticky: Literal["SOFT", "HARD"], wait: _options.Duration | None = None) -> None:
@@ -52,6 +53,9 @@ class Folder:
                 "and use it through self in a method or hook"
             )
         return self._opened
+
+    def _belongs_to_key(self) -> bool:
+        return self._opened is not None
 
     def __get__(self, instance: object, owner: type[Any] | None = None) -> Self:
         if not isinstance(instance, Stored):

@@ -7,7 +7,7 @@ from typing import Any, NoReturn, Self
 
 from limpet._base import _options
 from limpet._call import declaration_of
-from limpet._declare import PortOptions, find_members
+from limpet._declare import KeyMember, PortOptions, find_members
 from limpet._stateful import Stateful
 from limpet._task import Command, OpenPorts
 
@@ -17,7 +17,7 @@ _INHERITED_VARIABLES = ("PATH", "HOME", "LANG")
 _Text = str | os.PathLike[str]
 
 
-class Port:
+class Port(KeyMember):
     """A port on loopback for each instance of a class: `web = limpet.Port()`. The attribute's name identifies it.
 
     The nodes forward HTTP requests and WebSockets for the key to this port, and load the key if necessary. Start a
@@ -62,6 +62,9 @@ class Port:
                 "or hook"
             )
         return self._opened
+
+    def _belongs_to_key(self) -> bool:
+        return self._opened is not None
 
     def __get__(self, instance: object, owner: type[Any] | None = None) -> Self:
         if not isinstance(instance, Stateful) or (ports := vars(instance).get("_limpet_ports")) is None:

@@ -5,11 +5,11 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NoReturn, Self
 
 from limpet._base import _amounts
-from limpet._declare import ResourceOptions, find_members
+from limpet._declare import KeyMember, ResourceOptions, find_members
 from limpet._stateful import Stateful
 
 
-class Resource:
+class Resource(KeyMember):
     """The amount that each instance of a class holds on its worker: `gpu = limpet.Resource(14)`.
 
     The attribute's name identifies the resource, and a worker states its total as `resources={"gpu": 24}`. A key goes
@@ -19,6 +19,7 @@ class Resource:
     `async`. It runs in the worker's event loop before each `load`, and its error fails that load.
     """
 
+    _example_arguments = "14"
     _held: float | None = None  # set in the copies that `__get__` returns
 
     def __init__(self, amount: float | Callable[[str], float | Awaitable[float]]) -> None:
@@ -33,6 +34,9 @@ class Resource:
                 "method or hook"
             )
         return self._held
+
+    def _belongs_to_key(self) -> bool:
+        return self._held is not None
 
     def __get__(self, instance: object, owner: type[Any] | None = None) -> Self:
         if not isinstance(instance, Stateful):

@@ -23,7 +23,7 @@ from limpet._base import _log
 from limpet._base._amounts import Amount, read_amount
 from limpet._base._stack import stack_of
 from limpet._child_keys import index_calls
-from limpet._declare import Class, Method, ResourceOptions
+from limpet._declare import Class, Method, ResourceOptions, check_instance_members
 from limpet._errors import AppError, ClusterError, HookError, NonRetryableError
 from limpet._instances import _failure
 from limpet._instances._entries import Entry
@@ -119,7 +119,9 @@ class Hooks:
             instance.__init__()
             entry.instance, entry.state, entry.folder, entry.ports, entry.calls = instance, state, folder, ports, 0
             entry.amount = amount
+            check_instance_members(instance)  # before `load` takes memory that no limit counts
             await instance.load()
+            check_instance_members(instance)
 
         async def load() -> None:
             try:
