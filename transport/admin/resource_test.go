@@ -270,6 +270,29 @@ func TestExplanationsContainTheAmounts(t *testing.T) {
 	})
 }
 
+func TestDepartureAfterAFailedLoadAndAfterARefusedClaim(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := newServedClass(t)
+		w := c.addWorker("a", 0, 10, withGPU(24))
+		c.claim("broken", 1)
+		c.end(w, "1,0,0", "out of memory")
+		c.end(w, "0,0,1", "") // the free run
+		if left := c.describe("broken").GetLeft(); left.GetReason() != "moved" || !strings.Contains(left.GetText(), "its load has failed") {
+			t.Errorf("after a failed load, got the departure %v", left)
+		}
+
+		c.claim("huge", 40)
+		wantNoDeparture := func(when string) {
+			if left := c.describe("huge").GetLeft(); left != nil {
+				t.Errorf("%s, a key that was never loaded has left a worker: %v", when, left)
+			}
+		}
+		wantNoDeparture("while its call waits")
+		must(t)(c.admin.CancelRun(c.ctx, &limpetv1.CancelRunRequest{Id: w.Next(t).GetWorkflowRunId()}))
+		wantNoDeparture("after its call has ended")
+	})
+}
+
 func TestAnEvictedKeyIsExplained(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		c := newServedClass(t)
