@@ -215,7 +215,7 @@ func adviseOnMissingAmount(room Room) Advice {
 }
 
 func adviseOnTooLargeKeys(r Resource) Advice {
-	return Advice{"TOO_LARGE", fmt.Sprintf("%s no worker, because the largest has %s. Start a worker with at least %s %s.",
+	return Advice{"TOO_LARGE", fmt.Sprintf("%s no worker, because the largest has %s. Start a worker with at least %s %s, or correct the amount, and restart all workers.",
 		count(r.TooLargeKeys, "key fits", "keys fit"), r.LargestTotal, r.LargestWaiting, r.Name)}
 }
 

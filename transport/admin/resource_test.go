@@ -138,7 +138,7 @@ func TestAdviceOnResources(t *testing.T) {
 		},
 		"a key that fits no worker": {
 			func(c *servedClass) { c.addWorker("a", 1, 10, withGPU(24)); c.claim("1", 40); c.claim("busy", 1) },
-			"TOO_LARGE", "at least 40 gpu", &limpetv1.ClassResource{Total: 24, LargestTotal: 24, Held: 1, TooLargeKeys: 1}, "1",
+			"TOO_LARGE", "at least 40 gpu, or correct the amount, and restart all workers.", &limpetv1.ClassResource{Total: 24, LargestTotal: 24, Held: 1, TooLargeKeys: 1}, "1",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
