@@ -3,12 +3,16 @@
 llama.cpp's own converter knows hundreds of architectures, but needs PyTorch. This script converts only this model.
 """
 
+import argparse
 import json
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 from typing import Any
+
+if __name__ == "__main__":  # before the other imports, so that --help works without the packages
+    argparse.ArgumentParser(description=__doc__).parse_args()
 
 import catalog
 import gguf

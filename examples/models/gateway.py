@@ -4,10 +4,18 @@ OpenAI's clients name the model in the body of a request, and Limpet needs the k
 translates between the two. It has no token, because it passes the caller's API key on to the node.
 """
 
+import argparse
 import os
 import sys
 from collections.abc import AsyncIterator
 from urllib.parse import quote
+
+if __name__ == "__main__":  # before the other imports, so that --help works without the packages
+    parser = argparse.ArgumentParser(
+        description="Serves all models at one OpenAI-compatible address. LIMPET_URL must be the HTTP address of a node."
+    )
+    parser.add_argument("port", type=int, nargs="?", default=8000, help="port on 127.0.0.1 (default: 8000)")
+    arguments = parser.parse_args()
 
 import aiohttp
 import catalog
@@ -84,4 +92,4 @@ if __name__ == "__main__":
     site.add_routes(routes)
     site.cleanup_ctx.append(open_session)
     # With handler_cancellation, a caller who leaves also ends the request to the model.
-    web.run_app(site, host="127.0.0.1", port=int(sys.argv[1]) if sys.argv[1:] else 8000, handler_cancellation=True)
+    web.run_app(site, host="127.0.0.1", port=arguments.port, handler_cancellation=True)

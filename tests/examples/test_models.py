@@ -3,6 +3,7 @@
 import http.client
 import json
 import os
+import subprocess
 import sys
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -10,10 +11,16 @@ from urllib.parse import urlsplit
 import pytest
 from model_servers import find_servers, start_gateway, start_worker
 from processes import until
-from testbed import Testbed
+from testbed import MODELS, Testbed
 
 # The example adds 200 MB to each file, so a worker of 700 MB holds both small models, or the large model.
 FILE_MEGABYTES = {"small 1": 100, "small-2": 100, "large": 400, "damaged": 1}
+
+
+@pytest.mark.parametrize("script", ["gateway.py", "convert.py"])
+def test_help_needs_no_setup(script: str) -> None:
+    command = [sys.executable, "-S", str(MODELS / script), "--help"]  # -S hides the installed packages
+    assert subprocess.check_output(command, env={}, text=True).startswith(f"usage: {script}")
 
 
 def test_models_take_turns_behind_one_address(bed: Testbed, tmp_path: Path) -> None:
