@@ -340,6 +340,18 @@ func TestCommandThatReservesRoomIsChecked(t *testing.T) {
 	})
 }
 
+// scheduleUntilDone applies the scheduler's commands. It fails the test if the scheduler needs more than 20 passes.
+func (p *scenarioPlayer) scheduleUntilDone() {
+	p.t.Helper()
+	draft := p.m.Draft(p.m.Stamp())
+	for passes, cursor := 1, scheduler.Decide(draft, state.Cursor{}); cursor != (state.Cursor{}); passes++ {
+		if cursor = scheduler.Decide(draft, cursor); passes == 20 {
+			p.t.Fatal("the passes don't end")
+		}
+	}
+	p.apply(draft.Entry().Commands...)
+}
+
 // A pass that used up its steps on keys that can't start would be repeated without end, and never reach later work.
 func TestManyWaitingKeysHideNoOtherWork(t *testing.T) {
 	const workers, sizes = 50, 60
@@ -353,14 +365,23 @@ func TestManyWaitingKeysHideNoOtherWork(t *testing.T) {
 		p.playText(fmt.Sprintf("trigger x c.a sticky=c/x%d\nassign x.a w0\nclaim x.a %[1]d", i+1))
 	}
 	p.playText("trigger other plain")
-	draft := p.m.Draft(p.m.Stamp())
-	for passes, cursor := 1, scheduler.Decide(draft, state.Cursor{}); cursor != (state.Cursor{}); passes++ {
-		if cursor = scheduler.Decide(draft, cursor); passes == 20 {
-			t.Fatal("the passes don't end")
-		}
-	}
-	p.apply(draft.Entry().Commands...)
+	p.scheduleUntilDone()
 	p.playText("? other.a => ASSIGNED...")
+}
+
+// Each call expects room only from the caller of the other one, and so finds the plan of another worker faster.
+func TestTwoCallsOfAKeyDontMoveItsReservationWithoutEnd(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(resourceClasses + gpuWorker("one", 9, 24) + working("c/a=12") + asks("c/n=12") + "start n.a\npause one" +
+		gpuWorker("two", 9, 24) + working("c/b=12") + asks("c/m=12") + `start m.a
+		resume one
+		trigger x1 c.a sticky=c/x parent=a1.a
+		claim x1.a 12
+		trigger x2 c.read sticky=c/x parent=b1.a
+		no-scheduler
+		sleep 10s`)
+	p.scheduleUntilDone()
+	p.playText("? need c/x => 12 on two\n? holds one => a=12 n=12\n? holds two => b=12- m=12")
 }
 
 func TestWaitingKeysShareTheirTimers(t *testing.T) {

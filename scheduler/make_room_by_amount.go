@@ -121,6 +121,10 @@ func (d *decider) isTiedToReservation(t *state.TaskRun, need *state.KeyNeed) boo
 	if !isReserved || d.view.Now().Sub(need.ReservedAt) >= fsm.RoomPatience {
 		return false
 	}
+	// Calls with different callers have different plans, and would move the reservation back and forth without end.
+	if oldest := d.view.OldestKeyRun(need.ID, state.KeyReady); oldest != nil && oldest.ID != t.Run {
+		return true
+	}
 	plan := d.planRoom(w, t)
 	return plan == nil || plan.pace != afterStays
 }
