@@ -69,12 +69,12 @@ func resourceOf(v state.View, tenant state.TenantID, class string) (r Resource) 
 // addAmounts limits the sum, because the largest amounts of 10,000 workers or keys would overflow.
 func addAmounts(a, b state.Amount) state.Amount { return min(a+b, math.MaxInt64/2) }
 
-// WaitingNeeds iterates over the needs of the keys that wait for their amount. It reads up to maxKeyReads needs.
-func WaitingNeeds(v state.View, tenant state.TenantID) iter.Seq[*state.KeyNeed] {
+// WaitingNeeds iterates over the needs of the keys of a class that wait for their amount. It reads up to maxKeyReads needs.
+func WaitingNeeds(v state.View, tenant state.TenantID, class string) iter.Seq[*state.KeyNeed] {
 	return func(yield func(*state.KeyNeed) bool) {
 		reads := 0
-		for need := range v.KeyNeeds(tenant, "") {
-			if reads++; reads > maxKeyReads {
+		for need := range v.KeyNeeds(tenant, class+"/") {
+			if reads++; reads > maxKeyReads || need.ID.Space() != class {
 				return
 			}
 			if need.Amount > 0 && !yield(need) {
@@ -87,27 +87,45 @@ func WaitingNeeds(v state.View, tenant state.TenantID) iter.Seq[*state.KeyNeed] 
 // addWaitingKeys counts the waiting keys of a class, and the workers that are missing beside its present workers.
 func (r *Resource) addWaitingKeys(v state.View, tenant state.TenantID, class string, workers []*state.Worker) {
 	var packed []*state.KeyNeed
-	for need := range WaitingNeeds(v, tenant) {
+	pack := func(need *state.KeyNeed) {
+		if len(packed) < maxPackedKeys && !r.isTooLarge(need) && !waitsForDisk(v, need.ID) {
+			packed = append(packed, need)
+		}
+	}
+	for need := range WaitingNeeds(v, tenant, class) {
 		if need.Resource != r.Name {
 			continue
 		}
-		if need.ID.Space() == class {
-			r.LargestWaiting = max(r.LargestWaiting, need.Amount)
-			if r.isTooLarge(need) {
-				r.TooLargeKeys++
-				continue
-			}
-			r.WaitingKeys++
-			r.Waiting = addAmounts(r.Waiting, need.Amount)
+		r.LargestWaiting = max(r.LargestWaiting, need.Amount)
+		if r.isTooLarge(need) {
+			r.TooLargeKeys++
+			continue
 		}
-		if len(packed) < maxPackedKeys && !waitsForDisk(v, need.ID) {
-			packed = append(packed, need)
+		r.WaitingKeys++
+		r.Waiting = addAmounts(r.Waiting, need.Amount)
+		pack(need)
+	}
+	for _, rival := range rivalClasses(workers, class) {
+		for need := range WaitingNeeds(v, tenant, rival) {
+			if len(packed) == maxPackedKeys {
+				break
+			}
+			pack(need)
 		}
 	}
 	r.MissingWorkers = r.countMissingWorkers(v, workers, packed)
 }
 
-// isTooLarge is like [IsTooLarge], for a key of the class. need can be nil.
+// rivalClasses returns the other classes that share the resource of a class on any of the workers.
+func rivalClasses(workers []*state.Worker, class string) (rivals []string) {
+	for _, w := range workers {
+		rivals = append(rivals, w.RivalSpaces(class)[1:]...)
+	}
+	slices.Sort(rivals)
+	return slices.Compact(rivals)
+}
+
+// isTooLarge is like [IsTooLarge], for a key of the class or of a class with the same workers. need can be nil.
 func (r *Resource) isTooLarge(need *state.KeyNeed) bool {
 	return need != nil && need.Resource == r.Name && r.LargestTotal > 0 && need.Amount > r.LargestTotal
 }

@@ -122,7 +122,7 @@ func (s *Service) GetClass(ctx context.Context, r *limpetv1.GetClassRequest) (*l
 		})
 	}
 	addNotableKeys(out, stats, c.sizes[class.Name])
-	out.WaitingForResource = longestWaitingKeys(c.view, c.tenant, func(need *state.KeyNeed) bool { return need.ID.Space() == class.Name })
+	out.WaitingForResource = longestWaitingKeys(c.view, classstats.WaitingNeeds(c.view, c.tenant, class.Name))
 	return out, nil
 }
 

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -64,15 +65,13 @@ func keyResource(v state.View, id state.KeyID) *limpetv1.KeyResource {
 	return out
 }
 
-// longestWaitingKeys describes up to maxListedNeeds matching keys that wait for their amount, the longest wait first.
-func longestWaitingKeys(v state.View, tenant state.TenantID, matches func(*state.KeyNeed) bool) (out []*limpetv1.KeyResource) {
+// longestWaitingKeys describes up to maxListedNeeds of the keys that wait for their amount, the longest wait first.
+func longestWaitingKeys(v state.View, needs iter.Seq[*state.KeyNeed]) (out []*limpetv1.KeyResource) {
 	var oldest []*state.KeyNeed
-	for need := range classstats.WaitingNeeds(v, tenant) {
-		if matches(need) {
-			oldest = append(oldest, need)
-			slices.SortStableFunc(oldest, func(a, b *state.KeyNeed) int { return cmp.Compare(a.Since, b.Since) })
-			oldest = oldest[:min(len(oldest), maxListedNeeds)]
-		}
+	for need := range needs {
+		oldest = append(oldest, need)
+		slices.SortStableFunc(oldest, func(a, b *state.KeyNeed) int { return cmp.Compare(a.Since, b.Since) })
+		oldest = oldest[:min(len(oldest), maxListedNeeds)]
 	}
 	for _, need := range oldest {
 		out = append(out, keyResource(v, need.ID))

@@ -1,6 +1,7 @@
 package admin_test
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -9,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
@@ -23,19 +25,24 @@ func withGPU(units int64) *limpetv1.WorkerClass {
 // claim starts a call, and claims an amount for its key on the worker that gets the call.
 func (c *servedClass) claim(key string, units float64) {
 	c.t.Helper()
-	c.say(key)
-	c.claimForBoundKey(key, units)
+	c.claimFor("chat", key, units)
 }
 
-func (c *servedClass) claimForBoundKey(key string, units float64) {
+func (c *servedClass) claimFor(class, key string, units float64) {
+	c.t.Helper()
+	c.client.Trigger(c.t, &compatv1.TriggerWorkflowRequest{Name: class + ".say", Input: fmt.Sprintf(`{"key":%q}`, key)})
+	c.claimForBoundKey(class, key, units)
+}
+
+func (c *servedClass) claimForBoundKey(class, key string, units float64) {
 	c.t.Helper()
 	synctest.Wait()
-	b, isBound := c.cluster.View().Binding(state.NewKeyID(c.cluster.Tenant, "chat", key))
+	b, isBound := c.cluster.View().Binding(state.NewKeyID(c.cluster.Tenant, class, key))
 	if !isBound {
 		c.t.Fatalf("the key %s has no worker", key)
 	}
 	must(c.t)(limpetv1.NewMemberClient(c.client.Conn).ClaimResource(transporttest.Context(c.t), &limpetv1.ClaimResourceRequest{
-		WorkerId: string(b.Worker), Key: &limpetv1.FencedKey{Space: "chat", Key: key, Fence: b.Fence}, Amount: int64(units * limpetv1.AmountsPerUnit),
+		WorkerId: string(b.Worker), Key: &limpetv1.FencedKey{Space: class, Key: key, Fence: b.Fence}, Amount: int64(units * limpetv1.AmountsPerUnit),
 	}))
 	synctest.Wait()
 }
@@ -208,7 +215,7 @@ func TestATimerIsStillLateAfterARefusedClaim(t *testing.T) {
 		c.addWorker("a", 0, 10, withGPU(24), "chat.say:say:stored")
 		c.store(c.ctx, "chat/huge", 1)
 		c.cluster.Advance(time.Hour)
-		c.claimForBoundKey("huge", 40)
+		c.claimForBoundKey("chat", "huge", 40)
 		c.cluster.Advance(40 * time.Second)
 		node, m := c.cluster.Nodes[0], metrics.New("")
 		m.AddNodeMetrics(node, node.Connections)

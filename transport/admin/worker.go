@@ -92,7 +92,7 @@ func (s *Service) GetWorker(ctx context.Context, r *limpetv1.GetWorkerRequest) (
 	}
 	v := s.view()
 	pins := listPins(v, pinFilter{tenant: tenant, worker: w.ID}, pinPosition{}, maxListedDrainBlockers)
-	reserved := longestWaitingKeys(v, tenant, func(need *state.KeyNeed) bool { return need.Worker == w.ID })
+	reserved := longestWaitingKeys(v, v.Reservations(w.ID))
 	return &limpetv1.GetWorkerResponse{
 		Worker: s.workerInfo(v, w, &labelChecker{}), Drain: drainInfo(v, w), Pins: pins.GetPins(), MorePins: pins.GetMore(), Disk: diskInfo(v, tenant, w.Disk),
 		Resources: workerResources(v, w), ReservedFor: reserved,
