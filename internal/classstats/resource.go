@@ -35,6 +35,7 @@ type Resource struct {
 }
 
 // resourceOf returns the resource of a class. During a deploy, the workers can disagree, so the workers that accept keys decide.
+// They all count, even if the deploy renames the resource, because a key keeps its amount.
 func resourceOf(v state.View, tenant state.TenantID, class string) (r Resource) {
 	var workers []*state.Worker
 	var formerName string
@@ -45,12 +46,12 @@ func resourceOf(v state.View, tenant state.TenantID, class string) (r Resource) 
 		if options == nil {
 			continue
 		}
-		if !accepts || cmp.Or(r.Name, options.Name) != options.Name {
+		if !accepts {
 			formerName = options.Name
 			continue
 		}
-		r.Name, r.LargestTotal, workers = options.Name, max(r.LargestTotal, options.Total), append(workers, w)
-		all := v.HeldAmount(w, r.Name)
+		r.Name, r.LargestTotal, workers = cmp.Or(r.Name, options.Name), max(r.LargestTotal, options.Total), append(workers, w)
+		all := v.HeldAmount(w, options.Name)
 		own, _ := v.HeldByClass(w.ID, class)
 		r.Total, r.Held, r.HeldByOthers = addAmounts(r.Total, options.Total), addAmounts(r.Held, own), addAmounts(r.HeldByOthers, all-own)
 		if all > 0 {
@@ -93,9 +94,6 @@ func (r *Resource) addWaitingKeys(v state.View, tenant state.TenantID, class str
 		}
 	}
 	for need := range WaitingNeeds(v, tenant, class) {
-		if need.Resource != r.Name {
-			continue
-		}
 		r.LargestWaiting = max(r.LargestWaiting, need.Amount)
 		if r.isTooLarge(need) {
 			r.TooLargeKeys++
@@ -113,7 +111,7 @@ func (r *Resource) addWaitingKeys(v state.View, tenant state.TenantID, class str
 			pack(need)
 		}
 	}
-	r.MissingWorkers = r.countMissingWorkers(v, workers, packed)
+	r.MissingWorkers = r.countMissingWorkers(v, class, workers, packed)
 }
 
 // rivalClasses returns the other classes that share the resource of a class on any of the workers.
@@ -127,17 +125,17 @@ func rivalClasses(workers []*state.Worker, class string) (rivals []string) {
 
 // isTooLarge is like [IsTooLarge], for a key of the class or of a class with the same workers. need can be nil.
 func (r *Resource) isTooLarge(need *state.KeyNeed) bool {
-	return need != nil && need.Resource == r.Name && r.LargestTotal > 0 && need.Amount > r.LargestTotal
+	return need != nil && r.LargestTotal > 0 && need.Amount > r.LargestTotal
 }
 
 // countMissingWorkers ignores the keys that none of the workers could hold, such as the keys of a class with other workers.
-func (r *Resource) countMissingWorkers(v state.View, workers []*state.Worker, keys []*state.KeyNeed) int {
+func (r *Resource) countMissingWorkers(v state.View, class string, workers []*state.Worker, keys []*state.KeyNeed) int {
 	if len(keys) == 0 {
 		return 0
 	}
 	rooms := make([]state.Amount, len(workers)) // the new workers follow
 	for i, w := range workers {
-		rooms[i] = roomAfterEvictions(v, w, r.Name)
+		rooms[i] = roomAfterEvictions(v, w, w.Resource(class).Name)
 	}
 	slices.SortStableFunc(keys, func(a, b *state.KeyNeed) int { return cmp.Compare(b.Amount, a.Amount) })
 	for _, need := range keys {

@@ -119,3 +119,19 @@ func TestFiguresOfTwoClassesWithOneResource(t *testing.T) {
 		})
 	}
 }
+
+func TestFiguresWhileADeployRenamesTheResource(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := newServedClass(t)
+		c.addWorkerOfClasses("a", "gpu", 24, "chat")
+		c.claim("busy", 20)
+		c.claim("1", 14)
+		c.claim("2", 14)
+		c.addWorkerOfClasses("b", "vram", 24, "chat")
+		synctest.Wait()
+		c.wantClassMetrics(`resource_capacity{class="chat"} 48`, `resource_held{class="chat"} 34`, `resource_waiting{class="chat"} 14`, `workers_needed{class="chat"} 3`)
+
+		must(t)(c.admin.SetMode(c.ctx, &limpetv1.SetModeRequest{Worker: "a", Mode: limpetv1.WorkerMode_WORKER_MODE_PAUSED}))
+		c.wantClassMetrics(`resource_capacity{class="chat"} 24`, `resource_waiting{class="chat"} 14`, `workers_needed{class="chat"} 2`)
+	})
+}
