@@ -108,7 +108,10 @@ func (r *Resource) addWaitingKeys(v state.View, tenant state.TenantID, class str
 			if len(packed) == maxPackedKeys {
 				break
 			}
-			pack(need)
+			// A key for which a worker without this class is making room takes nothing from these workers.
+			if w, isReserved := v.Worker(need.Worker); !isReserved || w.SharesResource(class, rival) {
+				pack(need)
+			}
 		}
 	}
 	r.MissingWorkers = r.countMissingWorkers(v, class, workers, packed)

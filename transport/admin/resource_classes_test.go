@@ -86,6 +86,16 @@ func TestFiguresOfTwoClassesWithOneResource(t *testing.T) {
 			figures{&limpetv1.ClassResource{Total: 24, HeldByOthers: 20, TooLargeKeys: 1}, "TOO_LARGE", 1},
 			figures{&limpetv1.ClassResource{Total: 24, Held: 20}, "ENOUGH", 1},
 		},
+		"the other class gets room on a worker of its own": {
+			func(c *servedClass) {
+				shared(c)
+				c.claimFor("audio", "busy", 24)
+				c.addIdleKey(c.addWorkerOfClasses("b", "gpu", 24, "chat"), "idle", 20)
+				c.claim("1", 14)
+			},
+			figures{&limpetv1.ClassResource{Total: 24, Held: 24}, "ENOUGH", 1},
+			figures{&limpetv1.ClassResource{Total: 48, Held: 20, HeldByOthers: 24, Waiting: 14, WaitingKeys: 1}, "ENOUGH", 2},
+		},
 		"many keys of a class with other workers wait": {
 			func(c *servedClass) {
 				c.addWorkerOfClasses("a", "gpu", 24, "audio")
