@@ -32,15 +32,15 @@ func newServedClasses(t *testing.T) *servedClass {
 	return c
 }
 
-// addWorkerOfClasses starts a worker whose classes share a resource with the total units.
-func (c *servedClass) addWorkerOfClasses(name, resource string, units int64, classes ...string) *transporttest.Stream {
+// addWorkerOfClasses starts a worker whose classes share 24 units of a resource.
+func (c *servedClass) addWorkerOfClasses(name, resource string, classes ...string) *transporttest.Stream {
 	c.t.Helper()
 	request := &compat.WorkerRegisterRequest{WorkerName: name, SlotConfig: map[string]int32{"default": 10}, Labels: map[string]*compat.WorkerLabels{}}
 	options := &limpetv1.WorkerClasses{}
 	for _, class := range classes {
 		request.Actions = append(request.Actions, class+".say:say", class+"-free:free")
 		request.Labels["limpet.key."+class] = &compat.WorkerLabels{StrValue: new("free=" + class + "-free state=memory idle=24h")}
-		options.Classes = append(options.Classes, &limpetv1.WorkerClass{Space: class, Resource: &limpetv1.ResourceOptions{Name: resource, Total: units * limpetv1.AmountsPerUnit}})
+		options.Classes = append(options.Classes, &limpetv1.WorkerClass{Space: class, Resource: &limpetv1.ResourceOptions{Name: resource, Total: 24 * limpetv1.AmountsPerUnit}})
 	}
 	header, _ := proto.Marshal(options)
 	res, err := c.client.Dispatcher.Register(metadata.AppendToOutgoingContext(transporttest.Context(c.t), limpetv1.HeaderClasses, string(header)), request)
@@ -50,7 +50,7 @@ func (c *servedClass) addWorkerOfClasses(name, resource string, units int64, cla
 
 func TestFiguresOfTwoClassesWithOneResource(t *testing.T) {
 	shared := func(c *servedClass) *transporttest.Stream {
-		return c.addWorkerOfClasses("a", "gpu", 24, "audio", "chat")
+		return c.addWorkerOfClasses("a", "gpu", "audio", "chat")
 	}
 	type figures struct {
 		resource      *limpetv1.ClassResource
@@ -90,7 +90,7 @@ func TestFiguresOfTwoClassesWithOneResource(t *testing.T) {
 			func(c *servedClass) {
 				shared(c)
 				c.claimFor("audio", "busy", 24)
-				c.addIdleKey(c.addWorkerOfClasses("b", "gpu", 24, "chat"), "idle", 20)
+				c.addIdleKey(c.addWorkerOfClasses("b", "gpu", "chat"), "idle", 20)
 				c.claim("1", 14)
 			},
 			figures{&limpetv1.ClassResource{Total: 24, Held: 24}, "ENOUGH", 1},
@@ -98,8 +98,8 @@ func TestFiguresOfTwoClassesWithOneResource(t *testing.T) {
 		},
 		"many keys of a class with other workers wait": {
 			func(c *servedClass) {
-				c.addWorkerOfClasses("a", "gpu", 24, "audio")
-				c.addWorkerOfClasses("b", "gpu", 24, "chat")
+				c.addWorkerOfClasses("a", "gpu", "audio")
+				c.addWorkerOfClasses("b", "gpu", "chat")
 				for i := range 1001 {
 					c.claimFor("audio", strconv.Itoa(i), 24)
 				}
@@ -133,11 +133,11 @@ func TestFiguresOfTwoClassesWithOneResource(t *testing.T) {
 func TestFiguresWhileADeployRenamesTheResource(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		c := newServedClass(t)
-		c.addWorkerOfClasses("a", "gpu", 24, "chat")
+		c.addWorkerOfClasses("a", "gpu", "chat")
 		c.claim("busy", 20)
 		c.claim("1", 14)
 		c.claim("2", 14)
-		c.addWorkerOfClasses("b", "vram", 24, "chat")
+		c.addWorkerOfClasses("b", "vram", "chat")
 		synctest.Wait()
 		c.wantClassMetrics(`resource_capacity{class="chat"} 48`, `resource_held{class="chat"} 34`, `resource_waiting{class="chat"} 14`, `workers_needed{class="chat"} 3`)
 
