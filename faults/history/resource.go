@@ -37,7 +37,8 @@ const (
 	// RefusedClaim means that the worker lacked the amount that it has claimed for the key.
 	RefusedClaim = "refused claim"
 	// FailedLoad means that the worker has reported a failed load for the attempt. Detail of the Ended event is then StaysAfterFailedLoad
-	// if an identity or a folder binds the key, or if the call stays because a deploy has replaced its workflow.
+	// if an identity or a folder binds the key, if the call stays because a deploy has replaced its workflow, or if the key has
+	// neither an amount nor another worker.
 	FailedLoad           = "failed load"
 	StaysAfterFailedLoad = "stays"
 	// AfterFailedLoad means that the attempt has ended for another reason, after a load under the same binding had failed.

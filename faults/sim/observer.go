@@ -247,7 +247,7 @@ type lastSeen struct {
 	replacements map[string]state.Seq          // when imports and deletions of stored keys have succeeded, by call
 	diskWaits    map[state.KeyID]state.Instant // since when keys without a worker have waited for their disk
 	traffic      map[state.KeyID]*seenTraffic
-	failedLoads  map[state.KeyID]int64 // the fence of the latest failed load
+	failedLoads  map[state.KeyID]state.Instant // the start of the latest binding with a failed load
 }
 
 func newLastSeen() lastSeen {
@@ -256,7 +256,7 @@ func newLastSeen() lastSeen {
 		tasks: map[state.TaskRunID]*state.TaskRun{}, pins: map[state.RunID]*state.Pin{}, schedules: map[state.ScheduleID]*state.Schedule{}, events: map[string]bool{},
 		rateUnitsAt: map[state.TaskRunID]state.Instant{}, durableLogs: map[state.TaskRunID]*state.DurableLog{}, steps: map[string]seenStep{},
 		bindings: map[state.KeyID]*state.Binding{}, replacements: map[string]state.Seq{}, diskWaits: map[state.KeyID]state.Instant{},
-		failedLoads: map[state.KeyID]int64{},
+		failedLoads: map[state.KeyID]state.Instant{},
 	}
 }
 

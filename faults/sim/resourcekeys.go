@@ -78,7 +78,9 @@ func (d *entryDiff) noteRefusal(before, after state.View, c *limpetv1.ClaimResou
 func (d *entryDiff) noteFailedLoad(before state.View, c *limpetv1.ReportFailed) {
 	if t, ok := before.TaskRun(state.TaskRunID(c.GetTaskRunId())); ok && t.Status.Held() && t.Attempt == c.GetAttempt() {
 		d.endModes[attempt{string(t.ID), t.Attempt}] = history.FailedLoad
-		d.previous.failedLoads[before.MustRun(t.Run).Sticky.ID] = t.Fence
+		if b, isBound := before.Binding(before.MustRun(t.Run).Sticky.ID); isBound {
+			d.previous.failedLoads[b.ID] = b.Since
+		}
 	}
 }
 
@@ -89,14 +91,17 @@ func (d *entryDiff) withLoadOutcome(e history.Event, t *state.TaskRun) history.E
 		return e
 	}
 	e.Mode = d.endModes[attempt{e.TaskRun, t.Attempt}]
-	switch failedFence := d.previous.failedLoads[r.Sticky.ID]; {
-	case e.Mode == "" && failedFence != 0 && failedFence == t.Fence:
+	switch b, isBound := d.before.Binding(r.Sticky.ID); {
+	case !isBound:
+	case e.Mode == "" && b.Since == d.previous.failedLoads[b.ID]:
 		e.Mode = history.AfterFailedLoad
 	case e.Mode == history.FailedLoad:
 		isBoundByIdentity := d.before.MustWorker(t.Worker).Identity != "" && !t.Commits // the cluster has the state of a stored key
 		flow, isKnown := d.before.WorkflowByID(d.before.MustVersion(t.Version).Workflow)
 		mayNeedOldCode := isKnown && flow.Latest != t.Version && d.view.MustRun(r.ID).Sticky.Stage == state.KeyStaying
-		if isBoundByIdentity || mayNeedOldCode || d.before.ResidentFolder(r.Sticky.ID) != nil {
+		isOther := func(id string) bool { return id != e.Worker }
+		hasNowhereToGo := b.Amount == 0 && !slices.ContainsFunc(d.observer.workersWithRoom(d.before, t), isOther) // its claim has failed, so it holds nothing
+		if isBoundByIdentity || mayNeedOldCode || hasNowhereToGo || d.before.ResidentFolder(r.Sticky.ID) != nil {
 			e.Detail = history.StaysAfterFailedLoad
 		}
 	}
