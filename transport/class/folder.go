@@ -150,18 +150,14 @@ func (s *Service) confirmRemovedFolders(ctx context.Context, w *state.Worker, r 
 
 // ownWorkerWithDisk returns a worker of the calling process. It returns an error if the worker has registered no disk.
 func (s *Service) ownWorkerWithDisk(ctx context.Context, workerID string) (*state.Worker, error) {
-	id, err := input.ID("worker_id", workerID)
-	if err := cmp.Or(err, s.Cluster.Require(feature.Folders)); err != nil {
-		return nil, err
-	}
-	w, err := s.Cluster.OwnWorker(ctx, state.WorkerID(id))
+	w, err := s.ownWorker(ctx, workerID, feature.Folders)
 	if err == nil && w.Disk == "" { // the worker may have registered again at another node
 		if err = s.Cluster.WaitUpToDate(ctx); err == nil {
-			w, err = s.Cluster.OwnWorker(ctx, state.WorkerID(id))
+			w, err = s.Cluster.OwnWorker(ctx, w.ID)
 		}
 	}
 	if err == nil && w.Disk == "" {
-		return nil, &fsm.Refusal{Code: fsm.CodeConflict, Field: "worker_id", Got: id, Want: "must be a worker that has registered a disk and a class with a folder"}
+		return nil, &fsm.Refusal{Code: fsm.CodeConflict, Field: "worker_id", Got: string(w.ID), Want: "must be a worker that has registered a disk and a class with a folder"}
 	}
 	return w, err
 }

@@ -141,3 +141,17 @@ func WidenSharedSlots(v state.View, slots []*limpetv1.SlotRequest) {
 		}
 	}
 }
+
+// ownWorker returns the calling worker, for a call that needs a feature.
+func (s *Service) ownWorker(ctx context.Context, workerID string, needed feature.Feature) (*state.Worker, error) {
+	id, err := input.ID("worker_id", workerID)
+	if err == nil && s.Cluster.Require(needed) != nil { // a node that has just started may not know the cluster's level yet
+		if err = s.Cluster.WaitUpToDate(ctx); err == nil {
+			err = s.Cluster.Require(needed)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.Cluster.OwnWorker(ctx, state.WorkerID(id))
+}

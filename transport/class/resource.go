@@ -9,7 +9,6 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/feature"
-	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/request"
@@ -21,12 +20,11 @@ var resourceNamePattern = regexp.MustCompile(`^\w{1,` + strconv.Itoa(limpetv1.Ma
 
 // ClaimResource asks for the amount of a key that the calling worker holds.
 func (s *Service) ClaimResource(ctx context.Context, r *limpetv1.ClaimResourceRequest) (*limpetv1.ClaimResourceResponse, error) {
-	id, err := input.ID("worker_id", r.GetWorkerId())
 	key := r.GetKey()
-	if err := cmp.Or(err, checkFencedKey(key), input.Range("amount", r.GetAmount(), 1, limpetv1.MaxAmount), s.Cluster.Require(feature.Resources)); err != nil {
+	if err := cmp.Or(checkFencedKey(key), input.Range("amount", r.GetAmount(), 1, limpetv1.MaxAmount)); err != nil {
 		return nil, err
 	}
-	w, err := s.Cluster.OwnWorker(ctx, state.WorkerID(id))
+	w, err := s.ownWorker(ctx, r.GetWorkerId(), feature.Resources)
 	if err != nil {
 		return nil, err
 	}
