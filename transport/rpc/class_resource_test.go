@@ -1,9 +1,11 @@
 package rpc_test
 
 import (
+	"context"
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
@@ -69,4 +71,30 @@ func TestClaimResourceChecksItsInput(t *testing.T) {
 		transporttest.WantError(t, claim(1, limpetv1.MaxAmount+1), transporttest.Invalid("amount"))
 		transporttest.WantError(t, claim(1, 1), transporttest.Invalid("space")) // the class has no resource
 	})
+}
+
+// A refusal would be final, and fail the load. The worker is unknown, so a call that passes the check of the level ends with NotFound.
+func TestLaggingNodeLearnsTheLevelBeforeItRefusesAWorker(t *testing.T) {
+	const worker = "00000000-0000-4000-8000-000000000001"
+	for name, send := range map[string]func(context.Context, limpetv1.MemberClient) error{
+		"claim": func(ctx context.Context, c limpetv1.MemberClient) error {
+			key := &limpetv1.FencedKey{Space: "chat", Key: "a", Fence: 1}
+			_, err := c.ClaimResource(ctx, &limpetv1.ClaimResourceRequest{WorkerId: worker, Key: key, Amount: 1})
+			return err
+		},
+		"folders": func(ctx context.Context, c limpetv1.MemberClient) error {
+			_, err := c.CheckFolders(ctx, &limpetv1.CheckFoldersRequest{WorkerId: worker})
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				f := newFixtureWith(t, transporttest.Config{Level: 9})
+				f.node.Lag()
+				f.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_RaiseLevel{RaiseLevel: &limpetv1.RaiseLevel{Level: state.NewestLevel}}})
+				err := send(asProcess(t.Context()), limpetv1.NewMemberClient(f.client.Conn))
+				transporttest.WantError(t, err, transporttest.Error{Code: codes.NotFound, Field: "worker_id"})
+			})
+		})
+	}
 }

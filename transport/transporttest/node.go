@@ -313,7 +313,7 @@ func (n *Node) CheckFeature(f feature.Feature) *fsm.Refusal {
 	if f.Level() <= int(n.cluster.cfg.Level) { // the usual case needs no view, so tests don't count its allocations
 		return nil
 	}
-	view := n.cluster.View()
+	view := n.View()
 	if view.Has(f) {
 		return nil
 	}
