@@ -163,13 +163,15 @@ func (d randomizer) addResources(p *Plan) {
 			w.SDK = "python"
 		}
 	}
+	calls := Step{At: time.Second, For: p.Length - 2*time.Second, Operation: UseResources}
 	if !hasClass {
 		d.addResourceProbe(p)
 	}
-	p.Steps = append(p.Steps, Step{At: time.Second, For: p.Length - 2*time.Second, Operation: UseResources})
+	p.Steps = append(p.Steps, calls)
 }
 
-// addResourceProbe removes the calls of a plan, and keeps some keys busy until long after the faults.
+// addResourceProbe removes the calls of a plan, and keeps some keys busy. It adds a calm time after the last fault, in which a large
+// key must get its turn.
 func (d randomizer) addResourceProbe(p *Plan) {
 	p.Steps = slices.DeleteFunc(p.Steps, func(s Step) bool {
 		return (isCall(s.Operation) && s.Operation != Drain && s.Operation != Pause) || s.Operation == UseTopics
@@ -177,12 +179,20 @@ func (d randomizer) addResourceProbe(p *Plan) {
 	if p.ServeClass(); d.chance(0.3) {
 		p.Workers[len(p.Workers)-1].Resource.Total = 0
 	}
-	busy := Step{At: time.Second, For: p.Length + roomPatience + longestTurn, Operation: KeepBusy}
-	for i := range d.IntN(6) {
+	// The calm time exceeds the limit of I47 for a key that waits behind one other key.
+	busy := Step{At: time.Second, For: p.Length + roomPatience + 3*longestTurn, Operation: KeepBusy}
+	for i := range len(p.Workers) + d.IntN(2) {
 		busy.Targets = append(busy.Targets, fmt.Sprintf("chat/busy-%d@%d", i, 1+d.IntN(largestChatKey)))
 	}
-	large := Step{At: p.Length - time.Second, For: time.Second, Operation: KeepBusy, Targets: []string{fmt.Sprint("model/large@", p.Workers[0].Resource.Total)}}
+	var largestTotal int64 // a smaller key would mostly find an empty worker
+	for _, w := range p.Workers {
+		if !w.Resource.KeepsModels {
+			largestTotal = max(largestTotal, w.Resource.Total)
+		}
+	}
+	large := Step{At: p.Length - time.Second, For: time.Second, Operation: KeepBusy, Targets: []string{fmt.Sprint("model/large@", largestTotal)}}
 	p.Steps = append(p.Steps, Step{Operation: ProbeResources}, busy, large)
+	p.Length = busy.At + busy.For
 }
 
 // HasResources reports whether the classes of the plan declare a resource.
