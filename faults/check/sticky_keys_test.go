@@ -145,6 +145,9 @@ func plantedKeyHistories() []plantedHistory {
 		{"a free run is cancelled", "I33", "unsaved", ending(history.Cancelled)},
 		{"an operator discards the state", "I33", "", append(history.History{{Kind: history.Invoke, Op: history.OpDiscardState, Run: "f"}}, ending(history.Cancelled)...)},
 		{"a key leaves a lost worker", "I33", "", inEntries(onA, lost, unbound)},
+		{"a lost worker drains and returns", "I33", "", inLastEntry(inEntries(onA, lost, leaseEvent(history.LeaseLive, history.ModeDraining, 2)), unbound)},
+		{"a lost worker has drained at once", "I33", "", inLastEntry(inEntries(onA, lost, drained), unbound)},
+		{"a lost worker only returns", "I33", "unsaved", inLastEntry(inEntries(onA, lost, returned), unbound)},
 		{"a drain ends before the free run", "I33", "unsaved", inLastEntry(inEntries(onA, drained), unbound)},
 		{"a key leaves during a restart", "I33", "unsaved", inEntries(onA, drained, ev{Kind: history.KeyUnbound, Key: "k", Worker: "a", Mode: history.MustAwaitRestart})},
 		{
