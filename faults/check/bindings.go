@@ -45,8 +45,8 @@ func followBindings(h history.History, onEvent, afterEntry func(*bindingTracker,
 	endEntry()
 }
 
-// lossTracker maps each worker to its latest Lease event, with the Index of the latest one that lost the lease or began to drain
-// a lost worker.
+// lossTracker maps each worker to its latest Lease event, with the Index of the latest entry that lost the lease or began the
+// hand-over of a lost worker.
 type lossTracker map[string]history.Event
 
 func (l lossTracker) record(e history.Event) {
@@ -54,17 +54,17 @@ func (l lossTracker) record(e history.Event) {
 	if why := l[e.Worker].Cause; e.Mode == history.ModeDraining && (why == history.Drained || why == history.DrainDeadline) {
 		return
 	}
-	if e.Status != history.LeaseLost && !l.beginsLostDrain(e) {
+	if e.Status != history.LeaseLost && !l.beginsLostHandOver(e) {
 		e.Index = l[e.Worker].Index
 	}
 	l[e.Worker] = e
 }
 
-// beginsLostDrain reports whether a Lease event, which isn't recorded yet, begins the drain of a lost worker. That ends the
-// worker's keys at once, also if it returns later in the same entry.
-func (l lossTracker) beginsLostDrain(e history.Event) bool {
+// beginsLostHandOver reports whether a Lease event, which isn't recorded yet, begins the hand-over of a lost worker. That
+// can end the worker's keys at once, also if it returns later in the same entry.
+func (l lossTracker) beginsLostHandOver(e history.Event) bool {
 	old := l[e.Worker]
-	return old.Status == history.LeaseLost && old.Mode != history.ModeDraining && e.Mode == history.ModeDraining
+	return old.Status == history.LeaseLost && old.Mode != history.ModeDraining && e.Op == history.OpHandOver
 }
 
 // isLost reports whether the worker of an event is lost, or was lost and has returned within the event's log entry. For a

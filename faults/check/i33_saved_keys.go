@@ -22,7 +22,7 @@ func SavedKeys(h history.History) []Violation {
 		case e.Kind == history.Invoke && e.Op == history.OpDiscardState, e.Kind == history.Report && e.Op == history.OpCancelled && !history.Final(statuses[e.Run]):
 			mayBeCancelled[e.Run] = true
 		case e.Kind == history.Lease:
-			wasLostBeforeDrain[e.Worker] = losses.beginsLostDrain(e)
+			wasLostBeforeDrain[e.Worker] = losses.beginsLostHandOver(e)
 			losses.record(e)
 		case e.Kind == history.KeyUnbound && k.bound[e.Key].Task != "" && e.Mode != history.RefusedClaim:
 			lease := losses[e.Worker]

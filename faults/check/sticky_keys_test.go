@@ -145,8 +145,9 @@ func plantedKeyHistories() []plantedHistory {
 		{"a free run is cancelled", "I33", "unsaved", ending(history.Cancelled)},
 		{"an operator discards the state", "I33", "", append(history.History{{Kind: history.Invoke, Op: history.OpDiscardState, Run: "f"}}, ending(history.Cancelled)...)},
 		{"a key leaves a lost worker", "I33", "", inEntries(onA, lost, unbound)},
-		{"a lost worker drains and returns", "I33", "", inLastEntry(inEntries(onA, lost, leaseEvent(history.LeaseLive, history.ModeDraining, 2)), unbound)},
-		{"a lost worker has drained at once", "I33", "", inLastEntry(inEntries(onA, lost, drained), unbound)},
+		{"a lost worker hands over and returns", "I33", "", inLastEntry(inEntries(onA, lost, handingOver(draining)), unbound)},
+		{"a lost worker has handed over at once", "I33", "", inLastEntry(inEntries(onA, lost, handingOver(drained)), unbound)},
+		{"a lost worker returns, and drains until idle", "I33", "unsaved", inLastEntry(inEntries(onA, lost, draining), unbound)},
 		{"a lost worker only returns", "I33", "unsaved", inLastEntry(inEntries(onA, lost, returned), unbound)},
 		{"a drain ends before the free run", "I33", "unsaved", inLastEntry(inEntries(onA, drained), unbound)},
 		{"a key leaves during a restart", "I33", "unsaved", inEntries(onA, drained, ev{Kind: history.KeyUnbound, Key: "k", Worker: "a", Mode: history.MustAwaitRestart})},
@@ -165,4 +166,9 @@ func plantedKeyHistories() []plantedHistory {
 		{"a closing key waits for the call", "I34", "", inEntries(otherKey, start("1"), ev{Kind: history.KeyClosing, Key: "l"}, second, child3, start("3"))},
 		{"a draining worker waits for the call", "I34", "", inEntries(otherKey, start("1"), draining, second, child3, start("3"))},
 	}
+}
+
+func handingOver(lease ev) ev {
+	lease.Op = history.OpHandOver
+	return lease
 }

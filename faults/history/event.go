@@ -119,7 +119,8 @@ const (
 	Unpinned Kind = "state.unpinned"
 	// Restarted records that all tasks of Run start again because its worker was lost and its on_lost setting is restart.
 	Restarted Kind = "state.restarted"
-	// Lease records a change of a worker's lease: its Epoch, Status (live, suspect or lost) and Mode.
+	// Lease records a change of a worker's lease: its Epoch, Status (live, suspect or lost) and Mode. Op is OpHandOver if the worker
+	// drains, and hands its keys over.
 	Lease Kind = "state.lease"
 	// Assigned records that TaskRun was assigned to Worker with Attempt and Epoch. Cause is the scheduler's reason.
 	// Lender is the parent task run whose slots TaskRun uses, or empty. Detail is a label that TaskRun requires and
