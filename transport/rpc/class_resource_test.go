@@ -76,14 +76,15 @@ func TestClaimResourceChecksItsInput(t *testing.T) {
 // A refusal would be final, and fail the load. The worker is unknown, so a call that passes the check of the level ends with NotFound.
 func TestLaggingNodeLearnsTheLevelBeforeItRefusesAWorker(t *testing.T) {
 	const worker = "00000000-0000-4000-8000-000000000001"
+	key := &limpetv1.FencedKey{Space: "chat", Key: "a", Fence: 1}
 	for name, send := range map[string]func(context.Context, limpetv1.MemberClient) error{
 		"claim": func(ctx context.Context, c limpetv1.MemberClient) error {
-			key := &limpetv1.FencedKey{Space: "chat", Key: "a", Fence: 1}
 			_, err := c.ClaimResource(ctx, &limpetv1.ClaimResourceRequest{WorkerId: worker, Key: key, Amount: 1})
 			return err
 		},
 		"folders": func(ctx context.Context, c limpetv1.MemberClient) error {
-			_, err := c.CheckFolders(ctx, &limpetv1.CheckFoldersRequest{WorkerId: worker})
+			change := &limpetv1.FolderChange{Operation: limpetv1.FolderChange_WAIT}
+			_, err := c.PutFolder(ctx, &limpetv1.PutFolderRequest{WorkerId: worker, Key: key, Change: change})
 			return err
 		},
 	} {
