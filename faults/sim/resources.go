@@ -170,7 +170,7 @@ func (d randomizer) addResources(p *Plan) {
 	p.Steps = append(p.Steps, calls)
 }
 
-// addResourceProbe removes the calls of a plan, and keeps some keys busy. It adds a calm time after the last fault, in which a large
+// addResourceProbe removes the calls of a plan, and keeps some keys busy. It adds some time after the last fault, in which a large
 // key must get its turn.
 func (d randomizer) addResourceProbe(p *Plan) {
 	p.Steps = slices.DeleteFunc(p.Steps, func(s Step) bool {
@@ -179,7 +179,7 @@ func (d randomizer) addResourceProbe(p *Plan) {
 	if p.ServeClass(); d.chance(0.3) {
 		p.Workers[len(p.Workers)-1].Resource.Total = 0
 	}
-	// The calm time exceeds the limit of I47 for a key that waits behind one other key.
+	// The added time exceeds the limit of I47 for a key that waits behind one other key.
 	busy := Step{At: time.Second, For: p.Length + roomPatience + 3*longestTurn, Operation: KeepBusy}
 	for i := range len(p.Workers) + d.IntN(2) {
 		busy.Targets = append(busy.Targets, fmt.Sprintf("chat/busy-%d@%d", i, 1+d.IntN(largestChatKey)))
