@@ -225,6 +225,10 @@ func (t *observer) workerForSizedKey(v state.View, call *state.TaskRun) state.Wo
 		return state.WorkerID(ids[0])
 	}
 	id := v.MustRun(call.Run).Sticky.ID
+	need := v.KeyNeed(id)
+	if need != nil && (need.Worker != "" || len(need.FailedOn) > 0) { // after the wait of a SOFT folder, any worker can be reserved
+		return ""
+	}
 	stays := func(x history.Holder) bool {
 		b, _ := v.Binding(keyIDOf(x.Key))
 		return x.NeverEvicts || v.IsInUse(b)
@@ -234,10 +238,10 @@ func (t *observer) workerForSizedKey(v state.View, call *state.TaskRun) state.Wo
 		if !suitsKey(v, w, call) {
 			continue
 		}
-		room, need := t.roomOf(v, w, id), v.KeyNeed(id)
+		room := t.roomOf(v, w, id)
 		isChanging := slices.ContainsFunc(room.Holders, func(x history.Holder) bool { return x.IsLeaving || x.IsReserved })
 		switch {
-		case isChanging || t.hasRoomFor(v, w, id) || (need != nil && len(need.FailedOn) > 0):
+		case isChanging || t.hasRoomFor(v, w, id):
 			return ""
 		case w.Fits(v.Task(call).Slots) && room.Fits(id.Name(), amountOf(id.Name()), stays):
 			evicting = w.ID
