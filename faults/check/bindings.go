@@ -60,8 +60,8 @@ func (l lossTracker) record(e history.Event) {
 	l[e.Worker] = e
 }
 
-// beginsLostHandOver reports whether a Lease event, which isn't recorded yet, begins the hand-over of a lost worker. That
-// can end the worker's keys at once, also if it returns later in the same entry.
+// beginsLostHandOver reports whether a Lease event, which isn't recorded yet, begins the hand-over of a lost worker. Its
+// keys can then leave without a free run, even if the worker connects again in the same log entry.
 func (l lossTracker) beginsLostHandOver(e history.Event) bool {
 	old := l[e.Worker]
 	return old.Status == history.LeaseLost && old.Mode != history.ModeDraining && e.Op == history.OpHandOver

@@ -9,7 +9,7 @@ import "github.com/limpet-dev/limpet/faults/history"
 func SavedKeys(h history.History) []Violation {
 	f := violationList{invariant: "I33"}
 	freeRuns, statuses, mayBeCancelled, losses := map[string]string{}, map[string]string{}, map[string]bool{}, lossTracker{}
-	wasLostBeforeDrain := map[string]bool{}
+	handsOverWhileLost := map[string]bool{}
 	var left []history.Event // the KeyUnbound events of this entry, with the latest free run in Run
 	followBindings(h, func(k *bindingTracker, e history.Event) {
 		switch {
@@ -22,11 +22,11 @@ func SavedKeys(h history.History) []Violation {
 		case e.Kind == history.Invoke && e.Op == history.OpDiscardState, e.Kind == history.Report && e.Op == history.OpCancelled && !history.Final(statuses[e.Run]):
 			mayBeCancelled[e.Run] = true
 		case e.Kind == history.Lease:
-			wasLostBeforeDrain[e.Worker] = losses.beginsLostHandOver(e)
+			handsOverWhileLost[e.Worker] = losses.beginsLostHandOver(e)
 			losses.record(e)
 		case e.Kind == history.KeyUnbound && k.bound[e.Key].Task != "" && e.Mode != history.RefusedClaim:
 			lease := losses[e.Worker]
-			hasJustDrained := lease.Cause == history.Drained && lease.Index == e.Index && e.Mode != history.MayLeaveRestart && !wasLostBeforeDrain[e.Worker]
+			hasJustDrained := lease.Cause == history.Drained && lease.Index == e.Index && e.Mode != history.MayLeaveRestart && !handsOverWhileLost[e.Worker]
 			if !losses.isLost(e) || hasJustDrained || e.Mode == history.MustAwaitRestart {
 				e.Run = freeRuns[e.Key]
 				left = append(left, e)

@@ -84,12 +84,22 @@ func (d *entryDiff) recordBindings() {
 	}
 }
 
+// drainsForRestart reports whether the drain of a worker keeps its keys for the worker's next process.
+func drainsForRestart(w *state.Worker) bool {
+	return w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_KEEP && w.Identity != ""
+}
+
+// handsOverKeys reports whether a worker drains, and gives its keys to other workers without waiting until they are idle.
+func handsOverKeys(w *state.Worker) bool {
+	return w.Mode == state.ModeDraining && !drainsForRestart(w) && w.DrainKeys != limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE
+}
+
 // restartMode returns the Mode of the event for an open key that has left its worker, if the worker has drained for a restart
 // that keeps its keys. It returns "" in all other cases.
 func (d *entryDiff) restartMode(b *state.Binding) string {
 	hasDrainedForRestart := func(v state.View) bool {
 		w, ok := v.Worker(b.Worker)
-		return ok && w.Drained && w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_KEEP && w.Identity != "" && !w.IsSuperseded()
+		return ok && w.Drained && drainsForRestart(w) && !w.IsSuperseded()
 	}
 	switch {
 	case b.End != 0 || !hasDrainedForRestart(d.view):

@@ -13,7 +13,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/faults/check"
 	"github.com/limpet-dev/limpet/faults/history"
@@ -379,8 +378,7 @@ func (d *entryDiff) recordWorker(old, w *state.Worker) {
 		Kind: history.Lease, Worker: string(w.ID), Tenant: string(w.Tenant), Epoch: w.Lease.Epoch, Status: w.Lease.State.String(), Mode: w.Mode.String(),
 		Detail: say.Lease(w.Lease.Because()), Cause: w.Lease.Cause.String(),
 	}
-	awaitsRestart := w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_KEEP && w.Identity != ""
-	if w.Mode == state.ModeDraining && !awaitsRestart && w.DrainKeys != limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE {
+	if handsOverKeys(w) {
 		e.Op = history.OpHandOver
 	}
 	if w.Lease.State != state.LeaseLost && (old == nil || !reflect.DeepEqual(old.Lease, w.Lease)) {

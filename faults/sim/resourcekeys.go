@@ -225,8 +225,8 @@ func (t *observer) workerForSizedKey(v state.View, call *state.TaskRun) state.Wo
 		return state.WorkerID(ids[0])
 	}
 	id := v.MustRun(call.Run).Sticky.ID
-	need := v.KeyNeed(id)
-	if need != nil && (need.Worker != "" || len(need.FailedOn) > 0) { // after the wait of a SOFT folder, any worker can be reserved
+	// The loop below could miss the key's own reservation: suitsKey rejects the workers that lack the key's SOFT folder.
+	if need := v.KeyNeed(id); need != nil && (need.Worker != "" || len(need.FailedOn) > 0) {
 		return ""
 	}
 	stays := func(x history.Holder) bool {

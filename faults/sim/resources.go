@@ -163,7 +163,7 @@ func (d randomizer) addResources(p *Plan) {
 			w.SDK = "python"
 		}
 	}
-	calls := Step{At: time.Second, For: p.Length - 2*time.Second, Operation: UseResources}
+	calls := Step{At: time.Second, For: p.Length - 2*time.Second, Operation: UseResources} // before the probe lengthens the plan
 	if !hasClass {
 		d.addResourceProbe(p)
 	}

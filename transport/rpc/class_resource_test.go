@@ -73,7 +73,7 @@ func TestClaimResourceChecksItsInput(t *testing.T) {
 	})
 }
 
-// A refusal would be final, and fail the load. The worker is unknown, so a call that passes the check of the level ends with NotFound.
+// A refusal because of the level would fail the key's load. The test's worker doesn't exist, so NotFound shows that the level was accepted.
 func TestLaggingNodeLearnsTheLevelBeforeItRefusesAWorker(t *testing.T) {
 	const worker = "00000000-0000-4000-8000-000000000001"
 	key := &limpetv1.FencedKey{Space: "chat", Key: "a", Fence: 1}
