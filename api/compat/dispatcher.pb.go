@@ -2475,8 +2475,14 @@ type SubscribeToWorkflowEventsRequest struct {
 	WorkflowRunId       *string                `protobuf:"bytes,1,opt,name=workflow_run_id,json=workflowRunId,proto3,oneof" json:"workflow_run_id,omitempty"`
 	AdditionalMetaKey   *string                `protobuf:"bytes,2,opt,name=additional_meta_key,json=additionalMetaKey,proto3,oneof" json:"additional_meta_key,omitempty"`
 	AdditionalMetaValue *string                `protobuf:"bytes,3,opt,name=additional_meta_value,json=additionalMetaValue,proto3,oneof" json:"additional_meta_value,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// Only Limpet's libraries know the following fields.
+	//
+	// True to omit the chunks of the attempts that had ended before the subscription.
+	LimpetLatestAttempt bool `protobuf:"varint,1000,opt,name=limpet_latest_attempt,json=limpetLatestAttempt,proto3" json:"limpet_latest_attempt,omitempty"`
+	// True if the reader knows WorkflowEvent.limpet_is_dropped.
+	LimpetWithDrops bool `protobuf:"varint,1001,opt,name=limpet_with_drops,json=limpetWithDrops,proto3" json:"limpet_with_drops,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *SubscribeToWorkflowEventsRequest) Reset() {
@@ -2530,6 +2536,20 @@ func (x *SubscribeToWorkflowEventsRequest) GetAdditionalMetaValue() string {
 	return ""
 }
 
+func (x *SubscribeToWorkflowEventsRequest) GetLimpetLatestAttempt() bool {
+	if x != nil {
+		return x.LimpetLatestAttempt
+	}
+	return false
+}
+
+func (x *SubscribeToWorkflowEventsRequest) GetLimpetWithDrops() bool {
+	if x != nil {
+		return x.LimpetWithDrops
+	}
+	return false
+}
+
 type WorkflowEvent struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	WorkflowRunId string                 `protobuf:"bytes,1,opt,name=workflow_run_id,json=workflowRunId,proto3" json:"workflow_run_id,omitempty"`
@@ -2546,9 +2566,13 @@ type WorkflowEvent struct {
 	// Order of stream chunks, as counted by the task.
 	EventIndex *int64 `protobuf:"varint,10,opt,name=event_index,json=eventIndex,proto3,oneof" json:"event_index,omitempty"`
 	// True if a method has streamed event_payload as a JSON value. Only Limpet's libraries know this field.
-	LimpetIsJson  bool `protobuf:"varint,1000,opt,name=limpet_is_json,json=limpetIsJson,proto3" json:"limpet_is_json,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	LimpetIsJson bool `protobuf:"varint,1000,opt,name=limpet_is_json,json=limpetIsJson,proto3" json:"limpet_is_json,omitempty"`
+	// True in a STREAM event without a payload if the rest of the attempt's text was dropped at a limit.
+	LimpetIsDropped bool `protobuf:"varint,1001,opt,name=limpet_is_dropped,json=limpetIsDropped,proto3" json:"limpet_is_dropped,omitempty"`
+	// In a STREAM event, the attempt that has begun the chunk's text, from 0. retry_count is the task's latest attempt instead.
+	LimpetTextAttempt *int32 `protobuf:"varint,1002,opt,name=limpet_text_attempt,json=limpetTextAttempt,proto3,oneof" json:"limpet_text_attempt,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *WorkflowEvent) Reset() {
@@ -2656,6 +2680,20 @@ func (x *WorkflowEvent) GetLimpetIsJson() bool {
 		return x.LimpetIsJson
 	}
 	return false
+}
+
+func (x *WorkflowEvent) GetLimpetIsDropped() bool {
+	if x != nil {
+		return x.LimpetIsDropped
+	}
+	return false
+}
+
+func (x *WorkflowEvent) GetLimpetTextAttempt() int32 {
+	if x != nil && x.LimpetTextAttempt != nil {
+		return *x.LimpetTextAttempt
+	}
+	return 0
 }
 
 var File_compat_dispatcher_proto protoreflect.FileDescriptor
@@ -2877,14 +2915,16 @@ const file_compat_dispatcher_proto_rawDesc = "" +
 	"\x05error\x18\x04 \x01(\tH\x00R\x05error\x88\x01\x01\x12\x1b\n" +
 	"\x06output\x18\x05 \x01(\tH\x01R\x06output\x88\x01\x01B\b\n" +
 	"\x06_errorB\t\n" +
-	"\a_output\"\x83\x02\n" +
+	"\a_output\"\xe5\x02\n" +
 	" SubscribeToWorkflowEventsRequest\x12+\n" +
 	"\x0fworkflow_run_id\x18\x01 \x01(\tH\x00R\rworkflowRunId\x88\x01\x01\x123\n" +
 	"\x13additional_meta_key\x18\x02 \x01(\tH\x01R\x11additionalMetaKey\x88\x01\x01\x127\n" +
-	"\x15additional_meta_value\x18\x03 \x01(\tH\x02R\x13additionalMetaValue\x88\x01\x01B\x12\n" +
+	"\x15additional_meta_value\x18\x03 \x01(\tH\x02R\x13additionalMetaValue\x88\x01\x01\x123\n" +
+	"\x15limpet_latest_attempt\x18\xe8\a \x01(\bR\x13limpetLatestAttempt\x12+\n" +
+	"\x11limpet_with_drops\x18\xe9\a \x01(\bR\x0flimpetWithDropsB\x12\n" +
 	"\x10_workflow_run_idB\x16\n" +
 	"\x14_additional_meta_keyB\x18\n" +
-	"\x16_additional_meta_value\"\x8d\x04\n" +
+	"\x16_additional_meta_value\"\x88\x05\n" +
 	"\rWorkflowEvent\x12&\n" +
 	"\x0fworkflow_run_id\x18\x01 \x01(\tR\rworkflowRunId\x122\n" +
 	"\rresource_type\x18\x02 \x01(\x0e2\r.ResourceTypeR\fresourceType\x121\n" +
@@ -2901,10 +2941,13 @@ const file_compat_dispatcher_proto_rawDesc = "" +
 	"\vevent_index\x18\n" +
 	" \x01(\x03H\x02R\n" +
 	"eventIndex\x88\x01\x01\x12%\n" +
-	"\x0elimpet_is_json\x18\xe8\a \x01(\bR\flimpetIsJsonB\x0f\n" +
+	"\x0elimpet_is_json\x18\xe8\a \x01(\bR\flimpetIsJson\x12+\n" +
+	"\x11limpet_is_dropped\x18\xe9\a \x01(\bR\x0flimpetIsDropped\x124\n" +
+	"\x13limpet_text_attempt\x18\xea\a \x01(\x05H\x03R\x11limpetTextAttempt\x88\x01\x01B\x0f\n" +
 	"\r_task_retriesB\x0e\n" +
 	"\f_retry_countB\x0e\n" +
-	"\f_event_index*A\n" +
+	"\f_event_indexB\x16\n" +
+	"\x14_limpet_text_attempt*A\n" +
 	"\x04SDKS\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\x06\n" +
 	"\x02GO\x10\x01\x12\n" +

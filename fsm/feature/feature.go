@@ -311,6 +311,14 @@ var (
 	Resources = Feature{10, "resources"}
 	// FailedLoads moves a key whose load has failed, so that its next attempt prefers another worker.
 	FailedLoads = Feature{10, "moves after failed loads"}
+	// InnerSteps are steps that the function of another step takes.
+	InnerSteps = Feature{10, "steps inside steps"}
+	// ListCuts remove the end of a stored list.
+	ListCuts = Feature{10, "truncate and pop of stored lists"}
+	// LargeTurns raises the limits for the items of a call and for the value of a step, because all nodes can read larger items.
+	LargeTurns = Feature{10, "more than 1 MiB in the items of a call or the value of a step"}
+	// LongAnswers stores the chunks of a call in batches, and drops its text at a limit instead of refusing it.
+	LongAnswers = Feature{10, "dropping streamed text"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -8766,7 +8766,9 @@ type Chunk struct {
 	Wall    int64  `protobuf:"varint,3,opt,name=wall,proto3" json:"wall,omitempty"`
 	Message []byte `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
 	// True if the message is a JSON value, and no text.
-	IsJson        bool `protobuf:"varint,5,opt,name=is_json,json=isJson,proto3" json:"is_json,omitempty"`
+	IsJson bool `protobuf:"varint,5,opt,name=is_json,json=isJson,proto3" json:"is_json,omitempty"`
+	// True if the worker has dropped this chunk of a call, and all later ones of its attempt. Since level 10.
+	IsDropped     bool `protobuf:"varint,6,opt,name=is_dropped,json=isDropped,proto3" json:"is_dropped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8836,13 +8838,22 @@ func (x *Chunk) GetIsJson() bool {
 	return false
 }
 
+func (x *Chunk) GetIsDropped() bool {
+	if x != nil {
+		return x.IsDropped
+	}
+	return false
+}
+
 type PutChunks struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	TenantId string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
 	Chunks   []*Chunk               `protobuf:"bytes,2,rep,name=chunks,proto3" json:"chunks,omitempty"`
 	// ID of the caller's token, and incarnation of the calling process.
-	Token         string `protobuf:"bytes,3,opt,name=token,proto3" json:"token,omitempty"`
-	Incarnation   string `protobuf:"bytes,4,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	Token       string `protobuf:"bytes,3,opt,name=token,proto3" json:"token,omitempty"`
+	Incarnation string `protobuf:"bytes,4,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	// The attempt that has streamed the chunks, if the sender names it. From level 10 on, a call ignores those of earlier attempts.
+	Attempt       *int32 `protobuf:"varint,5,opt,name=attempt,proto3,oneof" json:"attempt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8903,6 +8914,13 @@ func (x *PutChunks) GetIncarnation() string {
 		return x.Incarnation
 	}
 	return ""
+}
+
+func (x *PutChunks) GetAttempt() int32 {
+	if x != nil && x.Attempt != nil {
+		return *x.Attempt
+	}
+	return 0
 }
 
 // AddWait makes a durable task wait until one condition of each group is met. If an earlier attempt has taken the same
@@ -12283,18 +12301,23 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12(\n" +
 	"\x05lines\x18\x02 \x03(\v2\x12.limpet.v1.LogLineR\x05lines\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\tR\x05token\x12 \n" +
-	"\vincarnation\x18\x04 \x01(\tR\vincarnation\"\x84\x01\n" +
+	"\vincarnation\x18\x04 \x01(\tR\vincarnation\"\xa3\x01\n" +
 	"\x05Chunk\x12\x1e\n" +
 	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x03R\x05index\x12\x12\n" +
 	"\x04wall\x18\x03 \x01(\x03R\x04wall\x12\x18\n" +
 	"\amessage\x18\x04 \x01(\fR\amessage\x12\x17\n" +
-	"\ais_json\x18\x05 \x01(\bR\x06isJson\"\x8a\x01\n" +
+	"\ais_json\x18\x05 \x01(\bR\x06isJson\x12\x1d\n" +
+	"\n" +
+	"is_dropped\x18\x06 \x01(\bR\tisDropped\"\xb5\x01\n" +
 	"\tPutChunks\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12(\n" +
 	"\x06chunks\x18\x02 \x03(\v2\x10.limpet.v1.ChunkR\x06chunks\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\tR\x05token\x12 \n" +
-	"\vincarnation\x18\x04 \x01(\tR\vincarnation\"\xb0\x01\n" +
+	"\vincarnation\x18\x04 \x01(\tR\vincarnation\x12\x1d\n" +
+	"\aattempt\x18\x05 \x01(\x05H\x00R\aattempt\x88\x01\x01B\n" +
+	"\n" +
+	"\b_attempt\"\xb0\x01\n" +
 	"\aAddWait\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
@@ -13015,6 +13038,7 @@ func file_limpet_v1_command_proto_init() {
 	file_limpet_v1_command_proto_msgTypes[24].OneofWrappers = []any{}
 	file_limpet_v1_command_proto_msgTypes[58].OneofWrappers = []any{}
 	file_limpet_v1_command_proto_msgTypes[69].OneofWrappers = []any{}
+	file_limpet_v1_command_proto_msgTypes[76].OneofWrappers = []any{}
 	file_limpet_v1_command_proto_msgTypes[79].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -189,7 +189,7 @@ const (
 	MaxKeyTimers      = 16
 	MaxKeyLists       = 16
 	// MaxCallItemBytes limits the JSON of all items that one call adds to stored lists.
-	MaxCallItemBytes = 1 << 20
+	MaxCallItemBytes = 3 << 20
 	// MaxStoredNameBytes limits the name of a field, a list or a timer.
 	MaxStoredNameBytes = 256
 	// MaxStoredDays limits the delay of a timer, and the time for which a key is kept.
@@ -199,6 +199,9 @@ const (
 	MaxCallEventBytes = 256 << 10
 )
 
+// MaxTurnBytesOfLevel9 replaces [MaxCallItemBytes] and [MaxStepValueBytes] until all nodes know level 10.
+const MaxTurnBytesOfLevel9 = 1 << 20
+
 // DefaultPageItems and MaxPageItems apply to one read of a stored list.
 const (
 	DefaultPageItems = 100
@@ -207,7 +210,8 @@ const (
 
 // IsOfList reports whether the change is about a stored list, and not about a field of the state.
 func (x *FieldChange) IsOfList() bool {
-	return x.GetOperation() == FieldChange_APPEND_ITEMS || x.GetOperation() == FieldChange_REPLACE_ITEMS
+	operation := x.GetOperation()
+	return operation == FieldChange_APPEND_ITEMS || operation == FieldChange_REPLACE_ITEMS || operation == FieldChange_CUT_ITEMS
 }
 
 // Limits of the steps of one call. They are part of the log's meaning.
@@ -216,8 +220,10 @@ const (
 	// MaxCallStepBytes limits all steps together. Each step counts about 200 bytes more than its contents.
 	MaxCallStepBytes = 16 << 20
 	// MaxStepValueBytes and MaxStepStreamedBytes limit the fields of one [MethodStep]. [MaxStoredNameBytes] limits its name.
-	MaxStepValueBytes    = 1 << 20
+	MaxStepValueBytes    = 3 << 20
 	MaxStepStreamedBytes = 2 << 20
+	// MaxStepDepth limits how many steps can be inside each other, including the outermost.
+	MaxStepDepth = 8
 	// MaxCallStepErrors and MaxCallStepErrorBytes limit the errors of ordinary steps. They don't count for the limits above.
 	MaxCallStepErrors     = 1000
 	MaxCallStepErrorBytes = 1 << 20

@@ -1962,19 +1962,227 @@ func (x *GetCallResponse) GetIsNewInstance() bool {
 	return false
 }
 
+type ListCallsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the class, with its namespace.
+	Space string `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
+	Key   string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// The field next of the previous page, or empty.
+	After         string `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListCallsRequest) Reset() {
+	*x = ListCallsRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListCallsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListCallsRequest) ProtoMessage() {}
+
+func (x *ListCallsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListCallsRequest.ProtoReflect.Descriptor instead.
+func (*ListCallsRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *ListCallsRequest) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *ListCallsRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *ListCallsRequest) GetAfter() string {
+	if x != nil {
+		return x.After
+	}
+	return ""
+}
+
+type ListCallsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A page ends after 1,000 calls or about 1 MiB, but has at least one call.
+	Calls []*UnfinishedCall `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`
+	// Empty on the last page.
+	Next          string `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListCallsResponse) Reset() {
+	*x = ListCallsResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListCallsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListCallsResponse) ProtoMessage() {}
+
+func (x *ListCallsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListCallsResponse.ProtoReflect.Descriptor instead.
+func (*ListCallsResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *ListCallsResponse) GetCalls() []*UnfinishedCall {
+	if x != nil {
+		return x.Calls
+	}
+	return nil
+}
+
+func (x *ListCallsResponse) GetNext() string {
+	if x != nil {
+		return x.Next
+	}
+	return ""
+}
+
+// UnfinishedCall is a call of a method that runs or waits.
+type UnfinishedCall struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	RunId string                 `protobuf:"bytes,1,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
+	// In lower case, without its class.
+	Method string `protobuf:"bytes,2,opt,name=method,proto3" json:"method,omitempty"`
+	// True while a worker has the call. Otherwise, it waits for its turn, for a worker, or for its next attempt.
+	IsRunning bool `protobuf:"varint,3,opt,name=is_running,json=isRunning,proto3" json:"is_running,omitempty"`
+	// The user of the ticket that has started the call, or empty.
+	User string `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
+	// The input of the run, as JSON. Its member "input" is the argument.
+	Input         string `protobuf:"bytes,5,opt,name=input,proto3" json:"input,omitempty"`
+	CreatedUnixMs int64  `protobuf:"varint,6,opt,name=created_unix_ms,json=createdUnixMs,proto3" json:"created_unix_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnfinishedCall) Reset() {
+	*x = UnfinishedCall{}
+	mi := &file_limpet_v1_member_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnfinishedCall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnfinishedCall) ProtoMessage() {}
+
+func (x *UnfinishedCall) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnfinishedCall.ProtoReflect.Descriptor instead.
+func (*UnfinishedCall) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *UnfinishedCall) GetRunId() string {
+	if x != nil {
+		return x.RunId
+	}
+	return ""
+}
+
+func (x *UnfinishedCall) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *UnfinishedCall) GetIsRunning() bool {
+	if x != nil {
+		return x.IsRunning
+	}
+	return false
+}
+
+func (x *UnfinishedCall) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *UnfinishedCall) GetInput() string {
+	if x != nil {
+		return x.Input
+	}
+	return ""
+}
+
+func (x *UnfinishedCall) GetCreatedUnixMs() int64 {
+	if x != nil {
+		return x.CreatedUnixMs
+	}
+	return 0
+}
+
 type PutTextRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	TaskRunId string                 `protobuf:"bytes,1,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
 	Attempt   int32                  `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// Up to 1,000 chunks.
-	Chunks        []*TextChunk `protobuf:"bytes,3,rep,name=chunks,proto3" json:"chunks,omitempty"`
+	Chunks []*TextChunk `protobuf:"bytes,3,rep,name=chunks,proto3" json:"chunks,omitempty"`
+	// If it is set, chunks must be empty. The worker lacks the chunk with this index, and sends no further text in this attempt.
+	// Readers are told that the rest was dropped. Nodes refuse it below level 10.
+	DroppedIndex  *int64 `protobuf:"varint,4,opt,name=dropped_index,json=droppedIndex,proto3,oneof" json:"dropped_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PutTextRequest) Reset() {
 	*x = PutTextRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[29]
+	mi := &file_limpet_v1_member_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1986,7 +2194,7 @@ func (x *PutTextRequest) String() string {
 func (*PutTextRequest) ProtoMessage() {}
 
 func (x *PutTextRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[29]
+	mi := &file_limpet_v1_member_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1999,7 +2207,7 @@ func (x *PutTextRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutTextRequest.ProtoReflect.Descriptor instead.
 func (*PutTextRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{29}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PutTextRequest) GetTaskRunId() string {
@@ -2023,6 +2231,13 @@ func (x *PutTextRequest) GetChunks() []*TextChunk {
 	return nil
 }
 
+func (x *PutTextRequest) GetDroppedIndex() int64 {
+	if x != nil && x.DroppedIndex != nil {
+		return *x.DroppedIndex
+	}
+	return 0
+}
+
 type TextChunk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The position of the chunk in the text of the attempt, from 0.
@@ -2036,7 +2251,7 @@ type TextChunk struct {
 
 func (x *TextChunk) Reset() {
 	*x = TextChunk{}
-	mi := &file_limpet_v1_member_proto_msgTypes[30]
+	mi := &file_limpet_v1_member_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2048,7 +2263,7 @@ func (x *TextChunk) String() string {
 func (*TextChunk) ProtoMessage() {}
 
 func (x *TextChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[30]
+	mi := &file_limpet_v1_member_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2061,7 +2276,7 @@ func (x *TextChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TextChunk.ProtoReflect.Descriptor instead.
 func (*TextChunk) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{30}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *TextChunk) GetIndex() int64 {
@@ -2093,7 +2308,7 @@ type PutTextResponse struct {
 
 func (x *PutTextResponse) Reset() {
 	*x = PutTextResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[31]
+	mi := &file_limpet_v1_member_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2105,7 +2320,7 @@ func (x *PutTextResponse) String() string {
 func (*PutTextResponse) ProtoMessage() {}
 
 func (x *PutTextResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[31]
+	mi := &file_limpet_v1_member_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2118,7 +2333,7 @@ func (x *PutTextResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutTextResponse.ProtoReflect.Descriptor instead.
 func (*PutTextResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{31}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{34}
 }
 
 type ReportWaitsRequest struct {
@@ -2132,7 +2347,7 @@ type ReportWaitsRequest struct {
 
 func (x *ReportWaitsRequest) Reset() {
 	*x = ReportWaitsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[32]
+	mi := &file_limpet_v1_member_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2144,7 +2359,7 @@ func (x *ReportWaitsRequest) String() string {
 func (*ReportWaitsRequest) ProtoMessage() {}
 
 func (x *ReportWaitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[32]
+	mi := &file_limpet_v1_member_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2157,7 +2372,7 @@ func (x *ReportWaitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportWaitsRequest.ProtoReflect.Descriptor instead.
 func (*ReportWaitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{32}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ReportWaitsRequest) GetWorkerId() string {
@@ -2188,7 +2403,7 @@ type CallWait struct {
 
 func (x *CallWait) Reset() {
 	*x = CallWait{}
-	mi := &file_limpet_v1_member_proto_msgTypes[33]
+	mi := &file_limpet_v1_member_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2200,7 +2415,7 @@ func (x *CallWait) String() string {
 func (*CallWait) ProtoMessage() {}
 
 func (x *CallWait) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[33]
+	mi := &file_limpet_v1_member_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2213,7 +2428,7 @@ func (x *CallWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallWait.ProtoReflect.Descriptor instead.
 func (*CallWait) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{33}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CallWait) GetTaskRunId() string {
@@ -2246,7 +2461,7 @@ type ReportWaitsResponse struct {
 
 func (x *ReportWaitsResponse) Reset() {
 	*x = ReportWaitsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[34]
+	mi := &file_limpet_v1_member_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2258,7 +2473,7 @@ func (x *ReportWaitsResponse) String() string {
 func (*ReportWaitsResponse) ProtoMessage() {}
 
 func (x *ReportWaitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[34]
+	mi := &file_limpet_v1_member_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2271,7 +2486,7 @@ func (x *ReportWaitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportWaitsResponse.ProtoReflect.Descriptor instead.
 func (*ReportWaitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{34}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ReportWaitsResponse) GetCircles() []*Circle {
@@ -2293,7 +2508,7 @@ type Circle struct {
 
 func (x *Circle) Reset() {
 	*x = Circle{}
-	mi := &file_limpet_v1_member_proto_msgTypes[35]
+	mi := &file_limpet_v1_member_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2305,7 +2520,7 @@ func (x *Circle) String() string {
 func (*Circle) ProtoMessage() {}
 
 func (x *Circle) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[35]
+	mi := &file_limpet_v1_member_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2318,7 +2533,7 @@ func (x *Circle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Circle.ProtoReflect.Descriptor instead.
 func (*Circle) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{35}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Circle) GetWait() *CallWait {
@@ -2346,7 +2561,7 @@ type PutClassWorkflowRequest struct {
 
 func (x *PutClassWorkflowRequest) Reset() {
 	*x = PutClassWorkflowRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[36]
+	mi := &file_limpet_v1_member_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2358,7 +2573,7 @@ func (x *PutClassWorkflowRequest) String() string {
 func (*PutClassWorkflowRequest) ProtoMessage() {}
 
 func (x *PutClassWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[36]
+	mi := &file_limpet_v1_member_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2371,7 +2586,7 @@ func (x *PutClassWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutClassWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*PutClassWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{36}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PutClassWorkflowRequest) GetWorkflow() []byte {
@@ -2396,7 +2611,7 @@ type PutClassWorkflowResponse struct {
 
 func (x *PutClassWorkflowResponse) Reset() {
 	*x = PutClassWorkflowResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[37]
+	mi := &file_limpet_v1_member_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2408,7 +2623,7 @@ func (x *PutClassWorkflowResponse) String() string {
 func (*PutClassWorkflowResponse) ProtoMessage() {}
 
 func (x *PutClassWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[37]
+	mi := &file_limpet_v1_member_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2421,7 +2636,7 @@ func (x *PutClassWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutClassWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*PutClassWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{37}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{40}
 }
 
 type CommitCallRequest struct {
@@ -2439,7 +2654,7 @@ type CommitCallRequest struct {
 
 func (x *CommitCallRequest) Reset() {
 	*x = CommitCallRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[38]
+	mi := &file_limpet_v1_member_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2451,7 +2666,7 @@ func (x *CommitCallRequest) String() string {
 func (*CommitCallRequest) ProtoMessage() {}
 
 func (x *CommitCallRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[38]
+	mi := &file_limpet_v1_member_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2464,7 +2679,7 @@ func (x *CommitCallRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitCallRequest.ProtoReflect.Descriptor instead.
 func (*CommitCallRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{38}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *CommitCallRequest) GetTaskRunId() string {
@@ -2510,7 +2725,7 @@ type CommitCallResponse struct {
 
 func (x *CommitCallResponse) Reset() {
 	*x = CommitCallResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[39]
+	mi := &file_limpet_v1_member_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2522,7 +2737,7 @@ func (x *CommitCallResponse) String() string {
 func (*CommitCallResponse) ProtoMessage() {}
 
 func (x *CommitCallResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[39]
+	mi := &file_limpet_v1_member_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2535,7 +2750,7 @@ func (x *CommitCallResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitCallResponse.ProtoReflect.Descriptor instead.
 func (*CommitCallResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{39}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{42}
 }
 
 type LoadStepsRequest struct {
@@ -2556,7 +2771,7 @@ type LoadStepsRequest struct {
 
 func (x *LoadStepsRequest) Reset() {
 	*x = LoadStepsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[40]
+	mi := &file_limpet_v1_member_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2568,7 +2783,7 @@ func (x *LoadStepsRequest) String() string {
 func (*LoadStepsRequest) ProtoMessage() {}
 
 func (x *LoadStepsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[40]
+	mi := &file_limpet_v1_member_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2581,7 +2796,7 @@ func (x *LoadStepsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStepsRequest.ProtoReflect.Descriptor instead.
 func (*LoadStepsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{40}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *LoadStepsRequest) GetTaskRunId() string {
@@ -2634,7 +2849,7 @@ type LoadStepsResponse struct {
 	Steps []*MethodStep `protobuf:"bytes,2,rep,name=steps,proto3" json:"steps,omitempty"`
 	// 0 on the last page.
 	Next int64 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`
-	// True if PutStep accepts the statuses RAISED and UNSTORABLE.
+	// True from level 10 on. PutStep then accepts the statuses RAISED and UNSTORABLE, inner steps, and values over 1 MiB.
 	StoresErrors  bool `protobuf:"varint,4,opt,name=stores_errors,json=storesErrors,proto3" json:"stores_errors,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2642,7 +2857,7 @@ type LoadStepsResponse struct {
 
 func (x *LoadStepsResponse) Reset() {
 	*x = LoadStepsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[41]
+	mi := &file_limpet_v1_member_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2654,7 +2869,7 @@ func (x *LoadStepsResponse) String() string {
 func (*LoadStepsResponse) ProtoMessage() {}
 
 func (x *LoadStepsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[41]
+	mi := &file_limpet_v1_member_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2667,7 +2882,7 @@ func (x *LoadStepsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStepsResponse.ProtoReflect.Descriptor instead.
 func (*LoadStepsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{41}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *LoadStepsResponse) GetIsStale() bool {
@@ -2713,7 +2928,7 @@ type PutStepRequest struct {
 
 func (x *PutStepRequest) Reset() {
 	*x = PutStepRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[42]
+	mi := &file_limpet_v1_member_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2725,7 +2940,7 @@ func (x *PutStepRequest) String() string {
 func (*PutStepRequest) ProtoMessage() {}
 
 func (x *PutStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[42]
+	mi := &file_limpet_v1_member_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2738,7 +2953,7 @@ func (x *PutStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutStepRequest.ProtoReflect.Descriptor instead.
 func (*PutStepRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{42}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PutStepRequest) GetTaskRunId() string {
@@ -2789,7 +3004,7 @@ type PutStepResponse struct {
 
 func (x *PutStepResponse) Reset() {
 	*x = PutStepResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[43]
+	mi := &file_limpet_v1_member_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2801,7 +3016,7 @@ func (x *PutStepResponse) String() string {
 func (*PutStepResponse) ProtoMessage() {}
 
 func (x *PutStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[43]
+	mi := &file_limpet_v1_member_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2814,7 +3029,7 @@ func (x *PutStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutStepResponse.ProtoReflect.Descriptor instead.
 func (*PutStepResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{43}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PutStepResponse) GetIsStale() bool {
@@ -2845,7 +3060,7 @@ type ReportUnusedStepsRequest struct {
 
 func (x *ReportUnusedStepsRequest) Reset() {
 	*x = ReportUnusedStepsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[44]
+	mi := &file_limpet_v1_member_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2857,7 +3072,7 @@ func (x *ReportUnusedStepsRequest) String() string {
 func (*ReportUnusedStepsRequest) ProtoMessage() {}
 
 func (x *ReportUnusedStepsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[44]
+	mi := &file_limpet_v1_member_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2870,7 +3085,7 @@ func (x *ReportUnusedStepsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportUnusedStepsRequest.ProtoReflect.Descriptor instead.
 func (*ReportUnusedStepsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{44}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ReportUnusedStepsRequest) GetTaskRunId() string {
@@ -2909,7 +3124,7 @@ type ReportUnusedStepsResponse struct {
 
 func (x *ReportUnusedStepsResponse) Reset() {
 	*x = ReportUnusedStepsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[45]
+	mi := &file_limpet_v1_member_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2921,7 +3136,7 @@ func (x *ReportUnusedStepsResponse) String() string {
 func (*ReportUnusedStepsResponse) ProtoMessage() {}
 
 func (x *ReportUnusedStepsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[45]
+	mi := &file_limpet_v1_member_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2934,7 +3149,7 @@ func (x *ReportUnusedStepsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportUnusedStepsResponse.ProtoReflect.Descriptor instead.
 func (*ReportUnusedStepsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{45}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{48}
 }
 
 type LoadChildKeysRequest struct {
@@ -2951,7 +3166,7 @@ type LoadChildKeysRequest struct {
 
 func (x *LoadChildKeysRequest) Reset() {
 	*x = LoadChildKeysRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[46]
+	mi := &file_limpet_v1_member_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2963,7 +3178,7 @@ func (x *LoadChildKeysRequest) String() string {
 func (*LoadChildKeysRequest) ProtoMessage() {}
 
 func (x *LoadChildKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[46]
+	mi := &file_limpet_v1_member_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2976,7 +3191,7 @@ func (x *LoadChildKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadChildKeysRequest.ProtoReflect.Descriptor instead.
 func (*LoadChildKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{46}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *LoadChildKeysRequest) GetTaskRunId() string {
@@ -3020,7 +3235,7 @@ type LoadChildKeysResponse struct {
 
 func (x *LoadChildKeysResponse) Reset() {
 	*x = LoadChildKeysResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[47]
+	mi := &file_limpet_v1_member_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3032,7 +3247,7 @@ func (x *LoadChildKeysResponse) String() string {
 func (*LoadChildKeysResponse) ProtoMessage() {}
 
 func (x *LoadChildKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[47]
+	mi := &file_limpet_v1_member_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3045,7 +3260,7 @@ func (x *LoadChildKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadChildKeysResponse.ProtoReflect.Descriptor instead.
 func (*LoadChildKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{47}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *LoadChildKeysResponse) GetIsStale() bool {
@@ -3081,7 +3296,7 @@ type ChildKeyInfo struct {
 
 func (x *ChildKeyInfo) Reset() {
 	*x = ChildKeyInfo{}
-	mi := &file_limpet_v1_member_proto_msgTypes[48]
+	mi := &file_limpet_v1_member_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3093,7 +3308,7 @@ func (x *ChildKeyInfo) String() string {
 func (*ChildKeyInfo) ProtoMessage() {}
 
 func (x *ChildKeyInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[48]
+	mi := &file_limpet_v1_member_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3106,7 +3321,7 @@ func (x *ChildKeyInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChildKeyInfo.ProtoReflect.Descriptor instead.
 func (*ChildKeyInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{48}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ChildKeyInfo) GetWorkflow() string {
@@ -3133,7 +3348,7 @@ type LoadStateRequest struct {
 
 func (x *LoadStateRequest) Reset() {
 	*x = LoadStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[49]
+	mi := &file_limpet_v1_member_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3145,7 +3360,7 @@ func (x *LoadStateRequest) String() string {
 func (*LoadStateRequest) ProtoMessage() {}
 
 func (x *LoadStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[49]
+	mi := &file_limpet_v1_member_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3158,7 +3373,7 @@ func (x *LoadStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStateRequest.ProtoReflect.Descriptor instead.
 func (*LoadStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{49}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *LoadStateRequest) GetWorkerId() string {
@@ -3191,7 +3406,7 @@ type LoadStateResponse struct {
 
 func (x *LoadStateResponse) Reset() {
 	*x = LoadStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[50]
+	mi := &file_limpet_v1_member_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3203,7 +3418,7 @@ func (x *LoadStateResponse) String() string {
 func (*LoadStateResponse) ProtoMessage() {}
 
 func (x *LoadStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[50]
+	mi := &file_limpet_v1_member_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3216,7 +3431,7 @@ func (x *LoadStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStateResponse.ProtoReflect.Descriptor instead.
 func (*LoadStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{50}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *LoadStateResponse) GetVersion() string {
@@ -3254,7 +3469,7 @@ type LoadItemsRequest struct {
 	Attempt   int32  `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Proof     string `protobuf:"bytes,3,opt,name=proof,proto3" json:"proof,omitempty"`
 	List      string `protobuf:"bytes,4,opt,name=list,proto3" json:"list,omitempty"`
-	// From LoadStateResponse. If a later commit has cleared the list or has stored its first item, it is the version of that commit.
+	// From LoadStateResponse. If a later commit has cleared or cut the list, or has stored its first item, it is the version of that commit.
 	Generation string `protobuf:"bytes,5,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The position of the first item, from 0.
 	Start int64 `protobuf:"varint,6,opt,name=start,proto3" json:"start,omitempty"`
@@ -3266,7 +3481,7 @@ type LoadItemsRequest struct {
 
 func (x *LoadItemsRequest) Reset() {
 	*x = LoadItemsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[51]
+	mi := &file_limpet_v1_member_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3278,7 +3493,7 @@ func (x *LoadItemsRequest) String() string {
 func (*LoadItemsRequest) ProtoMessage() {}
 
 func (x *LoadItemsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[51]
+	mi := &file_limpet_v1_member_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3291,7 +3506,7 @@ func (x *LoadItemsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadItemsRequest.ProtoReflect.Descriptor instead.
 func (*LoadItemsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{51}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *LoadItemsRequest) GetTaskRunId() string {
@@ -3355,7 +3570,7 @@ type LoadItemsResponse struct {
 
 func (x *LoadItemsResponse) Reset() {
 	*x = LoadItemsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[52]
+	mi := &file_limpet_v1_member_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3367,7 +3582,7 @@ func (x *LoadItemsResponse) String() string {
 func (*LoadItemsResponse) ProtoMessage() {}
 
 func (x *LoadItemsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[52]
+	mi := &file_limpet_v1_member_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3380,7 +3595,7 @@ func (x *LoadItemsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadItemsResponse.ProtoReflect.Descriptor instead.
 func (*LoadItemsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{52}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *LoadItemsResponse) GetIsStale() bool {
@@ -3407,7 +3622,7 @@ type GetFolderRequest struct {
 
 func (x *GetFolderRequest) Reset() {
 	*x = GetFolderRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[53]
+	mi := &file_limpet_v1_member_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3419,7 +3634,7 @@ func (x *GetFolderRequest) String() string {
 func (*GetFolderRequest) ProtoMessage() {}
 
 func (x *GetFolderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[53]
+	mi := &file_limpet_v1_member_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3432,7 +3647,7 @@ func (x *GetFolderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFolderRequest.ProtoReflect.Descriptor instead.
 func (*GetFolderRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{53}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *GetFolderRequest) GetWorkerId() string {
@@ -3468,7 +3683,7 @@ type GetFolderResponse struct {
 
 func (x *GetFolderResponse) Reset() {
 	*x = GetFolderResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[54]
+	mi := &file_limpet_v1_member_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3480,7 +3695,7 @@ func (x *GetFolderResponse) String() string {
 func (*GetFolderResponse) ProtoMessage() {}
 
 func (x *GetFolderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[54]
+	mi := &file_limpet_v1_member_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3493,7 +3708,7 @@ func (x *GetFolderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFolderResponse.ProtoReflect.Descriptor instead.
 func (*GetFolderResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{54}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GetFolderResponse) GetIsStale() bool {
@@ -3549,7 +3764,7 @@ type PutFolderRequest struct {
 
 func (x *PutFolderRequest) Reset() {
 	*x = PutFolderRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[55]
+	mi := &file_limpet_v1_member_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3561,7 +3776,7 @@ func (x *PutFolderRequest) String() string {
 func (*PutFolderRequest) ProtoMessage() {}
 
 func (x *PutFolderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[55]
+	mi := &file_limpet_v1_member_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3574,7 +3789,7 @@ func (x *PutFolderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutFolderRequest.ProtoReflect.Descriptor instead.
 func (*PutFolderRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{55}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PutFolderRequest) GetWorkerId() string {
@@ -3608,7 +3823,7 @@ type PutFolderResponse struct {
 
 func (x *PutFolderResponse) Reset() {
 	*x = PutFolderResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[56]
+	mi := &file_limpet_v1_member_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3620,7 +3835,7 @@ func (x *PutFolderResponse) String() string {
 func (*PutFolderResponse) ProtoMessage() {}
 
 func (x *PutFolderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[56]
+	mi := &file_limpet_v1_member_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3633,7 +3848,7 @@ func (x *PutFolderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutFolderResponse.ProtoReflect.Descriptor instead.
 func (*PutFolderResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{56}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *PutFolderResponse) GetIsStale() bool {
@@ -3655,7 +3870,7 @@ type ClaimResourceRequest struct {
 
 func (x *ClaimResourceRequest) Reset() {
 	*x = ClaimResourceRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[57]
+	mi := &file_limpet_v1_member_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3667,7 +3882,7 @@ func (x *ClaimResourceRequest) String() string {
 func (*ClaimResourceRequest) ProtoMessage() {}
 
 func (x *ClaimResourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[57]
+	mi := &file_limpet_v1_member_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3680,7 +3895,7 @@ func (x *ClaimResourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimResourceRequest.ProtoReflect.Descriptor instead.
 func (*ClaimResourceRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{57}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ClaimResourceRequest) GetWorkerId() string {
@@ -3715,7 +3930,7 @@ type ClaimResourceResponse struct {
 
 func (x *ClaimResourceResponse) Reset() {
 	*x = ClaimResourceResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[58]
+	mi := &file_limpet_v1_member_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3727,7 +3942,7 @@ func (x *ClaimResourceResponse) String() string {
 func (*ClaimResourceResponse) ProtoMessage() {}
 
 func (x *ClaimResourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[58]
+	mi := &file_limpet_v1_member_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3740,7 +3955,7 @@ func (x *ClaimResourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimResourceResponse.ProtoReflect.Descriptor instead.
 func (*ClaimResourceResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{58}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ClaimResourceResponse) GetIsStale() bool {
@@ -3765,7 +3980,7 @@ type CheckFoldersRequest struct {
 
 func (x *CheckFoldersRequest) Reset() {
 	*x = CheckFoldersRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[59]
+	mi := &file_limpet_v1_member_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3777,7 +3992,7 @@ func (x *CheckFoldersRequest) String() string {
 func (*CheckFoldersRequest) ProtoMessage() {}
 
 func (x *CheckFoldersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[59]
+	mi := &file_limpet_v1_member_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3790,7 +4005,7 @@ func (x *CheckFoldersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFoldersRequest.ProtoReflect.Descriptor instead.
 func (*CheckFoldersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{59}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CheckFoldersRequest) GetWorkerId() string {
@@ -3833,7 +4048,7 @@ type LocalFolder struct {
 
 func (x *LocalFolder) Reset() {
 	*x = LocalFolder{}
-	mi := &file_limpet_v1_member_proto_msgTypes[60]
+	mi := &file_limpet_v1_member_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3845,7 +4060,7 @@ func (x *LocalFolder) String() string {
 func (*LocalFolder) ProtoMessage() {}
 
 func (x *LocalFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[60]
+	mi := &file_limpet_v1_member_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3858,7 +4073,7 @@ func (x *LocalFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalFolder.ProtoReflect.Descriptor instead.
 func (*LocalFolder) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{60}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *LocalFolder) GetSpace() string {
@@ -3896,7 +4111,7 @@ type CheckFoldersResponse struct {
 
 func (x *CheckFoldersResponse) Reset() {
 	*x = CheckFoldersResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[61]
+	mi := &file_limpet_v1_member_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3908,7 +4123,7 @@ func (x *CheckFoldersResponse) String() string {
 func (*CheckFoldersResponse) ProtoMessage() {}
 
 func (x *CheckFoldersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[61]
+	mi := &file_limpet_v1_member_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3921,7 +4136,7 @@ func (x *CheckFoldersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFoldersResponse.ProtoReflect.Descriptor instead.
 func (*CheckFoldersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{61}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *CheckFoldersResponse) GetHome() string {
@@ -3963,7 +4178,7 @@ type ReadListRequest struct {
 
 func (x *ReadListRequest) Reset() {
 	*x = ReadListRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[62]
+	mi := &file_limpet_v1_member_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3975,7 +4190,7 @@ func (x *ReadListRequest) String() string {
 func (*ReadListRequest) ProtoMessage() {}
 
 func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[62]
+	mi := &file_limpet_v1_member_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3988,7 +4203,7 @@ func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListRequest.ProtoReflect.Descriptor instead.
 func (*ReadListRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{62}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ReadListRequest) GetSpace() string {
@@ -4048,7 +4263,7 @@ type ReadListResponse struct {
 
 func (x *ReadListResponse) Reset() {
 	*x = ReadListResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[63]
+	mi := &file_limpet_v1_member_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4060,7 +4275,7 @@ func (x *ReadListResponse) String() string {
 func (*ReadListResponse) ProtoMessage() {}
 
 func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[63]
+	mi := &file_limpet_v1_member_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4073,7 +4288,7 @@ func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListResponse.ProtoReflect.Descriptor instead.
 func (*ReadListResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{63}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ReadListResponse) GetItems() []string {
@@ -4115,7 +4330,7 @@ type GetStateRequest struct {
 
 func (x *GetStateRequest) Reset() {
 	*x = GetStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[64]
+	mi := &file_limpet_v1_member_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4127,7 +4342,7 @@ func (x *GetStateRequest) String() string {
 func (*GetStateRequest) ProtoMessage() {}
 
 func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[64]
+	mi := &file_limpet_v1_member_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4140,7 +4355,7 @@ func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateRequest.ProtoReflect.Descriptor instead.
 func (*GetStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{64}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *GetStateRequest) GetSpace() string {
@@ -4167,7 +4382,7 @@ type GetStateResponse struct {
 
 func (x *GetStateResponse) Reset() {
 	*x = GetStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[65]
+	mi := &file_limpet_v1_member_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4179,7 +4394,7 @@ func (x *GetStateResponse) String() string {
 func (*GetStateResponse) ProtoMessage() {}
 
 func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[65]
+	mi := &file_limpet_v1_member_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4192,7 +4407,7 @@ func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateResponse.ProtoReflect.Descriptor instead.
 func (*GetStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{65}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *GetStateResponse) GetStored() *StoredKeyInfo {
@@ -4223,7 +4438,7 @@ type ListStatesRequest struct {
 
 func (x *ListStatesRequest) Reset() {
 	*x = ListStatesRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[66]
+	mi := &file_limpet_v1_member_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4235,7 +4450,7 @@ func (x *ListStatesRequest) String() string {
 func (*ListStatesRequest) ProtoMessage() {}
 
 func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[66]
+	mi := &file_limpet_v1_member_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4248,7 +4463,7 @@ func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesRequest.ProtoReflect.Descriptor instead.
 func (*ListStatesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{66}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListStatesRequest) GetSpace() string {
@@ -4311,7 +4526,7 @@ type ListStatesResponse struct {
 
 func (x *ListStatesResponse) Reset() {
 	*x = ListStatesResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[67]
+	mi := &file_limpet_v1_member_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4323,7 +4538,7 @@ func (x *ListStatesResponse) String() string {
 func (*ListStatesResponse) ProtoMessage() {}
 
 func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[67]
+	mi := &file_limpet_v1_member_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4336,7 +4551,7 @@ func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesResponse.ProtoReflect.Descriptor instead.
 func (*ListStatesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{67}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListStatesResponse) GetKeys() []*StoredKeyInfo {
@@ -4504,11 +4719,28 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x05error\x18\x05 \x01(\tR\x05error\x12\x1f\n" +
 	"\vinstance_id\x18\x06 \x01(\tR\n" +
 	"instanceId\x12&\n" +
-	"\x0fis_new_instance\x18\a \x01(\bR\risNewInstance\"x\n" +
+	"\x0fis_new_instance\x18\a \x01(\bR\risNewInstance\"P\n" +
+	"\x10ListCallsRequest\x12\x14\n" +
+	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x14\n" +
+	"\x05after\x18\x03 \x01(\tR\x05after\"X\n" +
+	"\x11ListCallsResponse\x12/\n" +
+	"\x05calls\x18\x01 \x03(\v2\x19.limpet.v1.UnfinishedCallR\x05calls\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"\xb0\x01\n" +
+	"\x0eUnfinishedCall\x12\x15\n" +
+	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x16\n" +
+	"\x06method\x18\x02 \x01(\tR\x06method\x12\x1d\n" +
+	"\n" +
+	"is_running\x18\x03 \x01(\bR\tisRunning\x12\x12\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\x12\x14\n" +
+	"\x05input\x18\x05 \x01(\tR\x05input\x12&\n" +
+	"\x0fcreated_unix_ms\x18\x06 \x01(\x03R\rcreatedUnixMs\"\xb4\x01\n" +
 	"\x0ePutTextRequest\x12\x1e\n" +
 	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12,\n" +
-	"\x06chunks\x18\x03 \x03(\v2\x14.limpet.v1.TextChunkR\x06chunks\"N\n" +
+	"\x06chunks\x18\x03 \x03(\v2\x14.limpet.v1.TextChunkR\x06chunks\x12(\n" +
+	"\rdropped_index\x18\x04 \x01(\x03H\x00R\fdroppedIndex\x88\x01\x01B\x10\n" +
+	"\x0e_dropped_index\"N\n" +
 	"\tTextChunk\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x03R\x05index\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x17\n" +
@@ -4666,7 +4898,7 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"with_items\x18\a \x01(\bR\twithItems\"V\n" +
 	"\x12ListStatesResponse\x12,\n" +
 	"\x04keys\x18\x01 \x03(\v2\x18.limpet.v1.StoredKeyInfoR\x04keys\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next2\x82\x13\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next2\xca\x13\n" +
 	"\x06Member\x12C\n" +
 	"\bGetNodes\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12I\n" +
 	"\n" +
@@ -4680,7 +4912,8 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\vStreamCalls\x12\x1d.limpet.v1.StreamCallsRequest\x1a\x1e.limpet.v1.StreamCallsResponse(\x010\x01\x12J\n" +
 	"\x0fDescribeCluster\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12F\n" +
 	"\tStartCall\x12\x1b.limpet.v1.StartCallRequest\x1a\x1c.limpet.v1.StartCallResponse\x12@\n" +
-	"\aGetCall\x12\x19.limpet.v1.GetCallRequest\x1a\x1a.limpet.v1.GetCallResponse\x12@\n" +
+	"\aGetCall\x12\x19.limpet.v1.GetCallRequest\x1a\x1a.limpet.v1.GetCallResponse\x12F\n" +
+	"\tListCalls\x12\x1b.limpet.v1.ListCallsRequest\x1a\x1c.limpet.v1.ListCallsResponse\x12@\n" +
 	"\aPutText\x12\x19.limpet.v1.PutTextRequest\x1a\x1a.limpet.v1.PutTextResponse\x12L\n" +
 	"\vReportWaits\x12\x1d.limpet.v1.ReportWaitsRequest\x1a\x1e.limpet.v1.ReportWaitsResponse\x12[\n" +
 	"\x10PutClassWorkflow\x12\".limpet.v1.PutClassWorkflowRequest\x1a#.limpet.v1.PutClassWorkflowResponse\x12I\n" +
@@ -4719,7 +4952,7 @@ func file_limpet_v1_member_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_member_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
+var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
 var file_limpet_v1_member_proto_goTypes = []any{
 	(StreamedCall_Kind)(0),            // 0: limpet.v1.StreamedCall.Kind
 	(*GetNodesRequest)(nil),           // 1: limpet.v1.GetNodesRequest
@@ -4751,70 +4984,73 @@ var file_limpet_v1_member_proto_goTypes = []any{
 	(*StartCallResponse)(nil),         // 27: limpet.v1.StartCallResponse
 	(*GetCallRequest)(nil),            // 28: limpet.v1.GetCallRequest
 	(*GetCallResponse)(nil),           // 29: limpet.v1.GetCallResponse
-	(*PutTextRequest)(nil),            // 30: limpet.v1.PutTextRequest
-	(*TextChunk)(nil),                 // 31: limpet.v1.TextChunk
-	(*PutTextResponse)(nil),           // 32: limpet.v1.PutTextResponse
-	(*ReportWaitsRequest)(nil),        // 33: limpet.v1.ReportWaitsRequest
-	(*CallWait)(nil),                  // 34: limpet.v1.CallWait
-	(*ReportWaitsResponse)(nil),       // 35: limpet.v1.ReportWaitsResponse
-	(*Circle)(nil),                    // 36: limpet.v1.Circle
-	(*PutClassWorkflowRequest)(nil),   // 37: limpet.v1.PutClassWorkflowRequest
-	(*PutClassWorkflowResponse)(nil),  // 38: limpet.v1.PutClassWorkflowResponse
-	(*CommitCallRequest)(nil),         // 39: limpet.v1.CommitCallRequest
-	(*CommitCallResponse)(nil),        // 40: limpet.v1.CommitCallResponse
-	(*LoadStepsRequest)(nil),          // 41: limpet.v1.LoadStepsRequest
-	(*LoadStepsResponse)(nil),         // 42: limpet.v1.LoadStepsResponse
-	(*PutStepRequest)(nil),            // 43: limpet.v1.PutStepRequest
-	(*PutStepResponse)(nil),           // 44: limpet.v1.PutStepResponse
-	(*ReportUnusedStepsRequest)(nil),  // 45: limpet.v1.ReportUnusedStepsRequest
-	(*ReportUnusedStepsResponse)(nil), // 46: limpet.v1.ReportUnusedStepsResponse
-	(*LoadChildKeysRequest)(nil),      // 47: limpet.v1.LoadChildKeysRequest
-	(*LoadChildKeysResponse)(nil),     // 48: limpet.v1.LoadChildKeysResponse
-	(*ChildKeyInfo)(nil),              // 49: limpet.v1.ChildKeyInfo
-	(*LoadStateRequest)(nil),          // 50: limpet.v1.LoadStateRequest
-	(*LoadStateResponse)(nil),         // 51: limpet.v1.LoadStateResponse
-	(*LoadItemsRequest)(nil),          // 52: limpet.v1.LoadItemsRequest
-	(*LoadItemsResponse)(nil),         // 53: limpet.v1.LoadItemsResponse
-	(*GetFolderRequest)(nil),          // 54: limpet.v1.GetFolderRequest
-	(*GetFolderResponse)(nil),         // 55: limpet.v1.GetFolderResponse
-	(*PutFolderRequest)(nil),          // 56: limpet.v1.PutFolderRequest
-	(*PutFolderResponse)(nil),         // 57: limpet.v1.PutFolderResponse
-	(*ClaimResourceRequest)(nil),      // 58: limpet.v1.ClaimResourceRequest
-	(*ClaimResourceResponse)(nil),     // 59: limpet.v1.ClaimResourceResponse
-	(*CheckFoldersRequest)(nil),       // 60: limpet.v1.CheckFoldersRequest
-	(*LocalFolder)(nil),               // 61: limpet.v1.LocalFolder
-	(*CheckFoldersResponse)(nil),      // 62: limpet.v1.CheckFoldersResponse
-	(*ReadListRequest)(nil),           // 63: limpet.v1.ReadListRequest
-	(*ReadListResponse)(nil),          // 64: limpet.v1.ReadListResponse
-	(*GetStateRequest)(nil),           // 65: limpet.v1.GetStateRequest
-	(*GetStateResponse)(nil),          // 66: limpet.v1.GetStateResponse
-	(*ListStatesRequest)(nil),         // 67: limpet.v1.ListStatesRequest
-	(*ListStatesResponse)(nil),        // 68: limpet.v1.ListStatesResponse
-	(DrainKeys)(0),                    // 69: limpet.v1.DrainKeys
-	(*ClassOptions)(nil),              // 70: limpet.v1.ClassOptions
-	(*Commit)(nil),                    // 71: limpet.v1.Commit
-	(*MethodStep)(nil),                // 72: limpet.v1.MethodStep
-	(*LateStep)(nil),                  // 73: limpet.v1.LateStep
-	(*StepName)(nil),                  // 74: limpet.v1.StepName
-	(*StateField)(nil),                // 75: limpet.v1.StateField
-	(*ListInfo)(nil),                  // 76: limpet.v1.ListInfo
-	(*FolderChange)(nil),              // 77: limpet.v1.FolderChange
-	(*StoredKeyInfo)(nil),             // 78: limpet.v1.StoredKeyInfo
-	(*WatchKeyRequest)(nil),           // 79: limpet.v1.WatchKeyRequest
-	(*CreateTicketRequest)(nil),       // 80: limpet.v1.CreateTicketRequest
-	(*CreateUrlRequest)(nil),          // 81: limpet.v1.CreateUrlRequest
-	(*TunnelData)(nil),                // 82: limpet.v1.TunnelData
-	(*WatchKeyResponse)(nil),          // 83: limpet.v1.WatchKeyResponse
-	(*CreateTicketResponse)(nil),      // 84: limpet.v1.CreateTicketResponse
-	(*CreateUrlResponse)(nil),         // 85: limpet.v1.CreateUrlResponse
+	(*ListCallsRequest)(nil),          // 30: limpet.v1.ListCallsRequest
+	(*ListCallsResponse)(nil),         // 31: limpet.v1.ListCallsResponse
+	(*UnfinishedCall)(nil),            // 32: limpet.v1.UnfinishedCall
+	(*PutTextRequest)(nil),            // 33: limpet.v1.PutTextRequest
+	(*TextChunk)(nil),                 // 34: limpet.v1.TextChunk
+	(*PutTextResponse)(nil),           // 35: limpet.v1.PutTextResponse
+	(*ReportWaitsRequest)(nil),        // 36: limpet.v1.ReportWaitsRequest
+	(*CallWait)(nil),                  // 37: limpet.v1.CallWait
+	(*ReportWaitsResponse)(nil),       // 38: limpet.v1.ReportWaitsResponse
+	(*Circle)(nil),                    // 39: limpet.v1.Circle
+	(*PutClassWorkflowRequest)(nil),   // 40: limpet.v1.PutClassWorkflowRequest
+	(*PutClassWorkflowResponse)(nil),  // 41: limpet.v1.PutClassWorkflowResponse
+	(*CommitCallRequest)(nil),         // 42: limpet.v1.CommitCallRequest
+	(*CommitCallResponse)(nil),        // 43: limpet.v1.CommitCallResponse
+	(*LoadStepsRequest)(nil),          // 44: limpet.v1.LoadStepsRequest
+	(*LoadStepsResponse)(nil),         // 45: limpet.v1.LoadStepsResponse
+	(*PutStepRequest)(nil),            // 46: limpet.v1.PutStepRequest
+	(*PutStepResponse)(nil),           // 47: limpet.v1.PutStepResponse
+	(*ReportUnusedStepsRequest)(nil),  // 48: limpet.v1.ReportUnusedStepsRequest
+	(*ReportUnusedStepsResponse)(nil), // 49: limpet.v1.ReportUnusedStepsResponse
+	(*LoadChildKeysRequest)(nil),      // 50: limpet.v1.LoadChildKeysRequest
+	(*LoadChildKeysResponse)(nil),     // 51: limpet.v1.LoadChildKeysResponse
+	(*ChildKeyInfo)(nil),              // 52: limpet.v1.ChildKeyInfo
+	(*LoadStateRequest)(nil),          // 53: limpet.v1.LoadStateRequest
+	(*LoadStateResponse)(nil),         // 54: limpet.v1.LoadStateResponse
+	(*LoadItemsRequest)(nil),          // 55: limpet.v1.LoadItemsRequest
+	(*LoadItemsResponse)(nil),         // 56: limpet.v1.LoadItemsResponse
+	(*GetFolderRequest)(nil),          // 57: limpet.v1.GetFolderRequest
+	(*GetFolderResponse)(nil),         // 58: limpet.v1.GetFolderResponse
+	(*PutFolderRequest)(nil),          // 59: limpet.v1.PutFolderRequest
+	(*PutFolderResponse)(nil),         // 60: limpet.v1.PutFolderResponse
+	(*ClaimResourceRequest)(nil),      // 61: limpet.v1.ClaimResourceRequest
+	(*ClaimResourceResponse)(nil),     // 62: limpet.v1.ClaimResourceResponse
+	(*CheckFoldersRequest)(nil),       // 63: limpet.v1.CheckFoldersRequest
+	(*LocalFolder)(nil),               // 64: limpet.v1.LocalFolder
+	(*CheckFoldersResponse)(nil),      // 65: limpet.v1.CheckFoldersResponse
+	(*ReadListRequest)(nil),           // 66: limpet.v1.ReadListRequest
+	(*ReadListResponse)(nil),          // 67: limpet.v1.ReadListResponse
+	(*GetStateRequest)(nil),           // 68: limpet.v1.GetStateRequest
+	(*GetStateResponse)(nil),          // 69: limpet.v1.GetStateResponse
+	(*ListStatesRequest)(nil),         // 70: limpet.v1.ListStatesRequest
+	(*ListStatesResponse)(nil),        // 71: limpet.v1.ListStatesResponse
+	(DrainKeys)(0),                    // 72: limpet.v1.DrainKeys
+	(*ClassOptions)(nil),              // 73: limpet.v1.ClassOptions
+	(*Commit)(nil),                    // 74: limpet.v1.Commit
+	(*MethodStep)(nil),                // 75: limpet.v1.MethodStep
+	(*LateStep)(nil),                  // 76: limpet.v1.LateStep
+	(*StepName)(nil),                  // 77: limpet.v1.StepName
+	(*StateField)(nil),                // 78: limpet.v1.StateField
+	(*ListInfo)(nil),                  // 79: limpet.v1.ListInfo
+	(*FolderChange)(nil),              // 80: limpet.v1.FolderChange
+	(*StoredKeyInfo)(nil),             // 81: limpet.v1.StoredKeyInfo
+	(*WatchKeyRequest)(nil),           // 82: limpet.v1.WatchKeyRequest
+	(*CreateTicketRequest)(nil),       // 83: limpet.v1.CreateTicketRequest
+	(*CreateUrlRequest)(nil),          // 84: limpet.v1.CreateUrlRequest
+	(*TunnelData)(nil),                // 85: limpet.v1.TunnelData
+	(*WatchKeyResponse)(nil),          // 86: limpet.v1.WatchKeyResponse
+	(*CreateTicketResponse)(nil),      // 87: limpet.v1.CreateTicketResponse
+	(*CreateUrlResponse)(nil),         // 88: limpet.v1.CreateUrlResponse
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
-	69, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
+	72, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
 	8,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	11, // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
 	9,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
-	69, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
+	72, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
 	10, // 6: limpet.v1.DrainKey.traffic:type_name -> limpet.v1.TrafficInfo
 	12, // 7: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
 	12, // 8: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
@@ -4823,96 +5059,99 @@ var file_limpet_v1_member_proto_depIdxs = []int32{
 	23, // 11: limpet.v1.StreamCallsRequest.calls:type_name -> limpet.v1.StreamedCall
 	0,  // 12: limpet.v1.StreamedCall.kind:type_name -> limpet.v1.StreamedCall.Kind
 	25, // 13: limpet.v1.StreamCallsResponse.answers:type_name -> limpet.v1.StreamedAnswer
-	31, // 14: limpet.v1.PutTextRequest.chunks:type_name -> limpet.v1.TextChunk
-	34, // 15: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
-	36, // 16: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
-	34, // 17: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
-	70, // 18: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
-	71, // 19: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
-	72, // 20: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
-	72, // 21: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
-	73, // 22: limpet.v1.PutStepRequest.late:type_name -> limpet.v1.LateStep
-	72, // 23: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
-	74, // 24: limpet.v1.ReportUnusedStepsRequest.steps:type_name -> limpet.v1.StepName
-	49, // 25: limpet.v1.LoadChildKeysResponse.children:type_name -> limpet.v1.ChildKeyInfo
-	75, // 26: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
-	76, // 27: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
-	12, // 28: limpet.v1.GetFolderRequest.key:type_name -> limpet.v1.FencedKey
-	12, // 29: limpet.v1.PutFolderRequest.key:type_name -> limpet.v1.FencedKey
-	77, // 30: limpet.v1.PutFolderRequest.change:type_name -> limpet.v1.FolderChange
-	12, // 31: limpet.v1.ClaimResourceRequest.key:type_name -> limpet.v1.FencedKey
-	61, // 32: limpet.v1.CheckFoldersRequest.folders:type_name -> limpet.v1.LocalFolder
-	78, // 33: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	78, // 34: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
-	1,  // 35: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
-	4,  // 36: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
-	6,  // 37: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
-	13, // 38: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
-	15, // 39: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
-	18, // 40: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
-	20, // 41: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
-	22, // 42: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
-	1,  // 43: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
-	26, // 44: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
-	28, // 45: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
-	30, // 46: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
-	33, // 47: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
-	37, // 48: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
-	39, // 49: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
-	41, // 50: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
-	43, // 51: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
-	45, // 52: limpet.v1.Member.ReportUnusedSteps:input_type -> limpet.v1.ReportUnusedStepsRequest
-	47, // 53: limpet.v1.Member.LoadChildKeys:input_type -> limpet.v1.LoadChildKeysRequest
-	50, // 54: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
-	52, // 55: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
-	54, // 56: limpet.v1.Member.GetFolder:input_type -> limpet.v1.GetFolderRequest
-	56, // 57: limpet.v1.Member.PutFolder:input_type -> limpet.v1.PutFolderRequest
-	60, // 58: limpet.v1.Member.CheckFolders:input_type -> limpet.v1.CheckFoldersRequest
-	58, // 59: limpet.v1.Member.ClaimResource:input_type -> limpet.v1.ClaimResourceRequest
-	63, // 60: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
-	65, // 61: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
-	67, // 62: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
-	79, // 63: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
-	80, // 64: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
-	81, // 65: limpet.v1.Member.CreateUrl:input_type -> limpet.v1.CreateUrlRequest
-	82, // 66: limpet.v1.Member.OpenTunnel:input_type -> limpet.v1.TunnelData
-	2,  // 67: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	5,  // 68: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	7,  // 69: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	14, // 70: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	17, // 71: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
-	19, // 72: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
-	21, // 73: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	24, // 74: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
-	2,  // 75: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
-	27, // 76: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
-	29, // 77: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
-	32, // 78: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
-	35, // 79: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
-	38, // 80: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
-	40, // 81: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
-	42, // 82: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
-	44, // 83: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
-	46, // 84: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
-	48, // 85: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
-	51, // 86: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
-	53, // 87: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
-	55, // 88: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
-	57, // 89: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
-	62, // 90: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
-	59, // 91: limpet.v1.Member.ClaimResource:output_type -> limpet.v1.ClaimResourceResponse
-	64, // 92: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
-	66, // 93: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
-	68, // 94: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
-	83, // 95: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
-	84, // 96: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
-	85, // 97: limpet.v1.Member.CreateUrl:output_type -> limpet.v1.CreateUrlResponse
-	82, // 98: limpet.v1.Member.OpenTunnel:output_type -> limpet.v1.TunnelData
-	67, // [67:99] is the sub-list for method output_type
-	35, // [35:67] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	32, // 14: limpet.v1.ListCallsResponse.calls:type_name -> limpet.v1.UnfinishedCall
+	34, // 15: limpet.v1.PutTextRequest.chunks:type_name -> limpet.v1.TextChunk
+	37, // 16: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
+	39, // 17: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
+	37, // 18: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
+	73, // 19: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
+	74, // 20: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
+	75, // 21: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
+	75, // 22: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
+	76, // 23: limpet.v1.PutStepRequest.late:type_name -> limpet.v1.LateStep
+	75, // 24: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
+	77, // 25: limpet.v1.ReportUnusedStepsRequest.steps:type_name -> limpet.v1.StepName
+	52, // 26: limpet.v1.LoadChildKeysResponse.children:type_name -> limpet.v1.ChildKeyInfo
+	78, // 27: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
+	79, // 28: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
+	12, // 29: limpet.v1.GetFolderRequest.key:type_name -> limpet.v1.FencedKey
+	12, // 30: limpet.v1.PutFolderRequest.key:type_name -> limpet.v1.FencedKey
+	80, // 31: limpet.v1.PutFolderRequest.change:type_name -> limpet.v1.FolderChange
+	12, // 32: limpet.v1.ClaimResourceRequest.key:type_name -> limpet.v1.FencedKey
+	64, // 33: limpet.v1.CheckFoldersRequest.folders:type_name -> limpet.v1.LocalFolder
+	81, // 34: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	81, // 35: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
+	1,  // 36: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
+	4,  // 37: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
+	6,  // 38: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
+	13, // 39: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
+	15, // 40: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
+	18, // 41: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
+	20, // 42: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
+	22, // 43: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
+	1,  // 44: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
+	26, // 45: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
+	28, // 46: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
+	30, // 47: limpet.v1.Member.ListCalls:input_type -> limpet.v1.ListCallsRequest
+	33, // 48: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
+	36, // 49: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
+	40, // 50: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
+	42, // 51: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
+	44, // 52: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
+	46, // 53: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
+	48, // 54: limpet.v1.Member.ReportUnusedSteps:input_type -> limpet.v1.ReportUnusedStepsRequest
+	50, // 55: limpet.v1.Member.LoadChildKeys:input_type -> limpet.v1.LoadChildKeysRequest
+	53, // 56: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
+	55, // 57: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
+	57, // 58: limpet.v1.Member.GetFolder:input_type -> limpet.v1.GetFolderRequest
+	59, // 59: limpet.v1.Member.PutFolder:input_type -> limpet.v1.PutFolderRequest
+	63, // 60: limpet.v1.Member.CheckFolders:input_type -> limpet.v1.CheckFoldersRequest
+	61, // 61: limpet.v1.Member.ClaimResource:input_type -> limpet.v1.ClaimResourceRequest
+	66, // 62: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
+	68, // 63: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
+	70, // 64: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
+	82, // 65: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
+	83, // 66: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
+	84, // 67: limpet.v1.Member.CreateUrl:input_type -> limpet.v1.CreateUrlRequest
+	85, // 68: limpet.v1.Member.OpenTunnel:input_type -> limpet.v1.TunnelData
+	2,  // 69: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 70: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 71: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	14, // 72: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	17, // 73: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
+	19, // 74: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
+	21, // 75: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	24, // 76: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	2,  // 77: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
+	27, // 78: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
+	29, // 79: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
+	31, // 80: limpet.v1.Member.ListCalls:output_type -> limpet.v1.ListCallsResponse
+	35, // 81: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
+	38, // 82: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
+	41, // 83: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
+	43, // 84: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
+	45, // 85: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
+	47, // 86: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
+	49, // 87: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
+	51, // 88: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
+	54, // 89: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
+	56, // 90: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
+	58, // 91: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
+	60, // 92: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
+	65, // 93: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
+	62, // 94: limpet.v1.Member.ClaimResource:output_type -> limpet.v1.ClaimResourceResponse
+	67, // 95: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
+	69, // 96: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
+	71, // 97: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
+	86, // 98: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
+	87, // 99: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
+	88, // 100: limpet.v1.Member.CreateUrl:output_type -> limpet.v1.CreateUrlResponse
+	85, // 101: limpet.v1.Member.OpenTunnel:output_type -> limpet.v1.TunnelData
+	69, // [69:102] is the sub-list for method output_type
+	36, // [36:69] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_member_proto_init() }
@@ -4924,13 +5163,14 @@ func file_limpet_v1_member_proto_init() {
 	file_limpet_v1_port_proto_init()
 	file_limpet_v1_stored_proto_init()
 	file_limpet_v1_watch_proto_init()
+	file_limpet_v1_member_proto_msgTypes[32].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_member_proto_rawDesc), len(file_limpet_v1_member_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   68,
+			NumMessages:   71,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -33,6 +33,7 @@ const (
 	Member_DescribeCluster_FullMethodName   = "/limpet.v1.Member/DescribeCluster"
 	Member_StartCall_FullMethodName         = "/limpet.v1.Member/StartCall"
 	Member_GetCall_FullMethodName           = "/limpet.v1.Member/GetCall"
+	Member_ListCalls_FullMethodName         = "/limpet.v1.Member/ListCalls"
 	Member_PutText_FullMethodName           = "/limpet.v1.Member/PutText"
 	Member_ReportWaits_FullMethodName       = "/limpet.v1.Member/ReportWaits"
 	Member_PutClassWorkflow_FullMethodName  = "/limpet.v1.Member/PutClassWorkflow"
@@ -88,7 +89,10 @@ type MemberClient interface {
 	StartCall(ctx context.Context, in *StartCallRequest, opts ...grpc.CallOption) (*StartCallResponse, error)
 	// Returns the workflow, the key, the status, the error and the instance of a run. It doesn't wait.
 	GetCall(ctx context.Context, in *GetCallRequest, opts ...grpc.CallOption) (*GetCallResponse, error)
-	// Adds chunks to the text of an attempt. It does nothing if a later attempt has begun.
+	// Returns one page of the calls of a key that run or wait, the oldest first. It includes all calls that were started before.
+	ListCalls(ctx context.Context, in *ListCallsRequest, opts ...grpc.CallOption) (*ListCallsResponse, error)
+	// Adds chunks to the text of an attempt. It does nothing if a later attempt has begun. From level 10 on, a call's text that
+	// has no room is dropped, and not refused.
 	PutText(ctx context.Context, in *PutTextRequest, opts ...grpc.CallOption) (*PutTextResponse, error)
 	// Reports all calls that the methods and hooks of a worker wait for, and returns the waits that can never end. The
 	// report counts for three seconds, or until the next one.
@@ -254,6 +258,16 @@ func (c *memberClient) GetCall(ctx context.Context, in *GetCallRequest, opts ...
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetCallResponse)
 	err := c.cc.Invoke(ctx, Member_GetCall_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *memberClient) ListCalls(ctx context.Context, in *ListCallsRequest, opts ...grpc.CallOption) (*ListCallsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListCallsResponse)
+	err := c.cc.Invoke(ctx, Member_ListCalls_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -514,7 +528,10 @@ type MemberServer interface {
 	StartCall(context.Context, *StartCallRequest) (*StartCallResponse, error)
 	// Returns the workflow, the key, the status, the error and the instance of a run. It doesn't wait.
 	GetCall(context.Context, *GetCallRequest) (*GetCallResponse, error)
-	// Adds chunks to the text of an attempt. It does nothing if a later attempt has begun.
+	// Returns one page of the calls of a key that run or wait, the oldest first. It includes all calls that were started before.
+	ListCalls(context.Context, *ListCallsRequest) (*ListCallsResponse, error)
+	// Adds chunks to the text of an attempt. It does nothing if a later attempt has begun. From level 10 on, a call's text that
+	// has no room is dropped, and not refused.
 	PutText(context.Context, *PutTextRequest) (*PutTextResponse, error)
 	// Reports all calls that the methods and hooks of a worker wait for, and returns the waits that can never end. The
 	// report counts for three seconds, or until the next one.
@@ -605,6 +622,9 @@ func (UnimplementedMemberServer) StartCall(context.Context, *StartCallRequest) (
 }
 func (UnimplementedMemberServer) GetCall(context.Context, *GetCallRequest) (*GetCallResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetCall not implemented")
+}
+func (UnimplementedMemberServer) ListCalls(context.Context, *ListCallsRequest) (*ListCallsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListCalls not implemented")
 }
 func (UnimplementedMemberServer) PutText(context.Context, *PutTextRequest) (*PutTextResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PutText not implemented")
@@ -873,6 +893,24 @@ func _Member_GetCall_Handler(srv interface{}, ctx context.Context, dec func(inte
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(MemberServer).GetCall(ctx, req.(*GetCallRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Member_ListCalls_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListCallsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).ListCalls(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_ListCalls_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).ListCalls(ctx, req.(*ListCallsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1283,6 +1321,10 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetCall",
 			Handler:    _Member_GetCall_Handler,
+		},
+		{
+			MethodName: "ListCalls",
+			Handler:    _Member_ListCalls_Handler,
 		},
 		{
 			MethodName: "PutText",

@@ -94,6 +94,8 @@ const (
 	FieldChange_APPEND_ITEMS FieldChange_Operation = 4
 	// Like APPEND_ITEMS, but clears the list first.
 	FieldChange_REPLACE_ITEMS FieldChange_Operation = 5
+	// Like APPEND_ITEMS, but first removes the items from the position kept_items on. Since level 10.
+	FieldChange_CUT_ITEMS FieldChange_Operation = 6
 )
 
 // Enum value maps for FieldChange_Operation.
@@ -105,6 +107,7 @@ var (
 		3: "REMOVE",
 		4: "APPEND_ITEMS",
 		5: "REPLACE_ITEMS",
+		6: "CUT_ITEMS",
 	}
 	FieldChange_Operation_value = map[string]int32{
 		"OPERATION_UNSPECIFIED": 0,
@@ -113,6 +116,7 @@ var (
 		"REMOVE":                3,
 		"APPEND_ITEMS":          4,
 		"REPLACE_ITEMS":         5,
+		"CUT_ITEMS":             6,
 	}
 )
 
@@ -205,7 +209,7 @@ func (x MethodStep_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MethodStep_Status.Descriptor instead.
 func (MethodStep_Status) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{17, 0}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{18, 0}
 }
 
 // ClassOptions contains the options of a class that the cluster acts on.
@@ -829,7 +833,11 @@ type FieldChange struct {
 	// JSON for SET and APPEND. In the log, it has no white space between its tokens.
 	Value string `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
 	// The items for a stored list, each like value.
-	Items         []string `protobuf:"bytes,4,rep,name=items,proto3" json:"items,omitempty"`
+	Items []string `protobuf:"bytes,4,rep,name=items,proto3" json:"items,omitempty"`
+	// For CUT_ITEMS: at least 1, and less than the length of the list in the base version.
+	KeptItems int64 `protobuf:"varint,5,opt,name=kept_items,json=keptItems,proto3" json:"kept_items,omitempty"`
+	// For CUT_ITEMS. Workers leave it unset, and the node that gets the commit reads it from its disk.
+	Cut           *ListCut `protobuf:"bytes,6,opt,name=cut,proto3" json:"cut,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -892,6 +900,92 @@ func (x *FieldChange) GetItems() []string {
 	return nil
 }
 
+func (x *FieldChange) GetKeptItems() int64 {
+	if x != nil {
+		return x.KeptItems
+	}
+	return 0
+}
+
+func (x *FieldChange) GetCut() *ListCut {
+	if x != nil {
+		return x.Cut
+	}
+	return nil
+}
+
+// ListCut contains what the state machine must know about the rows of a list in order to cut it; see fsm/class_list.go.
+type ListCut struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The checksum of the whole list that the node has read.
+	ListSum uint64 `protobuf:"varint,1,opt,name=list_sum,json=listSum,proto3" json:"list_sum,omitempty"`
+	// The size and the checksum of the rows that stay as they are.
+	Bytes int64  `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Sum   uint64 `protobuf:"varint,3,opt,name=sum,proto3" json:"sum,omitempty"`
+	// The kept items after these rows. They have shared a row with removed items.
+	Items         []string `protobuf:"bytes,4,rep,name=items,proto3" json:"items,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListCut) Reset() {
+	*x = ListCut{}
+	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListCut) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListCut) ProtoMessage() {}
+
+func (x *ListCut) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListCut.ProtoReflect.Descriptor instead.
+func (*ListCut) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ListCut) GetListSum() uint64 {
+	if x != nil {
+		return x.ListSum
+	}
+	return 0
+}
+
+func (x *ListCut) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *ListCut) GetSum() uint64 {
+	if x != nil {
+		return x.Sum
+	}
+	return 0
+}
+
+func (x *ListCut) GetItems() []string {
+	if x != nil {
+		return x.Items
+	}
+	return nil
+}
+
 // TimerSetting asks for a later call of a method of the same key.
 type TimerSetting struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -912,7 +1006,7 @@ type TimerSetting struct {
 
 func (x *TimerSetting) Reset() {
 	*x = TimerSetting{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -924,7 +1018,7 @@ func (x *TimerSetting) String() string {
 func (*TimerSetting) ProtoMessage() {}
 
 func (x *TimerSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -937,7 +1031,7 @@ func (x *TimerSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimerSetting.ProtoReflect.Descriptor instead.
 func (*TimerSetting) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{9}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TimerSetting) GetName() string {
@@ -1015,7 +1109,7 @@ type StoredKeyInfo struct {
 
 func (x *StoredKeyInfo) Reset() {
 	*x = StoredKeyInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	mi := &file_limpet_v1_stored_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1027,7 +1121,7 @@ func (x *StoredKeyInfo) String() string {
 func (*StoredKeyInfo) ProtoMessage() {}
 
 func (x *StoredKeyInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	mi := &file_limpet_v1_stored_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1040,7 +1134,7 @@ func (x *StoredKeyInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredKeyInfo.ProtoReflect.Descriptor instead.
 func (*StoredKeyInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *StoredKeyInfo) GetSpace() string {
@@ -1110,7 +1204,7 @@ func (x *StoredKeyInfo) GetLists() []*ListInfo {
 type ListInfo struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// While the generation stays the same, the list only grows. Clearing, deleting, importing and restoring change it.
+	// While the generation stays the same, the list only grows. Clearing, cutting, deleting, importing and restoring change it.
 	Generation string `protobuf:"bytes,2,opt,name=generation,proto3" json:"generation,omitempty"`
 	Length     int64  `protobuf:"varint,3,opt,name=length,proto3" json:"length,omitempty"`
 	// The size that counts towards the quota.
@@ -1123,7 +1217,7 @@ type ListInfo struct {
 
 func (x *ListInfo) Reset() {
 	*x = ListInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[11]
+	mi := &file_limpet_v1_stored_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +1229,7 @@ func (x *ListInfo) String() string {
 func (*ListInfo) ProtoMessage() {}
 
 func (x *ListInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[11]
+	mi := &file_limpet_v1_stored_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +1242,7 @@ func (x *ListInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInfo.ProtoReflect.Descriptor instead.
 func (*ListInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{11}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListInfo) GetName() string {
@@ -1199,7 +1293,7 @@ type UploadPart struct {
 
 func (x *UploadPart) Reset() {
 	*x = UploadPart{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[12]
+	mi := &file_limpet_v1_stored_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1211,7 +1305,7 @@ func (x *UploadPart) String() string {
 func (*UploadPart) ProtoMessage() {}
 
 func (x *UploadPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[12]
+	mi := &file_limpet_v1_stored_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1224,7 +1318,7 @@ func (x *UploadPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPart.ProtoReflect.Descriptor instead.
 func (*UploadPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{12}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *UploadPart) GetId() string {
@@ -1257,7 +1351,7 @@ type ListPart struct {
 
 func (x *ListPart) Reset() {
 	*x = ListPart{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[13]
+	mi := &file_limpet_v1_stored_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1269,7 +1363,7 @@ func (x *ListPart) String() string {
 func (*ListPart) ProtoMessage() {}
 
 func (x *ListPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[13]
+	mi := &file_limpet_v1_stored_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1282,7 +1376,7 @@ func (x *ListPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPart.ProtoReflect.Descriptor instead.
 func (*ListPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListPart) GetSpace() string {
@@ -1332,7 +1426,7 @@ type StateField struct {
 
 func (x *StateField) Reset() {
 	*x = StateField{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[14]
+	mi := &file_limpet_v1_stored_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1344,7 +1438,7 @@ func (x *StateField) String() string {
 func (*StateField) ProtoMessage() {}
 
 func (x *StateField) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[14]
+	mi := &file_limpet_v1_stored_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1357,7 +1451,7 @@ func (x *StateField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateField.ProtoReflect.Descriptor instead.
 func (*StateField) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *StateField) GetName() string {
@@ -1404,7 +1498,7 @@ type TimerInfo struct {
 
 func (x *TimerInfo) Reset() {
 	*x = TimerInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[15]
+	mi := &file_limpet_v1_stored_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1416,7 +1510,7 @@ func (x *TimerInfo) String() string {
 func (*TimerInfo) ProtoMessage() {}
 
 func (x *TimerInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[15]
+	mi := &file_limpet_v1_stored_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1429,7 +1523,7 @@ func (x *TimerInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimerInfo.ProtoReflect.Descriptor instead.
 func (*TimerInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TimerInfo) GetName() string {
@@ -1533,7 +1627,7 @@ type ImportedKey struct {
 
 func (x *ImportedKey) Reset() {
 	*x = ImportedKey{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[16]
+	mi := &file_limpet_v1_stored_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1545,7 +1639,7 @@ func (x *ImportedKey) String() string {
 func (*ImportedKey) ProtoMessage() {}
 
 func (x *ImportedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[16]
+	mi := &file_limpet_v1_stored_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1558,7 +1652,7 @@ func (x *ImportedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportedKey.ProtoReflect.Descriptor instead.
 func (*ImportedKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ImportedKey) GetSpace() string {
@@ -1599,18 +1693,19 @@ func (x *ImportedKey) GetUpload() *UploadPart {
 // MethodStep is a function that a method has run with limpet.step. Its name and its count identify it within the call.
 type MethodStep struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1 to 256 bytes.
+	// 1 to 256 bytes without NUL. Since level 10, an inner step has a prefix for each of up to 7 outer steps, the outermost first:
+	// the outer step's count, a colon, its own name, and NUL.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// 1 for the first step with this name, 2 for the second, and so on.
 	Count  int32             `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
 	Status MethodStep_Status `protobuf:"varint,3,opt,name=status,proto3,enum=limpet.v1.MethodStep_Status" json:"status,omitempty"`
-	// JSON of up to 1 MiB. For DONE, it is the result. For an error, it is empty, or describes the error for the library that
+	// JSON of up to 3 MiB, or 1 MiB below level 10. For DONE, it is the result. For an error, it is empty, or describes the error for the library that
 	// has stored it.
 	Value string `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
 	// The error for people. The node cuts it off after 4 KiB.
 	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
 	// The chunks that the function has streamed, as a JSON array of up to 2 MiB, or empty. A string in it is text.
-	// RAISED and UNSTORABLE have none.
+	// null as its last element means that the remaining chunks were dropped. RAISED and UNSTORABLE have none.
 	Streamed string `protobuf:"bytes,6,opt,name=streamed,proto3" json:"streamed,omitempty"`
 	// The microseconds for which the function has run. Nodes don't return it.
 	DurationUs int64 `protobuf:"varint,7,opt,name=duration_us,json=durationUs,proto3" json:"duration_us,omitempty"`
@@ -1624,7 +1719,7 @@ type MethodStep struct {
 
 func (x *MethodStep) Reset() {
 	*x = MethodStep{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[17]
+	mi := &file_limpet_v1_stored_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1636,7 +1731,7 @@ func (x *MethodStep) String() string {
 func (*MethodStep) ProtoMessage() {}
 
 func (x *MethodStep) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[17]
+	mi := &file_limpet_v1_stored_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1649,7 +1744,7 @@ func (x *MethodStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MethodStep.ProtoReflect.Descriptor instead.
 func (*MethodStep) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{17}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MethodStep) GetName() string {
@@ -1719,7 +1814,7 @@ type StepName struct {
 
 func (x *StepName) Reset() {
 	*x = StepName{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[18]
+	mi := &file_limpet_v1_stored_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1731,7 +1826,7 @@ func (x *StepName) String() string {
 func (*StepName) ProtoMessage() {}
 
 func (x *StepName) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[18]
+	mi := &file_limpet_v1_stored_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1744,7 +1839,7 @@ func (x *StepName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepName.ProtoReflect.Descriptor instead.
 func (*StepName) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{18}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *StepName) GetName() string {
@@ -1774,7 +1869,7 @@ type LateStep struct {
 
 func (x *LateStep) Reset() {
 	*x = LateStep{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[19]
+	mi := &file_limpet_v1_stored_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1786,7 +1881,7 @@ func (x *LateStep) String() string {
 func (*LateStep) ProtoMessage() {}
 
 func (x *LateStep) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[19]
+	mi := &file_limpet_v1_stored_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1799,7 +1894,7 @@ func (x *LateStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LateStep.ProtoReflect.Descriptor instead.
 func (*LateStep) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{19}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *LateStep) GetWorkerId() string {
@@ -1831,7 +1926,7 @@ type CallTimes struct {
 
 func (x *CallTimes) Reset() {
 	*x = CallTimes{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[20]
+	mi := &file_limpet_v1_stored_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1843,7 +1938,7 @@ func (x *CallTimes) String() string {
 func (*CallTimes) ProtoMessage() {}
 
 func (x *CallTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[20]
+	mi := &file_limpet_v1_stored_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1856,7 +1951,7 @@ func (x *CallTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallTimes.ProtoReflect.Descriptor instead.
 func (*CallTimes) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{20}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CallTimes) GetLoadUs() int64 {
@@ -1942,12 +2037,15 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\x10cancelled_timers\x18\x06 \x03(\tR\x0fcancelledTimers\x12\x17\n" +
 	"\akeep_ms\x18\a \x01(\x03R\x06keepMs\x12\x1b\n" +
 	"\tis_shared\x18\b \x01(\bR\bisShared\x12\x16\n" +
-	"\x06events\x18\t \x03(\tR\x06events\"\xfb\x01\n" +
+	"\x06events\x18\t \x03(\tR\x06events\"\xcf\x02\n" +
 	"\vFieldChange\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
 	"\toperation\x18\x02 \x01(\x0e2 .limpet.v1.FieldChange.OperationR\toperation\x12\x14\n" +
 	"\x05value\x18\x03 \x01(\tR\x05value\x12\x14\n" +
-	"\x05items\x18\x04 \x03(\tR\x05items\"l\n" +
+	"\x05items\x18\x04 \x03(\tR\x05items\x12\x1d\n" +
+	"\n" +
+	"kept_items\x18\x05 \x01(\x03R\tkeptItems\x12$\n" +
+	"\x03cut\x18\x06 \x01(\v2\x12.limpet.v1.ListCutR\x03cut\"{\n" +
 	"\tOperation\x12\x19\n" +
 	"\x15OPERATION_UNSPECIFIED\x10\x00\x12\a\n" +
 	"\x03SET\x10\x01\x12\n" +
@@ -1956,7 +2054,13 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\n" +
 	"\x06REMOVE\x10\x03\x12\x10\n" +
 	"\fAPPEND_ITEMS\x10\x04\x12\x11\n" +
-	"\rREPLACE_ITEMS\x10\x05\"\xbe\x01\n" +
+	"\rREPLACE_ITEMS\x10\x05\x12\r\n" +
+	"\tCUT_ITEMS\x10\x06\"b\n" +
+	"\aListCut\x12\x19\n" +
+	"\blist_sum\x18\x01 \x01(\x04R\alistSum\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x10\n" +
+	"\x03sum\x18\x03 \x01(\x04R\x03sum\x12\x14\n" +
+	"\x05items\x18\x04 \x03(\tR\x05items\"\xbe\x01\n" +
 	"\fTimerSetting\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\tR\x06method\x12\x1a\n" +
@@ -2064,7 +2168,7 @@ func file_limpet_v1_stored_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_stored_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_limpet_v1_stored_proto_goTypes = []any{
 	(FolderChange_Operation)(0), // 0: limpet.v1.FolderChange.Operation
 	(FieldChange_Operation)(0),  // 1: limpet.v1.FieldChange.Operation
@@ -2078,18 +2182,19 @@ var file_limpet_v1_stored_proto_goTypes = []any{
 	(*FolderChange)(nil),        // 9: limpet.v1.FolderChange
 	(*Commit)(nil),              // 10: limpet.v1.Commit
 	(*FieldChange)(nil),         // 11: limpet.v1.FieldChange
-	(*TimerSetting)(nil),        // 12: limpet.v1.TimerSetting
-	(*StoredKeyInfo)(nil),       // 13: limpet.v1.StoredKeyInfo
-	(*ListInfo)(nil),            // 14: limpet.v1.ListInfo
-	(*UploadPart)(nil),          // 15: limpet.v1.UploadPart
-	(*ListPart)(nil),            // 16: limpet.v1.ListPart
-	(*StateField)(nil),          // 17: limpet.v1.StateField
-	(*TimerInfo)(nil),           // 18: limpet.v1.TimerInfo
-	(*ImportedKey)(nil),         // 19: limpet.v1.ImportedKey
-	(*MethodStep)(nil),          // 20: limpet.v1.MethodStep
-	(*StepName)(nil),            // 21: limpet.v1.StepName
-	(*LateStep)(nil),            // 22: limpet.v1.LateStep
-	(*CallTimes)(nil),           // 23: limpet.v1.CallTimes
+	(*ListCut)(nil),             // 12: limpet.v1.ListCut
+	(*TimerSetting)(nil),        // 13: limpet.v1.TimerSetting
+	(*StoredKeyInfo)(nil),       // 14: limpet.v1.StoredKeyInfo
+	(*ListInfo)(nil),            // 15: limpet.v1.ListInfo
+	(*UploadPart)(nil),          // 16: limpet.v1.UploadPart
+	(*ListPart)(nil),            // 17: limpet.v1.ListPart
+	(*StateField)(nil),          // 18: limpet.v1.StateField
+	(*TimerInfo)(nil),           // 19: limpet.v1.TimerInfo
+	(*ImportedKey)(nil),         // 20: limpet.v1.ImportedKey
+	(*MethodStep)(nil),          // 21: limpet.v1.MethodStep
+	(*StepName)(nil),            // 22: limpet.v1.StepName
+	(*LateStep)(nil),            // 23: limpet.v1.LateStep
+	(*CallTimes)(nil),           // 24: limpet.v1.CallTimes
 }
 var file_limpet_v1_stored_proto_depIdxs = []int32{
 	5,  // 0: limpet.v1.WorkerClasses.classes:type_name -> limpet.v1.WorkerClass
@@ -2098,21 +2203,22 @@ var file_limpet_v1_stored_proto_depIdxs = []int32{
 	6,  // 3: limpet.v1.WorkerClass.resource:type_name -> limpet.v1.ResourceOptions
 	0,  // 4: limpet.v1.FolderChange.operation:type_name -> limpet.v1.FolderChange.Operation
 	11, // 5: limpet.v1.Commit.changes:type_name -> limpet.v1.FieldChange
-	12, // 6: limpet.v1.Commit.timers:type_name -> limpet.v1.TimerSetting
+	13, // 6: limpet.v1.Commit.timers:type_name -> limpet.v1.TimerSetting
 	1,  // 7: limpet.v1.FieldChange.operation:type_name -> limpet.v1.FieldChange.Operation
-	17, // 8: limpet.v1.StoredKeyInfo.fields:type_name -> limpet.v1.StateField
-	18, // 9: limpet.v1.StoredKeyInfo.timers:type_name -> limpet.v1.TimerInfo
-	14, // 10: limpet.v1.StoredKeyInfo.lists:type_name -> limpet.v1.ListInfo
-	15, // 11: limpet.v1.ListPart.part:type_name -> limpet.v1.UploadPart
-	11, // 12: limpet.v1.ListPart.changes:type_name -> limpet.v1.FieldChange
-	10, // 13: limpet.v1.ImportedKey.commit:type_name -> limpet.v1.Commit
-	15, // 14: limpet.v1.ImportedKey.upload:type_name -> limpet.v1.UploadPart
-	2,  // 15: limpet.v1.MethodStep.status:type_name -> limpet.v1.MethodStep.Status
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	12, // 8: limpet.v1.FieldChange.cut:type_name -> limpet.v1.ListCut
+	18, // 9: limpet.v1.StoredKeyInfo.fields:type_name -> limpet.v1.StateField
+	19, // 10: limpet.v1.StoredKeyInfo.timers:type_name -> limpet.v1.TimerInfo
+	15, // 11: limpet.v1.StoredKeyInfo.lists:type_name -> limpet.v1.ListInfo
+	16, // 12: limpet.v1.ListPart.part:type_name -> limpet.v1.UploadPart
+	11, // 13: limpet.v1.ListPart.changes:type_name -> limpet.v1.FieldChange
+	10, // 14: limpet.v1.ImportedKey.commit:type_name -> limpet.v1.Commit
+	16, // 15: limpet.v1.ImportedKey.upload:type_name -> limpet.v1.UploadPart
+	2,  // 16: limpet.v1.MethodStep.status:type_name -> limpet.v1.MethodStep.Status
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_stored_proto_init() }
@@ -2126,7 +2232,7 @@ func file_limpet_v1_stored_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_stored_proto_rawDesc), len(file_limpet_v1_stored_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   21,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -39,6 +39,8 @@ const (
 	WatchItem_CHUNK WatchItem_Kind = 5
 	// A named call has ended. Its events come before this item.
 	WatchItem_END WatchItem_Kind = 6
+	// The rest of a named call's text was dropped at a limit. The call goes on.
+	WatchItem_DROPPED WatchItem_Kind = 7
 )
 
 // Enum value maps for WatchItem_Kind.
@@ -51,6 +53,7 @@ var (
 		4: "CALL",
 		5: "CHUNK",
 		6: "END",
+		7: "DROPPED",
 	}
 	WatchItem_Kind_value = map[string]int32{
 		"KIND_UNSPECIFIED": 0,
@@ -60,6 +63,7 @@ var (
 		"CALL":             4,
 		"CHUNK":            5,
 		"END":              6,
+		"DROPPED":          7,
 	}
 )
 
@@ -98,7 +102,9 @@ type WatchKeyRequest struct {
 	// The cursor after which the events begin. If it is empty, they begin now.
 	After string `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`
 	// True to receive the items CALL, CHUNK and END.
-	WithCalls     bool `protobuf:"varint,4,opt,name=with_calls,json=withCalls,proto3" json:"with_calls,omitempty"`
+	WithCalls bool `protobuf:"varint,4,opt,name=with_calls,json=withCalls,proto3" json:"with_calls,omitempty"`
+	// True if the reader knows the item DROPPED.
+	WithDrops     bool `protobuf:"varint,5,opt,name=with_drops,json=withDrops,proto3" json:"with_drops,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -161,6 +167,13 @@ func (x *WatchKeyRequest) GetWithCalls() bool {
 	return false
 }
 
+func (x *WatchKeyRequest) GetWithDrops() bool {
+	if x != nil {
+		return x.WithDrops
+	}
+	return false
+}
+
 // WatchKeyResponse is sent at least every 15 seconds, without items if nothing has happened.
 type WatchKeyResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -213,7 +226,7 @@ type WatchItem struct {
 	Cursor string `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	// JSON: the event, or the value of a chunk that isn't text.
 	Value string `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
-	// For CALL, CHUNK and END. The method is in lower case.
+	// For CALL, CHUNK, DROPPED and END. The method is in lower case.
 	RunId  string `protobuf:"bytes,4,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
 	Method string `protobuf:"bytes,5,opt,name=method,proto3" json:"method,omitempty"`
 	// For CHUNK: its text, and the number of lost chunks before it.
@@ -624,15 +637,17 @@ var File_limpet_v1_watch_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_watch_proto_rawDesc = "" +
 	"\n" +
-	"\x15limpet/v1/watch.proto\x12\tlimpet.v1\"n\n" +
+	"\x15limpet/v1/watch.proto\x12\tlimpet.v1\"\x8d\x01\n" +
 	"\x0fWatchKeyRequest\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\tR\x05after\x12\x1d\n" +
 	"\n" +
-	"with_calls\x18\x04 \x01(\bR\twithCalls\">\n" +
+	"with_calls\x18\x04 \x01(\bR\twithCalls\x12\x1d\n" +
+	"\n" +
+	"with_drops\x18\x05 \x01(\bR\twithDrops\">\n" +
 	"\x10WatchKeyResponse\x12*\n" +
-	"\x05items\x18\x01 \x03(\v2\x14.limpet.v1.WatchItemR\x05items\"\xba\x02\n" +
+	"\x05items\x18\x01 \x03(\v2\x14.limpet.v1.WatchItemR\x05items\"\xc7\x02\n" +
 	"\tWatchItem\x12-\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x19.limpet.v1.WatchItem.KindR\x04kind\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\tR\x06cursor\x12\x14\n" +
@@ -641,7 +656,7 @@ const file_limpet_v1_watch_proto_rawDesc = "" +
 	"\x06method\x18\x05 \x01(\tR\x06method\x12\x12\n" +
 	"\x04text\x18\x06 \x01(\tR\x04text\x12\x18\n" +
 	"\amissing\x18\a \x01(\x03R\amissing\x12\x16\n" +
-	"\x06status\x18\b \x01(\tR\x06status\"[\n" +
+	"\x06status\x18\b \x01(\tR\x06status\"h\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\t\n" +
 	"\x05START\x10\x01\x12\t\n" +
@@ -649,7 +664,8 @@ const file_limpet_v1_watch_proto_rawDesc = "" +
 	"\x05RESET\x10\x03\x12\b\n" +
 	"\x04CALL\x10\x04\x12\t\n" +
 	"\x05CHUNK\x10\x05\x12\a\n" +
-	"\x03END\x10\x06\"\x8c\x02\n" +
+	"\x03END\x10\x06\x12\v\n" +
+	"\aDROPPED\x10\a\"\x8c\x02\n" +
 	"\x13CreateTicketRequest\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +

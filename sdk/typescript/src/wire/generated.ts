@@ -172,6 +172,8 @@ export interface SubscribeToWorkflowEventsRequest {
   workflowRunId?: string;
   additionalMetaKey?: string;
   additionalMetaValue?: string;
+  limpetLatestAttempt: boolean;
+  limpetWithDrops: boolean;
 }
 
 export interface WorkflowEvent {
@@ -186,6 +188,8 @@ export interface WorkflowEvent {
   retryCount?: number;
   eventIndex?: number;
   limpetIsJson: boolean;
+  limpetIsDropped: boolean;
+  limpetTextAttempt?: number;
 }
 
 export interface SubscribeToWorkflowRunsRequest {
@@ -499,6 +503,7 @@ export interface PutTextRequest {
   taskRunId: string;
   attempt: number;
   chunks: TextChunk[];
+  droppedIndex?: number;
 }
 
 export interface TextChunk {
@@ -616,6 +621,15 @@ export interface FieldChange {
   operation: number;
   value: string;
   items: string[];
+  keptItems: number;
+  cut?: ListCut;
+}
+
+export interface ListCut {
+  listSum: number;
+  bytes: number;
+  sum: number;
+  items: string[];
 }
 
 export interface TimerSetting {
@@ -712,6 +726,7 @@ export interface WatchKeyRequest {
   key: string;
   after: string;
   withCalls: boolean;
+  withDrops: boolean;
 }
 
 export interface WatchKeyResponse {
@@ -903,6 +918,26 @@ export interface ClaimResourceResponse {
   isStale: boolean;
 }
 
+export interface ListCallsRequest {
+  space: string;
+  key: string;
+  after: string;
+}
+
+export interface ListCallsResponse {
+  calls: UnfinishedCall[];
+  next: string;
+}
+
+export interface UnfinishedCall {
+  runId: string;
+  method: string;
+  isRunning: boolean;
+  user: string;
+  input: string;
+  createdUnixMs: number;
+}
+
 export interface Methods {
   Heartbeat: [HeartbeatRequest, HeartbeatResponse];
   Listen: [WorkerListenRequest, AssignedAction];
@@ -946,6 +981,7 @@ export interface Methods {
   ReportUnusedSteps: [ReportUnusedStepsRequest, ReportUnusedStepsResponse];
   LoadChildKeys: [LoadChildKeysRequest, LoadChildKeysResponse];
   ClaimResource: [ClaimResourceRequest, ClaimResourceResponse];
+  ListCalls: [ListCallsRequest, ListCallsResponse];
 }
 
 export const methods = {
@@ -991,6 +1027,7 @@ export const methods = {
   ReportUnusedSteps: ['/limpet.v1.Member/ReportUnusedSteps', 'ReportUnusedStepsRequest', 'ReportUnusedStepsResponse'],
   LoadChildKeys: ['/limpet.v1.Member/LoadChildKeys', 'LoadChildKeysRequest', 'LoadChildKeysResponse'],
   ClaimResource: ['/limpet.v1.Member/ClaimResource', 'ClaimResourceRequest', 'ClaimResourceResponse'],
+  ListCalls: ['/limpet.v1.Member/ListCalls', 'ListCallsRequest', 'ListCallsResponse'],
 } as const;
 
 export const fields: Record<string, [number: number, name: string, kind: string, label: string][]> = {
@@ -1153,6 +1190,8 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [1, 'workflowRunId', 'string', 'optional'],
     [2, 'additionalMetaKey', 'string', 'optional'],
     [3, 'additionalMetaValue', 'string', 'optional'],
+    [1000, 'limpetLatestAttempt', 'bool', 'single'],
+    [1001, 'limpetWithDrops', 'bool', 'single'],
   ],
   WorkflowEvent: [
     [1, 'workflowRunId', 'string', 'single'],
@@ -1166,6 +1205,8 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [9, 'retryCount', 'int', 'optional'],
     [10, 'eventIndex', 'int', 'optional'],
     [1000, 'limpetIsJson', 'bool', 'single'],
+    [1001, 'limpetIsDropped', 'bool', 'single'],
+    [1002, 'limpetTextAttempt', 'int', 'optional'],
   ],
   SubscribeToWorkflowRunsRequest: [
     [1, 'workflowRunId', 'string', 'single'],
@@ -1446,6 +1487,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [1, 'taskRunId', 'string', 'single'],
     [2, 'attempt', 'int', 'single'],
     [3, 'chunks', 'TextChunk', 'repeated'],
+    [4, 'droppedIndex', 'int', 'optional'],
   ],
   TextChunk: [
     [1, 'index', 'int', 'single'],
@@ -1543,6 +1585,14 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [2, 'operation', 'int', 'single'],
     [3, 'value', 'string', 'single'],
     [4, 'items', 'string', 'repeated'],
+    [5, 'keptItems', 'int', 'single'],
+    [6, 'cut', 'ListCut', 'optional'],
+  ],
+  ListCut: [
+    [1, 'listSum', 'int', 'single'],
+    [2, 'bytes', 'int', 'single'],
+    [3, 'sum', 'int', 'single'],
+    [4, 'items', 'string', 'repeated'],
   ],
   TimerSetting: [
     [1, 'name', 'string', 'single'],
@@ -1626,6 +1676,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [2, 'key', 'string', 'single'],
     [3, 'after', 'string', 'single'],
     [4, 'withCalls', 'bool', 'single'],
+    [5, 'withDrops', 'bool', 'single'],
   ],
   WatchKeyResponse: [
     [1, 'items', 'WatchItem', 'repeated'],
@@ -1786,5 +1837,22 @@ export const fields: Record<string, [number: number, name: string, kind: string,
   ],
   ClaimResourceResponse: [
     [1, 'isStale', 'bool', 'single'],
+  ],
+  ListCallsRequest: [
+    [1, 'space', 'string', 'single'],
+    [2, 'key', 'string', 'single'],
+    [3, 'after', 'string', 'single'],
+  ],
+  ListCallsResponse: [
+    [1, 'calls', 'UnfinishedCall', 'repeated'],
+    [2, 'next', 'string', 'single'],
+  ],
+  UnfinishedCall: [
+    [1, 'runId', 'string', 'single'],
+    [2, 'method', 'string', 'single'],
+    [3, 'isRunning', 'bool', 'single'],
+    [4, 'user', 'string', 'single'],
+    [5, 'input', 'string', 'single'],
+    [6, 'createdUnixMs', 'int', 'single'],
   ],
 };

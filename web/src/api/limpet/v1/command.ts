@@ -1517,6 +1517,8 @@ export interface Chunk {
   message: Uint8Array;
   /** True if the message is a JSON value, and no text. */
   isJson: boolean;
+  /** True if the worker has dropped this chunk of a call, and all later ones of its attempt. Since level 10. */
+  isDropped: boolean;
 }
 
 export interface PutChunks {
@@ -1525,6 +1527,8 @@ export interface PutChunks {
   /** ID of the caller's token, and incarnation of the calling process. */
   token: string;
   incarnation: string;
+  /** The attempt that has streamed the chunks, if the sender names it. From level 10 on, a call ignores those of earlier attempts. */
+  attempt?: number | undefined;
 }
 
 /**

@@ -324,11 +324,45 @@ export interface GetCallResponse {
   isNewInstance: boolean;
 }
 
+export interface ListCallsRequest {
+  /** The name of the class, with its namespace. */
+  space: string;
+  key: string;
+  /** The field next of the previous page, or empty. */
+  after: string;
+}
+
+export interface ListCallsResponse {
+  /** A page ends after 1,000 calls or about 1 MiB, but has at least one call. */
+  calls: UnfinishedCall[];
+  /** Empty on the last page. */
+  next: string;
+}
+
+/** UnfinishedCall is a call of a method that runs or waits. */
+export interface UnfinishedCall {
+  runId: string;
+  /** In lower case, without its class. */
+  method: string;
+  /** True while a worker has the call. Otherwise, it waits for its turn, for a worker, or for its next attempt. */
+  isRunning: boolean;
+  /** The user of the ticket that has started the call, or empty. */
+  user: string;
+  /** The input of the run, as JSON. Its member "input" is the argument. */
+  input: string;
+  createdUnixMs: string;
+}
+
 export interface PutTextRequest {
   taskRunId: string;
   attempt: number;
   /** Up to 1,000 chunks. */
   chunks: TextChunk[];
+  /**
+   * If it is set, chunks must be empty. The worker lacks the chunk with this index, and sends no further text in this attempt.
+   * Readers are told that the rest was dropped. Nodes refuse it below level 10.
+   */
+  droppedIndex?: string | undefined;
 }
 
 export interface TextChunk {
@@ -412,7 +446,7 @@ export interface LoadStepsResponse {
   steps: MethodStep[];
   /** 0 on the last page. */
   next: string;
-  /** True if PutStep accepts the statuses RAISED and UNSTORABLE. */
+  /** True from level 10 on. PutStep then accepts the statuses RAISED and UNSTORABLE, inner steps, and values over 1 MiB. */
   storesErrors: boolean;
 }
 
@@ -498,7 +532,7 @@ export interface LoadItemsRequest {
   attempt: number;
   proof: string;
   list: string;
-  /** From LoadStateResponse. If a later commit has cleared the list or has stored its first item, it is the version of that commit. */
+  /** From LoadStateResponse. If a later commit has cleared or cut the list, or has stored its first item, it is the version of that commit. */
   generation: string;
   /** The position of the first item, from 0. */
   start: string;
@@ -687,7 +721,12 @@ export interface Member {
   StartCall(request: StartCallRequest): Promise<StartCallResponse>;
   /** Returns the workflow, the key, the status, the error and the instance of a run. It doesn't wait. */
   GetCall(request: GetCallRequest): Promise<GetCallResponse>;
-  /** Adds chunks to the text of an attempt. It does nothing if a later attempt has begun. */
+  /** Returns one page of the calls of a key that run or wait, the oldest first. It includes all calls that were started before. */
+  ListCalls(request: ListCallsRequest): Promise<ListCallsResponse>;
+  /**
+   * Adds chunks to the text of an attempt. It does nothing if a later attempt has begun. From level 10 on, a call's text that
+   * has no room is dropped, and not refused.
+   */
   PutText(request: PutTextRequest): Promise<PutTextResponse>;
   /**
    * Reports all calls that the methods and hooks of a worker wait for, and returns the waits that can never end. The

@@ -155,6 +155,10 @@ export interface FieldChange {
   value: string;
   /** The items for a stored list, each like value. */
   items: string[];
+  /** For CUT_ITEMS: at least 1, and less than the length of the list in the base version. */
+  keptItems: string;
+  /** For CUT_ITEMS. Workers leave it unset, and the node that gets the commit reads it from its disk. */
+  cut?: ListCut | undefined;
 }
 
 export const FieldChange_Operation = {
@@ -167,6 +171,8 @@ export const FieldChange_Operation = {
   APPEND_ITEMS: "APPEND_ITEMS",
   /** REPLACE_ITEMS - Like APPEND_ITEMS, but clears the list first. */
   REPLACE_ITEMS: "REPLACE_ITEMS",
+  /** CUT_ITEMS - Like APPEND_ITEMS, but first removes the items from the position kept_items on. Since level 10. */
+  CUT_ITEMS: "CUT_ITEMS",
 } as const;
 
 export type FieldChange_Operation = typeof FieldChange_Operation[keyof typeof FieldChange_Operation];
@@ -178,6 +184,18 @@ export namespace FieldChange_Operation {
   export type REMOVE = typeof FieldChange_Operation.REMOVE;
   export type APPEND_ITEMS = typeof FieldChange_Operation.APPEND_ITEMS;
   export type REPLACE_ITEMS = typeof FieldChange_Operation.REPLACE_ITEMS;
+  export type CUT_ITEMS = typeof FieldChange_Operation.CUT_ITEMS;
+}
+
+/** ListCut contains what the state machine must know about the rows of a list in order to cut it; see fsm/class_list.go. */
+export interface ListCut {
+  /** The checksum of the whole list that the node has read. */
+  listSum: string;
+  /** The size and the checksum of the rows that stay as they are. */
+  bytes: string;
+  sum: string;
+  /** The kept items after these rows. They have shared a row with removed items. */
+  items: string[];
 }
 
 /** TimerSetting asks for a later call of a method of the same key. */
@@ -219,7 +237,7 @@ export interface StoredKeyInfo {
 /** ListInfo describes a stored list. A list without items isn't stored. */
 export interface ListInfo {
   name: string;
-  /** While the generation stays the same, the list only grows. Clearing, deleting, importing and restoring change it. */
+  /** While the generation stays the same, the list only grows. Clearing, cutting, deleting, importing and restoring change it. */
   generation: string;
   length: string;
   /** The size that counts towards the quota. */
@@ -299,13 +317,16 @@ export interface ImportedKey {
 
 /** MethodStep is a function that a method has run with limpet.step. Its name and its count identify it within the call. */
 export interface MethodStep {
-  /** 1 to 256 bytes. */
+  /**
+   * 1 to 256 bytes without NUL. Since level 10, an inner step has a prefix for each of up to 7 outer steps, the outermost first:
+   * the outer step's count, a colon, its own name, and NUL.
+   */
   name: string;
   /** 1 for the first step with this name, 2 for the second, and so on. */
   count: number;
   status: MethodStep_Status;
   /**
-   * JSON of up to 1 MiB. For DONE, it is the result. For an error, it is empty, or describes the error for the library that
+   * JSON of up to 3 MiB, or 1 MiB below level 10. For DONE, it is the result. For an error, it is empty, or describes the error for the library that
    * has stored it.
    */
   value: string;
@@ -313,7 +334,7 @@ export interface MethodStep {
   error: string;
   /**
    * The chunks that the function has streamed, as a JSON array of up to 2 MiB, or empty. A string in it is text.
-   * RAISED and UNSTORABLE have none.
+   * null as its last element means that the remaining chunks were dropped. RAISED and UNSTORABLE have none.
    */
   streamed: string;
   /** The microseconds for which the function has run. Nodes don't return it. */

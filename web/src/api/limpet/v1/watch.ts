@@ -13,6 +13,8 @@ export interface WatchKeyRequest {
   after: string;
   /** True to receive the items CALL, CHUNK and END. */
   withCalls: boolean;
+  /** True if the reader knows the item DROPPED. */
+  withDrops: boolean;
 }
 
 /** WatchKeyResponse is sent at least every 15 seconds, without items if nothing has happened. */
@@ -26,7 +28,7 @@ export interface WatchItem {
   cursor: string;
   /** JSON: the event, or the value of a chunk that isn't text. */
   value: string;
-  /** For CALL, CHUNK and END. The method is in lower case. */
+  /** For CALL, CHUNK, DROPPED and END. The method is in lower case. */
   runId: string;
   method: string;
   /** For CHUNK: its text, and the number of lost chunks before it. */
@@ -50,6 +52,8 @@ export const WatchItem_Kind = {
   CHUNK: "CHUNK",
   /** END - A named call has ended. Its events come before this item. */
   END: "END",
+  /** DROPPED - The rest of a named call's text was dropped at a limit. The call goes on. */
+  DROPPED: "DROPPED",
 } as const;
 
 export type WatchItem_Kind = typeof WatchItem_Kind[keyof typeof WatchItem_Kind];
@@ -62,6 +66,7 @@ export namespace WatchItem_Kind {
   export type CALL = typeof WatchItem_Kind.CALL;
   export type CHUNK = typeof WatchItem_Kind.CHUNK;
   export type END = typeof WatchItem_Kind.END;
+  export type DROPPED = typeof WatchItem_Kind.DROPPED;
 }
 
 export interface CreateTicketRequest {
