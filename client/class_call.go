@@ -5,15 +5,20 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
+	"math"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 	"unicode/utf8"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat"
@@ -102,7 +107,59 @@ func (m *Method[In, Out]) Attach(ctx context.Context, key, runID string) (*Call[
 	if err != nil {
 		return nil, fmt.Errorf("limpet: attach to run %.100q: %w", runID, err)
 	}
-	return &Call[Out]{&RunRef{client: m.workflow.client, id: strings.ToLower(runID)}, m.class, m.workflow.request.GetName(), key}, nil
+	return &Call[Out]{run: &RunRef{client: m.workflow.client, id: strings.ToLower(runID)}, class: m.class, workflow: name, key: key}, nil
+}
+
+// AttachLatest is like [Method.Attach], but [Call.Stream] begins with the call's latest attempt, without the text of the attempts
+// before it. Attempts that begin later still arrive after a chunk with NewAttempt. Nodes up to release 0.3.0 send all attempts.
+func (m *Method[In, Out]) AttachLatest(ctx context.Context, key, runID string) (*Call[Out], error) {
+	call, err := m.Attach(ctx, key, runID)
+	if err == nil {
+		call.skipsDeadAttempts = true
+	}
+	return call, err
+}
+
+// UnfinishedCall is a call that runs or waits.
+type UnfinishedCall struct {
+	RunID, Method string
+	// IsRunning is true while a worker has the call. Otherwise, it waits for its turn, for a worker, or for its next attempt.
+	IsRunning bool
+	// User is the user of the ticket that has started the call, or empty.
+	User string
+	// Argument is empty if the call has none.
+	Argument json.RawMessage
+	Created  time.Time
+}
+
+// ListCalls returns the calls of a key that run or wait, the oldest first, including shared calls and the calls of timers. It needs
+// no worker. Pass a RunID to [Method.AttachLatest] to follow an answer that is under way. Nodes up to release 0.3.0 return an error.
+func (c *Client) ListCalls(ctx context.Context, class, key string) ([]UnfinishedCall, error) {
+	if err := errors.Join(checkName("the name of the class", class), checkKey(key)); err != nil {
+		return nil, fmt.Errorf("limpet: list calls: %w", err)
+	}
+	var calls []UnfinishedCall
+	for after := ""; ; {
+		var page *limpetv1.ListCallsResponse
+		err := c.call(ctx, "list calls", func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+			page, err = limpetv1.NewMemberClient(conn).ListCalls(ctx, &limpetv1.ListCallsRequest{Space: class, Key: key, After: after})
+			return err
+		})
+		if err != nil {
+			return nil, explainOldCluster(err)
+		}
+		for _, call := range page.GetCalls() {
+			var in struct{ Input json.RawMessage }
+			_ = json.Unmarshal([]byte(call.GetInput()), &in) //nolint:musttag // a run that was triggered by hand can have any input
+			calls = append(calls, UnfinishedCall{
+				RunID: call.GetRunId(), Method: call.GetMethod(), IsRunning: call.GetIsRunning(), User: call.GetUser(),
+				Argument: in.Input, Created: time.UnixMilli(call.GetCreatedUnixMs()),
+			})
+		}
+		if after = page.GetNext(); after == "" {
+			return calls, nil
+		}
+	}
 }
 
 // Start starts a call, and returns when the cluster has stored it. The key has 1 to 256 bytes. In a task or a method, pass
@@ -125,10 +182,13 @@ func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...
 		opts = append([]RunOption{WithRunKey(childKey)}, opts...) // the caller's own key replaces it
 	}
 	run, err := m.workflow.start(ctx, callInput{Key: key, Input: argument, Hints: hints}, opts)
+	if status.Code(err) == codes.ResourceExhausted && len(argument) > alwaysAcceptedReport { // gRPC can refuse the size before a node can explain it
+		return nil, fmt.Errorf("%w; the argument has %d bytes, and must fit the nodes' setting max-message", err, len(argument))
+	}
 	if err != nil {
 		return nil, err
 	}
-	return &Call[Out]{run, m.class, m.workflow.request.GetName(), key}, nil
+	return &Call[Out]{run: run, class: m.class, workflow: m.workflow.request.GetName(), key: key}, nil
 }
 
 func checkKey(key string) error {
@@ -169,6 +229,7 @@ func (c *callCounter) nextKey(workflow, key string, argument []byte) string {
 type Call[Out any] struct {
 	run                  *RunRef
 	class, workflow, key string
+	skipsDeadAttempts    bool
 }
 
 // RunID returns the id of the call's run, for example for [Method.Attach].
@@ -251,7 +312,7 @@ func (c *Call[Out]) failureIn(err error) *RunError {
 }
 
 // Chunk is a part of the text that a method has sent with [Context.Stream], a value from [StreamValue], or the mark of a new
-// attempt.
+// attempt or of dropped text.
 type Chunk struct {
 	Text string
 	// JSON is empty unless the chunk is a value. Text is empty then.
@@ -260,6 +321,9 @@ type Chunk struct {
 	NewAttempt bool
 	// Missing counts the lost chunks between the previous chunk and this one.
 	Missing int64
+	// Dropped is true if the rest of this attempt's text is missing, because it has exceeded a limit. Text is empty. The call goes on,
+	// so take the whole answer from its result.
+	Dropped bool
 }
 
 // Stream returns the text of the call from its beginning, until the call has ended. If a node fails, the stream continues at
@@ -274,7 +338,7 @@ func (c *Call[Out]) Stream(ctx context.Context) iter.Seq2[Chunk, error] {
 		}
 		ctx, done := watchWait(ctx, c.run.id)
 		defer done()
-		r := &chunkReader{client: c.run.client, run: c.run.id, yield: func(chunk Chunk) bool { return yield(chunk, nil) }}
+		r := &chunkReader{client: c.run.client, run: c.run.id, skipsDeadAttempts: c.skipsDeadAttempts, yield: func(chunk Chunk) bool { return yield(chunk, nil) }}
 		if err := r.read(ctx); err != nil {
 			yield(Chunk{}, fmt.Errorf("limpet: stream run %s: %w", c.run.id, err))
 		}
@@ -286,6 +350,8 @@ type chunkReader struct {
 	client *Client
 	run    string
 	yield  func(Chunk) bool
+	// skipsDeadAttempts is true if the text begins with the latest attempt.
+	skipsDeadAttempts bool
 	// last is the position of the latest chunk that yield has received, and attempt is the attempt that the task had then.
 	last    chunkPosition
 	attempt int32
@@ -293,11 +359,26 @@ type chunkReader struct {
 	hasText bool
 }
 
-// chunkPosition identifies a chunk. Events don't name the attempt that has sent a chunk, but an index that doesn't grow
-// begins a new text. Texts count from 1.
+// chunkPosition identifies a chunk. Texts count from 1. Nodes up to release 0.3.0 don't name the attempt that has sent a chunk, but an
+// index that doesn't grow begins a new text.
 type chunkPosition struct {
 	text  int
 	index int64
+	// isNamed is true if text comes from the number of the attempt.
+	isNamed bool
+}
+
+// next returns the position of the event that follows the chunk at p in a subscription.
+func (p chunkPosition) next(e *compat.WorkflowEvent) chunkPosition {
+	if p.isNamed = e.LimpetTextAttempt != nil; p.isNamed {
+		p.text = int(e.GetLimpetTextAttempt()) + 1
+	} else if p.text == 0 || e.GetEventIndex() <= p.index {
+		p.text++
+	}
+	if p.index = e.GetEventIndex(); e.GetLimpetIsDropped() {
+		p.index = math.MaxInt64
+	}
+	return p
 }
 
 func (r *chunkReader) read(ctx context.Context) error {
@@ -327,7 +408,10 @@ func (r *chunkReader) read(ctx context.Context) error {
 func (r *chunkReader) readFrom(ctx context.Context, conn *nodes.Conn, b *backoff) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := compat.NewDispatcherClient(conn.ClientConn).SubscribeToWorkflowEvents(ctx, &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: &r.run})
+	stream, err := compat.NewDispatcherClient(conn.ClientConn).SubscribeToWorkflowEvents(ctx, &compat.SubscribeToWorkflowEventsRequest{
+		WorkflowRunId: &r.run, LimpetWithDrops: true,
+		LimpetLatestAttempt: r.skipsDeadAttempts && r.last.text == 0, // afterwards, the position selects the text, whose attempt may have ended
+	})
 	if err != nil {
 		return err
 	}
@@ -344,11 +428,7 @@ func (r *chunkReader) readFrom(ctx context.Context, conn *nodes.Conn, b *backoff
 		if e.GetEventType() != compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM {
 			continue
 		}
-		if at.text == 0 || e.GetEventIndex() <= at.index {
-			at.text++
-		}
-		at.index = e.GetEventIndex()
-		if !r.deliver(at, e) {
+		if at = at.next(e); !r.deliver(at, e) {
 			return nil
 		}
 	}
@@ -356,6 +436,9 @@ func (r *chunkReader) readFrom(ctx context.Context, conn *nodes.Conn, b *backoff
 
 // deliver passes a chunk to yield, unless it is a repetition, or belongs to a text that the caller has discarded.
 func (r *chunkReader) deliver(at chunkPosition, e *compat.WorkflowEvent) bool {
+	if at.isNamed != r.last.isNamed { // the nodes of two releases count differently, so the text begins again
+		r.last = chunkPosition{}
+	}
 	isSameText := at.text == r.last.text
 	isRepetition := isSameText && at.index <= r.last.index
 	isDiscarded := isSameText && !r.hasText
@@ -370,6 +453,9 @@ func (r *chunkReader) deliver(at chunkPosition, e *compat.WorkflowEvent) bool {
 		missing -= r.last.index + 1
 	}
 	r.last, r.attempt, r.hasText = at, e.GetRetryCount(), true
+	if e.GetLimpetIsDropped() {
+		return r.yield(Chunk{Dropped: true})
+	}
 	if e.GetLimpetIsJson() {
 		return r.yield(Chunk{JSON: e.GetEventPayload(), Missing: missing})
 	}

@@ -115,7 +115,7 @@ func runInScope(task *taskContext, instance Stateful, method func(Context, State
 		steps = methodStepsOf(task)
 	}
 	if steps != nil {
-		steps.endMethod(err != nil)
+		steps.endScope(&steps.method, err != nil)
 		if err == nil && steps.wasCancelled.Load() {
 			err = steps.checkAttempt() // the method has ignored the cancellation, so its result lacks a step
 		}
@@ -230,7 +230,11 @@ func (p panicError) Error() string { return fmt.Sprintf("panic: %v\n%s", p.value
 // recovered returns the error of fn, or an error with the stack if fn panics.
 func recovered(fn func() error) (err error) {
 	defer func() {
-		if p := recover(); p != nil {
+		switch p := recover().(type) {
+		case nil:
+		case panicError: // from the goroutine of a yielding step
+			err = p
+		default:
 			err = panicError{p, userStack(string(debug.Stack()))}
 		}
 	}()

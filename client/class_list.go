@@ -3,6 +3,7 @@ package limpet
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
@@ -27,7 +28,8 @@ import (
 //	}
 //
 // As in the state, the name comes from the json tag, or else is the name of the field. A key can have 16 lists. T follows the
-// rules for the state. Reads return copies, the oldest first, or a [*StateError] if a stored item doesn't fit T.
+// rules for the state. Reads return copies, the oldest first, or a [*StateError] if a stored item doesn't fit T;
+// see [StoredList.OrJSON].
 //
 // Changes take effect once if their call completes, and otherwise not at all. An ordinary method sees its own changes. Shared
 // methods and hooks see the committed list, and can't change it. Steps can only read too.
@@ -38,12 +40,12 @@ import (
 type StoredList[T any] struct{ binding listBinding }
 
 // Append adds all items to the end, or none after an error. It encodes them at once, so later changes of an item aren't stored.
-// It returns a [*StateError] if an item can't be stored exactly, or if the call would add more than 1 MiB of JSON to its lists.
+// It returns a [*StateError] if an item can't be stored exactly, or if the call would add more than 3 MiB of JSON to its lists.
 func (l *StoredList[T]) Append(ctx context.Context, items ...T) error {
 	texts, err := encodeItems(items)
 	return l.binding.change(ctx, "append to a list", func(lists *keystate.ListChanges) error {
 		if err != nil {
-			return &StateError{CodeBadState, fmt.Sprintf("an item of the list %q can't be stored: %v", l.binding.name, err)}
+			return &StateError{CodeBadState, fmt.Sprintf("an item of the list %q can't be stored: %v; append %s", l.binding.name, err, adviceForForeignValue)}
 		}
 		if err := lists.Append(l.binding.name, texts); err != nil {
 			return &StateError{CodeStateLimit, fmt.Sprintf("the list %q can't grow: %v", l.binding.name, err)}
@@ -67,9 +69,51 @@ func encodeItems[T any](items []T) (texts []string, _ error) {
 // Clear removes all items. Later appends of the call are stored.
 func (l *StoredList[T]) Clear(ctx context.Context) error {
 	return l.binding.change(ctx, "clear a list", func(lists *keystate.ListChanges) error {
-		lists.Clear(l.binding.name)
+		lists.Truncate(l.binding.name, 0)
 		return nil
 	})
+}
+
+// Truncate keeps the first length items, and removes the others without reading them. It does nothing unless the list is longer.
+// If it removes committed items, the list gets a new [ListPage.Generation].
+func (l *StoredList[T]) Truncate(ctx context.Context, length int) error {
+	return l.binding.change(ctx, "truncate a list", func(lists *keystate.ListChanges) error {
+		if length < 0 {
+			return NonRetryable(fmt.Errorf("the length for the list %q is %d: must be 0 or more", l.binding.name, length))
+		}
+		lists.Truncate(l.binding.name, length)
+		return nil
+	})
+}
+
+// Pop removes and returns the last item. ok is false if the list is empty. After an error, for example because the item doesn't
+// fit T, the list is unchanged. Parallel calls return different items.
+func (l *StoredList[T]) Pop(ctx context.Context) (item T, ok bool, _ error) {
+	const action = "pop from a list"
+	for { // the read can need a request, during which another goroutine can change the list
+		r := listRead{listID: l.binding.listID, task: taskOf(ctx)}
+		err := l.binding.change(ctx, action, func(lists *keystate.ListChanges) error {
+			r.view = lists.View(r.name)
+			return nil
+		})
+		if err != nil || r.view.Len() == 0 {
+			return item, false, err
+		}
+		last, err := readItems(ctx, r, r.view.Len()-1, 1, decodeItem[T])
+		if err != nil {
+			return item, false, err
+		}
+		err = l.binding.change(ctx, action, func(lists *keystate.ListChanges) error {
+			ok = lists.RemoveLast(r.name, r.view)
+			return nil
+		})
+		if err != nil {
+			return item, false, err
+		}
+		if ok {
+			return last[0], true, nil
+		}
+	}
 }
 
 // Len returns the number of items without reading them.
@@ -81,35 +125,50 @@ func (l *StoredList[T]) Len(ctx context.Context) (int, error) {
 // Last returns the latest n items, or all items of a shorter list. It usually needs no request, because the worker caches the
 // latest 1,000 items, up to 256 KiB.
 func (l *StoredList[T]) Last(ctx context.Context, n int) ([]T, error) {
-	r, err := l.binding.beginRead(ctx)
-	if err := cmp.Or(err, l.binding.checkCount("n", n)); err != nil {
-		return nil, err
-	}
-	return readItems[T](ctx, r, max(0, r.view.Len()-n), n)
+	return readLast(ctx, l.binding, n, decodeItem[T])
 }
 
 // Read returns limit items from the position start on, or fewer at the end of the list. The first item has the position 0.
 func (l *StoredList[T]) Read(ctx context.Context, start, limit int) ([]T, error) {
-	r, err := l.binding.beginRead(ctx)
-	if err := cmp.Or(err, l.binding.checkCount("start", start), l.binding.checkCount("limit", limit)); err != nil {
-		return nil, err
-	}
-	return readItems[T](ctx, r, start, limit)
+	return readRange(ctx, l.binding, start, limit, decodeItem[T])
 }
 
 // All returns an iterator over the items that the list has when the loop begins. It holds one page of about 1 MiB at a time.
 // The loop ends after the first error.
 func (l *StoredList[T]) All(ctx context.Context) iter.Seq2[T, error] {
-	return func(yield func(T, error) bool) {
-		r, err := l.binding.beginRead(ctx)
-		if err == nil {
-			err = yieldItems(ctx, r, yield)
-		}
-		if err != nil {
-			var none T
-			yield(none, err)
-		}
-	}
+	return readAll(ctx, l.binding, decodeItem[T])
+}
+
+// OrJSON returns a view that also reads the items that don't fit T, for example because an earlier version of the program has
+// stored them.
+func (l *StoredList[T]) OrJSON() ListOrJSON[T] { return ListOrJSON[T]{l} }
+
+// ListOrJSON reads a [StoredList] without failing at items that don't fit T.
+type ListOrJSON[T any] struct{ list *StoredList[T] }
+
+// ListItem is an item that a [ListOrJSON] has read.
+type ListItem[T any] struct {
+	// Value is the item, or the zero value if Err is set.
+	Value T
+	// JSON is the stored form of the item. It is always set.
+	JSON json.RawMessage
+	// Err is a [*StateError] with the item's position if the item doesn't fit T, and otherwise nil.
+	Err error
+}
+
+// Last is like [StoredList.Last].
+func (v ListOrJSON[T]) Last(ctx context.Context, n int) ([]ListItem[T], error) {
+	return readLast(ctx, v.list.binding, n, decodeOrKeepItem[T])
+}
+
+// Read is like [StoredList.Read].
+func (v ListOrJSON[T]) Read(ctx context.Context, start, limit int) ([]ListItem[T], error) {
+	return readRange(ctx, v.list.binding, start, limit, decodeOrKeepItem[T])
+}
+
+// All is like [StoredList.All].
+func (v ListOrJSON[T]) All(ctx context.Context) iter.Seq2[ListItem[T], error] {
+	return readAll(ctx, v.list.binding, decodeOrKeepItem[T])
 }
 
 // MarshalJSON always returns an error. Otherwise, a list in a state, a result or an event would silently become an empty object.
@@ -129,7 +188,7 @@ type ListPage[T any] struct {
 
 // ReadList returns limit items of a [StoredList] from the position start on, or fewer at the end of the list. limit is up to
 // 1000, and 0 means 100. The page includes all completed calls, and needs no worker. It is empty if the key or the list doesn't
-// exist. If an item doesn't fit T, the error is a [*StateError].
+// exist. If an item doesn't fit T, the error is a [*StateError]; [json.RawMessage] fits all items.
 //
 //nolint:revive // it has the parameters of ReadState, and then of StoredList.Read
 func ReadList[T any](ctx context.Context, c *Client, class, key, name string, start, limit int) (none ListPage[T], _ error) {
@@ -145,7 +204,7 @@ func ReadList[T any](ctx context.Context, c *Client, class, key, name string, st
 	if err != nil {
 		return none, err
 	}
-	items, err := decodeItems[T](id, start, page.Items)
+	items, err := decodeItems(id, start, page.Items, decodeItem[T])
 	if err != nil {
 		return none, err
 	}

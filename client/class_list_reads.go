@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"reflect"
 
 	"google.golang.org/grpc"
@@ -117,24 +118,56 @@ func (id listID) checkCount(parameter string, value int) error {
 	return nil
 }
 
-func readItems[T any](ctx context.Context, r listRead, start, limit int) ([]T, error) {
+// itemDecoder turns the JSON of the item at a position into the value that a read returns.
+type itemDecoder[T any] func(id listID, position int, text string) (T, error)
+
+func readLast[T any](ctx context.Context, b listBinding, n int, decode itemDecoder[T]) ([]T, error) {
+	r, err := b.beginRead(ctx)
+	if err := cmp.Or(err, b.checkCount("n", n)); err != nil {
+		return nil, err
+	}
+	return readItems(ctx, r, max(0, r.view.Len()-n), n, decode)
+}
+
+func readRange[T any](ctx context.Context, b listBinding, start, limit int, decode itemDecoder[T]) ([]T, error) {
+	r, err := b.beginRead(ctx)
+	if err := cmp.Or(err, b.checkCount("start", start), b.checkCount("limit", limit)); err != nil {
+		return nil, err
+	}
+	return readItems(ctx, r, start, limit, decode)
+}
+
+func readAll[T any](ctx context.Context, b listBinding, decode itemDecoder[T]) iter.Seq2[T, error] {
+	return func(yield func(T, error) bool) {
+		r, err := b.beginRead(ctx)
+		if err == nil {
+			err = yieldItems(ctx, r, decode, yield)
+		}
+		if err != nil {
+			var none T
+			yield(none, err)
+		}
+	}
+}
+
+func readItems[T any](ctx context.Context, r listRead, start, limit int, decode itemDecoder[T]) ([]T, error) {
 	texts, err := r.view.Read(start, limit, r.loader(ctx))
 	if err != nil {
 		return nil, err
 	}
-	return decodeItems[T](r.listID, start, texts)
+	return decodeItems(r.listID, start, texts, decode)
 }
 
 // yieldItems passes each item to yield, until yield returns false.
-func yieldItems[T any](ctx context.Context, r listRead, yield func(T, error) bool) error {
+func yieldItems[T any](ctx context.Context, r listRead, decode itemDecoder[T], yield func(T, error) bool) error {
 	for position := 0; position < r.view.Len(); {
 		page, err := r.view.Page(position, r.view.Len(), r.loader(ctx))
 		if err != nil {
 			return err
 		}
 		for _, text := range page {
-			var item T
-			if err := cmp.Or(r.checkScope(), r.decodeItem(position, text, &item)); err != nil || !yield(item, nil) {
+			item, err := decode(r.listID, position, text)
+			if err := cmp.Or(r.checkScope(), err); err != nil || !yield(item, nil) {
 				return err
 			}
 			position++
@@ -199,19 +232,29 @@ func (id listID) compactItems(texts []string) error {
 }
 
 // decodeItems decodes the items from the position start on. The result is never nil, like a slice in a state.
-func decodeItems[T any](id listID, start int, texts []string) ([]T, error) {
+func decodeItems[T any](id listID, start int, texts []string, decode itemDecoder[T]) (_ []T, err error) {
 	items := make([]T, len(texts))
 	for i, text := range texts {
-		if err := id.decodeItem(start+i, text, &items[i]); err != nil {
+		if items[i], err = decode(id, start+i, text); err != nil {
 			return nil, err
 		}
 	}
 	return items, nil
 }
 
-func (id listID) decodeItem(position int, text string, pointer any) error {
-	if err := statejson.DecodeItem(text, reflect.ValueOf(pointer).Elem(), id.name, position); err != nil {
-		return &StateError{CodeBadState, fmt.Sprintf("item %d in the list %q of %s %q doesn't fit its type: %v", position, id.name, id.class, id.key, err)}
+func decodeItem[T any](id listID, position int, text string) (T, error) {
+	return decodeItemWithAdvice[T](id, position, text, "; to get such items as JSON, read the list through OrJSON(), or with ReadList[json.RawMessage]")
+}
+
+func decodeOrKeepItem[T any](id listID, position int, text string) (ListItem[T], error) {
+	value, err := decodeItemWithAdvice[T](id, position, text, "")
+	return ListItem[T]{value, json.RawMessage(text), err}, nil
+}
+
+func decodeItemWithAdvice[T any](id listID, position int, text, advice string) (none T, _ error) {
+	var item T
+	if err := statejson.DecodeItem(text, reflect.ValueOf(&item).Elem(), id.name, position); err != nil {
+		return none, &StateError{CodeBadState, fmt.Sprintf("item %d in the list %q of %s %q doesn't fit its type: %v%s", position, id.name, id.class, id.key, err, advice)}
 	}
-	return nil
+	return item, nil
 }

@@ -37,7 +37,7 @@ var errStepAfterMethod = errors.New("limpet: the method has returned, so its ste
 // StepInterruptedError means that the function of a step with [AtMostOnce] has begun, but has left no outcome. It may have taken
 // effect. If the method returns this error, the call fails with [CodeStepInterrupted], and isn't retried.
 type StepInterruptedError struct {
-	// Name is the name of the step, and ID its [StepID].
+	// Name is the name of the step, without its outer steps, and ID its [StepID].
 	Name, ID string
 }
 
@@ -57,6 +57,19 @@ type storedError struct {
 	IsFinal bool         `json:"final"`
 	Type    string       `json:"type"`
 	Go      wrappedError `json:"go,omitzero"`
+	// Items is the array of the items that a yielding step had before its error; see withItems.
+	Items json.RawMessage `json:"items,omitempty"`
+}
+
+// lackOfItems describes the copy of an error whose items exceed a limit.
+const lackOfItems = "the items before the error, which are too large"
+
+// withItems adds a JSON array, unless it is "", to the JSON of a [storedError]. encoding/json would escape the items again.
+func withItems(value, items string) string {
+	if items == "" {
+		return value
+	}
+	return strings.TrimSuffix(value, "}") + `,"items":` + items + "}"
 }
 
 // wrappedError contains the known errors that an error wraps.

@@ -22,6 +22,9 @@ import (
 //
 // A stored error isn't an outcome. The step keeps its count and its ID, so a retry keeps its idempotency key. A later attempt gets
 // one error for each use of the step, and then the outcome.
+//
+// A run of an outer function is to its inner steps what an attempt is to the steps of the method. When it ends, its inner errors
+// are obsolete: kept ones are dropped, and a later attempt that skips the run also skips the stored ones.
 
 const (
 	// maxUnusedReportTime limits how long the report of unused steps delays the completion of a call.
@@ -40,13 +43,19 @@ type keptErrors struct {
 	problem string
 }
 
-// keepError remembers the error of an ordinary step's function for storeKeptErrors.
-func (s *methodSteps) keepError(step *methodStep, outcome *limpetv1.MethodStep, failure error) {
+// keepError remembers the error of an ordinary step's function for storeKeptErrors. items is the JSON array of a yielding step, or "".
+func (s *methodSteps) keepError(step *methodStep, outcome *limpetv1.MethodStep, failure error, items string) {
 	record := &limpetv1.MethodStep{Status: limpetv1.MethodStep_RAISED, DurationUs: outcome.GetDurationUs(), Order: outcome.GetOrder()}
 	var lacks string
-	record.Error, record.Value, lacks = encodeStepError(failure, step.counters())
+	record.Error, record.Value, lacks = encodeStepError(failure, s.counters(step))
+	if record.Value = withItems(record.GetValue(), items); items != "" && len(record.GetValue()) > limpetv1.MaxCallStepErrorBytes {
+		lacks = cmp.Or(lacks, lackOfItems)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if step.scope.isOutlived() {
+		return
+	}
 	kept := cmp.Or(s.kept[step], new(keptErrors))
 	s.kept[step] = kept
 	switch {
@@ -67,17 +76,20 @@ func (s *methodSteps) keepCancellation(step *methodStep) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if step.scope.isOutlived() {
+		return
+	}
 	s.kept[step] = cmp.Or(s.kept[step], new(keptErrors))
 	s.kept[step].problem = "the step's context had ended; set a deadline inside the function instead"
 }
 
-// storeKeptErrors stores the kept errors of all steps but next, which can be nil. It warns of errors that can't be stored.
-func (s *methodSteps) storeKeptErrors(next *methodStep) error {
+// storeKeptErrors stores the kept errors of the steps for which isDue returns true. It warns of errors that can't be stored.
+func (s *methodSteps) storeKeptErrors(isDue func(*methodStep) bool) error {
 	// A goroutine must also wait for the errors that another goroutine is storing, because its own work may depend on them.
 	s.storingErrors <- struct{}{}
 	defer func() { <-s.storingErrors }()
 	for {
-		step, record, problem := s.firstKeptError(next)
+		step, record, problem := s.firstKeptError(isDue)
 		if step == nil {
 			return nil
 		}
@@ -89,21 +101,21 @@ func (s *methodSteps) storeKeptErrors(next *methodStep) error {
 			return err
 		}
 		s.mu.Lock()
-		if kept := s.kept[step]; kept != nil { // nil if another goroutine has retried the step with success
+		if kept := s.kept[step]; kept != nil && len(kept.records) > 0 && kept.records[0] == record { // another goroutine can have dropped it
 			kept.records = kept.records[1:]
 		}
 		s.mu.Unlock()
 	}
 }
 
-// firstKeptError returns a step other than except, with its oldest kept error. The error stays kept, so that it isn't lost if its
+// firstKeptError returns a step for which isDue returns true, with its oldest kept error. The error stays kept, so that it isn't lost if its
 // request fails. If the step has only errors that can't be stored, firstKeptError removes them, and returns the reason.
-func (s *methodSteps) firstKeptError(except *methodStep) (_ *methodStep, _ *limpetv1.MethodStep, problem string) {
+func (s *methodSteps) firstKeptError(isDue func(*methodStep) bool) (_ *methodStep, _ *limpetv1.MethodStep, problem string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for step, kept := range s.kept {
 		switch {
-		case step == except:
+		case !isDue(step):
 		case len(kept.records) > 0:
 			return step, kept.records[0], ""
 		default:
@@ -115,14 +127,14 @@ func (s *methodSteps) firstKeptError(except *methodStep) (_ *methodStep, _ *limp
 	return nil, nil, ""
 }
 
-// storeErrorsBeforeCall stores the kept errors if ctx belongs to a method, because the fallback of a step can be a call. A
-// cancelled attempt can store nothing, but it can still try to clean up with a call.
+// storeErrorsBeforeCall stores the kept errors if ctx belongs to a method, because the fallback of a step can be a call. In a
+// step, it stores those of the inner steps. A cancelled attempt can store nothing, but it can still try to clean up with a call.
 //
 //nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func storeErrorsBeforeCall(ctx context.Context) error {
-	if task := parentOf(ctx); task != nil && task.scope != nil && task.step == nil {
+	if task := parentOf(ctx); task != nil && task.scope != nil {
 		if steps := task.scope.steps.Load(); steps != nil && steps.task.Err() == nil {
-			return steps.storeKeptErrors(nil)
+			return steps.storeKeptErrors(func(failed *methodStep) bool { return task.step == nil || failed.isInside(task.step.methodStep) })
 		}
 	}
 	return nil
@@ -134,8 +146,8 @@ func storeErrorsBeforeCall(ctx context.Context) error {
 //nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func warnOfCallAfterFailedStep(ctx context.Context) {
 	if task := taskOf(ctx); task != nil && task.step != nil && task.step.hasFailed.Load() && ctx.Err() == nil {
-		methodStepsOf(task).warnOnce("leftover", task.step.name, fmt.Sprintf("a call uses the context of the step %q after its function has failed, "+
-			"so a retry of the step can repeat this call. Before the function returns, wait for its jobs, or cancel their context", task.step.name))
+		methodStepsOf(task).warnOnce("leftover", task.step.name, fmt.Sprintf("a call uses the context of the step %s after its function has failed, "+
+			"so a retry of the step can repeat this call. Before the function returns, wait for its jobs, or cancel their context", task.step.title()))
 	}
 }
 
@@ -155,15 +167,15 @@ func (s *methodSteps) storeError(step *methodStep, record *limpetv1.MethodStep) 
 }
 
 func (s *methodSteps) warnOfUnstoredError(step *methodStep, problem string) {
-	s.warnOnce("unstored", step.name, fmt.Sprintf("the error of the step %q isn't stored, because %s. If the worker is lost, the step's function runs again, "+
-		"and the method may take another path. Catch the error inside the function, and return a value that describes it", step.name, problem))
+	s.warnOnce("unstored", step.name, fmt.Sprintf("the error of the step %s isn't stored, because %s. If the worker is lost, the step's function runs again, "+
+		"and the method may take another path. Catch the error inside the function, and return a value that describes it", step.title(), problem))
 }
 
 // storeUnstorable records that the result of an ordinary step's function can't be stored, so that later attempts don't repeat its
 // effect. It returns failure with advice, unless the request fails.
 func (s *methodSteps) storeUnstorable(step *methodStep, outcome *limpetv1.MethodStep, failure *StateError) error {
 	record := &limpetv1.MethodStep{Status: limpetv1.MethodStep_UNSTORABLE, DurationUs: outcome.GetDurationUs(), Order: outcome.GetOrder()}
-	record.Error, record.Value, _ = encodeStepError(failure, step.counters())
+	record.Error, record.Value, _ = encodeStepError(failure, s.counters(step))
 	if isStored, err := s.storeError(step, record); !isStored {
 		return cmp.Or[error](err, failure)
 	}
@@ -171,43 +183,72 @@ func (s *methodSteps) storeUnstorable(step *methodStep, outcome *limpetv1.Method
 		failure.Message, s.forgetCommand(step.stepKey))}
 }
 
-// takeStoredError returns the next error that the step had in earlier attempts, or nil.
-func (s *methodSteps) takeStoredError(step *methodStep) error {
-	s.mu.Lock()
-	queue := s.storedErrors[step.stepKey]
-	if len(queue) > 0 {
-		s.storedErrors[step.stepKey] = queue[1:]
+// takeStoredError returns the next error that the step had in earlier attempts, or nil. items is the JSON array of the items that
+// the function has yielded before the error, or "".
+func (s *methodSteps) takeStoredError(step *methodStep) (items string, _ error) {
+	record := s.nextStoredError(step)
+	if record == nil {
+		return "", nil
 	}
-	s.mu.Unlock()
-	if len(queue) == 0 {
-		return nil
-	}
-	stored := readStoredError(queue[0])
-	step.restoreCounters(stored.Go.Counters)
-	if queue[0].GetStatus() == limpetv1.MethodStep_RAISED {
+	stored := readStoredError(record)
+	s.markReplayed(step)
+	s.restoreCounters(step, stored.Go.Counters)
+	if record.GetStatus() == limpetv1.MethodStep_RAISED {
 		s.logStoredError(step)
-		return stored.rebuild()
+		return string(stored.Items), stored.rebuild()
 	}
 	code := CodeBadState
 	if stored.Go.State != nil {
 		code = stored.Go.State.Code
 	}
-	return &StateError{code, fmt.Sprintf("%s; this error is from an earlier attempt, and the function didn't run again; to run it again, remove the error with %s",
+	return "", &StateError{code, fmt.Sprintf("%s; this error is from an earlier attempt, and the function didn't run again; to run it again, remove the error with %s",
 		stored.Message, s.forgetCommand(step.stepKey))}
+}
+
+// nextStoredError removes and returns the oldest stored error of a step, or nil. It also removes the errors that inner steps had
+// in the failed run of the function.
+func (s *methodSteps) nextStoredError(step *methodStep) *limpetv1.MethodStep {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	queue := s.storedErrors[step.stepKey]
+	if len(queue) == 0 {
+		return nil
+	}
+	s.storedErrors[step.stepKey] = queue[1:]
+	prefix := step.innerName("")
+	for key, inner := range s.storedErrors {
+		if strings.HasPrefix(key.name, prefix) {
+			s.storedErrors[key] = slices.DeleteFunc(inner, func(e *limpetv1.MethodStep) bool { return e.GetOrder() < queue[0].GetOrder() })
+		}
+	}
+	return queue[0]
+}
+
+// markReplayed notes that a step was answered without its function, which therefore can't ask for its inner steps.
+func (s *methodSteps) markReplayed(step *methodStep) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.replayed[step.innerName("")] = true
 }
 
 func (s *methodSteps) logStoredError(step *methodStep) {
 	if s.isFirstWarning("stored", step.name) {
-		s.task.worker.log.Warn(fmt.Sprintf("limpet: stored error of the step %q from an earlier attempt; its function didn't run again", step.name),
+		s.task.worker.log.Warn(fmt.Sprintf("limpet: stored error of the step %s from an earlier attempt; its function didn't run again", step.title()),
 			"key", s.task.scope.key, "run", s.task.RunID())
 	}
 }
 
 // forgetCommand returns the command that removes a stored step. A worker doesn't know the name of the timer that has made its call.
 func (s *methodSteps) forgetCommand(step stepKey) string {
-	command := fmt.Sprintf("limpet step forget %s --run %s", quoteForShell(step.name), s.task.RunID())
+	outer, own := limpetv1.SplitStepName(step.name)
+	command := "limpet step forget " + quoteForShell(own)
+	for _, countAndName := range outer {
+		command += " --in " + quoteForShell(countAndName) //nolint:perfsprint,modernize // a step has few outer steps
+	}
 	if timerCallID(s.task) != "" {
-		command = fmt.Sprintf("limpet step forget %s --key %s --timer TIMER", quoteForShell(step.name), quoteForShell(s.task.scope.class+"/"+s.task.scope.key))
+		command += fmt.Sprintf(" --key %s --timer TIMER", quoteForShell(s.task.scope.class+"/"+s.task.scope.key))
+	} else {
+		command += " --run " + s.task.RunID()
 	}
 	if step.count > 1 {
 		command += fmt.Sprintf(" --count %d", step.count)
@@ -259,7 +300,7 @@ func (s *methodSteps) reportUnused() {
 }
 
 // unusedSteps returns the stored steps that this attempt hasn't reserved, sorted. Errors with the status RAISED don't count, because
-// their functions have had no effect.
+// their functions have had no effect. Neither do the inner steps of a step whose function was skipped.
 func (s *methodSteps) unusedSteps() []stepKey {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -270,8 +311,13 @@ func (s *methodSteps) unusedSteps() []stepKey {
 		}
 	}
 	keys = slices.DeleteFunc(keys, func(key stepKey) bool {
-		next := s.next[key.name]
-		return next != nil && (key.count < next.count || key.count == next.count && next.wasReserved())
+		outer, _ := limpetv1.SplitStepName(key.name)
+		for depth := range outer {
+			if s.replayed[limpetv1.JoinStepName(outer[:depth+1], "")] {
+				return true
+			}
+		}
+		return s.used[key]
 	})
 	slices.SortFunc(keys, func(a, b stepKey) int { return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.count, b.count)) })
 	return slices.Compact(keys)

@@ -8,8 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"reflect"
 	"runtime"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -22,24 +22,41 @@ import (
 //
 // The function gets a context of its own. But it is usually a closure, and can use the method's context by mistake, for example
 // for Stream. A later attempt would silently lose such chunks and timers. So in the goroutine of a running function, the method's
-// context stands for the function's context. Each execution of a method has its own table of goroutines, which is reached only
-// through that method's context. So a goroutine that works for several calls, as in a pool, can't mix them up.
+// context stands for the function's context, and so does the context of an outer step. Only a new step takes its context literally.
+// Each execution of a method has its own table of goroutines, which is reached only through that method's context. So a goroutine
+// that works for several calls, as in a pool, can't mix them up.
 
 const adviceForChangeInStep = "later attempts skip the step, so return a value from it, and make the change in the method"
+
+// droppedChunks is the record of a step of which no chunk is stored. null stands for the chunks that didn't fit.
+const droppedChunks = "[null]"
 
 // runningStep is one run of the function of a step.
 type runningStep struct {
 	*methodStep
 
+	// scope is the place in which the step was taken, and innerSteps the place of the steps that its function takes.
+	scope      *stepScope
+	innerSteps stepScope
 	// text keeps the incomplete character at the end of this step's chunks, so that parallel steps can't split it.
 	text streamedText
 	// hasFailed is true once the function has returned an error.
 	hasFailed atomic.Bool
 
 	mu sync.Mutex
-	// chunks is a JSON array without its closing bracket, or empty. It stops growing when it exceeds the limit.
-	chunks   []byte
-	hasEnded bool
+	// chunks contains the JSON of the recorded chunks, and chunkBytes their size in an array. lacksChunks is true if later chunks
+	// are missing.
+	chunks      []string
+	chunkBytes  int
+	lacksChunks bool
+	hasEnded    bool
+}
+
+// newRunningStep prepares a run of the function of a reserved step.
+func newRunningStep(step *methodStep) *runningStep {
+	run := &runningStep{methodStep: step, scope: step.scope}
+	run.innerSteps.owner = run
+	return run
 }
 
 // setID derives the ID of a step from the ID of its call, and the numbers of its child runs from that ID.
@@ -50,26 +67,56 @@ func (step *methodStep) setID(call uuid.UUID) {
 	step.calls.stepID = step.id.String()
 }
 
-// wasReserved reports whether the method has asked for the step. The mutex of the steps must be locked.
-func (step *methodStep) wasReserved() bool { return step.id != uuid.Nil }
-
 // childCounters is the position of a step in its child runs. The counters continue in each run of the function, so a stored error
 // needs them: a later attempt skips the failed run, and the next run must still find its own children.
 type childCounters struct {
 	NextIndex int32          `json:"next_index"`
 	Calls     map[string]int `json:"calls,omitempty"`
+	// Inner contains the counters of the inner steps that have no outcome, because their functions run again too.
+	Inner []innerCounters `json:"inner,omitempty"`
 }
 
-func (step *methodStep) counters() *childCounters {
+type innerCounters struct {
+	childCounters
+
+	Name  string `json:"name"`
+	Count int32  `json:"count"`
+}
+
+func (s *methodSteps) counters(step *methodStep) *childCounters {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return new(step.counters())
+}
+
+func (step *methodStep) counters() childCounters {
 	step.calls.mu.Lock()
-	defer step.calls.mu.Unlock()
-	return &childCounters{step.childCount.Load(), maps.Clone(step.calls.counts)}
+	c := childCounters{NextIndex: step.childCount.Load(), Calls: maps.Clone(step.calls.counts)}
+	step.calls.mu.Unlock()
+	for _, inner := range step.inner {
+		if inner.outcome == nil && inner.id != uuid.Nil {
+			c.Inner = append(c.Inner, innerCounters{inner.counters(), inner.ownName(), inner.count})
+		}
+	}
+	return c
 }
 
 // restoreCounters does nothing for nil, which stands for an error that another language has stored.
-func (step *methodStep) restoreCounters(c *childCounters) {
+func (s *methodSteps) restoreCounters(step *methodStep, c *childCounters) {
 	if c == nil {
 		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	step.restoreCounters(uuid.MustParse(CallID(s.task)), *c) // reserve has checked the ID
+}
+
+func (step *methodStep) restoreCounters(call uuid.UUID, c childCounters) {
+	if step.id == uuid.Nil {
+		step.setID(call)
+	}
+	for _, inner := range c.Inner {
+		step.innerStep(stepKey{step.innerName(inner.Name), inner.Count}).restoreCounters(call, inner.childCounters)
 	}
 	step.calls.mu.Lock()
 	defer step.calls.mu.Unlock()
@@ -77,32 +124,39 @@ func (step *methodStep) restoreCounters(c *childCounters) {
 	step.calls.counts = c.Calls
 }
 
-// runFunction calls the function of a step. It also returns the function's chunks, as a JSON array or "".
+// runFunction calls the function of a step, and then ends its inner steps and the record of its chunks.
 //
 //nolint:contextcheck // withContext wraps ctx
-func (s *methodSteps) runFunction(ctx context.Context, step *methodStep, fn stepFunc) (result reflect.Value, streamed string, err error) {
+func (s *methodSteps) runFunction(ctx context.Context, run *runningStep, fn stepFunc) (result stepResult, err error) {
 	task, goroutine := s.task.withContext(ctx), goroutineID()
-	task.step, task.childCount, task.classCalls = &runningStep{methodStep: step}, &step.childCount, &step.calls
+	task.step, task.childCount, task.classCalls = run, &run.childCount, &run.calls
 	s.mu.Lock()
+	previous := s.byGoroutine[goroutine]
 	s.byGoroutine[goroutine] = task
 	s.mu.Unlock()
+	hasResult := false
 	defer func() { // also after a panic
+		s.endScope(&run.innerSteps, !hasResult)
+		run.hasFailed.Store(err != nil)
+		run.end()
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		delete(s.byGoroutine, goroutine)
-		streamed = task.step.end()
+		if s.byGoroutine[goroutine] = previous; previous == nil {
+			delete(s.byGoroutine, goroutine)
+		}
 	}()
 	result, err = fn(task)
-	task.step.hasFailed.Store(err != nil)
+	hasResult = err == nil && result.unstorable == nil
 	if !task.scope.hasEnded.Load() {
 		_ = task.endText() // the chunk is recorded anyway, and its loss must not discard the result
 	}
-	return result, "", err
+	return result, err
 }
 
-// inRunningStep returns the context of the step whose function runs in this goroutine. Outside of a step, it returns c.
+// inRunningStep returns the context of the innermost step whose function runs in this goroutine, if that step is inside the method or
+// the step of c. Otherwise, it returns c.
 func (c *taskContext) inRunningStep() *taskContext {
-	if c == nil || c.scope == nil || c.step != nil {
+	if c == nil || c.scope == nil {
 		return c
 	}
 	steps := c.scope.steps.Load()
@@ -111,10 +165,11 @@ func (c *taskContext) inRunningStep() *taskContext {
 	}
 	steps.mu.Lock()
 	defer steps.mu.Unlock()
-	if len(steps.byGoroutine) > 0 {
-		if task := steps.byGoroutine[goroutineID()]; task != nil {
-			return task
-		}
+	if len(steps.byGoroutine) == 0 || c.step != nil && len(c.step.innerSteps.running) == 0 {
+		return c
+	}
+	if task := steps.byGoroutine[goroutineID()]; task != nil && (c.step == nil || task.step.isInside(c.step.methodStep)) {
+		return task
 	}
 	return c
 }
@@ -126,44 +181,59 @@ func goroutineID() string {
 	return string(id)
 }
 
-// numberChunk returns the index of a complete chunk in the attempt. In a step, it also records the chunk.
-func (c *taskContext) numberChunk(chunk []byte, isJSON bool) int64 {
-	if step := c.step; step != nil {
-		step.mu.Lock() // the record must have the order of the indexes
-		defer step.mu.Unlock()
-		step.record(chunk, isJSON)
+// record adds a chunk to a step and to its outer steps. r is nil outside of a step.
+func (r *runningStep) record(chunk string, isJSON bool) {
+	if r != nil && !isJSON {
+		chunk, _ = encodeEvent(chunk) // the text is UTF-8
 	}
-	return c.streamed.takeIndexes(1)
+	for ; r != nil; r = r.scope.owner {
+		r.mu.Lock()
+		if !r.hasEnded && !r.lacksChunks {
+			r.chunkBytes += len(chunk) + len(",")
+			if r.lacksChunks = r.chunkBytes > limpetv1.MaxStepStreamedBytes; !r.lacksChunks {
+				r.chunks = append(r.chunks, chunk)
+			}
+		}
+		r.mu.Unlock()
+	}
 }
 
-func (r *runningStep) record(chunk []byte, isJSON bool) {
-	if r.hasEnded || len(r.chunks) > limpetv1.MaxStepStreamedBytes {
-		return
+// recordDrop ends the records of a step and of its outer steps with the mark for missing chunks. r is nil outside of a step.
+func (r *runningStep) recordDrop() {
+	for ; r != nil; r = r.scope.owner {
+		r.mu.Lock()
+		r.lacksChunks = r.lacksChunks || !r.hasEnded
+		r.mu.Unlock()
 	}
-	if !isJSON {
-		text, _ := encodeEvent(string(chunk)) // the text is UTF-8
-		chunk = []byte(text)
-	}
-	separator := byte(',')
-	if len(r.chunks) == 0 {
-		separator = '['
-	}
-	r.chunks = append(append(r.chunks, separator), chunk...)
 }
 
-// end stops the recording, and returns the chunks as a JSON array, or "" if the function has streamed nothing.
-func (r *runningStep) end() string {
+// end stops the recording.
+func (r *runningStep) end() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.hasEnded = true; len(r.chunks) == 0 {
-		return ""
-	}
-	return string(r.chunks) + "]"
+	r.hasEnded = true
 }
 
-// streamAgain sends the recorded chunks of a stored step, in few requests.
+// streamed returns the chunks of an ended function as a JSON array, or "" if it has streamed nothing. The array has the first chunks
+// that fit into room bytes, and then null if chunks are missing.
+func (r *runningStep) streamed(room int) string {
+	if !r.lacksChunks && len(r.chunks) == 0 {
+		return ""
+	}
+	if !r.lacksChunks && len("[")+r.chunkBytes <= room {
+		return "[" + strings.Join(r.chunks, ",") + "]"
+	}
+	count := 0
+	for size := len(droppedChunks); count < len(r.chunks); count++ {
+		if size += len(r.chunks[count]) + len(","); size > room {
+			break
+		}
+	}
+	return "[" + strings.Join(append(r.chunks[:count:count], "null"), ",") + "]"
+}
+
+// streamAgain sends the recorded chunks of a stored step.
 func (c *taskContext) streamAgain(streamed string) error {
-	const maxBatchBytes = 32 << 10
 	if streamed == "" {
 		return nil
 	}
@@ -171,20 +241,17 @@ func (c *taskContext) streamAgain(streamed string) error {
 	if json.Unmarshal([]byte(streamed), &recorded) != nil {
 		return NonRetryable(errors.New("a node has sent invalid JSON for the chunks"))
 	}
-	first := c.streamed.takeIndexes(len(recorded))
-	var batch []*limpetv1.TextChunk
-	size := 0
-	for i, raw := range recorded {
-		chunk := &limpetv1.TextChunk{Index: first + int64(i), Text: string(raw), IsJson: raw[0] != '"'}
-		if !chunk.GetIsJson() {
-			_ = json.Unmarshal(raw, &chunk.Text) // it is a valid string
+	for _, raw := range recorded {
+		text, isJSON := string(raw), raw[0] != '"'
+		if text == "null" {
+			c.dropText()
+			break
 		}
-		batch, size = append(batch, chunk), size+len(raw)
-		if i+1 == len(recorded) || len(batch) == limpetv1.MaxChunksPerCall || size+len(recorded[i+1]) > maxBatchBytes {
-			if err := c.putChunks(batch); err != nil {
-				return err
-			}
-			batch, size = nil, 0
+		if !isJSON {
+			_ = json.Unmarshal(raw, &text) // it is a valid string
+		}
+		if err := c.sendChunk(text, isJSON); err != nil {
+			return err
 		}
 	}
 	return nil

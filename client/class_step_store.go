@@ -3,10 +3,9 @@ package limpet
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"maps"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -54,54 +53,46 @@ type methodSteps struct {
 	warned map[string][]string
 	// total counts the stored steps of the call, and the running steps that would add to them.
 	total int
-	// next contains, by name, the step that the name identifies now.
-	next map[string]*methodStep
-	// running contains the reserved steps. hasMethodEnded is true once reserve refuses further steps.
-	running        map[*methodStep]reservation
-	hasMethodEnded bool
+	// method counts the steps that aren't inner steps.
+	method stepScope
+	// used contains the steps that this attempt has asked for. replayed contains the prefixes of the inner steps of all steps
+	// that were answered without their function.
+	used     map[stepKey]bool
+	replayed map[string]bool
 	// confirmed is the time at which the latest successful request was sent.
 	confirmed time.Time
-	// byGoroutine contains the contexts of the running functions.
+	// byGoroutine contains the context of the innermost function that runs in each goroutine.
 	byGoroutine map[string]*taskContext
-}
-
-// reservation describes an unfinished call of Step.
-type reservation struct {
-	contextErr func() error // the method Err of the step's context
-	released   chan struct{}
-}
-
-type stepKey struct {
-	name  string
-	count int32
-}
-
-// String returns the quoted name, and the count if the name is repeated.
-func (k stepKey) String() string {
-	if k.count == 1 {
-		return strconv.Quote(k.name)
-	}
-	return fmt.Sprintf("%q (count %d)", k.name, k.count)
 }
 
 // methodStep is a step in one attempt. Its function can run several times, until an outcome is stored.
 type methodStep struct {
 	stepKey
 
-	id uuid.UUID
+	outer *methodStep // nil for a step of the method
+	id    uuid.UUID
 	// childCount and calls continue in each run of the function.
 	childCount atomic.Int32
 	calls      callCounter
-	// isNew is true while total counts the step although it isn't stored. The mutex of the steps protects it.
+
+	// The mutex of the steps protects the remaining fields.
+
+	// scope is the method or the run of the outer function that has reserved the step, or nil if the step isn't reserved.
+	scope *stepScope
+	// isNew is true while total counts the step although it isn't stored.
 	isNew bool
+	// inner contains the inner steps of all runs of the function. outcome is set once the count has advanced, for the next run of
+	// the outer function.
+	inner   map[stepKey]*methodStep
+	outcome *limpetv1.MethodStep
 }
 
 // methodStepsOf returns the steps of the method whose context is task, and creates them if necessary.
 func methodStepsOf(task *taskContext) *methodSteps {
 	if task.scope.steps.Load() == nil {
 		task.scope.steps.CompareAndSwap(nil, &methodSteps{
-			task: task, loading: make(chan struct{}, 1), storingErrors: make(chan struct{}, 1), running: map[*methodStep]reservation{},
-			stored: map[stepKey]*limpetv1.MethodStep{}, next: map[string]*methodStep{}, byGoroutine: map[string]*taskContext{},
+			task: task, loading: make(chan struct{}, 1), storingErrors: make(chan struct{}, 1), used: map[stepKey]bool{},
+			stored: map[stepKey]*limpetv1.MethodStep{}, replayed: map[string]bool{}, byGoroutine: map[string]*taskContext{},
 			storedErrors: map[stepKey][]*limpetv1.MethodStep{}, kept: map[*methodStep]*keptErrors{}, warned: map[string][]string{},
 		})
 	}
@@ -124,37 +115,34 @@ func (s *methodSteps) checkAttempt() error {
 	return cmp.Or(context.Cause(s.task), ErrCancelled) // an interceptor may have detached the method's context from the attempt
 }
 
-// reserve returns the step that a name identifies now. The caller must call release.
-func (s *methodSteps) reserve(ctx context.Context, name string) (*methodStep, error) {
+// reserve returns the step that a name identifies now in a scope. The caller must call release.
+func (s *methodSteps) reserve(ctx context.Context, scope *stepScope, name string) (*methodStep, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.hasMethodEnded {
-		return nil, NonRetryable(errStepAfterMethod)
+	if scope.isClosed || scope.isOutlived() {
+		return nil, scope.closedError()
 	}
-	step := s.next[name]
+	if scope.next == nil {
+		scope.next, scope.running = map[string]*methodStep{}, map[*methodStep]reservation{}
+	}
+	step := scope.next[name]
 	if step == nil {
-		step = &methodStep{stepKey: stepKey{name, 1}}
-		s.next[name] = step
+		step = scope.stepAt(name, 1)
+		scope.next[name] = step
 	}
-	if _, isRunning := s.running[step]; isRunning {
-		return nil, NonRetryable(fmt.Errorf("limpet: the step %q is already running: give parallel steps different names; "+
-			"to retry a step, wait until it has ended, because another name gets another ID", name))
+	if step.scope != nil {
+		return nil, NonRetryable(fmt.Errorf("limpet: the step %s is already running: give parallel steps different names; "+
+			"to retry a step, wait until it has ended, because another name gets another ID", step.title()))
 	}
-	if !step.wasReserved() {
+	if step.id == uuid.Nil {
 		call, err := uuid.Parse(CallID(s.task))
 		if err != nil {
-			return nil, NonRetryable(fmt.Errorf("limpet: step %q: the ID of the call is %.100q: must be a UUID", name, CallID(s.task)))
+			return nil, NonRetryable(fmt.Errorf("limpet: step %s: the ID of the call is %.100q: must be a UUID", step.title(), CallID(s.task)))
 		}
 		step.setID(call)
 	}
-	s.running[step] = reservation{ctx.Err, make(chan struct{})}
+	step.scope, scope.running[step], s.used[step.stepKey] = scope, reservation{ctx.Err, make(chan struct{})}, true
 	return step, nil
-}
-
-func (s *methodSteps) refusesSteps() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.hasMethodEnded
 }
 
 func (s *methodSteps) release(step *methodStep) {
@@ -163,39 +151,9 @@ func (s *methodSteps) release(step *methodStep) {
 	if step.isNew {
 		s.total--
 	}
-	step.isNew = false
-	close(s.running[step].released)
-	delete(s.running, step)
-}
-
-// endMethod refuses further steps. If the method has failed or its attempt is cancelled, it lets the running steps store their
-// outcomes, so that a later attempt doesn't repeat their effects. Otherwise, it logs one warning if a step is running and isn't cancelled.
-func (s *methodSteps) endMethod(hasFailed bool) {
-	s.mu.Lock()
-	s.hasMethodEnded = true
-	running := maps.Clone(s.running)
-	s.mu.Unlock()
-	if len(running) == 0 {
-		return
-	}
-	if !hasFailed && !s.isCancelled() {
-		for step, r := range running {
-			if r.contextErr() == nil {
-				s.task.worker.log.Warn("limpet: a method has returned while its step is running, so the step's outcome isn't stored; wait for the step before the method returns",
-					"step", step.name, "key", s.task.scope.key, "run", s.task.RunID())
-				break
-			}
-		}
-		return
-	}
-	grace, cancel := context.WithTimeout(s.task.worker.reportContext, stepGrace)
-	defer cancel()
-	for _, r := range running { // even a cancelled step may be storing its outcome
-		select {
-		case <-r.released:
-		case <-grace.Done():
-		}
-	}
+	close(step.scope.running[step].released)
+	delete(step.scope.running, step)
+	step.isNew, step.scope = false, nil
 }
 
 // takeOrder returns the number of a result or an error whose function has just ended, or 0 if the cluster stores no such numbers.
@@ -210,22 +168,23 @@ func (s *methodSteps) takeOrder() int64 {
 }
 
 // advance makes the name of a step with a stored outcome identify the next step.
-func (s *methodSteps) advance(step *methodStep) {
+func (s *methodSteps) advance(step *methodStep, outcome *limpetv1.MethodStep) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.stored, step.stepKey)
 	delete(s.kept, step)
-	s.next[step.name] = &methodStep{stepKey: stepKey{step.name, step.count + 1}}
+	name := step.ownName()
+	step.outcome, step.inner, step.scope.next[name] = outcome, nil, step.scope.stepAt(name, step.count+1)
 }
 
 // find returns the stored form of a reserved step. For a new step, it returns nil, and counts the step towards the limit.
 func (s *methodSteps) find(step *methodStep) (stored *limpetv1.MethodStep, _ error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if stored = s.stored[step.stepKey]; stored == nil {
+	if stored = cmp.Or(step.outcome, s.stored[step.stepKey]); stored == nil {
 		if s.total >= limpetv1.MaxCallSteps {
-			return nil, &StateError{CodeStateLimit, fmt.Sprintf("the step %q exceeds the limit of %d steps for a call; continue in another call, for example with a timer",
-				step.name, limpetv1.MaxCallSteps)}
+			return nil, &StateError{CodeStateLimit, fmt.Sprintf("the step %s exceeds the limit of %d steps for a call; continue in another call, for example with a timer",
+				step.title(), limpetv1.MaxCallSteps)}
 		}
 		s.total++
 		step.isNew = true
@@ -303,6 +262,27 @@ func (s *methodSteps) put(step *methodStep, record *limpetv1.MethodStep) (earlie
 	return earlier, nil
 }
 
+// putOutcome is like put, and adds as many of the function's chunks as fit, because a step must not fail for its text.
+func (s *methodSteps) putOutcome(run *runningStep, outcome *limpetv1.MethodStep) (earlier *limpetv1.MethodStep, err error) {
+	const reserveBytes = 256 // for the header of the field, and the fields of a late result
+	room := limpetv1.MaxStepStreamedBytes
+	if limit := s.task.worker.member.Cluster().GetMaxMessage(); limit > 0 {
+		outcome.Streamed = ""
+		request, _ := s.putRequest(run.methodStep, outcome) // put returns the error
+		room = min(room, int(limit)-proto.Size(request)-reserveBytes)
+	}
+	outcome.Streamed = run.streamed(room)
+	s.task.execution.text.flush(s.task) // readers have the text of a step before the step is stored
+	earlier, err = s.put(run.methodStep, outcome)
+	for _, shorter := range []string{droppedChunks, ""} { // older nodes don't drop the text at the limit of a call
+		if _, isTooLarge := errors.AsType[*StateError](err); isTooLarge && len(outcome.GetStreamed()) > len(shorter) {
+			outcome.Streamed = shorter
+			earlier, err = s.put(run.methodStep, outcome)
+		}
+	}
+	return earlier, err
+}
+
 // sendStep sends a record of a step to a node. It returns a [*StateError] if the record exceeds a limit.
 func (s *methodSteps) sendStep(step *methodStep, record *limpetv1.MethodStep) (earlier *limpetv1.MethodStep, _ error) {
 	request, err := s.putRequest(step, record)
@@ -313,7 +293,7 @@ func (s *methodSteps) sendStep(step *methodStep, record *limpetv1.MethodStep) (e
 	err = s.send(s.task, "store a step", func(ctx context.Context, node limpetv1.MemberClient) (isStale bool, _ error) {
 		res, err := node.PutStep(ctx, request)
 		if earlier = res.GetEarlier(); status.Code(err) == codes.InvalidArgument { // the library has checked everything but the total size
-			refusal = &StateError{CodeStateLimit, fmt.Sprintf("the step %q can't be stored: %s", step.name, status.Convert(err).Message())}
+			refusal = &StateError{CodeStateLimit, fmt.Sprintf("the step %s can't be stored: %s", step.title(), status.Convert(err).Message())}
 		}
 		return res.GetIsStale(), err
 	})
@@ -350,7 +330,7 @@ func (s *methodSteps) putLate(step *methodStep, result *limpetv1.MethodStep) {
 		}
 	}
 	if err != nil {
-		w.log.Warn("limpet: failed to store the result of a step whose attempt is over", "step", step.name, "key", s.task.scope.key, "run", s.task.RunID(), "error", err)
+		w.log.Warn("limpet: failed to store the result of a step whose attempt is over", "step", step.ownName(), "key", s.task.scope.key, "run", s.task.RunID(), "error", err)
 	}
 }
 
@@ -361,14 +341,12 @@ func checkStepSize(request *limpetv1.PutStepRequest, maxMessage int64) error {
 	switch {
 	case len(step.GetValue()) > limpetv1.MaxStepValueBytes:
 		problem = fmt.Sprintf("%d bytes in its result, but the limit is %d", len(step.GetValue()), limpetv1.MaxStepValueBytes)
-	case len(step.GetStreamed()) > limpetv1.MaxStepStreamedBytes: // the recording has stopped at the limit, so the size is unknown
-		problem = fmt.Sprintf("more than %d bytes in its chunks", limpetv1.MaxStepStreamedBytes)
 	case maxMessage > 0 && total > maxMessage:
 		problem = fmt.Sprintf("%d bytes in total, but the cluster's max-message is %d", total, maxMessage)
 	default:
 		return nil
 	}
-	return &StateError{CodeStateLimit, fmt.Sprintf("the step %q has %s; store large data elsewhere, and return a reference", step.GetName(), problem)}
+	return &StateError{CodeStateLimit, fmt.Sprintf("the step %s has %s; store large data elsewhere, and return a reference", stepKey{name: step.GetName()}.title(), problem)}
 }
 
 // send repeats a request until a node accepts or rejects it, or ctx ends, which must end with the attempt. It cancels an attempt

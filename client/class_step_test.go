@@ -505,8 +505,6 @@ func TestContextOfTheMethodBelongsToTheStepInItsFunction(t *testing.T) {
 		var id string
 		call := b.start(func(ctx limpet.Context, s *stepper) error {
 			err := do(ctx, "a", func(context.Context) (err error) {
-				_, nested := limpet.Step(ctx, "b", b.draw)
-				wantText(t, fmt.Sprint(nested), `inside the step "a"`)
 				wantText(t, fmt.Sprint(s.Publish(ctx, 1)), `the step "a" can't publish`)
 				id, err = limpet.StepID(ctx)
 				_, callErr := b.method.Call(ctx, "other", struct{}{})
@@ -528,39 +526,6 @@ func TestContextOfTheMethodBelongsToTheStepInItsFunction(t *testing.T) {
 			triggers[1].GetChildIndex() != 0 || triggers[1].GetChildKey() != triggers[2].GetChildKey() {
 			t.Errorf("got the triggers %v, want one of the step %s, and twice the first child of the method", triggers, id)
 		}
-	})
-}
-
-func TestChunksOfAStepAreLimitedAndSentAgainInBatches(t *testing.T) {
-	const chunks = limpetv1.MaxChunksPerCall + 1
-	testkit.AtOnce(t, func(t *testing.T) {
-		var batches []int
-		b := newStepBed(t, intercept(func(request, _ any, send func() error) error {
-			switch r := request.(type) {
-			case *limpetv1.PutTextRequest:
-				batches = append(batches, len(r.GetChunks()))
-				return nil
-			case *compat.PutStreamEventRequest:
-				return nil
-			}
-			return send()
-		}))
-		stream := func(count, size int) func(limpet.Context, *stepper) error {
-			return func(ctx limpet.Context, _ *stepper) error {
-				return errors.Join(do(ctx, "a", func(ctx context.Context) (err error) {
-					for range count {
-						err = errors.Join(err, limpet.StreamValue(ctx, strings.Repeat("x", size)))
-					}
-					return err
-				}), failFirstAttempt(ctx))
-			}
-		}
-		wantNoError(t, b.call(stream(chunks, 1)))
-		wantNoError(t, b.call(stream(3, 15_000)))
-		if want := []int{chunks - 1, 1, 2, 1}; !slices.Equal(batches, want) {
-			t.Errorf("got batches of %v chunks, want %v", batches, want)
-		}
-		wantCode(t, b.call(stream(3, 1<<20)), limpet.CodeStateLimit, "chunks")
 	})
 }
 

@@ -237,7 +237,7 @@ type storedCall struct {
 // changeCall is like useCall, but refuses the context of a step.
 func changeCall(ctx context.Context, action string, change func(*storedCall) error) error {
 	if task := parentOf(ctx); task != nil && task.step != nil {
-		return &StateError{CodeBadState, fmt.Sprintf("the step %q can't %s: %s", task.step.name, action, adviceForChangeInStep)}
+		return &StateError{CodeBadState, fmt.Sprintf("the step %s can't %s: %s", task.step.title(), action, adviceForChangeInStep)}
 	}
 	return useCall(ctx, action, change)
 }

@@ -134,6 +134,8 @@ type Update struct {
 	// Text is the text of a chunk. Missing counts the lost chunks before this one.
 	Text    string
 	Missing int64
+	// Dropped is true in a chunk without text if the rest of the attempt's text is missing; see [Chunk.Dropped].
+	Dropped bool
 	// Status is COMPLETED, FAILED or CANCELLED for the end of a call. It is empty if the outcome is unknown, for example after
 	// a lost connection. If the call is still running, it is then named again, with its whole text.
 	Status string
@@ -246,7 +248,7 @@ func (w *keyWatcher) receiveFromNode(ctx context.Context) (err error) {
 	}
 	defer time.AfterFunc(watchSilence, w.cancel).Stop()
 	if isNew {
-		request := &limpetv1.WatchKeyRequest{Space: w.class, Key: w.key, After: w.options.After, WithCalls: w.options.Calls}
+		request := &limpetv1.WatchKeyRequest{Space: w.class, Key: w.key, After: w.options.After, WithCalls: w.options.Calls, WithDrops: w.options.Calls}
 		if w.stream, err = limpetv1.NewMemberClient(w.conn).WatchKey(ctx, request); err != nil {
 			return err
 		}
@@ -290,6 +292,8 @@ func (w *keyWatcher) add(item *limpetv1.WatchItem) {
 		w.openCalls = append(slices.DeleteFunc(w.openCalls, isSameCall), Update{Kind: UpdateEnd, RunID: u.RunID, Method: u.Method})
 	case limpetv1.WatchItem_CHUNK:
 		u.Kind = UpdateChunk
+	case limpetv1.WatchItem_DROPPED:
+		u.Kind, u.Dropped = UpdateChunk, true
 	case limpetv1.WatchItem_END:
 		u.Kind, w.openCalls = UpdateEnd, slices.DeleteFunc(w.openCalls, isSameCall)
 	default:

@@ -54,8 +54,10 @@ type Context interface {
 	// Log stores a line with the task run. It doesn't wait for the cluster. If no node accepts the
 	// line within 12 seconds, the line is lost.
 	Log(format string, args ...any)
-	// Stream sends a chunk of output to the subscribers of the run. It returns when a node has
-	// accepted the chunk. The chunks of a method are UTF-8 text, and one of them can end inside a character.
+	// Stream sends a chunk of output to the subscribers of the run. In a task, it returns when a node
+	// has accepted the chunk. In a method, it queues the chunk, and fails only if the context or the
+	// method has ended; text beyond a limit is dropped, see [Chunk.Dropped].
+	// The chunks of a method are UTF-8 text, and one of them can end inside a character.
 	// Bytes that form no character arrive as a question mark.
 	// [StreamValue] sends other values.
 	Stream(chunk []byte) error
@@ -124,7 +126,8 @@ type taskContext struct {
 	durable    *durableAttempt // nil if the task is not durable
 	start      *startReport
 	execution  *execution
-	cancel     context.CancelCauseFunc // ends the context of the whole attempt
+	attempt    context.Context         //nolint:containedctx // the context of the whole attempt
+	cancel     context.CancelCauseFunc // ends attempt
 	childCount *atomic.Int32
 	classCalls *callCounter
 	streamed   *streamedText
@@ -151,7 +154,7 @@ func parentOf(ctx context.Context) *taskContext {
 	return task
 }
 
-// streamedText numbers the chunks of an attempt.
+// streamedText numbers the chunks of a task, and joins the characters in the text of a method or a step.
 type streamedText struct {
 	mu   sync.Mutex
 	next int64
@@ -159,12 +162,12 @@ type streamedText struct {
 	tail []byte
 }
 
-// takeIndexes reserves the indexes of the next chunks, and returns the first index.
-func (s *streamedText) takeIndexes(count int) int64 {
+// takeIndex returns the index of the next chunk.
+func (s *streamedText) takeIndex() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.next += int64(count)
-	return s.next - int64(count)
+	s.next++
+	return s.next - 1
 }
 
 // takeCharacters returns the tail together with a chunk of text. It keeps an incomplete character at the end as the new tail.
@@ -233,7 +236,7 @@ func decodeMetadata(text string) map[string]json.RawMessage {
 
 func (c *taskContext) Stream(chunk []byte) error {
 	if c.scope == nil {
-		return c.putChunk(c.streamed.takeIndexes(1), chunk)
+		return c.putChunk(c.streamed.takeIndex(), chunk)
 	}
 	// A goroutine that a hook has started can stream for as long as the hook's call runs.
 	isHookOfCall := c.scope.isHook && c.TaskRunID() != ""
@@ -266,7 +269,7 @@ func (c *taskContext) putText(text []byte) error {
 		c.worker.client.changeWarning(c.workflow)("the streamed text isn't UTF-8, so its invalid bytes arrive as ?")
 		text = bytes.ToValidUTF8(text, []byte("?"))
 	}
-	return c.putChunk(c.numberChunk(text, false), text)
+	return c.sendChunk(string(text), false)
 }
 
 func (c *taskContext) putChunk(index int64, chunk []byte) error {
@@ -282,7 +285,7 @@ func (c *taskContext) putChunk(index int64, chunk []byte) error {
 
 // StreamValue sends a JSON value to the readers of a call, in order with the text from [Context.Stream]; see [Chunk.JSON]. ctx
 // must belong to a running method. The value is encoded like a result, and must not be null. If its JSON is a string, it is
-// sent as text. StreamValue returns when a node has accepted the chunk.
+// sent as text. Like text, values are queued, and dropped at a limit.
 func StreamValue(ctx context.Context, value any) error {
 	task := parentOf(ctx)
 	if task == nil || task.scope == nil {
@@ -311,16 +314,7 @@ func (c *taskContext) streamValue(value any) error {
 	if err := c.endText(); err != nil {
 		return err
 	}
-	return c.putChunks([]*limpetv1.TextChunk{{Index: c.numberChunk(raw, true), Text: string(raw), IsJson: true}})
-}
-
-func (c *taskContext) putChunks(chunks []*limpetv1.TextChunk) error {
-	c.start.sendNow()
-	r := &limpetv1.PutTextRequest{TaskRunId: c.TaskRunID(), Attempt: c.RetryCount(), Chunks: chunks}
-	return explainOldCluster(c.worker.client.call(c, "send the chunk", func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		_, err := limpetv1.NewMemberClient(conn).PutText(c.worker.withIncarnation(ctx), r)
-		return err
-	}))
+	return c.sendValue(string(raw))
 }
 
 func (c *taskContext) RefreshTimeout(by time.Duration) error {

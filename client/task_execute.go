@@ -55,6 +55,7 @@ type execution struct {
 	// hasLoaded is true if the attempt has completed the load of an instance.
 	hasLoaded atomic.Bool
 	logs      logOrder
+	text      textSender
 	times     *callTimes // nil unless the task belongs to a class
 }
 
@@ -123,6 +124,7 @@ func (w *Worker) takeBack(e *execution, cause error) {
 func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable *durableAttempt, e *execution) {
 	start := w.reportStart(a, durable == nil)
 	out, err := w.callHandler(ctx, a, durable, start, e)
+	e.text.flush(ctx) // nodes ignore text after the end of its attempt
 	e.isOver.Store(true)
 	var raw []byte
 	if err == nil {
@@ -173,7 +175,7 @@ func (w *Worker) callHandler(ctx context.Context, a *compat.AssignedAction, dura
 		return nil, NonRetryable(fmt.Errorf("worker %q has no task %q", w.name, a.GetActionId()))
 	}
 	task := &taskContext{
-		worker: w, action: a, durable: durable, start: start, execution: e, cancel: e.cancel, reported: e.done, logs: &e.logs, times: e.times,
+		worker: w, action: a, durable: durable, start: start, execution: e, attempt: ctx, cancel: e.cancel, reported: e.done, logs: &e.logs, times: e.times,
 		workflow: w.workflowByAction[action], childCount: new(atomic.Int32), classCalls: new(callCounter), streamed: new(streamedText),
 	}
 	if err := json.Unmarshal([]byte(a.GetActionPayload()), &task.payload); err != nil {

@@ -20,9 +20,9 @@
 //
 // For stored classes, it has the state, the lists, the timers and the limits of each key. Its clock for timers and for
 // [limpet.ClassOptions.Keep] moves only in such pauses, and in [Cluster.Advance]. [limpet.ReadState] and [limpet.Client.ListKeys] work with its
-// client, and so do [limpet.ReadList], [limpet.Client.DeleteKey], [limpet.Client.Watch] and [limpet.Client.CreateTicket]. It has
-// no port for browsers: use [AsUser] instead. If an instance has no hooks and no fields of its own except lists, its state is
-// decoded again from the stored JSON before every second call.
+// client, and so do [limpet.ReadList], [limpet.Client.DeleteKey], [limpet.Client.Watch], [limpet.Client.ListCalls] and
+// [limpet.Client.CreateTicket]. It has no port for browsers: use [AsUser] instead. If an instance has no hooks and no fields of its
+// own except lists, its state is decoded again from the stored JSON before every second call.
 //
 // A class with a [limpet.Folder] gets its folders on a temporary disk, even if the worker has [limpet.WithDisk]. They outlast
 // releases, restarts and kills, and are removed with their key, or at the end of the test.

@@ -29,6 +29,9 @@ func (l storedLists) apply(change *limpetv1.FieldChange, version string) {
 	if change.GetOperation() == limpetv1.FieldChange_REPLACE_ITEMS {
 		delete(l, change.GetName())
 	}
+	if change.GetOperation() == limpetv1.FieldChange_CUT_ITEMS {
+		l[change.GetName()] = storedList{version, l[change.GetName()].items[:change.GetKeptItems()]}
+	}
 	if old := l[change.GetName()]; len(change.GetItems()) > 0 {
 		l[change.GetName()] = storedList{cmp.Or(old.generation, version), append(old.items, change.GetItems()...)}
 	}

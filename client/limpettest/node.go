@@ -72,6 +72,7 @@ type run struct {
 	task     *compatv1.CreateTaskOpts
 	input    json.RawMessage
 	metadata map[string]any
+	created  time.Time
 	key      keyName // zero if the run has no key
 	freesKey bool
 	isShared bool
@@ -96,7 +97,9 @@ type run struct {
 	attempt, failures int32
 	timeout           *time.Timer             // set while the worker executes an attempt
 	events            []*compat.WorkflowEvent // starts of attempts, and chunks
-	fence             int64                   // of the latest attempt
+	textBytes         int                     // of the latest attempt
+	isTextDropped     bool
+	fence             int64 // of the latest attempt
 	isNewInstance     bool
 	grace             *time.Timer // set while a free run waits for shared calls
 	hasEnded          bool
@@ -163,7 +166,7 @@ func keySpaceOf(w *compatv1.CreateWorkflowVersionRequest) string {
 }
 
 func (n *node) newRun(workflow string, input json.RawMessage) *run {
-	r := &run{id: uuid.NewString(), task: n.workflows[workflow].GetTasks()[0], input: input, metadata: map[string]any{}}
+	r := &run{id: uuid.NewString(), task: n.workflows[workflow].GetTasks()[0], input: input, metadata: map[string]any{}, created: n.now}
 	r.commits, r.isShared = n.classOptions[workflow].GetStored(), n.classOptions[workflow].GetShared()
 	n.runs[r.id] = r
 	return r
@@ -290,6 +293,7 @@ func (n *node) renewFence(key keyName) {
 func (n *node) start(r *run) {
 	n.forgetChildren(r)
 	n.attempts++
+	r.textBytes, r.isTextDropped = 0, false
 	r.retryAfter, r.isRetry, r.holdsClock, r.attemptNumbers = nil, false, n.startsInPause(r), append(r.attemptNumbers, n.attempts)
 	metadata := maps.Clone(r.metadata)
 	if !r.stepList().isEmpty() {

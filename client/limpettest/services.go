@@ -159,6 +159,22 @@ func (s memberService) GetCall(_ context.Context, request *limpetv1.GetCallReque
 	return res, nil
 }
 
+// ListCalls returns all calls in one page.
+func (s memberService) ListCalls(_ context.Context, request *limpetv1.ListCallsRequest) (*limpetv1.ListCallsResponse, error) {
+	res := &limpetv1.ListCallsResponse{}
+	s.update(func() {
+		for _, r := range s.unfinished {
+			if r.key == (keyName{request.GetSpace(), request.GetKey()}) && !r.freesKey {
+				user, _ := r.metadata[limpetv1.MetadataPinUser].(string)
+				res.Calls = append(res.Calls, &limpetv1.UnfinishedCall{
+					RunId: r.id, Method: r.task.GetReadableId(), IsRunning: r.timeout != nil, User: user, Input: string(r.input), CreatedUnixMs: r.created.UnixMilli(),
+				})
+			}
+		}
+	})
+	return res, nil
+}
+
 func (s dispatcherService) Register(ctx context.Context, request *compat.WorkerRegisterRequest) (*compat.WorkerRegisterResponse, error) {
 	var declared limpetv1.WorkerClasses
 	if err := proto.Unmarshal([]byte(strings.Join(metadata.ValueFromIncomingContext(ctx, limpetv1.HeaderClasses), "")), &declared); err != nil {
@@ -257,50 +273,6 @@ func (s dispatcherService) SubscribeToWorkflowRuns(stream grpc.BidiStreamingServ
 			return err
 		}
 	}
-}
-
-func (s dispatcherService) SubscribeToWorkflowEvents(request *compat.SubscribeToWorkflowEventsRequest, stream grpc.ServerStreamingServer[compat.WorkflowEvent]) error {
-	for sent := 0; ; sent++ {
-		next := &compat.WorkflowEvent{Hangup: true}
-		err := s.await(stream.Context(), func() bool {
-			r := s.runs[request.GetWorkflowRunId()]
-			if sent < len(r.events) {
-				next = r.events[sent]
-			}
-			return sent < len(r.events) || r.hasEnded
-		})
-		if err == nil {
-			err = stream.Send(next)
-		}
-		if err != nil || next.GetHangup() {
-			return err
-		}
-	}
-}
-
-func (s eventsService) PutStreamEvent(_ context.Context, chunk *compat.PutStreamEventRequest) (*compat.PutStreamEventResponse, error) {
-	s.update(func() {
-		s.addChunk(s.runs[chunk.GetTaskRunExternalId()], &limpetv1.TextChunk{Index: chunk.GetEventIndex(), Text: string(chunk.GetMessage())})
-	})
-	return &compat.PutStreamEventResponse{}, nil
-}
-
-func (s memberService) PutText(_ context.Context, request *limpetv1.PutTextRequest) (*limpetv1.PutTextResponse, error) {
-	s.update(func() {
-		for _, chunk := range request.GetChunks() {
-			if r := s.runs[request.GetTaskRunId()]; r.isExecuting(request.GetAttempt()) {
-				s.addChunk(r, chunk)
-			}
-		}
-	})
-	return &limpetv1.PutTextResponse{}, nil
-}
-
-func (n *node) addChunk(r *run, chunk *limpetv1.TextChunk) {
-	n.addRunEvent(r, &compat.WorkflowEvent{
-		EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM, EventPayload: chunk.GetText(), LimpetIsJson: chunk.GetIsJson(),
-		EventIndex: new(chunk.GetIndex()), RetryCount: new(r.attempt),
-	})
 }
 
 func (eventsService) PutLog(context.Context, *compat.PutLogRequest) (*compat.PutLogResponse, error) {

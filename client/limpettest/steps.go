@@ -40,7 +40,8 @@ type stepKill struct {
 
 // KillWorkerAfterStep kills the worker once, when it has stored the outcome of a step with this name, and before [limpet.Step]
 // returns. The call continues on a new worker, as after [Cluster.KillWorker]. An empty name selects the next step that has an
-// outcome to store, whatever its count is. If the step never occurs, the test fails when it ends.
+// outcome to store, whatever its count is. An inner step is selected by its own name.
+// If the step never occurs, the test fails when it ends.
 func (c *Cluster) KillWorkerAfterStep(name string, opts ...KillOption) {
 	c.tb.Helper()
 	kill := &stepKill{name: name, count: 1}
@@ -71,7 +72,8 @@ func (k *stepKill) matches(step *limpetv1.MethodStep) bool {
 	if k == nil || step.GetStatus() == limpetv1.MethodStep_STARTED || isError(step) {
 		return false
 	}
-	return k.name == "" || k.name == step.GetName() && k.count == int(step.GetCount())
+	_, own := limpetv1.SplitStepName(step.GetName())
+	return k.name == "" || k.name == own && k.count == int(step.GetCount())
 }
 
 // stepList contains the steps of a run, or of all tries of a timer.
@@ -143,6 +145,10 @@ func (l *stepList) put(step *limpetv1.MethodStep) (earlier *limpetv1.MethodStep,
 			return l.steps[position], nil
 		}
 		bytes -= sizeOfStep(l.steps[position])
+	}
+	if bytes > limpetv1.MaxCallStepBytes && step.GetStreamed() != "" {
+		const dropped = "[null]"
+		bytes, step.Streamed = bytes-len(step.GetStreamed())+len(dropped), dropped
 	}
 	if bytes > limpetv1.MaxCallStepBytes {
 		return nil, status.Errorf(codes.InvalidArgument, "the steps of the call would have %d bytes, but the limit is %d", bytes, limpetv1.MaxCallStepBytes)

@@ -173,6 +173,8 @@ func (r *run) watchItem(e *compat.WorkflowEvent) *limpetv1.WatchItem {
 	switch {
 	case e.GetEventType() == compat.ResourceEventType_RESOURCE_EVENT_TYPE_STARTED:
 		item.Kind = limpetv1.WatchItem_CALL
+	case e.GetLimpetIsDropped():
+		item.Kind = limpetv1.WatchItem_DROPPED
 	case e.GetLimpetIsJson():
 		item.Value = e.GetEventPayload()
 	default:

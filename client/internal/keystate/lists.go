@@ -78,6 +78,7 @@ func joinTail(older, newer []string) []string {
 // ListView is a list at one moment of a method or hook. Later changes don't affect it. The zero value is an empty list.
 type ListView struct {
 	stored *list // nil if the view has no committed items
+	cut    int   // the number of committed items that are removed from the end; less than their total
 	added  []string
 }
 
@@ -89,7 +90,7 @@ func (v ListView) Len() int {
 	if v.stored == nil {
 		return len(v.added)
 	}
-	return v.stored.length + len(v.added)
+	return v.stored.length - v.cut + len(v.added)
 }
 
 // Page returns at least the first of the items from start to before end. It needs start < end <= Len. The caller must not
@@ -100,11 +101,11 @@ func (v ListView) Page(start, end int, load ItemLoader) ([]string, error) {
 		return v.added[start-firstAdded : end-firstAdded], nil
 	}
 	tail := v.stored.cachedTail()
-	firstCached := firstAdded - len(tail)
+	firstCached := v.stored.length - len(tail)
 	if start >= firstCached {
 		return tail[start-firstCached : min(end, firstAdded)-firstCached], nil
 	}
-	return load(v.stored.generation, start, min(min(end, firstCached)-start, limpetv1.MaxPageItems))
+	return load(v.stored.generation, start, min(min(end, firstCached, firstAdded)-start, limpetv1.MaxPageItems))
 }
 
 // Read returns up to limit items from the position start on. Unlike Page, it fills the cache.
@@ -116,8 +117,8 @@ func (v ListView) Read(start, limit int, load ItemLoader) (items []string, _ err
 		}
 		items = append(items, page...)
 	}
-	if v.stored != nil {
-		v.stored.remember(start, items)
+	if committed := v.Len() - len(v.added) - start; committed > 0 {
+		v.stored.remember(start, items[:min(len(items), committed)])
 	}
 	return items, nil
 }
@@ -167,13 +168,33 @@ func (c *ListChanges) Append(name string, items []string) error {
 	return nil
 }
 
-// Clear removes all items of a list.
-func (c *ListChanges) Clear(name string) {
-	if view := c.View(name); view.Len() > 0 {
-		c.addedBytes -= sizeOfItems(view.added)
-		c.addedLists--
-		c.setView(name, ListView{})
+// Truncate keeps the first length items of a list.
+func (c *ListChanges) Truncate(name string, length int) {
+	view := c.View(name)
+	if view.Len() <= length {
+		return
 	}
+	committed := view.Len() - len(view.added)
+	keptAdded := max(0, length-committed)
+	c.addedBytes -= sizeOfItems(view.added[keptAdded:])
+	// Without the clip, the next append would overwrite the items of earlier views.
+	view.added, view.cut = slices.Clip(view.added[:keptAdded]), view.cut+max(0, committed-length)
+	if length == 0 {
+		c.addedLists--
+		view = ListView{}
+	}
+	c.setView(name, view)
+}
+
+// RemoveLast removes the last item of a view that isn't empty. It does nothing and returns false if the list has another end by now.
+func (c *ListChanges) RemoveLast(name string, seen ListView) bool {
+	view := c.View(name)
+	last := len(seen.added) - 1
+	if view.stored != seen.stored || view.cut != seen.cut || len(view.added) != len(seen.added) || last >= 0 && view.added[last] != seen.added[last] {
+		return false
+	}
+	c.Truncate(name, view.Len()-1)
+	return true
 }
 
 func sizeOfItems(items []string) (bytes int) {
@@ -192,7 +213,9 @@ func (s *State) KeepDefaultsForItems(c *ListChanges) {
 
 // CommitLists adds the changes of lists to the commit that EndCall has just returned, and to the pending snapshot.
 func (s *State) CommitLists(commit *limpetv1.Commit, c *ListChanges) {
-	maps.DeleteFunc(c.changed, func(name string, view ListView) bool { return view.Len() == 0 && c.base[name] == nil })
+	maps.DeleteFunc(c.changed, func(name string, view ListView) bool {
+		return view.stored == c.base[name] && view.cut == 0 && len(view.added) == 0
+	})
 	if len(c.changed) == 0 {
 		return
 	}
@@ -204,6 +227,8 @@ func (s *State) CommitLists(commit *limpetv1.Commit, c *ListChanges) {
 		change := &limpetv1.FieldChange{Name: name, Operation: limpetv1.FieldChange_APPEND_ITEMS, Items: view.added}
 		if isCleared := view.stored != c.base[name]; isCleared {
 			change.Operation = limpetv1.FieldChange_REPLACE_ITEMS
+		} else if view.cut > 0 {
+			change.Operation, change.KeptItems = limpetv1.FieldChange_CUT_ITEMS, int64(view.stored.length-view.cut)
 		}
 		commit.Changes = append(commit.Changes, change)
 		if view.Len() == 0 {
@@ -211,7 +236,11 @@ func (s *State) CommitLists(commit *limpetv1.Commit, c *ListChanges) {
 			continue
 		}
 		old := cmp.Or(view.stored, &list{generation: next.version})
-		next.lists[name] = &list{generation: old.generation, length: view.Len(), tail: joinTail(old.cachedTail(), view.added)}
+		generation, tail := old.generation, old.cachedTail()
+		if view.cut > 0 {
+			generation, tail = next.version, tail[:max(0, len(tail)-view.cut)]
+		}
+		next.lists[name] = &list{generation: generation, length: view.Len(), tail: joinTail(tail, view.added)}
 	}
 	commit.Version, s.pending = next.version, &next
 	s.shared.Store(&next)
