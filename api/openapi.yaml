@@ -129,6 +129,7 @@ paths:
       parameters:
         - {$ref: "#/components/parameters/wait"}
         - {$ref: "#/components/parameters/lastEventID"}
+        - {name: attempt, in: query, description: "For a stream, omit the text of the attempts that are already over.", schema: {type: string, enum: [latest]}}
       responses:
         "200":
           description: The run has completed. If Accept prefers text/event-stream, the status is 200 for every run.
@@ -148,6 +149,22 @@ paths:
         "200":
           description: The state of the run afterwards.
           content: {application/json: {schema: {$ref: "#/components/schemas/Call"}}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /api/v1/calls/{class}/{key}:
+    parameters:
+      - {name: class, in: path, required: true, description: "The name of a class, with its namespace.", schema: {type: string}}
+      - {name: key, in: path, required: true, description: "The key, with up to 256 bytes.", schema: {type: string}}
+    get:
+      operationId: listCalls
+      tags: [calls]
+      summary: Lists the calls of a key that run or wait, the oldest first. A ticket gets only its user's calls of its methods, without arguments.
+      parameters:
+        - {name: after, in: query, description: The member next of the previous page., schema: {type: string}}
+      responses:
+        "200":
+          description: One page. It is the last one if it has no member next.
+          content: {application/json: {schema: {$ref: "#/components/schemas/KeyCalls"}}}
         default: {$ref: "#/components/responses/Error"}
 
   /api/v1/state/{class}/{key}:
@@ -1926,19 +1943,38 @@ components:
         failures: {type: integer, description: "How often its run has failed, was cancelled, or could not start."}
         retry: {type: string, format: date-time, description: The next try after a failure.}
         problem: {type: string, description: Why the latest try could not start a run.}
+    KeyCalls:
+      type: object
+      required: [calls]
+      properties:
+        next: {type: string}
+        calls:
+          type: array
+          items:
+            type: object
+            required: [run_id, method, status, created_at, url]
+            properties:
+              run_id: {type: string}
+              method: {type: string, description: In lower case.}
+              status: {type: string, enum: [QUEUED, RUNNING]}
+              user: {type: string, description: The user of the ticket that has started the call.}
+              argument: {description: Any JSON.}
+              created_at: {type: string, format: date-time}
+              url: {type: string}
     KeyEvents:
       type: string
       description: >-
         Server-sent events, whose data is JSON. An event without a name is a value that a completed call has published,
         and its ID is a cursor. "start" comes first. "reset" means that events are missing, so the reader must load the
         state again. Both have cursor, also as their ID. "call" begins each attempt of a call, "chunk" has its text, value
-        and missing as in CallEvents, and "end" its status. These three have run_id and method.
+        and missing as in CallEvents, "dropped" means the same as there, and "end" has its status. These four have run_id and method.
     CallEvents:
       type: string
       description: >-
         Server-sent events, whose data is JSON. "run" has run_id and url. "chunk" has task and text, and
         missing if that number of chunks before it was lost. If a method has streamed a JSON value, it has value and an empty text.
-        "attempt" has task and attempt: the task starts again, so discard its text. The last event is
+        "attempt" has task and attempt: the task starts again, so discard its text. "dropped" has task: the rest of this
+        attempt's text was dropped at a limit, and the call goes on. The last event is
         "result", with a Call, or "error", with Errors. If a stream ends without them, continue it with Last-Event-ID.
     Status: {type: string, enum: [QUEUED, RUNNING, COMPLETED, FAILED, CANCELLED]}
     Level: {type: string, enum: [DEBUG, INFO, WARN, ERROR]}

@@ -57,11 +57,11 @@ func (m *Machine) commitCall(t *state.TaskRun, report *limpetv1.ReportCompleted)
 	}
 	id := r.Sticky.ID
 	b, isBound := s.Binding(id)
-	if !isBound || b.Fence != t.Fence || s.StoredVersion(id) != c.GetBaseVersion() {
+	old, _ := s.StoredKey(id)
+	if !isBound || b.Fence != t.Fence || s.StoredVersion(id) != c.GetBaseVersion() || hasOutdatedCut(old, c) {
 		m.requeue(t, m.newEndReason(cause.StateChanged))
 		return
 	}
-	old, _ := s.StoredKey(id)
 	next, why := planCommit(s.View, id, old, c, r.ID)
 	if why == nil {
 		why = checkRoomForState(s.View, id, storedGrowth{}.add(s.View, old, next))

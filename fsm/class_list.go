@@ -8,15 +8,22 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 // A stored list stands beside the state of its key. The key has only its name, generation, length and checksum
 // ([state.StoredList]), so no rule takes longer for a longer list.
 //
-// An append or a clear is one of the changes in a commit, and gives the key a new version. So it takes effect once if its call
-// completes, and a worker that knows the version knows the length. A new list takes that version as its generation, which the
-// worker then knows too.
+// An append, a cut or a clear is one of the changes in a commit, and gives the key a new version. So it takes effect once if its call
+// completes, and a worker that knows the version knows the length. A new or cut list takes that version as its generation, which
+// the worker then knows too.
+//
+// # A cut
+//
+// A cut needs the size and the checksum of the rows that stay, and no rule reads the disk. So the node that gets the commit reads
+// them, and adds them to the command, together with the checksum of the whole list. If the list has another checksum by the time
+// of the entry, the call starts again. The rows that stay are not written again.
 //
 // # An import
 //
@@ -35,8 +42,12 @@ const listUploadTimeout = 10 * time.Minute
 func changeList(k *state.StoredKey, c *limpetv1.FieldChange, generation string) {
 	list := state.StoredList{Name: c.GetName(), Generation: generation}
 	i, exists := state.FindList(k.Lists, c.GetName())
-	if exists && c.GetOperation() == limpetv1.FieldChange_APPEND_ITEMS {
+	switch {
+	case exists && c.GetOperation() == limpetv1.FieldChange_APPEND_ITEMS:
 		list = k.Lists[i]
+	case exists && c.IsCut():
+		list = k.Lists[i]
+		list.Cut(k.ID, c.GetKeptItems(), c.GetCut(), generation)
 	}
 	if k.Lists = slices.Clone(k.Lists); exists {
 		k.Lists = slices.Delete(k.Lists, i, i+1)
@@ -44,6 +55,17 @@ func changeList(k *state.StoredKey, c *limpetv1.FieldChange, generation string) 
 	if list.Append(k.ID, c.GetItems()); list.Length > 0 {
 		k.Lists = slices.Insert(k.Lists, i, list)
 	}
+}
+
+// hasOutdatedCut reports whether a commit cuts a list of k without a read of this list's present rows. k can be nil.
+func hasOutdatedCut(k *state.StoredKey, c *limpetv1.Commit) bool {
+	return slices.ContainsFunc(c.GetChanges(), func(change *limpetv1.FieldChange) bool {
+		if !change.IsCut() {
+			return false
+		}
+		l := k.List(change.GetName())
+		return l == nil || change.GetCut() == nil || change.GetCut().GetListSum() != l.Sum
+	})
 }
 
 // uploadListPart begins, continues or deletes the upload for a key.
@@ -97,11 +119,30 @@ func findUploadedLists(v state.View, id state.KeyID, last *limpetv1.UploadPart) 
 	return u.AsKey(), nil
 }
 
-// usesStoredLists reports whether a command has a commit or an import with lists.
-func usesStoredLists(c Command) bool {
-	changesList := func(c *limpetv1.Commit) bool {
-		return slices.ContainsFunc(c.GetChanges(), (*limpetv1.FieldChange).IsOfList)
+// featureOfLists returns the newest feature that the changes of lists in a commit, an import or an upload need. It returns false if
+// the command changes no list.
+func featureOfLists(c Command) (needed feature.Feature, changesLists bool) {
+	add := func(changes []*limpetv1.FieldChange, hasUpload bool) {
+		f, ok := FeatureOfListChanges(changes)
+		if (ok || hasUpload) && f.Level() > needed.Level() {
+			needed, changesLists = f, true
+		}
 	}
-	hasLists := func(x *limpetv1.ImportedKey) bool { return x.GetUpload() != nil || changesList(x.GetCommit()) }
-	return changesList(c.GetReportCompleted().GetCommit()) || slices.ContainsFunc(c.GetImportStoredKeys().GetKeys(), hasLists)
+	add(c.GetReportCompleted().GetCommit().GetChanges(), false)
+	add(c.GetUploadListPart().GetPart().GetChanges(), false)
+	for _, x := range c.GetImportStoredKeys().GetKeys() {
+		add(x.GetCommit().GetChanges(), x.GetUpload() != nil)
+	}
+	return needed, changesLists
+}
+
+// FeatureOfListChanges returns the feature that the changes of one key's lists need, and whether there are such changes.
+func FeatureOfListChanges(changes []*limpetv1.FieldChange) (needed feature.Feature, changesLists bool) {
+	switch {
+	case limpetv1.ItemBytes(changes) > limpetv1.MaxTurnBytesOfLevel9:
+		return feature.LargeTurns, true
+	case slices.ContainsFunc(changes, (*limpetv1.FieldChange).IsCut):
+		return feature.ListCuts, true
+	}
+	return feature.StoredLists, slices.ContainsFunc(changes, (*limpetv1.FieldChange).IsOfList)
 }

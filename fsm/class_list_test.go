@@ -66,6 +66,19 @@ func (b *testCluster) describeLists(k *state.StoredKey) string {
 	return cmp.Or(strings.Join(lists, " "), "none")
 }
 
+// planCuts reads the rows for the cuts of a commit, as a node does.
+func (b *testCluster) planCuts(t *state.TaskRun, c *limpetv1.Commit) {
+	for _, change := range c.GetChanges() {
+		if change.IsCut() {
+			k, _ := b.m.Peek().StoredKey(b.m.Peek().MustRun(t.Run).Sticky.ID)
+			var err error
+			if change.Cut, err = k.List(change.GetName()).PlanCut(b.rows, k.ID, change.GetKeptItems()); err != nil {
+				b.t.Fatal(err)
+			}
+		}
+	}
+}
+
 func manyLists(n int) string {
 	return strings.Join(generate(n, func(i int) string { return fmt.Sprintf("items:m%02d+=1", i) }), " ")
 }
@@ -78,6 +91,18 @@ func TestCommitChangesLists(t *testing.T) {
 		{"no items", "commit r.a items:l+= items:a+= items:b=", "l=1,2"},
 		{"a clear", "commit r.a items:l=", "none"},
 		{"a clear and an append", "commit r.a items:l=3", "l=3"},
+		{"a cut", "commit r.a cut:l/1", "l=1"},
+		{"a cut and an append", "commit r.a cut:l/1=3,4\ncommit next.a items:l+=5", "l=1,3,4,5"},
+		{"a second cut", "commit r.a cut:l/1=3,4\ncommit next.a cut:l/2=5", "l=1,3,5"},
+		{"a cut between two rows", "commit r.a items:l+=3,4\ncommit next.a cut:l/2", "l=1,2"},
+		{"a cut of one of two lists", "commit r.a items:a+=7,8 items:m+=9\ncommit next.a cut:l/1 items:m+=0", "a=7,8 l=1 m=9,0"},
+		{"a repeated cut", "commit r.a cut:l/1=3\ncommit r.a cut:l/1=4", "l=1,3"},
+		{"a cut in a failed commit", "commit r.a cut:l/1 n+=[1]\n? r => FAILED", "l=1,2"},
+		{"a cut after an import", "import c/1 replace items:l=7,8\ncommit r.a base=v1 cut:l/1\n? r.a => ... attempt=1...", "l=7,8"},
+		{"a clear after a cut", "commit r.a cut:l/1\ncommit next.a items:l=3", "l=3"},
+		{"a clear with the generation from before a cut", "commit r.a cut:l/1\ncommit next.a version=v1 items:l=3,4", "l=3,4"},
+		{"a deletion after a cut", "commit r.a cut:l/1=3\ndelete-key c/1", "none"},
+		{"parking after a cut", "cancel next\ncommit r.a cut:l/1=3\nlose one\nsleep 1h\npark c/1\n? place c/1 => parked...", "l=1,3"},
 		{"a generation that is used twice", "commit r.a n=2\ncommit next.a version=v1 items:l=3", "l=3"},
 		{"a repeated report", "commit r.a items:l+=3\ncommit r.a items:l+=3", "l=1,2,3"},
 		{"a cancelled call", "cancel r\ncommit r.a items:l+=3", "l=1,2"},
@@ -126,9 +151,9 @@ func TestUploadedListsAppearOnlyWithTheirImport(t *testing.T) {
 func TestItemsNeedTheQuotaOnceAndNoMemory(t *testing.T) {
 	p := newStoredPlayer(t, keyWithList)
 	p.applyAll(putTenant(&limpetv1.PutTenant{TenantId: testTenant, Limits: &limpetv1.TenantLimits{StoredBytes: new(int64(3 << 20))}}))
-	before, large := p.m.Peek().StoredTotal(), " items:l+="+jsonText(limpetv1.MaxCallItemBytes)
+	before, large := p.m.Peek().StoredTotal(), " items:l+="+jsonText(1<<20)
 	p.playText("commit r.a" + large + "\n? r => COMPLETED")
-	if after := p.m.Peek().StoredTotal(); after.MemoryBytes != before.MemoryBytes || after.Bytes != before.Bytes+limpetv1.MaxCallItemBytes+8 {
+	if after := p.m.Peek().StoredTotal(); after.MemoryBytes != before.MemoryBytes || after.Bytes != before.Bytes+1<<20+8 {
 		t.Errorf("an item has changed the totals from %+v to %+v", before, after)
 	}
 	tooLong := p.uploadPart("c/2", "u/1", "items:l+=1")
@@ -180,5 +205,51 @@ func TestEachPageOfAListIsReadAndVerified(t *testing.T) {
 				t.Errorf("row %d is %s: got %d items and %v", i, fault, len(got), err)
 			}
 		}
+	}
+}
+
+// countedRows counts the reads of rows.
+type countedRows struct {
+	parkedRows
+
+	reads int
+}
+
+func (c *countedRows) FirstRow(from, to string) (string, []byte, error) {
+	c.reads++
+	return c.parkedRows.FirstRow(from, to)
+}
+
+func TestCutAtEachPositionKeepsExactlyTheFirstItems(t *testing.T) {
+	items := generate(30, func(i int) string { return jsonText(5000 + i) }) // three in each row
+	for kept := 1; kept < len(items); kept++ {
+		p := newStoredPlayer(t, storedClass+"import c/1 items:l="+strings.Join(items, ",")+"\ntrigger r c.a sticky=c/1")
+		old, _ := p.m.Peek().StoredKey(testKeyID("c/1"))
+		rows := &countedRows{parkedRows: p.rows}
+		if _, err := old.List("l").PlanCut(rows, old.ID, int64(kept)); err != nil || rows.reads != 1+min(kept/3, 10-kept/3) {
+			t.Errorf("keeping %d items reads %d rows, with the error %v; want the split row and the shorter side", kept, rows.reads, err)
+		}
+		p.playText(fmt.Sprintf("commit r.a version=v2 cut:l/%d", kept))
+		k, _ := p.m.Peek().StoredKey(old.ID)
+		var sum uint64
+		for row, value := range p.rows {
+			sum += state.RowSum(row, value)
+		}
+		if l := k.List("l"); p.describeLists(k) != "l="+strings.Join(items[:kept], ",") || l.Sum != sum || l.Generation != "v2" {
+			t.Errorf("keeping %d items leaves %+v, and rows with the checksum %d: %.40s", kept, l, sum, p.describeLists(k))
+		}
+	}
+}
+
+func TestCutWithoutAReadOfThePresentRowsStartsTheCallAgain(t *testing.T) {
+	for name, cut := range map[string]*limpetv1.ListCut{"no read": nil, "other rows": {ListSum: 1, Items: []string{"1"}}} {
+		t.Run(name, func(t *testing.T) {
+			p := newStoredPlayer(t, keyWithList)
+			c := reportCommand("completed", p.id("r"), 0, "")
+			c.GetReportCompleted().Commit = p.parseCommit([]string{"cut:l/1"})
+			c.GetReportCompleted().GetCommit().BaseVersion, c.GetReportCompleted().GetCommit().GetChanges()[0].Cut = "v1", cut
+			p.apply(c)
+			p.playText("? r.a => ASSIGNED attempt=1...\n? lists c/1 => l=1,2")
+		})
 	}
 }

@@ -32,7 +32,9 @@ func (rows parkedRows) after(writes []state.ValueWrite) parkedRows {
 	for _, w := range writes {
 		switch {
 		case w.DeletedItems > 0:
-			maps.DeleteFunc(next, func(row, _ string) bool { return row > w.Row && row <= state.ListRow(w.Row, w.DeletedItems) })
+			maps.DeleteFunc(next, func(row, _ string) bool {
+				return row > state.ListRow(w.Row, w.KeptItems) && row <= state.ListRow(w.Row, w.KeptItems+w.DeletedItems)
+			})
 		case w.Deleted > 0:
 			delete(next, w.Row)
 		case w.Row != "":

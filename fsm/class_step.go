@@ -27,6 +27,9 @@ import (
 // gone on must take the same path after a lost worker, or it would pay with both the card and the wallet. But a retry must really
 // try the function again. So the errors that functions have raised stay only until an attempt fails.
 //
+// An inner step, which the function of another step takes, is an ordinary step with a longer name ([limpetv1.InnerStepName]). A step
+// that yields is an ordinary step whose value is the list of its items. So no rule knows about either.
+//
 // # Invariants
 //
 //   - Only the current attempt changes a step, except for a late result (class_step_late.go). An outcome is never replaced.
@@ -39,6 +42,14 @@ import (
 // because a failed try stores its steps with the key. The allowance lets a timer run that is about to delete data. It is part
 // of the log's meaning.
 const timerStepAllowance = 64 << 10
+
+// droppedText replaces the streamed text of a step if the steps of its call have more text than its readers can get.
+const droppedText = "[null]"
+
+// hasInnerStep reports whether a command stores or forgets a step inside another step.
+func hasInnerStep(c Command) bool {
+	return limpetv1.IsInnerStep(c.GetPutStep().GetStep().GetName()) || limpetv1.IsInnerStep(c.GetForgetStep().GetStep().GetName())
+}
 
 // putStep stores the start, an error or the outcome of a step. The result is Ignored if the step had an outcome already. It
 // has an ID only if a late result was stored, so that the attempt is over.
@@ -63,7 +74,7 @@ func (m *Machine) putStep(c *limpetv1.PutStep) (Result, *Refusal) {
 	case old.State != state.StepOpen:
 		return Result{Ignored: true}, nil
 	case old.Attempt != t.Attempt:
-		return Result{}, refuse(CodeConflict, "step.name", step.GetName(), cause.StepWasInterrupted)
+		return Result{}, refuse(CodeConflict, "step.name", limpetv1.StepTitle(step.GetName()), cause.StepWasInterrupted)
 	case step.GetStatus() == limpetv1.MethodStep_STARTED: // a repeated request
 		return Result{}, nil
 	}
@@ -164,7 +175,15 @@ func newMethodStep(s state.View, t *state.TaskRun, step *limpetv1.MethodStep, op
 		x.State, x.Error = state.StepFailed, step.GetError()
 	}
 	x.Results, x.Streamed = []state.StepResult{{Data: []byte(step.GetValue())}}, []byte(step.GetStreamed())
+	if s.Has(feature.LongAnswers) && !hasRoomForStepText(s, t.ID, len(x.Streamed)) {
+		x.Streamed = []byte(droppedText)
+	}
 	return x
+}
+
+func hasRoomForStepText(s state.View, t state.TaskRunID, more int) bool {
+	l, ok := s.StepLog(t)
+	return !ok || more == 0 || l.Bytes+more <= state.MaxLineBytes || measureSteps(s, t).textBytes+more <= state.MaxLineBytes
 }
 
 // checkRoomForMethodStep refuses the step x of the call t if x exceeds a limit. open is the stored start of x, or nil.
@@ -172,6 +191,7 @@ func newMethodStep(s state.View, t *state.TaskRun, step *limpetv1.MethodStep, op
 // so a step can use the same extra memory as an event that tasks wait for.
 func checkRoomForMethodStep(s state.View, t *state.TaskRun, x, open *state.DurableStep) *Refusal {
 	const field = "step.name"
+	name := limpetv1.StepTitle(x.Name)
 	steps, bytes, more := 0, 0, x.Size()
 	if l, ok := s.StepLog(t.ID); ok {
 		steps, bytes = int(l.Steps), l.Bytes
@@ -179,42 +199,51 @@ func checkRoomForMethodStep(s state.View, t *state.TaskRun, x, open *state.Durab
 	if open != nil {
 		steps, more = steps-1, more-open.Size()
 	}
-	// Errors have limits of their own, so that they don't fail a call whose outcomes fit. Counting them reads all steps.
-	var errors, errorBytes int
+	// Errors and streamed text have limits of their own, so that they don't fail a call whose outcomes fit. Counting them reads all steps.
+	var used stepUsage
 	if x.ErrorKind != 0 || steps >= limpetv1.MaxCallSteps || bytes+more > limpetv1.MaxCallStepBytes {
-		errors, errorBytes = countStepErrors(s, t.ID)
+		used = measureSteps(s, t.ID)
+	}
+	outcomeBytes := bytes - used.errorBytes + more
+	if s.Has(feature.LongAnswers) {
+		outcomeBytes -= used.textBytes + len(x.Streamed)
 	}
 	withExtra := func(limit int) int { return limit + limit/awaitedEventMemoryDivisor }
 	switch r := s.MustRun(t.Run); {
-	case x.ErrorKind != 0 && (errors >= limpetv1.MaxCallStepErrors || errorBytes+more > limpetv1.MaxCallStepErrorBytes):
-		return refuse(CodeInvalid, field, x.Name, cause.CallStepErrorsTooMany, itoa(limpetv1.MaxCallStepErrors), itoa(limpetv1.MaxCallStepErrorBytes>>20))
-	case x.ErrorKind == 0 && steps-errors >= limpetv1.MaxCallSteps:
-		return refuse(CodeInvalid, field, x.Name, cause.CallStepsTooMany, itoa(limpetv1.MaxCallSteps))
-	case x.ErrorKind == 0 && bytes-errorBytes+more > limpetv1.MaxCallStepBytes:
-		return refuse(CodeInvalid, field, x.Name, cause.CallStepsTooLarge, itoa(limpetv1.MaxCallStepBytes>>20))
+	case x.ErrorKind != 0 && (used.errors >= limpetv1.MaxCallStepErrors || used.errorBytes+more > limpetv1.MaxCallStepErrorBytes):
+		return refuse(CodeInvalid, field, name, cause.CallStepErrorsTooMany, itoa(limpetv1.MaxCallStepErrors), itoa(limpetv1.MaxCallStepErrorBytes>>20))
+	case x.ErrorKind == 0 && steps-used.errors >= limpetv1.MaxCallSteps:
+		return refuse(CodeInvalid, field, name, cause.CallStepsTooMany, itoa(limpetv1.MaxCallSteps))
+	case x.ErrorKind == 0 && outcomeBytes > limpetv1.MaxCallStepBytes:
+		return refuse(CodeInvalid, field, name, cause.CallStepsTooLarge, itoa(limpetv1.MaxCallStepBytes>>20))
 	case s.PayloadBytes()+more > withExtra(s.MaxPayloadBytes()):
-		return refuse(CodeExhausted, field, x.Name, cause.NoRoomForPayloads, itoa(s.PayloadBytes()), itoa(s.MaxPayloadBytes()))
+		return refuse(CodeExhausted, field, name, cause.NoRoomForPayloads, itoa(s.PayloadBytes()), itoa(s.MaxPayloadBytes()))
 	case !r.IsTimerCall():
 	case s.StoredTotal().Bytes > withExtra(maxStoredBytes(s)):
-		return refuse(CodeExhausted, field, x.Name, cause.NoRoomForState, r.Sticky.ID.Name(), itoa(more))
+		return refuse(CodeExhausted, field, name, cause.NoRoomForState, r.Sticky.ID.Name(), itoa(more))
 	case s.StoredTotal().MemoryBytes > withExtra(maxStoredMemory(s)):
-		return refuse(CodeExhausted, field, x.Name, cause.NoMemoryForState, r.Sticky.ID.Name(), itoa(more))
+		return refuse(CodeExhausted, field, name, cause.NoMemoryForState, r.Sticky.ID.Name(), itoa(more))
 	default:
 		excess := bytes + more - timerStepAllowance
 		if why := checkRoomForState(s, r.Sticky.ID, storedGrowth{excess, excess}); why != nil {
-			return refuseWithReason(CodeExhausted, field, x.Name, *why)
+			return refuseWithReason(CodeExhausted, field, name, *why)
 		}
 	}
 	return nil
 }
 
-func countStepErrors(s state.View, t state.TaskRunID) (n, bytes int) {
+// stepUsage counts the errors of a call's ordinary steps, and the streamed text of its outcomes.
+type stepUsage struct{ errors, errorBytes, textBytes int }
+
+func measureSteps(s state.View, t state.TaskRunID) (used stepUsage) {
 	for x := range s.MethodSteps(t, 0) {
 		if x.ErrorKind != 0 {
-			n, bytes = n+1, bytes+x.Size()
+			used.errors, used.errorBytes = used.errors+1, used.errorBytes+x.Size()
+		} else {
+			used.textBytes += len(x.Streamed)
 		}
 	}
-	return n, bytes
+	return used
 }
 
 // hasAtMostOnceStep reports whether a call has begun a step that must not run twice.

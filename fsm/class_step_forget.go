@@ -11,7 +11,7 @@ import (
 
 // A stored step can make all later attempts fail: its result couldn't be stored, its value no longer fits its type, or a call that
 // it has made is spent. An operator can then remove the step, with its errors and its calls. Its ID stays the same, so a service
-// with idempotency keys still recognizes a repeated request.
+// with idempotency keys still recognizes a repeated request. Its inner steps stay, because they may have paid.
 //
 // An attempt reads all steps once, so none can be removed while an attempt runs. Neither can a step with an unfinished call: the
 // operator would see that nothing has been paid, and then both this call and the next one would pay.
@@ -30,7 +30,7 @@ func (m *Machine) forgetStep(c *limpetv1.ForgetStep) (Result, *Refusal) {
 	if refusal != nil {
 		return Result{}, refusal
 	}
-	what := "step " + jsonString(c.GetStep().GetName()) + " #" + itoa(c.GetStep().GetCount())
+	what := "step " + jsonString(limpetv1.StepTitle(c.GetStep().GetName())) + " #" + itoa(c.GetStep().GetCount())
 	if c.GetRunId() == "" {
 		what += " of the timer " + jsonString(c.GetTimer())
 	}
@@ -72,7 +72,7 @@ func (f forgottenStep) checkCallHasEnded(s state.View, child *state.ChildKey) *R
 	isVisited := map[state.RunID]bool{child.Run: true} // never iterated, because the order of a map is random
 	for todo := []state.RunID{child.Run}; len(todo) > 0; todo = todo[1:] {
 		if r, ok := s.Run(todo[0]); ok && !r.Status.Final() {
-			return refuse(CodeConflict, "name", f.GetName(), cause.ForgottenStepHasCall, string(r.ID))
+			return refuse(CodeConflict, "name", limpetv1.StepTitle(f.GetName()), cause.ForgottenStepHasCall, string(r.ID))
 		}
 		call := state.TaskRunID(todo[0]) // the only task run of a call has the ID of its run, which can have left the state
 		for r := s.NextChildRun(call, ""); r != nil; r = s.NextChildRun(call, r.ID) {
@@ -87,7 +87,7 @@ func (f forgottenStep) checkCallHasEnded(s state.View, child *state.ChildKey) *R
 // checkIsIn returns a refusal unless the step has an entry or a call in a record, and nothing uses it.
 func (f forgottenStep) checkIsIn(s state.View, a *state.Archived) *Refusal {
 	if t := a.Tasks[0]; t.Status.Held() {
-		return refuse(CodeConflict, "name", f.GetName(), cause.ForgottenStepInUse, string(t.Run))
+		return refuse(CodeConflict, "name", limpetv1.StepTitle(f.GetName()), cause.ForgottenStepInUse, string(t.Run))
 	}
 	for _, child := range a.Children {
 		if refusal := f.checkCallHasEnded(s, child); refusal != nil {
@@ -101,7 +101,7 @@ func (f forgottenStep) checkIsIn(s state.View, a *state.Archived) *Refusal {
 }
 
 func (f forgottenStep) refuseUnknown() *Refusal {
-	return refuse(CodeNotFound, "name", f.GetName(), cause.ForgottenStepUnknown, itoa(f.GetCount()))
+	return refuse(CodeNotFound, "name", limpetv1.StepTitle(f.GetName()), cause.ForgottenStepUnknown, itoa(f.GetCount()))
 }
 
 // removeStep removes a step from a call that is in the state.

@@ -240,8 +240,14 @@ func RunSpecsOf(c Command) (state.TenantID, []*limpetv1.RunSpec) {
 // FeatureOf returns the feature that a command and the values of its fields need, or the zero Feature if all builds
 // support them. While the cluster lacks the feature, a node must not propose the command.
 func FeatureOf(c Command) feature.Feature {
-	if usesStoredLists(c) {
-		return feature.StoredLists
+	if f, changesLists := featureOfLists(c); changesLists {
+		return f
+	}
+	if hasInnerStep(c) {
+		return feature.InnerSteps
+	}
+	if slices.ContainsFunc(c.GetPutChunks().GetChunks(), (*limpetv1.Chunk).GetIsDropped) {
+		return feature.LongAnswers
 	}
 	limits := c.GetPutTenant().GetLimits()
 	setsStoredQuota := limits != nil && limits.StoredBytes != nil

@@ -29,7 +29,8 @@ import (
 //	? events SPACE/KEY   the stored events, as INDEX=JSON | ? position SPACE/KEY   the stream and the index of the latest event
 //
 // A CHANGE is FIELD=JSON, FIELD+=JSON, -FIELD, destroy, shared, keep=1h, version=V, cancel:TIMER, timer:TIMER=METHOD/DELAY[/ARGUMENT],
-// items:LIST+=JSON,..., items:LIST=JSON,... or event[:COUNT]=JSON. The delay @1h means the date one hour after the start of the wall clock.
+// items:LIST+=JSON,..., items:LIST=JSON,..., cut:LIST/KEPT=JSON,... or event[:COUNT]=JSON.
+// The delay @1h means the date one hour after the start of the wall clock.
 func (p *scenarioPlayer) playStored(verb string, args []string) bool {
 	p.t.Helper()
 	switch verb {
@@ -51,6 +52,7 @@ func (p *scenarioPlayer) playStored(verb string, args []string) bool {
 		}
 		c.GetReportCompleted().Commit = p.parseCommit(changes)
 		c.GetReportCompleted().GetCommit().BaseVersion = base
+		p.planCuts(t, c.GetReportCompleted().GetCommit())
 		p.apply(c)
 	case "step":
 		p.playMethodStep(args)
@@ -106,6 +108,11 @@ func (b *testCluster) parseCommit(changes []string) *limpetv1.Commit {
 			c.KeepMs = parseDuration(b.t, value).Milliseconds()
 		case kind == "event":
 			c.Events = append(c.Events, slices.Repeat([]string{value}, atoi(b.t, cmp.Or(timer, "1")))...)
+		case kind == "cut":
+			list, kept, _ := strings.Cut(timer, "/")
+			change(list, limpetv1.FieldChange_CUT_ITEMS)
+			last := c.GetChanges()[len(c.GetChanges())-1]
+			last.Value, last.KeptItems, last.Items = "", int64(atoi(b.t, kept)), strings.Fields(strings.ReplaceAll(value, ",", " "))
 		case kind == "items":
 			list, appends := strings.CutSuffix(timer, "+")
 			change(list, map[bool]limpetv1.FieldChange_Operation{true: limpetv1.FieldChange_APPEND_ITEMS, false: limpetv1.FieldChange_REPLACE_ITEMS}[appends])

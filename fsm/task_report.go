@@ -184,6 +184,15 @@ func (m *Machine) putChunks(c *limpetv1.PutChunks) (Result, *Refusal) {
 		t := s.MustTaskRun(state.TaskRunID(p.GetTaskRunId()))
 		x := &state.Chunk{Task: t.ID, Run: t.Run, Attempt: t.Attempt, Index: p.GetIndex(), Wall: p.GetWall(), Message: p.GetMessage()}
 		x.IsJSON = p.GetIsJson() && s.Has(feature.StreamedValues)
+		if s.Has(feature.LongAnswers) && s.IsCall(t) && !m.continuesStreams(t) {
+			if x.IsDropped = p.GetIsDropped(); c.Attempt == nil || c.GetAttempt() >= t.Attempt {
+				m.addChunkOfCall(t, x)
+			}
+			continue
+		}
+		if p.GetIsDropped() { // only calls have this mark
+			continue
+		}
 		add := m.addChunk
 		if m.continuesStreams(t) {
 			add = m.addDurableChunk

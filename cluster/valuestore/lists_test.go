@@ -46,3 +46,38 @@ func TestDeletedListLeavesExactlyTheOtherRows(t *testing.T) {
 		})
 	}
 }
+
+func TestCutListLeavesExactlyTheKeptRows(t *testing.T) {
+	const length = 3 * maxSingleDeletions
+	for _, kept := range []int64{1, 2, length - maxSingleDeletions - 1, length - maxSingleDeletions, length - 1} {
+		synctest.Test(t, func(t *testing.T) {
+			n := newNode(t)
+			var items []string
+			for i := 0; i < length; i += 2 {
+				items = append(items, fmt.Sprint(i), fmt.Sprint(i+1))
+				n.appendToList("a", items[i:]...)
+			}
+			before, err := n.Read(t.Context())
+			must(t, err)
+			defer before.Close()
+			old, _ := n.state.StoredKey(keyID("a"))
+			list := old.Lists[0]
+			cut, err := before.PlanCut(old.ID, &list, kept)
+			must(t, err)
+			list.Cut(old.ID, kept, cut, "g2")
+			n.state.SetStoredKey(&state.StoredKey{ID: old.ID, Version: "v", Lists: []state.StoredList{list}})
+			n.writeEntry()
+			n.appendToList("a", "new")
+			after, err := n.Read(t.Context())
+			must(t, err)
+			defer after.Close()
+			for r, want := range map[*Reader][]string{before: items, after: append(slices.Clone(items[:kept]), "new")} {
+				must(t, r.WriteValues(io.Discard)) // compares all rows with the state's checksum
+				k, _ := r.View().StoredKey(old.ID)
+				if got, err := r.ReadItems(k.ID, k.List("l"), state.ItemRange{Limit: math.MaxInt, MaxBytes: math.MaxInt}); err != nil || !slices.Equal(got, want) {
+					t.Errorf("after a cut to %d items, a reader gets %v and %v, want %v", kept, got, err, want)
+				}
+			}
+		})
+	}
+}

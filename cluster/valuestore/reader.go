@@ -9,6 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -128,6 +129,12 @@ func (r *Reader) FirstRow(from, to string) (row string, value []byte, err error)
 func (r *Reader) ReadItems(id state.KeyID, l *state.StoredList, page state.ItemRange) ([]string, error) {
 	items, err := l.ReadItems(r, id, page)
 	return items, r.store.noteWrongValues(err)
+}
+
+// PlanCut is like [state.StoredList.PlanCut].
+func (r *Reader) PlanCut(id state.KeyID, l *state.StoredList, kept int64) (*limpetv1.ListCut, error) {
+	cut, err := l.PlanCut(r, id, kept)
+	return cut, r.store.noteWrongValues(err)
 }
 
 // WriteValues writes all values of [Reader.View] as a stream for [Store.Receive]. Without values, it writes nothing.

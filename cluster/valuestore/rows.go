@@ -94,10 +94,10 @@ func addToBatch(batch *pebble.Batch, w *state.ValueWrite, buffer []byte) (_ []by
 	}
 	switch {
 	case w.DeletedItems > maxSingleDeletions:
-		err = batch.DeleteRange([]byte(w.Row), []byte(state.ListRow(w.Row, w.DeletedItems+1)), nil)
+		err = batch.DeleteRange([]byte(state.ListRow(w.Row, w.KeptItems+1)), []byte(state.ListRow(w.Row, w.KeptItems+w.DeletedItems+1)), nil)
 	case w.DeletedItems > 0:
 		for i := range w.DeletedItems { // a row can end after each item
-			err = errors.Join(err, batch.Delete([]byte(state.ListRow(w.Row, i+1)), nil))
+			err = errors.Join(err, batch.Delete([]byte(state.ListRow(w.Row, w.KeptItems+i+1)), nil))
 		}
 	case w.Deleted == 0:
 		row := batch.SetDeferred(len(rowKey(w.Index)), len(w.Part))

@@ -24,7 +24,7 @@ func newExportKeys(c *client) *cobra.Command {
 begins with one line. A long list continues in the lines after it.
 
 The lines of a key have its data after one of its commits, but the keys are read one page after the other, and calls continue
-meanwhile. If a list is cleared while it is being read, the command reads its key again. It fails after ten tries, or if the
+meanwhile. If a list is cleared or cut while it is being read, the command reads its key again. It fails after ten tries, or if the
 key has more than 64 MiB.
 The output isn't encrypted, and lacks the steps of failing timers. It also lacks folders, and so the keys that have only a folder.
 If the export is interrupted, its last line is incomplete, so no import accepts it.`,

@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// maxImportLineBytes leaves room for white space and escapes in the largest key.
-	maxImportLineBytes = 16 * limpetv1.MaxStoredKeyBytes
+	// maxImportLineBytes leaves room for white space and escapes in the largest key or item.
+	maxImportLineBytes = 8 * limpetv1.MaxCallItemBytes
 	// importBatchBytes is the size of a call, unless a single key is larger. Each write to a node's log file writes
 	// the last few entries again, so larger calls make an import slower.
 	importBatchBytes = 256 << 10

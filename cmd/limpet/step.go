@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/class"
 )
 
 func newStep(c *client) *cobra.Command {
@@ -21,6 +23,7 @@ func newStep(c *client) *cobra.Command {
 func newForgetStep(c *client) *cobra.Command {
 	req := &limpetv1.ForgetStepRequest{}
 	var key string
+	var outer []string
 	var yes bool
 	cmd := &cobra.Command{
 		Use: "forget NAME", Short: "Remove one stored step of a call or a timer, so that its function runs again", Args: cobra.ExactArgs(1),
@@ -28,19 +31,25 @@ func newForgetStep(c *client) *cobra.Command {
 this step, for example because its result can't be stored, or no longer fits its type.
 
 The step's function runs again, so a payment in it can be made twice. The step keeps its ID, which a service with idempotency
-keys recognizes. But its calls of other keys are new calls, whose own steps have new IDs. All other steps stay.
+keys recognizes. But its calls of other keys are new calls, whose own steps have new IDs. All other steps stay, also the
+steps inside this one.
 
 A timer that pauses between two tries starts its next try within two seconds. A call that has ended takes the step after
 ` + "`limpet run retry`" + `. The command is refused while an attempt is running, and while a call that the step has made is unfinished.`,
 		Annotations: map[string]string{"name": "NAME", "space": "--key"},
-		Example:     "  limpet step forget notify --key order/17 --timer remind\n  limpet step forget model --count 2 --run 01978f",
+		Example: "  limpet step forget notify --key order/17 --timer remind\n  limpet step forget model --count 2 --run 01978f\n" +
+			"  limpet step forget pay --in 1:tool --run 01978f",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req.Name = args[0]
+			req.Name = limpetv1.JoinStepName(outer, args[0])
+			title := limpetv1.StepTitle(req.GetName())
 			owner, next, err := chooseOwnerOfStep(req, key)
+			for _, step := range outer {
+				err = cmp.Or(err, class.CheckOuterStep("--in", step))
+			}
 			if err != nil {
 				return &exitError{code: exitUsage, err: err}
 			}
-			if err := c.confirm(yes, input.Line(fmt.Sprintf("forget the step %q of %s, so that its function runs again", req.GetName(), owner))); err != nil {
+			if err := c.confirm(yes, input.Line(fmt.Sprintf("forget the step %q of %s, so that its function runs again", title, owner))); err != nil {
 				return err
 			}
 			return c.do(cmd.Context(), c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
@@ -48,7 +57,7 @@ A timer that pauses between two tries starts its next try within two seconds. A 
 				if err != nil {
 					return err
 				}
-				return c.printResult(map[string]any{"forgotten": req.GetName()}, "forgot the step %q; %s", req.GetName(), strings.ReplaceAll(next, "{}", res.GetRun()))
+				return c.printResult(map[string]any{"forgotten": title}, "forgot the step %q; %s", title, strings.ReplaceAll(next, "{}", res.GetRun()))
 			})
 		},
 	}
@@ -56,6 +65,7 @@ A timer that pauses between two tries starts its next try within two seconds. A 
 	cmd.Flags().StringVar(&key, "key", "", "CLASS/KEY of the timer that has the step")
 	cmd.Flags().StringVar(&req.Timer, "timer", "", "name of the timer that has the step")
 	cmd.Flags().Int32Var(&req.Count, "count", 1, "2 for the step NAME #2, and so on")
+	cmd.Flags().StringArrayVar(&outer, "in", nil, "COUNT:NAME of the outer step, such as 1:tool; repeat it for more, the outermost first")
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation; scripts need this flag")
 	return cmd
 }

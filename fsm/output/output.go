@@ -51,6 +51,15 @@ type Chunk struct {
 	Message []byte
 	IsJSON  bool // true if a method has streamed a value, and no text
 
+	// The following fields are only for calls of methods.
+
+	// Count is the number of chunks in a batch, which has their messages one after the other, and the index of the first. It is 0
+	// for a single chunk. Sizes has a varint for each of them: twice its length, plus 1 if it is JSON.
+	Count int64
+	Sizes []byte
+	// IsDropped marks the place at which the rest of a stream was dropped. Such a chunk has no message, and is the last one.
+	IsDropped bool
+
 	// The following fields are only for durable tasks, whose later attempts continue a stream.
 
 	// AddedBy is the attempt that has sent the chunk first, and SentBy is the latest attempt that has sent it.
@@ -94,6 +103,9 @@ func (x *Chunk) Fields(c *codec.Codec) {
 	codec.Flag(c, 13, &x.IsReference)
 	codec.Num(c, 14, &x.At)
 	codec.Flag(c, 15, &x.IsJSON)
+	codec.Num(c, 16, &x.Count)
+	codec.Raw(c, 17, &x.Sizes)
+	codec.Flag(c, 18, &x.IsDropped)
 }
 
 // Key returns a key that sorts the chunks of a task run by attempt, and then by their position in the stream.
@@ -104,5 +116,10 @@ func (x *Chunk) Key() string {
 // Cost returns the approximate size of the line in bytes.
 func (l *Line) Cost() int { return recordOverhead + len(l.Level) + len(l.Message) + len(l.Metadata) }
 
-// Cost returns the approximate size of the chunk in bytes.
-func (x *Chunk) Cost() int { return recordOverhead + len(x.Message) }
+// Cost returns the approximate size of the chunk in bytes. The mark for dropped text costs nothing, so that it always has room.
+func (x *Chunk) Cost() int {
+	if x.IsDropped {
+		return 0
+	}
+	return recordOverhead + len(x.Message) + len(x.Sizes)
+}

@@ -50,7 +50,7 @@ func (v View) Archive(r *Run) *Archived {
 		for l := range v.Logs(id) {
 			a.Logs = append(a.Logs, l)
 		}
-		for c := range v.Chunks(id, 0, 0) {
+		for c := range v.StoredChunks(id, 0, 0) {
 			a.Chunks = append(a.Chunks, c)
 		}
 	}

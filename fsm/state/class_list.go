@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -10,13 +11,13 @@ import (
 )
 
 // The items of stored lists are only on the disks. fsm/class_list.go explains the rules. An append writes new rows, and never
-// changes an earlier one. The rows are part of the log's meaning, and of the format of backups:
+// changes an earlier one. A cut deletes the last rows, and writes the rest of the first of them again. The rows are part of the log's meaning, and of the format of backups:
 //
-//	key    "u" KEY NAME GENERATION END
+//	key    "u" KEY NAME FIRSTGENERATION END
 //	value  CHECKSUM ITEMS
 //
-// KEY, NAME and GENERATION begin with their length as a varint. END is the position after the row's last item, so one seek finds
-// the row of any item. END and CHECKSUM have eight bytes, with the highest first. CHECKSUM covers the row's key and ITEMS, so a
+// KEY, NAME and FIRSTGENERATION begin with their length as a varint. END is the position after the row's last item, so one seek
+// finds the row of any item. END and CHECKSUM have eight bytes, with the highest first. CHECKSUM covers the row's key and ITEMS, so a
 // reader can verify a page without the rest of the list. Line breaks separate the items, whose JSON has no white space.
 const (
 	// ListRows begins the keys of all rows of lists.
@@ -33,7 +34,10 @@ type StoredList struct {
 	Name string
 	// Generation is the same as long as the list only grows, except in a restore; see [View.GenerationForReaders].
 	Generation string
-	Length     int64
+	// FirstGeneration is the generation from before the list's first cut, which stays in the keys of its rows. It is empty if the
+	// list was never cut.
+	FirstGeneration string
+	Length          int64
 	// Bytes and Sum are the list's part of the [ValuesID].
 	Bytes int64
 	Sum   uint64
@@ -42,7 +46,7 @@ type StoredList struct {
 	unwritten *unwrittenRows
 }
 
-// unwrittenRows contains the rows of the items from the position start on.
+// unwrittenRows contains the rows that follow or replace the stored ones. The stored rows stay up to the position start.
 type unwrittenRows struct {
 	start  int64
 	writes []ValueWrite
@@ -55,6 +59,7 @@ func (l *StoredList) Fields(c *codec.Codec) {
 	codec.Num(c, 3, &l.Length)
 	codec.Num(c, 4, &l.Bytes)
 	codec.Num(c, 5, &l.Sum)
+	codec.Str(c, 6, &l.FirstGeneration)
 }
 
 // GenerationForReaders returns a generation that also changes in a restore, after which other items can follow the restored ones.
@@ -81,9 +86,11 @@ func (l *StoredList) Append(id KeyID, items []string) {
 	}
 }
 
+func (l *StoredList) generationOfRows() string { return cmp.Or(l.FirstGeneration, l.Generation) }
+
 func (l *StoredList) rowPrefix(id KeyID) string {
 	b := []byte(ListRows)
-	for _, name := range [...]string{string(id), l.Name, l.Generation} {
+	for _, name := range [...]string{string(id), l.Name, l.generationOfRows()} {
 		b = append(binary.AppendUvarint(b, uint64(len(name))), name...)
 	}
 	return string(b)
@@ -121,21 +128,25 @@ func (k *StoredKey) ListBytes() (n int) {
 	return n
 }
 
-// deleteEndedLists deletes the rows of the lists of old that next doesn't continue. Each key can be nil.
+// deleteEndedLists deletes the rows of the lists of old that next doesn't keep. Each key can be nil.
 func (s *State) deleteEndedLists(old, next *StoredKey) {
 	for i := 0; old != nil && i < len(old.Lists); i++ {
-		if l := &old.Lists[i]; !next.List(l.Name).continues(l) {
-			s.addValueWrites(ValueWrite{Row: l.rowPrefix(old.ID), DeletedItems: l.Length})
+		l := &old.Lists[i]
+		if kept := next.List(l.Name).keptItemsOf(l); kept < l.Length {
+			s.addValueWrites(ValueWrite{Row: l.rowPrefix(old.ID), KeptItems: kept, DeletedItems: l.Length - kept})
 		}
 	}
 }
 
-// continues reports whether l begins with the rows of old. l can be nil.
-func (l *StoredList) continues(old *StoredList) bool {
-	if l == nil || l.Generation != old.Generation {
-		return false
+// keptItemsOf returns how many of the items of old l begins with. l can be nil.
+func (l *StoredList) keptItemsOf(old *StoredList) int64 {
+	switch {
+	case l == nil || l.generationOfRows() != old.generationOfRows():
+		return 0
+	case l.unwritten == nil:
+		return old.Length
 	}
-	return l.unwritten == nil || l.unwritten.start > 0 // a faulty worker could use a generation twice
+	return l.unwritten.start // it is 0 if a faulty worker has used a generation twice
 }
 
 // writeNewItems writes the rows from [StoredList.Append]. It changes only the lists that have such rows.
@@ -162,17 +173,12 @@ type ItemRange struct {
 // ReadItems returns items of the list, which belongs to the key id. The error is [ErrWrongValues] if a row is missing or wrong. No
 // rule may use it.
 func (l *StoredList) ReadItems(rows RowReader, id KeyID, r ItemRange) (page []string, _ error) {
-	prefix := l.rowPrefix(id)
-	for end := ListRow(prefix, l.Length+1); r.Start < l.Length && len(page) < r.Limit; {
-		row, value, err := rows.FirstRow(ListRow(prefix, r.Start+1), end)
+	for r.Start < l.Length && len(page) < r.Limit {
+		row, err := l.readRow(rows, id, r.Start)
 		if err != nil {
 			return nil, err
 		}
-		items := itemsOfRow(row, string(value), r.Start)
-		if len(items) == 0 {
-			return nil, fmt.Errorf("read item %d of the list %q of the key %q: %w", r.Start, l.Name, id.Name(), ErrWrongValues)
-		}
-		for _, item := range items {
+		for _, item := range row.items[r.Start-row.start:] {
 			if r.MaxBytes -= len(item); r.MaxBytes < 0 || len(page) == r.Limit {
 				return page, nil
 			}
@@ -182,15 +188,27 @@ func (l *StoredList) ReadItems(rows RowReader, id KeyID, r ItemRange) (page []st
 	return page, nil
 }
 
-// itemsOfRow returns the items of a row from the position start on. It returns nil if the row is wrong, or begins after start.
-func itemsOfRow(row, value string, start int64) []string {
-	if len(value) < listNumberBytes || value[:listNumberBytes] != encodeListNumber(RowSum(row, value[listNumberBytes:])) {
-		return nil
+// listRow is a row from the disk. start is the position of its first item.
+type listRow struct {
+	key, value string
+	start      int64
+	items      []string
+}
+
+// readRow returns the row with the item at a position. The error is [ErrWrongValues] if the row is missing or wrong.
+func (l *StoredList) readRow(rows RowReader, id KeyID, position int64) (listRow, error) {
+	prefix := l.rowPrefix(id)
+	key, value, err := rows.FirstRow(ListRow(prefix, position+1), ListRow(prefix, l.Length+1))
+	if err != nil {
+		return listRow{}, err
 	}
-	items := strings.Split(value[listNumberBytes:], itemSeparator)
-	first := int64(binary.BigEndian.Uint64([]byte(row[len(row)-listNumberBytes:]))) - int64(len(items))
-	if first > start {
-		return nil
+	row := listRow{key: key, value: string(value)}
+	if len(value) >= listNumberBytes && row.value[:listNumberBytes] == encodeListNumber(RowSum(key, row.value[listNumberBytes:])) {
+		row.items = strings.Split(row.value[listNumberBytes:], itemSeparator)
+		row.start = int64(binary.BigEndian.Uint64([]byte(key[len(key)-listNumberBytes:]))) - int64(len(row.items))
 	}
-	return items[start-first:]
+	if row.items == nil || row.start > position {
+		return listRow{}, fmt.Errorf("read item %d of the list %q of the key %q: %w", position, l.Name, id.Name(), ErrWrongValues)
+	}
+	return row, nil
 }

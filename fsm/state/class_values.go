@@ -62,8 +62,9 @@ type ValueWrite struct {
 	// Row is set instead of Key, Field and Index if the write stores or deletes a row of a parked key or of a stored list; see
 	// class_parked_rows.go and class_list.go.
 	Row string
-	// DeletedItems is the length of a list if the write deletes all its rows. Row is then the prefix for [ListRow].
-	DeletedItems int64
+	// If DeletedItems isn't 0, the write deletes the rows of a list that end after its first KeptItems items. The two numbers add
+	// up to the list's length. Row is then the prefix for [ListRow].
+	KeptItems, DeletedItems int64
 
 	Key   KeyID
 	Field string

@@ -406,11 +406,24 @@ func (v View) CountKeyRuns(id KeyID, stage KeyStage) int {
 // KeyRuns iterates over the unfinished runs of a key that have a stage, the oldest first. The state must not change
 // during the iteration.
 func (v View) KeyRuns(id KeyID, stage KeyStage) iter.Seq[*Run] {
-	return func(yield func(*Run) bool) { v.eachKeyRun(id, stage, yield) }
+	return func(yield func(*Run) bool) { v.eachKeyRun(id, stage, 0, yield) }
 }
 
-func (v View) eachKeyRun(id KeyID, stage KeyStage, yield func(*Run) bool) {
-	tablesOf(v).runsOfKeys.Ascend(keyRunEntry{key: id, stage: stage}, func(k keyRunEntry) bool {
+// NextKeyRun returns the oldest unfinished run of a key whose Seq is higher than after, in any stage, or nil.
+func (v View) NextKeyRun(id KeyID, after Seq) (next *Run) {
+	for _, stage := range KeyStages() {
+		v.eachKeyRun(id, stage, after+1, func(r *Run) bool {
+			if next == nil || r.Seq < next.Seq {
+				next = r
+			}
+			return false
+		})
+	}
+	return next
+}
+
+func (v View) eachKeyRun(id KeyID, stage KeyStage, from Seq, yield func(*Run) bool) {
+	tablesOf(v).runsOfKeys.Ascend(keyRunEntry{key: id, stage: stage, seq: from}, func(k keyRunEntry) bool {
 		return k.stage == stage && yield(v.MustRun(k.run))
 	})
 }

@@ -6,7 +6,8 @@ import (
 )
 
 // MaxLineBytes limits the total size of the log lines and the streamed output of a run, in bytes. MaxAllLineBytes
-// limits the same for all runs in the state. Beyond the limits, log lines are dropped and streamed output is refused.
+// limits the same for all runs in the state. Beyond the limits, log lines and the text of calls are dropped,
+// and other streamed output is refused.
 const (
 	MaxLineBytes    = 8 << 20
 	MaxAllLineBytes = 1 << 30
@@ -34,7 +35,7 @@ func (s *State) countOutput(run RunID, more int) {
 	tablesOf(s.View).outputBytes += more
 }
 
-// LastChunk returns the last chunk of the latest stream of a task run, or nil.
+// LastChunk returns the last chunk or batch of the latest stream of a task run, or nil.
 func (v View) LastChunk(t TaskRunID) (last *Chunk) {
 	tablesOf(v).chunks.Descend(string(t)+"/~", func(_ string, x *Chunk) bool {
 		if x.Task == t {
@@ -48,7 +49,7 @@ func (v View) LastChunk(t TaskRunID) (last *Chunk) {
 // NextChunk returns the index for the next chunk that the current attempt of a task run streams.
 func (v View) NextChunk(t *TaskRun) int64 {
 	if x := v.LastChunk(t.ID); x != nil && x.Attempt == t.Attempt {
-		return x.Index + 1
+		return x.End()
 	}
 	return 0
 }
@@ -105,7 +106,36 @@ func (v View) eachLog(t TaskRunID, yield func(*LogLine) bool) {
 // Chunks iterates over the chunks of output that a task run has streamed. It begins with the chunk of the given attempt
 // that has the index from, and includes later attempts.
 func (v View) Chunks(t TaskRunID, attempt int32, from int64) iter.Seq[*Chunk] {
+	return func(yield func(*Chunk) bool) { v.eachSingleChunk(t, attempt, from, yield) }
+}
+
+func (v View) eachSingleChunk(t TaskRunID, attempt int32, from int64, yield func(*Chunk) bool) {
+	first := from
+	if x := v.ChunkUpTo(t, attempt, from); x != nil {
+		first = x.Index
+	}
+	v.eachChunk(t, attempt, first, func(x *Chunk) bool {
+		if x.Attempt > attempt {
+			return x.YieldFrom(0, yield)
+		}
+		return x.YieldFrom(from, yield)
+	})
+}
+
+// StoredChunks is like [View.Chunks], but doesn't take batches apart. It omits a batch that begins before from.
+func (v View) StoredChunks(t TaskRunID, attempt int32, from int64) iter.Seq[*Chunk] {
 	return func(yield func(*Chunk) bool) { v.eachChunk(t, attempt, from, yield) }
+}
+
+// ChunkUpTo returns the last chunk or batch in the stream of an attempt that begins at an index or before it, or nil.
+func (v View) ChunkUpTo(t TaskRunID, attempt int32, index int64) (last *Chunk) {
+	tablesOf(v).chunks.Descend((&Chunk{Task: t, Attempt: attempt, Index: index}).Key(), func(_ string, x *Chunk) bool {
+		if x.Task == t && x.Attempt == attempt {
+			last = x
+		}
+		return false
+	})
+	return last
 }
 
 func (v View) eachChunk(t TaskRunID, attempt int32, from int64, yield func(*Chunk) bool) {
@@ -130,6 +160,15 @@ func (v View) Chunk(t TaskRunID, attempt int32, index int64) (*Chunk, bool) {
 
 // ReplaceChunk replaces a stored chunk with one that has the same position and message.
 func (s *State) ReplaceChunk(x *Chunk) { tablesOf(s.View).chunks.Set(x.Key(), x) }
+
+// ReplaceWithBatch replaces a stored chunk or batch with a batch that begins with it. It returns false if there is no room.
+func (s *State) ReplaceWithBatch(old, batch *Chunk) bool {
+	room := s.reserveOutput(old.Run, batch.Cost()-old.Cost())
+	if room {
+		s.ReplaceChunk(batch)
+	}
+	return room
+}
 
 // DeleteChunk deletes a stored chunk.
 func (s *State) DeleteChunk(x *Chunk) {

@@ -214,7 +214,9 @@ func (v View) MessageAge(g TopicGroup) time.Duration {
 // Messages iterates over the stored chunks of a topic whose index is greater than after.
 //
 //go:noinline
-func (v View) Messages(x *Topic, after int64) iter.Seq[*Chunk] { return v.Chunks(x.Stream, 0, after+1) }
+func (v View) Messages(x *Topic, after int64) iter.Seq[*Chunk] {
+	return v.StoredChunks(x.Stream, 0, after+1)
+}
 
 // MessageWall returns the time of the message with an index, in Unix nanoseconds. It knows the stored messages, and the
 // removed message before them.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -86,6 +87,8 @@ type ValueReader interface {
 	Load(k *state.StoredKey) (*state.StoredKey, error)
 	// ReadItems returns items of a list of a key of View.
 	ReadItems(id state.KeyID, l *state.StoredList, page state.ItemRange) ([]string, error)
+	// PlanCut returns what a commit needs in order to keep only the first items of such a list.
+	PlanCut(id state.KeyID, l *state.StoredList, kept int64) (*limpetv1.ListCut, error)
 	Close()
 }
 

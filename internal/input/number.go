@@ -58,6 +58,15 @@ func Size(field string, got, limit int) error {
 	return nil
 }
 
+// MessageSize is like [Size] for a limit that is the setting max-message, and names the setting.
+func MessageSize(field string, got, limit int) error {
+	if got > limit {
+		return Invalid(field, fmt.Sprintf("%d bytes", got), fmt.Sprintf("the limit is %d bytes (the nodes' setting max-message)", limit),
+			"store large data elsewhere and pass a reference to it")
+	}
+	return nil
+}
+
 // Bytes parses a size such as 512MiB, 1.5GB or 1048576. KiB, MiB, GiB and TiB are powers of 1024,
 // and kB, MB, GB and TB are powers of 1000. Upper and lower case are the same. The result ok is
 // false if the text is not a valid size.

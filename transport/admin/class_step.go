@@ -30,7 +30,7 @@ func lastMethodSteps(v state.View, t *state.TaskRun) (out []*limpetv1.StepInfo) 
 
 // describeMethodStep completes the description of the step x of the call t.
 func describeMethodStep(out *limpetv1.StepInfo, v state.View, t *state.TaskRun, x *state.DurableStep) {
-	out.Kind, out.Text, out.Attempt = "STEP", x.Name, x.Attempt+1
+	out.Kind, out.Text, out.Attempt = "STEP", limpetv1.StepTitle(x.Name), x.Attempt+1
 	if x.Count > 1 {
 		out.Text += " #" + strconv.Itoa(int(x.Count))
 	}

@@ -160,6 +160,7 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Member/DescribeCluster":   {run, Cheap},
 	"/limpet.v1.Member/StartCall":         {run, Sized},
 	"/limpet.v1.Member/GetCall":           {inspect, Sized},
+	"/limpet.v1.Member/ListCalls":         {inspect, Sized},
 	"/limpet.v1.Member/StreamCalls":       {AnyToken, Cheap}, // the row of its method applies to each call in the stream
 
 	// Stored state needs the permission run, so a token that only monitors the cluster can't read it. A worker can read only
@@ -315,6 +316,7 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"POST /api/v1/call/{workflow}":                 {run, Sized},
 	"POST /api/v1/call/{class}/{key}/{method}":     {run, Sized},
 	"GET /api/v1/calls/{run}":                      {inspect, Sized},
+	"GET /api/v1/calls/{class}/{key}":              {inspect, Sized},
 	"DELETE /api/v1/calls/{run}":                   {run, Sized},
 	"GET /api/v1/state/{class}/{key}":              {run, Sized},
 	"GET /api/v1/state/{class}":                    {run, Expensive},

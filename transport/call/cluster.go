@@ -14,6 +14,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/go-hclog"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
@@ -150,6 +151,15 @@ func (v Values) ReadItems(id state.KeyID, l *state.StoredList, start int64, limi
 		return nil, unreadableValues(err)
 	}
 	return items, nil
+}
+
+// PlanCut returns what a commit needs in order to keep only the first items of a list of the key id.
+func (v Values) PlanCut(id state.KeyID, l *state.StoredList, kept int64) (*limpetv1.ListCut, error) {
+	cut, err := v.reader.PlanCut(id, l, kept)
+	if err != nil {
+		return nil, unreadableValues(err)
+	}
+	return cut, nil
 }
 
 // FirstRow implements [state.RowReader].

@@ -50,7 +50,7 @@ func (e *EventPusher) NewEvent(prefix string, r *compat.PushEventRequest) (*limp
 		return nil, err
 	}
 	x.Wall = WallTimeOrNow(r.GetEventTimestamp())
-	if err = input.Size(prefix+"payload", len(r.GetPayload()), e.MaxMessage); err != nil {
+	if err = input.MessageSize(prefix+"payload", len(r.GetPayload()), e.MaxMessage); err != nil {
 		return nil, err
 	}
 	if x.Payload, err = input.Payload(prefix+"payload", []byte(r.GetPayload())); err != nil {

@@ -62,3 +62,16 @@ func (c *OutputCursor) Skipped() int64 { return c.skipped }
 
 // IsWaiting reports whether the last Read has stopped at a gap.
 func (c *OutputCursor) IsWaiting() bool { return !c.missingSince.IsZero() }
+
+// SkipEarlierAttempts moves a cursor that hasn't read anything to the stream of the task run's latest attempt.
+func (c *OutputCursor) SkipEarlierAttempts(view state.View, t *state.TaskRun) {
+	if c.Next == 0 && !ContinuesStream(view, t) {
+		c.Attempt = max(c.Attempt, t.Attempt)
+	}
+}
+
+// ContinuesStream reports whether later attempts of a task run add to its text, instead of beginning it again.
+func ContinuesStream(view state.View, t *state.TaskRun) bool {
+	_, hasSteps := view.DurableLog(t.ID)
+	return hasSteps || view.Task(t).Durable
+}

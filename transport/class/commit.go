@@ -3,6 +3,7 @@ package class
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -54,8 +55,17 @@ func (s *Service) CommitCall(ctx context.Context, r *limpetv1.CommitCallRequest)
 	if size := addedBytes(r.GetCommit()); size > limpetv1.MaxStoredKeyBytes {
 		return fail(taskerror.StateLimit, fmt.Sprintf("the changes have %d bytes, but the limit for a key is %d", size, limpetv1.MaxStoredKeyBytes), true)
 	}
-	if slices.ContainsFunc(r.GetCommit().GetChanges(), (*limpetv1.FieldChange).IsOfList) {
-		if err := s.Cluster.Require(feature.StoredLists); err != nil {
+	if err := s.planCuts(ctx, t, attempt.TaskRun, r.GetCommit()); err != nil {
+		if _, isInvalid := errors.AsType[*input.Error](err); isInvalid {
+			return fail(taskerror.BadState, err.Error(), true)
+		}
+		return nil, err
+	}
+	if needed, changesLists := fsm.FeatureOfListChanges(r.GetCommit().GetChanges()); changesLists {
+		switch err := s.Cluster.Require(needed); {
+		case err != nil && needed == feature.LargeTurns:
+			return fail(taskerror.StateLimit, err.Error(), true)
+		case err != nil:
 			return fail(taskerror.BadState, err.Error(), false)
 		}
 	}
@@ -148,6 +158,9 @@ func CheckImportedKey(x *limpetv1.ImportedKey) error {
 		len(c.GetChanges())+len(c.GetTimers()) == 0 {
 		return input.Invalid("commit", x.GetKey(), "must set fields or timers, and have no versions, destroy, cancelled_timers or events", "")
 	}
+	if slices.ContainsFunc(c.GetChanges(), (*limpetv1.FieldChange).IsCut) {
+		return input.Invalid("commit.changes.operation", "CUT_ITEMS", "can't be used in an import", "")
+	}
 	if x.GetUpload() != nil {
 		if err := cmp.Or(checkUploadPart("upload.", x.GetUpload()), input.Range("commit.changes", len(c.GetChanges()), 1, maxCommitEntries)); err != nil {
 			return err
@@ -230,8 +243,8 @@ func (s nameSet) add(field, name string) error {
 
 func checkFieldChange(c *limpetv1.FieldChange) (err error) {
 	field := "state." + c.GetName()
-	if len(c.GetItems()) > 0 {
-		return input.Invalid(field+".operation", c.GetOperation().String(), "must be APPEND_ITEMS or REPLACE_ITEMS, because the change has items", "")
+	if len(c.GetItems()) > 0 || c.GetKeptItems() != 0 || c.GetCut() != nil {
+		return input.Invalid(field+".operation", c.GetOperation().String(), "must be APPEND_ITEMS, REPLACE_ITEMS or CUT_ITEMS, because the change has items", "")
 	}
 	switch c.GetOperation() {
 	case limpetv1.FieldChange_REMOVE:
@@ -250,9 +263,9 @@ func checkFieldChange(c *limpetv1.FieldChange) (err error) {
 			return input.Invalid(field, c.GetValue(), "must be a list of the items to append", "")
 		}
 		return nil
-	case limpetv1.FieldChange_OPERATION_UNSPECIFIED, limpetv1.FieldChange_APPEND_ITEMS, limpetv1.FieldChange_REPLACE_ITEMS:
+	case limpetv1.FieldChange_OPERATION_UNSPECIFIED, limpetv1.FieldChange_APPEND_ITEMS, limpetv1.FieldChange_REPLACE_ITEMS, limpetv1.FieldChange_CUT_ITEMS:
 	}
-	return input.Invalid(field+".operation", c.GetOperation().String(), "must be SET, APPEND, REMOVE, APPEND_ITEMS or REPLACE_ITEMS", "")
+	return input.Invalid(field+".operation", c.GetOperation().String(), "must be SET, APPEND, REMOVE, APPEND_ITEMS, REPLACE_ITEMS or CUT_ITEMS", "")
 }
 
 func checkTimer(t *limpetv1.TimerSetting) error {

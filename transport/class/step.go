@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"strconv"
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -58,6 +59,11 @@ func (s *Service) PutStep(ctx context.Context, r *limpetv1.PutStepRequest) (*lim
 	tenant, attempt, err := parseAttempt(ctx, r)
 	if err := cmp.Or(err, checkStep(r.GetStep()), checkLateStep(r.GetLate())); err != nil {
 		return nil, err
+	}
+	if size := len(r.GetStep().GetValue()); size > limpetv1.MaxTurnBytesOfLevel9 {
+		if err := s.Cluster.Require(feature.LargeTurns); err != nil { // libraries treat only an invalid step as a result that can't be stored
+			return nil, input.Invalid("step.value", fmt.Sprint(size, " bytes"), "is too large for now: "+err.Error(), "")
+		}
 	}
 	if isStepError(r.GetStep()) {
 		if err := s.Cluster.Require(feature.StepHistory); err != nil {
@@ -143,10 +149,32 @@ func checkStep(x *limpetv1.MethodStep) error {
 
 // CheckStepName returns an error unless a name and a count can identify a step. prefix comes before the names of the fields.
 func CheckStepName(prefix, name string, count int32) error {
-	if name == "" {
-		return input.Invalid(prefix+"name", "", "must not be empty", "")
+	outer, own := limpetv1.SplitStepName(name)
+	if len(outer) >= limpetv1.MaxStepDepth {
+		return input.Invalid(prefix+"name", limpetv1.StepTitle(name), fmt.Sprintf("can have at most %d outer steps", limpetv1.MaxStepDepth-1), "")
 	}
-	return cmp.Or(input.Text(prefix+"name", name, limpetv1.MaxStoredNameBytes), input.Range(prefix+"count", count, 1, limpetv1.MaxCallSteps))
+	for _, step := range outer {
+		if err := CheckOuterStep(prefix+"name", step); err != nil {
+			return err
+		}
+	}
+	return cmp.Or(checkOwnStepName(prefix+"name", own), input.Range(prefix+"count", count, 1, limpetv1.MaxCallSteps))
+}
+
+// CheckOuterStep returns an error unless step is COUNT:NAME.
+func CheckOuterStep(field, step string) error {
+	digits, name, _ := strings.Cut(step, ":")
+	if count, _ := strconv.Atoi(digits); count < 1 || count > limpetv1.MaxCallSteps || strconv.Itoa(count) != digits {
+		return input.Invalid(field, step, fmt.Sprintf("must name each outer step as COUNT:NAME, with a count from 1 to %d", limpetv1.MaxCallSteps), "for example 1:tool")
+	}
+	return checkOwnStepName(field, name)
+}
+
+func checkOwnStepName(field, name string) error {
+	if name == "" {
+		return input.Invalid(field, "", "must not be empty", "")
+	}
+	return input.Text(field, name, limpetv1.MaxStoredNameBytes)
 }
 
 // checkLateStep accepts nil.

@@ -19,8 +19,8 @@ import (
 // This file checks the changes of stored lists, and reads their items. fsm/class_list.go has the rules.
 
 const (
-	// maxItemPageBytes limits the items in one answer. The largest item fits.
-	maxItemPageBytes = limpetv1.MaxCallItemBytes
+	// maxItemPageBytes limits the items in an answer that has more than one.
+	maxItemPageBytes = 1 << 20
 	// maxListedItemBytes limits the items of one key in a page of keys.
 	maxListedItemBytes = 256 << 10
 	// maxUploadBytes is far above any quota, and far below an overflow.
@@ -57,7 +57,7 @@ func (s *Service) LoadItems(ctx context.Context, r *limpetv1.LoadItemsRequest) (
 	k, _ := values.View.StoredKey(run.Sticky.ID)
 	switch l := k.List(r.GetList()); {
 	case l != nil && l.Generation == r.GetGeneration() && r.GetStart() <= l.Length-int64(r.GetLimit()):
-		items, err := values.ReadItems(k.ID, l, r.GetStart(), int(r.GetLimit()), maxItemPageBytes)
+		items, err := readPage(values, k.ID, l, r.GetStart(), int(r.GetLimit()))
 		return &limpetv1.LoadItemsResponse{Items: items}, err
 	case !t.Commits:
 		return nil, &fsm.Refusal{Code: fsm.CodeConflict, Field: "list", Got: r.GetList(), Want: "was deleted or replaced, or the instance's last commit was refused"}
@@ -96,7 +96,7 @@ func ReadList(ctx context.Context, d *call.Cluster, r *limpetv1.ReadListRequest)
 	if out.Length, out.Generation = l.Length, values.View.GenerationForReaders(l); r.GetLast() {
 		out.Start = max(0, l.Length-int64(limit))
 	}
-	out.Items, err = values.ReadItems(k.ID, l, out.GetStart(), int(limit), maxItemPageBytes)
+	out.Items, err = readPage(values, k.ID, l, out.GetStart(), int(limit))
 	if isCut := out.GetStart()+int64(len(out.GetItems())) < l.Length; err == nil && isCut && r.GetLast() {
 		out.Items, err = readFullPageFromEnd(values, k.ID, l)
 		out.Start = l.Length - int64(len(out.GetItems()))
@@ -104,20 +104,65 @@ func ReadList(ctx context.Context, d *call.Cluster, r *limpetv1.ReadListRequest)
 	return out, err
 }
 
-// readFullPageFromEnd returns as many of the latest items of a list as fit into maxItemPageBytes.
+// readPage returns up to limit items from the position start on. It has the first of them, however large that is.
+func readPage(values call.Values, id state.KeyID, l *state.StoredList, start int64, limit int) ([]string, error) {
+	items, err := values.ReadItems(id, l, start, limit, maxItemPageBytes)
+	if err == nil && len(items) == 0 {
+		return values.ReadItems(id, l, start, 1, limpetv1.MaxCallItemBytes)
+	}
+	return items, err
+}
+
+// readFullPageFromEnd returns the last item of a list, and as many items before it as fit into maxItemPageBytes.
 func readFullPageFromEnd(values call.Values, id state.KeyID, l *state.StoredList) (items []string, _ error) {
 	for at, room := l.Length-1, maxItemPageBytes; at >= 0; at-- {
-		one, err := values.ReadItems(id, l, at, 1, room)
+		one, err := values.ReadItems(id, l, at, 1, limpetv1.MaxCallItemBytes)
 		if err != nil {
 			return nil, err
 		}
-		if len(one) == 0 {
+		if len(items) > 0 && len(one[0]) > room {
 			break
 		}
 		items, room = append(items, strings.Clone(one[0])), room-len(one[0]) // the item would keep a copy of its whole row
 	}
 	slices.Reverse(items)
 	return items, nil
+}
+
+// planCuts adds to each cut in the commit of a task run what the state machine must know about the list's rows. If the commit is
+// outdated, it adds nothing, and the state machine ignores the commit or starts the call again. An [input.Error] means that a
+// cut doesn't fit its list.
+func (s *Service) planCuts(ctx context.Context, tenant state.TenantID, task state.TaskRunID, c *limpetv1.Commit) error {
+	if !slices.ContainsFunc(c.GetChanges(), (*limpetv1.FieldChange).IsCut) {
+		return nil
+	}
+	values, err := readCurrentValues(ctx, s.Cluster)
+	if err != nil {
+		return err
+	}
+	defer values.Close()
+	t, ok := values.View.TaskRun(task)
+	if !ok || t.Tenant != tenant || !t.Commits || !t.Status.Held() {
+		return nil
+	}
+	id := values.View.MustRun(t.Run).Sticky.ID
+	if values.View.StoredVersion(id) != c.GetBaseVersion() {
+		return nil
+	}
+	k, _ := values.View.StoredKey(id)
+	for _, change := range c.GetChanges() {
+		if !change.IsCut() {
+			continue
+		}
+		l, kept := k.List(change.GetName()), change.GetKeptItems()
+		if l == nil || kept >= l.Length || c.GetDestroy() {
+			return input.Invalid("lists."+change.GetName()+".kept_items", fmt.Sprint(kept), "must be less than the length of the stored list", "")
+		}
+		if change.Cut, err = values.PlanCut(k.ID, l, kept); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // addFirstItems adds the beginnings of the lists to the description of the key k.
@@ -198,13 +243,7 @@ func checkListName(name string) error { return nameSet{}.add("list", name) }
 
 // checkItemBytes returns an error if the items of one commit or part are too large together.
 func checkItemBytes(changes []*limpetv1.FieldChange) error {
-	size := 0
-	for _, c := range changes {
-		for _, item := range c.GetItems() {
-			size += len(item)
-		}
-	}
-	if size > limpetv1.MaxCallItemBytes {
+	if size := limpetv1.ItemBytes(changes); size > limpetv1.MaxCallItemBytes {
 		return input.Invalid("lists", fmt.Sprint(size, " bytes"), fmt.Sprintf("exceeds the limit of %d bytes for the items of one call", limpetv1.MaxCallItemBytes), "")
 	}
 	return nil
@@ -213,8 +252,13 @@ func checkItemBytes(changes []*limpetv1.FieldChange) error {
 // checkListChange removes the white space from the items. The rows of lists depend on that.
 func checkListChange(c *limpetv1.FieldChange) (err error) {
 	field := "lists." + c.GetName()
-	if c.GetValue() != "" {
+	switch {
+	case c.GetValue() != "":
 		return input.Invalid(field, c.GetValue(), "must have items instead of a value", "")
+	case c.GetCut() != nil:
+		return input.Invalid(field+".cut", "", "must be unset, because the node sets it", "")
+	case c.IsCut() != (c.GetKeptItems() != 0) || c.GetKeptItems() < 0:
+		return input.Invalid(field+".kept_items", fmt.Sprint(c.GetKeptItems()), "must be 1 or more for CUT_ITEMS, and 0 for other operations", "")
 	}
 	for i, item := range c.GetItems() {
 		if c.Items[i], err = compactJSON(field, item); err != nil {

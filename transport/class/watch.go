@@ -81,6 +81,8 @@ type WatchRequest struct {
 	After, AfterField string
 	// WithCalls adds the start and the end of calls, and WithText also their chunks.
 	WithCalls, WithText bool
+	// WithDrops is true if the watcher knows the item DROPPED.
+	WithDrops bool
 }
 
 // Watcher is an accepted request. Its method Run must be called.
@@ -98,7 +100,7 @@ type Watcher struct {
 // Open checks a request, and fixes the position of its watcher. The watcher gets the events of all calls that complete later.
 func (s *Watchers) Open(ctx context.Context, claims *auth.Claims, r WatchRequest) (*Watcher, error) {
 	err := CheckStoredKey(r.Class, r.Key)
-	w := &Watcher{all: s, evicted: make(chan struct{}), reader: reader{withCalls: r.WithCalls, withText: r.WithText, ticket: claims.Ticket}}
+	w := &Watcher{all: s, evicted: make(chan struct{}), reader: reader{withCalls: r.WithCalls, withText: r.WithText, withDrops: r.WithDrops, ticket: claims.Ticket}}
 	if err == nil && r.After != "" {
 		var isCursor bool
 		if w.reader.cursor, isCursor = state.ParseKeyCursor(r.After); !isCursor {
@@ -257,6 +259,7 @@ func (s *Service) WatchKey(r *limpetv1.WatchKeyRequest, stream grpc.ServerStream
 	claims, _ := auth.FromContext(stream.Context()) // the method needs a token
 	watcher, err := s.Watchers.Open(stream.Context(), claims, WatchRequest{
 		Class: r.GetSpace(), Key: r.GetKey(), After: r.GetAfter(), AfterField: "after", WithCalls: r.GetWithCalls(), WithText: r.GetWithCalls(),
+		WithDrops: r.GetWithDrops(),
 	})
 	if err != nil {
 		return err
@@ -311,6 +314,7 @@ func (b *batch) add(item WatchItem) bool {
 type reader struct {
 	key                 state.KeyID
 	withCalls, withText bool
+	withDrops           bool
 	ticket              *auth.Ticket // nil if the watcher may see all methods
 
 	cursor state.KeyCursor
@@ -381,6 +385,12 @@ func (r *reader) readText(view state.View, b *batch) bool {
 			continue
 		}
 		for chunk := range c.output.Read(view, view.MustRun(c.run), c.task) {
+			if chunk.IsDropped {
+				if r.withDrops {
+					b.add(c.item(limpetv1.WatchItem_DROPPED))
+				}
+				continue
+			}
 			item := c.item(limpetv1.WatchItem_CHUNK)
 			if item.Missing, item.Text = c.output.Skipped(), chunk.Message; chunk.IsJSON {
 				item.Value, item.Text = chunk.Message, nil

@@ -73,6 +73,9 @@ func (r *decodedRequest) checkSize(size int) error {
 		return nil
 	}
 	r.interceptor.metrics.Oversized.Inc()
+	if r.maxSize == r.interceptor.maxMessage {
+		return input.MessageSize("request", size, r.maxSize)
+	}
 	return input.Size("request", size, r.maxSize)
 }
 

@@ -88,7 +88,7 @@ func publicError(ctx context.Context, err error) error {
 	}
 	no, isRefusal := apierror.RefusalOf(err)
 	publicFields := []string{
-		"body", "path", "query", "run", "wait", "after", "text", "Accept", idempotencyHeader, lastEventHeader, // parts of the request
+		"body", "path", "query", "run", "wait", "attempt", "after", "text", "Accept", idempotencyHeader, lastEventHeader, // parts of the request
 		"requests", "calls", "watchers", // limits of the port
 	}
 	if isRefusal && slices.Contains(publicFields, no.Field) {

@@ -33,7 +33,8 @@ type browserRoute struct {
 func (s *server) browserRoutes() []browserRoute {
 	return []browserRoute{
 		{route{"POST /api/v1/call/{class}/{key}/{method}", s.callMethod}, []string{"wait"}},
-		{route{"GET " + callsPath + "{run}", s.getCall}, []string{"wait"}},
+		{route{"GET " + callsPath + "{run}", s.getCall}, []string{"wait", "attempt"}},
+		{route{listCallsRoute, s.listCalls}, []string{"after"}},
 		{route{"DELETE " + callsPath + "{run}", s.cancelCall}, nil},
 		{route{watchRoute, s.watchKey}, []string{"after", "text"}},
 	}
@@ -50,7 +51,7 @@ func (route browserRoute) checkRequest(r *http.Request, t *auth.Ticket) error {
 		switch {
 		case route.pattern == watchRoute && !t.Watch:
 			return &httpError{http.StatusForbidden, "the ticket doesn't allow watching; create it with watch"}
-		case route.pattern != watchRoute && !t.HasMethod(method):
+		case route.pattern != watchRoute && route.pattern != listCallsRoute && !t.HasMethod(method):
 			return &httpError{http.StatusForbidden, fmt.Sprintf("the method %q is not among the ticket's methods %q", input.Shorten(method), t.Methods)}
 		}
 		// Another spelling could be the exact name of another class or method.

@@ -33,7 +33,8 @@ const (
 	idempotencyHeader = "Idempotency-Key"
 	maxIdempotencyTTL = 7 * 24 * time.Hour
 
-	callRoutesHint = "use POST /api/v1/call/CLASS/KEY/METHOD with an escaped key, POST /api/v1/call/WORKFLOW, or GET /api/v1/calls/RUN"
+	callRoutesHint = "use POST /api/v1/call/CLASS/KEY/METHOD with an escaped key, POST /api/v1/call/WORKFLOW, GET /api/v1/calls/RUN, " +
+		"or GET /api/v1/calls/CLASS/KEY"
 )
 
 // callRequest is a checked request to start a run.

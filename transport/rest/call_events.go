@@ -33,6 +33,8 @@ type eventStream struct {
 	resumedRun state.RunID               // the run in Last-Event-ID, or empty
 	cursors    map[int]call.OutputCursor // by the position of the task in its run
 	isAtEnd    bool                      // the position is the last event of a finished run
+	// skipsEarlierAttempts is true if the reader wants no text of attempts that are over, unless it has some already.
+	skipsEarlierAttempts bool
 
 	run state.RunID
 	eventWriter
@@ -52,6 +54,11 @@ type chunkEvent struct {
 	Missing int64 `json:"missing,omitempty"`
 }
 
+// droppedEvent means that the rest of the text of a task's attempt was dropped at a limit.
+type droppedEvent struct {
+	Task string `json:"task"`
+}
+
 // attemptEvent means that the reader must discard the text of a task. Attempts count from 1.
 type attemptEvent struct {
 	Task    string `json:"task"`
@@ -61,6 +68,13 @@ type attemptEvent struct {
 // newEventStream returns a stream that begins after the request's Last-Event-ID, or at the start without this header.
 func newEventStream(r *http.Request) (*eventStream, error) {
 	e := &eventStream{cursors: map[int]call.OutputCursor{}}
+	switch attempt := newQuery(r).text("attempt"); attempt {
+	case "latest":
+		e.skipsEarlierAttempts = true
+	case "":
+	default:
+		return nil, input.Invalid("attempt", attempt, "must be latest", "omit it to get the text of all attempts")
+	}
 	id := r.Header.Get(lastEventHeader)
 	if id == "" {
 		return e, nil
@@ -115,6 +129,9 @@ func (e *eventStream) sendOutput(ctx context.Context, view state.View, run *stat
 			continue
 		}
 		cursor := e.cursors[i]
+		if e.skipsEarlierAttempts {
+			cursor.SkipEarlierAttempts(view, t)
+		}
 		for x := range cursor.Read(view, run, id) {
 			size += state.MessageCost(len(x.Message))
 			if err := cmp.Or(ctx.Err(), cpubudget.YieldIfLarge(ctx, size)); err != nil {
@@ -124,6 +141,10 @@ func (e *eventStream) sendOutput(ctx context.Context, view state.View, run *stat
 			e.markAttempt(view, i, t, x.Attempt)
 			// Hidden chunks are sent too, because the reader has discarded the previous stream.
 			e.cursors[i] = cursor
+			if x.IsDropped {
+				e.send("dropped", droppedEvent{Task: taskNameOf(view, t)})
+				continue
+			}
 			chunk := chunkEvent{Task: taskNameOf(view, t), Value: x.Message, Missing: cursor.Skipped()}
 			if !x.IsJSON {
 				chunk.Text, chunk.Value = string(x.Message), nil
@@ -135,7 +156,7 @@ func (e *eventStream) sendOutput(ctx context.Context, view state.View, run *stat
 		if cursor.IsWaiting() {
 			e.markAttempt(view, i, t, cursor.Attempt)
 			e.cursors[i], isWaiting = cursor, true
-		} else if !continuesStream(view, t) {
+		} else if !call.ContinuesStream(view, t) {
 			// The new attempt may stream nothing, for example because it has found a stored result.
 			e.markAttempt(view, i, t, t.Attempt)
 		}
@@ -144,12 +165,6 @@ func (e *eventStream) sendOutput(ctx context.Context, view state.View, run *stat
 		e.writeComment()
 	}
 	return isWaiting, e.flush()
-}
-
-// continuesStream reports whether later attempts of a task run add to its text, instead of beginning it again.
-func continuesStream(view state.View, t *state.TaskRun) bool {
-	_, hasSteps := view.DurableLog(t.ID)
-	return hasSteps || view.Task(t).Durable
 }
 
 // markAttempt sends the event "attempt" if the reader has text of task i from before the given attempt.

@@ -150,6 +150,7 @@ func (s *server) watchKey(r *http.Request, _ state.TenantID) (any, error) {
 	q := newQuery(r)
 	req := class.WatchRequest{
 		Class: r.PathValue("class"), Key: r.PathValue("key"), After: q.text("after"), AfterField: "after", WithCalls: true, WithText: q.flag("text", false),
+		WithDrops: true,
 	}
 	if q.err != nil {
 		return nil, q.err

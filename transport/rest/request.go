@@ -115,7 +115,7 @@ func (s *server) maxBodySize() int64 { return MaxBodySize(s.MaxMessage) }
 
 // checkInput checks the input of a run in a JSON body, and returns it.
 func (s *server) checkInput(text []byte) ([]byte, error) {
-	if err := input.Size("input", len(text), s.MaxMessage); err != nil {
+	if err := input.MessageSize("input", len(text), s.MaxMessage); err != nil {
 		return nil, err
 	}
 	return input.Payload("input", text)
@@ -206,6 +206,9 @@ func (s *server) readOptionalBody(r *http.Request, limit int64) ([]byte, error) 
 func (s *server) bodyError(err error, limit int64) error {
 	if reached, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		s.Metrics.Oversized.Inc()
+		if reached.Limit == int64(s.MaxMessage) && !s.isForBrowsers {
+			return &httpError{http.StatusRequestEntityTooLarge, bodyTooLargeError(limit).Error() + " (the nodes' setting max-message)"}
+		}
 		return bodyTooLargeError(min(limit, reached.Limit))
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {

@@ -29,6 +29,7 @@ func (s *server) routes() []route {
 		{"POST /api/v1/call/{class}/{key}/{method}", s.callMethod},
 		{"GET " + callsPath + "{run}", s.getCall},
 		{"DELETE " + callsPath + "{run}", s.cancelCall},
+		{listCallsRoute, s.listCalls},
 		{"GET " + statePath + "{class}/{key}", s.getState},
 		{"GET " + statePath + "{class}", s.listStates},
 		{watchRoute, s.watchKey},

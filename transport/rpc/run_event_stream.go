@@ -50,7 +50,7 @@ func (d *dispatcherService) SubscribeToWorkflowEvents(r *compat.SubscribeToWorkf
 	ctx, stop := gate.Context(ctx)
 	defer stop()
 	f := &eventSubscription{
-		Services: d.Services, tenant: t, ctx: ctx, stream: stream,
+		Services: d.Services, tenant: t, ctx: ctx, stream: stream, request: r,
 		runs: map[state.RunID]*runProgress{}, runsWithMissingChunks: map[state.RunID]bool{}, runsAtNextCleanup: runsBeforeFirstCleanup,
 	}
 	switch {
@@ -99,6 +99,7 @@ type eventSubscription struct {
 	tenant                state.TenantID
 	ctx                   context.Context //nolint:containedctx // cancelled when the stream must end
 	stream                eventStream
+	request               *compat.SubscribeToWorkflowEventsRequest
 	watcher               *session.Watcher
 	runID                 state.RunID // empty if the stream follows all runs with the metadata entry
 	runs                  map[state.RunID]*runProgress
@@ -211,6 +212,7 @@ func (f *eventSubscription) sendTaskChanges(view state.View, run *state.Run, t *
 		}
 		if chunk != nil {
 			event.EventIndex, event.LimpetIsJson = new(chunk.Index), chunk.IsJSON
+			event.LimpetIsDropped, event.LimpetTextAttempt = chunk.IsDropped, new(chunk.Attempt)
 		}
 		return f.stream.Send(event)
 	}
@@ -220,8 +222,11 @@ func (f *eventSubscription) sendTaskChanges(view state.View, run *state.Run, t *
 			return err
 		}
 	}
+	if f.request.GetLimpetLatestAttempt() {
+		progress.output.SkipEarlierAttempts(view, t)
+	}
 	for c := range progress.output.Read(view, run, t.ID) {
-		if c.Hidden {
+		if c.Hidden || c.IsDropped && !f.request.GetLimpetWithDrops() { // other readers would take the mark for an empty chunk
 			continue
 		}
 		if err := cpubudget.YieldIfLarge(f.ctx, len(c.Message)); err != nil {

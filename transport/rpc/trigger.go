@@ -137,10 +137,10 @@ func runSpec(prefix string, r *compatv1.TriggerWorkflowRequest, limit int) (spec
 // setPayloads checks the input and the metadata of a run, and stores them in spec. It returns the entry
 // limpet.request_id of the metadata, which spec doesn't get.
 func setPayloads(at string, spec *limpetv1.RunSpec, payload, metadata []byte, limit int) (requestID string, err error) {
-	if err = input.Size(at+"input", len(payload), limit); err != nil {
+	if err = input.MessageSize(at+"input", len(payload), limit); err != nil {
 		return "", err
 	}
-	if err = input.Size(at+"additional_metadata", len(metadata), limit); err != nil {
+	if err = input.MessageSize(at+"additional_metadata", len(metadata), limit); err != nil {
 		return "", err
 	}
 	if spec.Input, err = input.Payload(at+"input", payload); err != nil {

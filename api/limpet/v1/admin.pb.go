@@ -5530,7 +5530,7 @@ func (x *StepInfo) GetIsUnused() bool {
 
 type ForgetStepRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The name that the method has given to the step.
+	// The name of the step, as in MethodStep.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// 2 for the second step with this name, and so on. 0 means 1.
 	Count int32 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`

@@ -210,8 +210,20 @@ const (
 
 // IsOfList reports whether the change is about a stored list, and not about a field of the state.
 func (x *FieldChange) IsOfList() bool {
-	operation := x.GetOperation()
-	return operation == FieldChange_APPEND_ITEMS || operation == FieldChange_REPLACE_ITEMS || operation == FieldChange_CUT_ITEMS
+	return x.GetOperation() == FieldChange_APPEND_ITEMS || x.GetOperation() == FieldChange_REPLACE_ITEMS || x.IsCut()
+}
+
+// IsCut reports whether the change removes the end of a stored list.
+func (x *FieldChange) IsCut() bool { return x.GetOperation() == FieldChange_CUT_ITEMS }
+
+// ItemBytes returns the size of the items that changes add to stored lists.
+func ItemBytes(changes []*FieldChange) (size int) {
+	for _, c := range changes {
+		for _, item := range c.GetItems() {
+			size += len(item)
+		}
+	}
+	return size
 }
 
 // Limits of the steps of one call. They are part of the log's meaning.

@@ -2026,7 +2026,7 @@ func (x *ListCallsRequest) GetAfter() string {
 
 type ListCallsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A page ends after 1,000 calls or about 1 MiB, but has at least one call.
+	// A page ends after 1,000 runs of the key, or about 1 MiB. It can be empty, and still not be the last one.
 	Calls []*UnfinishedCall `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`
 	// Empty on the last page.
 	Next          string `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`

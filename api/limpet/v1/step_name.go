@@ -25,3 +25,20 @@ func SplitStepName(name string) (outer []string, own string) {
 func JoinStepName(outer []string, own string) string {
 	return strings.Join(append(outer[:len(outer):len(outer)], own), outerStepEnd)
 }
+
+// IsInnerStep reports whether a [MethodStep.Name] has outer steps.
+func IsInnerStep(name string) bool { return strings.Contains(name, outerStepEnd) }
+
+// StepTitle returns a [MethodStep.Name] for people. The step pay in the second step tool is "tool #2 > pay".
+func StepTitle(name string) string {
+	outer, own := SplitStepName(name)
+	var title strings.Builder
+	for _, step := range outer {
+		count, outerName, _ := strings.Cut(step, ":")
+		if title.WriteString(outerName); count != "1" {
+			title.WriteString(" #" + count)
+		}
+		title.WriteString(" > ")
+	}
+	return title.String() + own
+}

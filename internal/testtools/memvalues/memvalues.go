@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -21,7 +22,7 @@ func (s *Store) Add(writes []state.ValueWrite) {
 		switch {
 		case w.DeletedItems > 0:
 			for i := range w.DeletedItems {
-				s.rows.Delete(state.ListRow(w.Row, i+1))
+				s.rows.Delete(state.ListRow(w.Row, w.KeptItems+i+1))
 			}
 		case w.Row != "" && w.Deleted == 0:
 			s.rows.Store(w.Row, w.Part)
@@ -69,6 +70,11 @@ func (s *Store) Load(k *state.StoredKey) (*state.StoredKey, error) {
 // ReadItems returns items of a list of the key id.
 func (s *Store) ReadItems(id state.KeyID, l *state.StoredList, page state.ItemRange) ([]string, error) {
 	return l.ReadItems(s, id, page)
+}
+
+// PlanCut prepares a cut of a list of the key id.
+func (s *Store) PlanCut(id state.KeyID, l *state.StoredList, kept int64) (*limpetv1.ListCut, error) {
+	return l.PlanCut(s, id, kept)
 }
 
 // Reader implements clusterapi.ValueReader for one state.

@@ -1016,7 +1016,7 @@ export interface StepInfo {
 }
 
 export interface ForgetStepRequest {
-  /** The name that the method has given to the step. */
+  /** The name of the step, as in MethodStep. */
   name: string;
   /** 2 for the second step with this name, and so on. 0 means 1. */
   count: number;

@@ -333,7 +333,7 @@ export interface ListCallsRequest {
 }
 
 export interface ListCallsResponse {
-  /** A page ends after 1,000 calls or about 1 MiB, but has at least one call. */
+  /** A page ends after 1,000 runs of the key, or about 1 MiB. It can be empty, and still not be the last one. */
   calls: UnfinishedCall[];
   /** Empty on the last page. */
   next: string;

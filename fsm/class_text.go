@@ -1,0 +1,62 @@
+package fsm
+
+import (
+	"slices"
+
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// The text that a call streams is provisional: only its result counts. So text never fails a call. A model's answer also has very
+// many short chunks, so they are stored in batches, which [state.View.Chunks] takes apart again for readers.
+//
+// If a chunk has no room, the text of earlier attempts makes way. If that isn't enough, a mark takes the chunk's place, and all later
+// chunks of the attempt are dropped, even small ones. So a reader always has the beginning of the text, and knows if the rest is
+// missing. A worker that lacks some text can set the mark itself.
+
+// addChunkOfCall adds a chunk or a mark to the text of the current attempt of t. The caller must own x.
+func (m *Machine) addChunkOfCall(t *state.TaskRun, x *state.Chunk) {
+	s := m.st
+	if x.Index < 0 {
+		x.Index = s.NextChunk(t)
+	}
+	before := s.ChunkUpTo(t.ID, x.Attempt, x.Index)
+	if before != nil && (before.IsDropped || x.Index < before.End()) {
+		return
+	}
+	m.addRunChangedEffect(t)
+	if !x.IsDropped {
+		if m.storeChunkAfter(before, x) {
+			return
+		}
+		if m.deleteTextOfEarlierAttempts(t); m.storeChunkAfter(before, x) {
+			return
+		}
+	}
+	for _, overtaker := range slices.Collect(s.StoredChunks(t.ID, x.Attempt, x.Index)) {
+		s.DeleteChunk(overtaker)
+	}
+	x.IsDropped, x.Message, x.IsJSON = true, nil, false
+	s.AddChunk(x)
+}
+
+// storeChunkAfter stores x in a batch with before if it can, and otherwise alone. before can be nil. The result is false if there is no room.
+func (m *Machine) storeChunkAfter(before, x *state.Chunk) bool {
+	if before != nil {
+		if batch := before.BatchWith(x); batch != nil {
+			return m.st.ReplaceWithBatch(before, batch)
+		}
+	}
+	return m.st.AddChunk(x)
+}
+
+// deleteTextOfEarlierAttempts keeps the first batch of each attempt, because libraries up to release 0.3.0 count the attempts' texts
+// to find their place after a broken connection.
+func (m *Machine) deleteTextOfEarlierAttempts(t *state.TaskRun) {
+	attempt := int32(-1)
+	for _, x := range slices.Collect(m.st.StoredChunks(t.ID, 0, 0)) {
+		if x.Attempt == attempt && attempt < t.Attempt {
+			m.st.DeleteChunk(x)
+		}
+		attempt = x.Attempt
+	}
+}

@@ -1,0 +1,55 @@
+package output
+
+import (
+	"encoding/binary"
+	"slices"
+)
+
+// maxBatchBytes limits the cost of a batch. Each further chunk copies its batch, because views share the old one. The limit is
+// part of the log's meaning.
+const maxBatchBytes = 2 << 10
+
+// End returns the index after a chunk or a batch.
+func (x *Chunk) End() int64 { return x.Index + max(x.Count, 1) }
+
+// BatchWith returns a batch of x, which can be a batch, and the single chunk next. It returns nil if next doesn't directly follow x,
+// or doesn't fit.
+func (x *Chunk) BatchWith(next *Chunk) *Chunk {
+	if next.Index != x.End() || next.IsDropped || x.Cost()+len(next.Message) > maxBatchBytes {
+		return nil
+	}
+	batch := *x
+	if x.Count == 0 {
+		batch.Count, batch.Sizes, batch.IsJSON = 1, x.appendSize(nil), false
+	}
+	batch.Count, batch.Sizes, batch.Message = batch.Count+1, next.appendSize(slices.Clip(batch.Sizes)), slices.Concat(x.Message, next.Message)
+	return &batch
+}
+
+func (x *Chunk) appendSize(sizes []byte) []byte {
+	size := uint64(len(x.Message)) << 1
+	if x.IsJSON {
+		size |= 1
+	}
+	return binary.AppendUvarint(sizes, size)
+}
+
+// YieldFrom passes the chunks of a batch to yield, from the index from on. A single chunk is passed as it is. The result is false if
+// yield has returned false.
+func (x *Chunk) YieldFrom(from int64, yield func(*Chunk) bool) bool {
+	if x.Count == 0 {
+		return x.Index < from || yield(x)
+	}
+	for index, sizes, messages := x.Index, x.Sizes, x.Message; index < x.End(); index++ {
+		size, n := binary.Uvarint(sizes)
+		length := size >> 1
+		if index >= from {
+			one := &Chunk{Task: x.Task, Run: x.Run, Attempt: x.Attempt, Index: index, Wall: x.Wall, Message: messages[:length:length], IsJSON: size&1 == 1}
+			if !yield(one) {
+				return false
+			}
+		}
+		sizes, messages = sizes[n:], messages[length:]
+	}
+	return true
+}
