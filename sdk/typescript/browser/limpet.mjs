@@ -43,12 +43,30 @@ const temporaryCallCodes = /^limpet\.(not_started|timeout|worker_lost|cancelled|
  */
 
 /**
- * Chunk is a piece of streamed text, a streamed value, or the mark of a new attempt.
+ * @typedef {object} AttachOptions
+ * @property {boolean} [latestAttempt] Leaves out the text of the attempts that have already ended. A later attempt still
+ *   begins with `restart`.
+ * @property {AbortSignal} [signal] Stops waiting for the call. The call itself continues.
+ */
+
+/**
+ * UnfinishedCall is a call that runs or waits.
+ * @typedef {object} UnfinishedCall
+ * @property {string} runId
+ * @property {string} method The name in lower case.
+ * @property {boolean} isRunning False while the call waits for its turn, for a worker, or for its next attempt.
+ * @property {string} user
+ * @property {Date} created
+ */
+
+/**
+ * Chunk is a piece of streamed text, a streamed value, or the mark of a new attempt or of dropped text.
  * @typedef {object} Chunk
  * @property {string} text
  * @property {any} [value] Present if the method has streamed a JSON value other than a string. The text is then empty.
  * @property {boolean} restart True if the method starts again: discard the earlier text.
  * @property {number} [missing] The number of chunks before this one that were lost, if any.
+ * @property {boolean} [dropped] True if the rest of this attempt's text was dropped at a limit. The call goes on.
  */
 
 /**
@@ -68,6 +86,7 @@ const temporaryCallCodes = /^limpet\.(not_started|timeout|worker_lost|cancelled|
  * @property {string} text All text that the current attempt has streamed.
  * @property {any[]} values All other JSON values that the current attempt has streamed.
  * @property {number} missing The number of lost chunks.
+ * @property {boolean} [dropped] True once the rest of the current attempt's text was dropped at a limit.
  */
 
 /**
@@ -103,6 +122,10 @@ const temporaryCallCodes = /^limpet\.(not_started|timeout|worker_lost|cancelled|
  *   Calls a method, and returns its result.
  * @property {<Result = any>(method: string, argument?: unknown, options?: CallOptions) => Promise<Call<Result>>} start
  *   Starts a call, and returns when the cluster has accepted it. Await it to keep several calls in order.
+ * @property {(options?: {signal?: AbortSignal}) => Promise<UnfinishedCall[]>} calls
+ *   Returns the calls of the ticket's user and methods that run or wait, oldest first.
+ * @property {<Result = any>(runId: string, options?: AttachOptions) => Promise<Call<Result>>} attach
+ *   Returns a call that the ticket's user has started, for example before the page was reloaded.
  * @property {<Event = any>(options: WatchOptions<Event>) => Watcher} watch
  *   Follows the key's events and calls. It reconnects until it is closed or refused, and waits for a class that no
  *   worker has registered yet.
@@ -158,6 +181,8 @@ export function connect(getTicket, options = {}) {
       outputOf(await calls.finish(await calls.submit(method, argument, options, true), options.signal)),
     start: async (method, argument, options = {}) =>
       calls.follow(await calls.submit(method, argument, options, false), options.signal),
+    calls: (options = {}) => calls.list(options),
+    attach: (runId, options = {}) => calls.attach(runId, options),
     watch: (options) => new KeyWatcher(tickets, workerCheck, options).start(),
   };
 }
@@ -245,8 +270,8 @@ class Tickets {
  */
 
 /**
- * Sends one request. It yields the server-sent events of the answer, or a call's state in JSON as the event "result".
- * It never ends normally: it throws a LimpetError, also at the end of the answer, or the reason of the signal.
+ * Sends one request. It yields the server-sent events of the answer, or the JSON of a call's state or of a list of calls
+ * as the event "result". It never ends normally: it throws a LimpetError, also at the end of the answer, or the reason of the signal.
  * @param {Tickets} tickets
  * @param {Route} route
  * @param {AbortSignal | undefined} signal
@@ -281,7 +306,8 @@ async function* send(tickets, { method, path, headers, body }, signal) {
       for await (const part of texts) text += part;
       const data = parseOrUndefined(text);
       if (response.status === 401) tickets.discard(ticket);
-      if (!data?.run_id || !data.status) throw refusalOf(response, data?.errors?.[0]?.description ?? show(text));
+      const isAnswer = (data?.run_id && data.status) || (response.ok && Array.isArray(data?.calls));
+      if (!isAnswer) throw refusalOf(response, data?.errors?.[0]?.description ?? show(text));
       yield { event: 'result', id: '', data };
     }
     throw new LimpetError('limpet.unavailable', 'the stream has ended early');
@@ -544,11 +570,56 @@ class Calls {
   }
 
   /**
+   * @param {{signal?: AbortSignal}} options
+   * @returns {Promise<UnfinishedCall[]>}
+   */
+  async list(options) {
+    checkOptions('calls', options, { signal: 'AbortSignal' });
+    const calls = [];
+    let after = '';
+    do {
+      const page = await this.#readPage(after, options.signal);
+      for (const { run_id: runId, method, status, user, created_at: created } of page.calls) {
+        calls.push({ runId, method, isRunning: status === 'RUNNING', user, created: new Date(created) });
+      }
+      after = page.next;
+    } while (after);
+    return calls;
+  }
+
+  /**
+   * @param {string} after
+   * @param {AbortSignal | undefined} signal
+   */
+  async #readPage(after, signal) {
+    const route = { method: 'GET', path: `calls/{key}${after && `?after=${encodeURIComponent(after)}`}` };
+    for (const backoff = new Backoff(this.#retryForMs); ; ) {
+      try {
+        for await (const { data } of send(this.#tickets, route, signal)) return data;
+      } catch (error) {
+        await pauseOrThrow(backoff, error, signal, undefined);
+      }
+    }
+  }
+
+  /**
+   * @param {string} runId
+   * @param {AttachOptions} options
+   */
+  async attach(runId, options) {
+    if (typeof runId !== 'string' || !/^[\w-]+$/.test(runId))
+      throw invalid('attach', 'runId', runId, 'the ID of a run');
+    checkOptions('attach', options, { latestAttempt: 'boolean', signal: 'AbortSignal' });
+    const run = await this.#ask({ method: 'GET', path: `calls/${runId}` }, false, options.signal, runId);
+    return this.follow(run, options.signal, options.latestAttempt);
+  }
+
+  /**
    * @param {RunState} run
    * @param {AbortSignal | undefined} signal
    * @returns {Call}
    */
-  follow(run, signal) {
+  follow(run, signal, latestAttempt = false) {
     const calls = this;
     const runId = run.run_id;
     return {
@@ -561,7 +632,7 @@ class Calls {
         await calls.#ask({ method: 'DELETE', path: `calls/${runId}` }, false, undefined, runId);
       },
       async *[Symbol.asyncIterator]() {
-        run = yield* calls.#stream(runId, signal);
+        run = yield* calls.#stream(runId, signal, latestAttempt);
         calls.#workerCheck.track(run);
         throwIfFailed(run);
       },
@@ -605,13 +676,14 @@ class Calls {
    * Yields the chunks of a run, and returns its final state.
    * @param {string} runId
    * @param {AbortSignal | undefined} signal
+   * @param {boolean} latestAttempt
    * @returns {AsyncGenerator<Chunk, RunState>}
    */
-  async *#stream(runId, signal) {
+  async *#stream(runId, signal, latestAttempt) {
     const backoff = new Backoff(this.#retryForMs);
     /** @type {Record<string, string>} */
     const headers = { Accept: 'text/event-stream' };
-    const route = { method: 'GET', path: `calls/${runId}`, headers };
+    const route = { method: 'GET', path: `calls/${runId}${latestAttempt ? '?attempt=latest' : ''}`, headers };
     for (;;) {
       let failure;
       this.#waiting++;
@@ -619,13 +691,14 @@ class Calls {
         for await (const { event, id, data } of send(this.#tickets, route, signal)) {
           backoff.markConnected();
           if (event === 'result' && hasEnded(data)) return data;
-          if (event !== 'chunk' && event !== 'attempt') continue;
+          if (!['chunk', 'attempt', 'dropped'].includes(event)) continue;
           headers['Last-Event-ID'] = id;
           yield {
             text: data.text ?? '',
             restart: event === 'attempt',
             ...('value' in data && { value: streamedValueOf(data, runId) }),
             ...(data.missing && { missing: data.missing }),
+            ...(event === 'dropped' && { dropped: true }),
           };
         }
       } catch (error) {
@@ -854,6 +927,8 @@ class KeyWatcher {
         values,
         missing: call.missing + (data.missing ?? 0),
       });
+    } else if (event === 'dropped' && call) {
+      this.#showCall({ ...call, dropped: true });
     } else if (event === 'end' && call) {
       this.#showCall({ ...call, status: data.status ?? '' });
     }

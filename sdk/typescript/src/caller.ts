@@ -11,11 +11,13 @@ import {
   show,
 } from './base/options.js';
 import type { Chunk } from './base/values.js';
+import { decodeCall, type UnfinishedCall } from './call-list.js';
 import type { MethodName } from './declare.js';
 import { type Definition, encodeArgument, type Method, titleOf } from './definition.js';
 import { type ItemRange, type ListPage, type ReadListOptions, readListPage } from './list-page.js';
 import type { PortName } from './port.js';
 import { isInsideKey, StepScope } from './scope.js';
+import type { JsonItem } from './state/json-item.js';
 import type { VersionedFields } from './state/state-type.js';
 import type { Stateful } from './stateful.js';
 import type { StateOf, Stored } from './stored.js';
@@ -29,6 +31,7 @@ import {
   type UrlRequest,
 } from './tickets.js';
 import { type ItemSink, type Updates, type WatchOptions, type WatchRequest, watchKey } from './watch.js';
+import type { UnfinishedCall as SentCall } from './wire/generated.js';
 
 // The side of the caller: `Chat.key('k').say(...)`, and the other members of a declared class. A Backend executes them.
 
@@ -37,6 +40,8 @@ export interface StatefulClass<T extends Stateful> {
   readonly name: string;
   /** Returns an object with the methods of the class. They call the instance of the key, at whichever worker has it. */
   key(key: string | number, options?: CallOptions): Caller<T>;
+  /** Returns the calls of a key that run or wait, oldest first, with shared calls and those of timers. It needs no worker. */
+  listCalls(key: string | number): Promise<UnfinishedCall[]>;
   /** Returns a ticket, with which a browser can reach this key at the port for browsers. It needs no worker. */
   createTicket(key: string | number, options: TicketOptions<MethodName<T>, PortName<T>>): Promise<string>;
   /**
@@ -53,6 +58,12 @@ export interface StoredClass<T extends Stored<object>> extends StatefulClass<T> 
    * StateError if the state doesn't fit its type.
    */
   readState(key: string | number): Promise<StateOf<T> | undefined>;
+  /** With `orJson`, an item that doesn't fit its type comes as a JsonItem. */
+  readList<Name extends ListName<T>>(
+    key: string | number,
+    name: Name,
+    options: ReadListOptions & { orJson: boolean },
+  ): Promise<ListPage<ItemOf<T[Name]> | JsonItem>>;
   /**
    * Returns a page of a stored list after all completed calls. A missing key or list yields an empty page. Throws a
    * StateError if an item doesn't fit its type.
@@ -98,6 +109,11 @@ export interface CallOptions {
   idempotencyKey?: string;
 }
 
+export interface AttachOptions {
+  /** Leaves out the text of the attempts that have already ended. A later attempt still begins with `restart`. */
+  latestAttempt?: boolean | undefined;
+}
+
 /** InstanceInfo describes the instance that a call has met. */
 export interface InstanceInfo {
   /** Another instance of the key has another ID. */
@@ -135,7 +151,7 @@ export type Caller<T> = {
     ? ((...args: A) => Promise<Result<Awaited<R>>>) & {
         start(...args: A): Promise<Call<Result<Awaited<R>>>>;
         /** Returns a call that any process has started. It rejects unless the run is a call of this key and method. */
-        attach(runId: string): Promise<Call<Result<Awaited<R>>>>;
+        attach(runId: string, options?: AttachOptions): Promise<Call<Result<Awaited<R>>>>;
       }
     : never;
 };
@@ -172,7 +188,8 @@ export interface Parent {
 export interface Backend {
   start(request: Request): Promise<Call<unknown>>;
   call(request: Request): Promise<unknown>;
-  attach(runId: string, address: Address): Promise<Call<unknown>>;
+  attach(runId: string, address: Address, latestAttempt: boolean): Promise<Call<unknown>>;
+  listCalls(definition: Definition, key: string): Promise<SentCall[]>;
   /** Returns the stored fields of a key, or undefined if it has no state, lists or timers. */
   readState(definition: Definition, key: string): Promise<VersionedFields | undefined>;
   /** Returns the JSON of items. The page can end early. */
@@ -216,6 +233,10 @@ export function createClass<T extends Stateful>(definition: Definition, backend:
   const declared: StatefulClass<T> = {
     name,
     key: (key, callOptions = {}) => createCaller(definition, key, callOptions, backend),
+    async listCalls(key) {
+      const calls = await backend().listCalls(definition, checkKey(definition, key));
+      return calls.map((call) => decodeCall(definition, call));
+    },
     async createTicket(key, ticketOptions) {
       const request = checkTicket(definition, checkKey(definition, key), ticketOptions);
       return backend().createTicket(definition, request);
@@ -314,11 +335,14 @@ export function createCaller<T>(
       },
     });
     const start = async (...args: unknown[]) => guard(await backend().start(request(args)));
-    const attach = async (runId: unknown) => {
+    const attach = async (runId: unknown, given: AttachOptions = {}) => {
       if (typeof runId !== 'string' || !/^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i.test(runId)) {
         throw invalid(method.title, 'runId', runId, 'the ID of a run, which is a UUID');
       }
-      return guard(await backend().attach(runId.toLowerCase(), address));
+      // In ids.map(chat.say.attach), the second argument is an index.
+      const attachOptions = typeof given === 'number' ? {} : given;
+      checkOptions(`attach of ${method.title}`, attachOptions, { latestAttempt: aBoolean });
+      return guard(await backend().attach(runId.toLowerCase(), address, attachOptions.latestAttempt ?? false));
     };
     return [method.name, Object.assign(call, { start, attach })];
   });

@@ -117,9 +117,11 @@ export class StepInterrupted extends NonRetryableError {
     readonly stepName: string,
     /** The result of `stepId()` in the step's function. */
     readonly stepId: string,
+    /** The step's name in the message, with the names of its outer steps. */
+    shownName: string = show(stepName),
   ) {
     super(
-      `the step ${show(stepName)} was interrupted, and doesn't run again, because it runs at most once; ` +
+      `the step ${shownName} was interrupted, and doesn't run again, because it runs at most once; ` +
         `check whether it took effect (its ID is ${stepId})`,
     );
   }
@@ -159,6 +161,13 @@ export function reasonOf(error: unknown): string {
 
 export function describeTooLarge(size: number, limit: string): string {
   return `the result of ${size} bytes is too large (${limit}); store large data elsewhere, and return a reference`;
+}
+
+export function describeLargeArgument(size: number, limit: string): string {
+  return (
+    `the call has ${size} bytes with its argument, which is too large (${limit}); raise the nodes' setting max-message, ` +
+    'or store large data elsewhere, and pass a reference'
+  );
 }
 
 // Package internal/taskerror of the node describes the mark. Nodes cut off a longer error, and its mark with it.

@@ -10,7 +10,17 @@
 export { App } from './app.js';
 export type { Schema } from './base/schema.js';
 export type { Chunk } from './base/values.js';
-export type { Call, Caller, CallOptions, InstanceInfo, ListOptions, StatefulClass, StoredClass } from './caller.js';
+export type { UnfinishedCall } from './call-list.js';
+export type {
+  AttachOptions,
+  Call,
+  Caller,
+  CallOptions,
+  InstanceInfo,
+  ListOptions,
+  StatefulClass,
+  StoredClass,
+} from './caller.js';
 export type { ClassOptions, MethodOptions } from './declare.js';
 export {
   AppError,
@@ -22,15 +32,17 @@ export {
   StepInterrupted,
 } from './errors.js';
 export { Folder, type FolderOptions } from './folder.js';
-export { type CurrentCall, currentCall, type RunningStep } from './instances/current-call.js';
-export { type StepOptions, step, stepId } from './instances/step.js';
+export { type CurrentCall, currentCall } from './instances/current-call.js';
+export { type RunningStep, type StepOptions, step, stepId } from './instances/step.js';
+export { yieldingStep } from './instances/yielding-step.js';
 export type { ListPage, ReadListOptions } from './list-page.js';
 export { Port, type PortOptions, type StartOptions } from './port.js';
 export { Resource, type ResourceAmount } from './resource.js';
 export { currentCallId, log } from './scope.js';
+export { JsonItem } from './state/json-item.js';
 export { Stateful } from './stateful.js';
 export { Stored, type TimerOptions, type TimerTarget } from './stored.js';
-export { StoredList } from './stored-list.js';
+export { type ReadonlyList, StoredList } from './stored-list.js';
 export { currentUser, type TicketOptions, type UrlOptions } from './tickets.js';
 export type { Update, Updates, WatchOptions } from './watch.js';
 export type { Worker, WorkerOptions } from './worker.js';

@@ -1,4 +1,4 @@
-import { aCount, aStoredName, aWholeNumber, checkOptions, invalid } from './base/options.js';
+import { aBoolean, aCount, aStoredName, aWholeNumber, checkOptions, invalid } from './base/options.js';
 import { type Definition, titleOf } from './definition.js';
 import { ItemCodec } from './state/item-codec.js';
 import { maxPageItems } from './state/limits.js';
@@ -27,20 +27,20 @@ export interface ItemRange {
   readonly limit: number;
 }
 
-const rules = { start: aCount, limit: aWholeNumber(1, maxPageItems) };
+const rules = { start: aCount, limit: aWholeNumber(1, maxPageItems), orJson: aBoolean };
 
 /** readListPage implements `readList`. `request` returns the JSON of items, and can end a page early. */
 export async function readListPage(
   definition: Definition,
   key: string,
   list: string,
-  options: ReadListOptions,
+  options: ReadListOptions & { orJson?: boolean | undefined },
   request: (range: ItemRange) => Promise<ListPage<string>>,
 ): Promise<ListPage<unknown>> {
   const where = `readList of ${definition.title}`;
   if (!aStoredName.accepts(list)) throw invalid(where, 'name', list, aStoredName.allowed);
   checkOptions(where, options, rules);
-  const { start = 0, limit = 100 } = options;
+  const { start = 0, limit = 100, orJson } = options;
   let page = await request({ list, start, limit });
   while (page.items.length < Math.min(limit, page.length - start)) {
     const { items, generation } = page;
@@ -49,6 +49,6 @@ export async function readListPage(
     else page = await request({ list, start, limit });
   }
   const codec = new ItemCodec(list, titleOf(definition, key), definition.listSchemas.get(list));
-  const items = page.items.map((json, index) => codec.decode(json, start + index));
+  const items = page.items.map((json, index) => codec.decode(json, start + index, orJson));
   return { items, length: page.length, generation: page.generation };
 }

@@ -12,6 +12,7 @@ export class ListReader<Item> {
   constructor(
     private readonly scope: Scope,
     private readonly codec: ItemCodec,
+    private readonly orJson = false,
     private readonly view = viewFor(scope, codec),
   ) {}
 
@@ -23,15 +24,15 @@ export class ListReader<Item> {
     const end = Math.min(start + limit, this.length);
     const items: string[] = [];
     while (start + items.length < end) items.push(...(await this.#readPage(start + items.length, end)));
-    this.view.stored.fillCache(start, items);
-    return items.map((json, index) => this.codec.decode(json, start + index) as Item);
+    this.view.stored.fillCache(start, items.slice(0, Math.max(0, this.view.kept - start)));
+    return items.map((json, index) => this.codec.decode(json, start + index, this.orJson) as Item);
   }
 
   async *iterate(): AsyncGenerator<Item> {
     for (let position = 0; position < this.length; ) {
       for (const json of await this.#readPage(position, this.length)) {
         this.#checkScope();
-        yield this.codec.decode(json, position++) as Item;
+        yield this.codec.decode(json, position++, this.orJson) as Item;
       }
     }
   }
@@ -39,9 +40,9 @@ export class ListReader<Item> {
   /** readPage returns 1 to maxPageItems items from `start` on. They end before `end`. */
   async #readPage(start: number, end: number): Promise<readonly string[]> {
     this.#checkScope();
-    const { stored, added } = this.view;
-    const pageEnd = Math.min(end, start + maxPageItems);
-    if (start >= stored.length) return added.slice(start - stored.length, pageEnd - stored.length);
+    const { stored, kept, added } = this.view;
+    const pageEnd = Math.min(end, start + maxPageItems, start < kept ? kept : end);
+    if (start >= kept) return added.slice(start - kept, pageEnd - kept);
     if (start >= stored.cacheStart) return stored.readCache(start, pageEnd);
     try {
       return await this.#loadPage(start, Math.min(pageEnd, stored.cacheStart) - start);

@@ -3,6 +3,7 @@ import { randomInt } from 'node:crypto';
 import { format } from 'node:util';
 import type { Log } from './base/log.js';
 import type { Context } from './base/sdk-types.js';
+import { prefixInside } from './base/step-name.js';
 import type { CallTimes } from './base/times.js';
 import { type Definition, titleOf } from './definition.js';
 import { NonRetryableError } from './errors.js';
@@ -47,6 +48,8 @@ export interface Task extends FencedKey {
   log?(level: string, line: string): void;
   /** With isJson, the text is the JSON of a value. */
   stream(text: string, isJson?: boolean): Promise<void>;
+  /** Discards all further text of the attempt, and tells its readers. Only calls need it. */
+  dropText?(): void;
   /** Fails the attempt with this error, and aborts its signal, unless it is aborted. Only shared calls need it. */
   interrupt?(reason: Error): void;
   /** Throws if the cluster would fail the call after all, because of its output or its text. */
@@ -99,6 +102,8 @@ export interface StepPage {
 
 /** StepStore gives an attempt the stored steps of its call. Its requests are LoadSteps, PutStep and ReportUnusedSteps. */
 export interface StepStore {
+  /** The nodes' setting max-message, which limits the request of put. */
+  readonly maxRequestBytes: number;
   load(page: StepPage): Promise<LoadStepsResponse>;
   put(step: MethodStep): Promise<PutStepResponse>;
   /** Stores a result although the attempt's signal has aborted, and gives up after limitMs. */
@@ -253,9 +258,16 @@ export class StepScope implements ChildCounter {
   hasEnded = false;
   /** True if the function has ended with an error. */
   hasFailed = false;
-  /** The JSON of the streamed chunks, and the size of a list with all of them. Chunks beyond the limit aren't kept. */
+  /** The JSON of the streamed chunks, and the size of a list with all of them. */
   readonly chunks: string[] = [];
   streamedBytes = 1;
+  /** True if further chunks have followed, which were dropped at a limit. */
+  lacksChunks = false;
+  /** The stored name, and the start of the stored names of the inner steps. */
+  readonly name: string;
+  readonly innerPrefix: string;
+  /** This execution, and then the executions of its outer steps. */
+  readonly chain: readonly StepScope[];
   /** The start of the step's own range of child indexes. So a skipped step doesn't shift the method's child indexes. */
   readonly #firstChildIndex: number;
   takeChildIndex: () => number;
@@ -263,13 +275,17 @@ export class StepScope implements ChildCounter {
 
   constructor(
     readonly scope: Scope,
-    readonly name: string,
+    outer: StepScope | undefined,
+    step: StepName,
     readonly id: string,
     /** The same object in all executions of this step in one attempt, so that their calls are counted together. */
     readonly counts: ChildCounts,
     /** Finds the step's changes in the state. It is undefined if the class isn't stored. */
     readonly guard: StepGuard | undefined,
   ) {
+    this.name = step.name;
+    this.innerPrefix = prefixInside(step);
+    this.chain = [this, ...(outer?.chain ?? [])];
     this.#firstChildIndex = 2 ** 30 + (Number.parseInt(id.slice(0, 8), 16) % 2 ** 29);
     let next = this.#firstChildIndex + counts.children;
     this.takeChildIndex = () => next++;
@@ -280,10 +296,16 @@ export class StepScope implements ChildCounter {
     return storage.run(this, () => (task?.enter ? task.enter(this, fn) : fn()));
   }
 
+  /** recordChunk adds a chunk to this step and to its outer steps. */
   recordChunk(text: string, isJson: boolean): void {
     const json = isJson ? text : JSON.stringify(text);
-    this.streamedBytes += Buffer.byteLength(json) + 1;
-    if (this.streamedBytes <= maxStepStreamedBytes) this.chunks.push(json);
+    const bytes = Buffer.byteLength(json) + 1;
+    for (const step of this.chain) {
+      step.lacksChunks ||= step.streamedBytes + bytes > maxStepStreamedBytes;
+      if (step.lacksChunks) continue;
+      step.chunks.push(json);
+      step.streamedBytes += bytes;
+    }
   }
 
   end(): void {
@@ -307,10 +329,10 @@ export function currentScope(): Scope | undefined {
   return place instanceof StepScope ? place.scope : place;
 }
 
-/** currentStep returns the step whose unfinished function the calling code is part of. */
+/** currentStep returns the innermost step whose unfinished function the calling code is part of. */
 export function currentStep(): StepScope | undefined {
   const origin = storage.getStore();
-  return origin instanceof StepScope && !origin.hasEnded ? origin : undefined;
+  return origin instanceof StepScope ? origin.chain.find((step) => !step.hasEnded) : undefined;
 }
 
 /** outlivedStep returns the step whose function has ended, if the calling code is a timer or a promise of that function. */

@@ -1,7 +1,7 @@
 import type { Context } from './base/sdk-types.js';
 import { encodeChunk } from './base/values.js';
 import type { Method } from './definition.js';
-import { currentStep, isLateWork, type Scope, sharedScopeOf, type Task } from './scope.js';
+import { currentStep, isLateWork, type Scope, type StepScope, sharedScopeOf, type Task } from './scope.js';
 import type { KeyState } from './state/key-state.js';
 
 /** Binding connects an instance to its key, and to the task that has the key's turn. Shared calls have only scopes. */
@@ -147,12 +147,23 @@ function streamChunk(task: Task | undefined, chunk: unknown): Promise<void> {
   const [encoded, isJson] = encodeChunk(chunk, (problem) => task && texts.get(task)?.method.warnOfChange(problem));
   if (!task) return Promise.resolve();
   const step = currentStep();
-  if (encoded && step?.scope.task === task) step.recordChunk(encoded, isJson);
-  return streamEncoded(task, encoded, isJson);
+  return streamEncoded(task, step?.scope.task === task ? step : undefined, encoded, isJson);
 }
 
-/** streamEncoded sends a result of encodeChunk. */
-export function streamEncoded(task: Task, encoded: string, isJson: boolean): Promise<void> {
+/** dropText discards the further text of an attempt, because a replayed step lacks chunks. The step's outer steps lack them too. */
+export function dropText(task: Task, outer: StepScope | undefined): void {
+  for (const step of outer?.chain ?? []) step.lacksChunks = true;
+  task.dropText?.();
+}
+
+/** streamEncoded sends a result of encodeChunk, and records it in the step, if there is one. */
+export function streamEncoded(
+  task: Task,
+  step: StepScope | undefined,
+  encoded: string,
+  isJson: boolean,
+): Promise<void> {
+  if (encoded) step?.recordChunk(encoded, isJson);
   const text = texts.get(task);
   if (!text) return task.stream(encoded, isJson); // a free run
   if (isJson) {

@@ -6,6 +6,7 @@ import { fixField } from './fixed-field.js';
 import { ListReader, outsideReadError } from './list-reader.js';
 import { sharedScopeOf } from './scope.js';
 import { ItemCodec } from './state/item-codec.js';
+import type { JsonItem } from './state/json-item.js';
 import type { KeyState } from './state/key-state.js';
 import { maxLists } from './state/limits.js';
 import type { ListChanges } from './state/list-changes.js';
@@ -17,6 +18,12 @@ export type ListName<T> = { [K in keyof T]-?: T[K] extends StoredList<unknown> ?
 
 /** ItemOf is the type of the items of a stored list. */
 export type ItemOf<List> = List extends StoredList<infer Item> ? Item : never;
+
+/** ReadonlyList has the reads of a stored list. */
+export interface ReadonlyList<Item> extends AsyncIterable<Item> {
+  last(n: number): Promise<Item[]>;
+  read(start: number, limit: number): Promise<Item[]>;
+}
 
 /** Field is the place of a list in its instance. */
 interface Field {
@@ -36,6 +43,9 @@ const fields = new WeakMap<object, Field | undefined>();
  * method sees the list that belongs to its `state`. Reads return copies, oldest first.
  */
 export class StoredList<Item> implements AsyncIterable<Item> {
+  /** The end of the latest `pop` that is unfinished. It never rejects. */
+  #popping: Promise<void> | undefined;
+
   constructor();
   constructor(...args: unknown[]) {
     if (args.length > 0) {
@@ -51,7 +61,7 @@ export class StoredList<Item> implements AsyncIterable<Item> {
 
   /**
    * Adds a copy of an item to the end. Throws a StateError if the item can't be stored exactly, or if the call would add
-   * more than 1 MiB of JSON to its lists.
+   * more than 3 MiB of JSON to its lists.
    */
   append(item: Item): void;
   append(...items: Item[]): void {
@@ -82,21 +92,46 @@ export class StoredList<Item> implements AsyncIterable<Item> {
 
   /** Removes all items. */
   clear(): void {
-    this.#beginChange().clear(this.#field.codec.name);
+    this.truncate(0);
+  }
+
+  /** Keeps the first `length` items, and removes the others. A list that isn't longer stays as it is. */
+  truncate(length: number): void {
+    this.#checkCount('truncate', 'length', length);
+    this.#beginChange().truncate(this.#field.codec.name, length);
+  }
+
+  /**
+   * Removes and returns the last item, or returns undefined if the list is empty. If the item doesn't fit its type, it throws
+   * a StateError, and removes nothing. Parallel pops take turns.
+   */
+  pop(): Promise<Item | undefined> {
+    const popped = this.#popping?.then(() => this.#popNow()) ?? this.#popNow();
+    const end = () => {
+      if (this.#popping === popping) this.#popping = undefined;
+    };
+    const popping = popped.then(end, end);
+    this.#popping = popping;
+    return popped.then(); // a new promise, so that Node.js still reports an unhandled error
   }
 
   /** Returns the latest `n` items, or all items of a shorter list. */
-  async last(n: number): Promise<Item[]> {
-    this.#checkCount('last', 'n', n);
-    const reader = this.#beginRead();
-    return reader.read(Math.max(0, reader.length - n), n);
+  last(n: number): Promise<Item[]> {
+    return this.#last(n, false);
   }
 
   /** Returns up to `limit` items from the position `start` on. The first item has the position 0. */
-  async read(start: number, limit: number): Promise<Item[]> {
-    this.#checkCount('read', 'start', start);
-    this.#checkCount('read', 'limit', limit);
-    return this.#beginRead().read(start, limit);
+  read(start: number, limit: number): Promise<Item[]> {
+    return this.#read(start, limit, false);
+  }
+
+  /** Returns a view whose reads return a JsonItem for each item that doesn't fit its type, instead of throwing. */
+  orJson(): ReadonlyList<Item | JsonItem> {
+    return {
+      last: (n) => this.#last(n, true),
+      read: (start, limit) => this.#read(start, limit, true),
+      [Symbol.asyncIterator]: () => this.#beginRead(true).iterate(),
+    };
   }
 
   /** Yields the items that the list has when the loop begins. It keeps one page in memory at a time. */
@@ -123,16 +158,46 @@ export class StoredList<Item> implements AsyncIterable<Item> {
     );
   }
 
+  async #last(n: number, orJson: boolean): Promise<Item[]> {
+    this.#checkCount('last', 'n', n);
+    const reader = this.#beginRead(orJson);
+    return reader.read(Math.max(0, reader.length - n), n);
+  }
+
+  async #read(start: number, limit: number, orJson: boolean): Promise<Item[]> {
+    this.#checkCount('read', 'start', start);
+    this.#checkCount('read', 'limit', limit);
+    return this.#beginRead(orJson).read(start, limit);
+  }
+
+  async #popNow(): Promise<Item | undefined> {
+    const { codec } = this.#field;
+    for (;;) {
+      const { kept, added, length } = this.#beginChange().view(codec.name);
+      if (length === 0) return undefined;
+      if (length > kept) {
+        const item = codec.decode(added[length - kept - 1] as string, length - 1) as Item;
+        this.truncate(length - 1);
+        return item;
+      }
+      const [item] = await this.#beginRead().read(kept - 1, 1);
+      const changes = this.#beginChange();
+      if (changes.view(codec.name).kept !== kept) continue; // the method has removed the item meanwhile
+      changes.removeLastStored(codec.name);
+      return item;
+    }
+  }
+
   #beginChange(): ListChanges {
     const { instance, codec } = this.#field;
     return (requireMethod(instance, `change the list ${codec.name}`).state as KeyState).changeLists();
   }
 
-  #beginRead(): ListReader<Item> {
+  #beginRead(orJson = false): ListReader<Item> {
     const { instance, codec } = this.#field;
     const scope = ownScopeOf(instance) ?? sharedScopeOf(bindingOf(instance));
     if (!scope) throw outsideReadError(codec);
-    return new ListReader(scope, codec);
+    return new ListReader(scope, codec, orJson);
   }
 
   #checkCount(method: string, parameter: string, value: unknown): void {
@@ -150,7 +215,7 @@ Object.setPrototypeOf(StoredList.prototype, new Proxy({}, arrayGuard));
 // A setter in the class would make the compiler accept the assignment.
 Object.defineProperty(StoredList.prototype, 'length', {
   set() {
-    throw new TypeError("the length of a StoredList can't be set; use clear to remove all items");
+    throw new TypeError("the length of a StoredList can't be set; use clear or truncate to remove items");
   },
 });
 

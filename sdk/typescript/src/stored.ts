@@ -9,6 +9,7 @@ import {
   show,
   toMilliseconds,
 } from './base/options.js';
+import { showStep } from './base/step-name.js';
 import { encodeValue } from './base/values.js';
 import { encodeArgument } from './definition.js';
 import { NonRetryableError, StateError } from './errors.js';
@@ -146,7 +147,7 @@ export function requireMethod(instance: Stateful, action: string): Scope {
   const [scope, step] = [requireMethodOrStep(instance, action), currentStep() ?? outlivedStep()];
   if (!step) return scope;
   throw new StateError(
-    `the step ${show(step.name)} can't ${action}, because a later attempt would skip that; ` +
+    `the step ${showStep(step.name)} can't ${action}, because a later attempt would skip that; ` +
       `return the value from the step, and ${action} in the method`,
   );
 }

@@ -44,6 +44,8 @@ export type Update =
       readonly value?: unknown;
       /** The number of lost chunks before this chunk. */
       readonly missing: number;
+      /** True if the rest of this attempt's text was dropped at a limit. The call goes on. The text is then empty. */
+      readonly dropped?: boolean;
     })
   | (OfCall & {
       readonly kind: 'end';
@@ -60,7 +62,7 @@ export interface Updates extends AsyncIterableIterator<Update> {
   close(): void;
 }
 
-export const itemKinds = { start: 1, event: 2, reset: 3, call: 4, chunk: 5, end: 6 } as const;
+export const itemKinds = { start: 1, event: 2, reset: 3, call: 4, chunk: 5, end: 6, dropped: 7 } as const;
 
 export const emptyItem: WatchItem = {
   kind: 0,
@@ -230,6 +232,8 @@ class Watcher implements ItemSink {
         const value = item.value ? { value: this.#decode(item, `streamed value in the run ${runId}`) } : {};
         return { kind: 'chunk', runId, method, text, ...value, missing };
       }
+      case itemKinds.dropped:
+        return { kind: 'chunk', runId, method, text: '', missing, dropped: true };
       case itemKinds.end:
         return { kind: 'end', runId, method, status: item.status as (Update & { kind: 'end' })['status'] };
       default:

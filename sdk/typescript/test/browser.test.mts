@@ -293,6 +293,50 @@ test('the text of a call resumes after its last complete event, even with retryF
   assert.equal(await call.result(), 42);
 });
 
+test('a page lists its unfinished calls, and attaches to the latest attempt of one', async (t) => {
+  const b = new Bench(t);
+  const listing = b.client.calls();
+  const sent = { ...running, method: 'say', user: 'ada', created_at: '2027-01-05T10:00:00Z' };
+  await (await b.next()).answer({ calls: [sent], next: 'a+b' });
+  await (await b.next()).refuse(503);
+  const last = await b.next(100);
+  assert.equal(last.line, 'GET calls/chat/a%2F%C3%A9?after=a%2Bb');
+  await last.answer({ calls: [{ ...sent, run_id: 'r2', status: 'QUEUED' }] });
+  const call = { runId: 'r1', method: 'say', isRunning: true, user: 'ada', created: new Date(sent.created_at) };
+  assert.deepEqual(await listing, [call, { ...call, runId: 'r2', isRunning: false }]);
+
+  await assert.rejects(b.client.attach('../watch'), TypeError);
+  const refused = assert.rejects(b.client.attach('r9'), { code: 'limpet.not_found', runId: 'r9' });
+  await (await b.next()).refuse(404);
+  await refused;
+  const attaching = b.client.attach('r1', { latestAttempt: true });
+  await (await b.next()).answer(running, 202);
+  const chunks: unknown[] = [];
+  const read = (async () => {
+    for await (const chunk of await attaching) chunks.push(chunk);
+  })();
+  const first = await b.next();
+  await first.write(sse('chunk', { text: 'a' }, 'p1'), sse('dropped', { task: 'say' }, 'p2'));
+  await first.end();
+  const second = await b.next(100);
+  assert.deepEqual([second.line, second.headers.get('Last-Event-ID')], ['GET calls/r1?attempt=latest', 'p2']);
+  await second.write(sse('result', completed));
+  await read;
+  assert.deepEqual(chunks, [
+    { text: 'a', restart: false },
+    { text: '', restart: false, dropped: true },
+  ]);
+});
+
+test('a watcher learns that text was dropped, until the next attempt', async (t) => {
+  const b = new Bench(t);
+  const seen: unknown[] = [];
+  b.watch({ onCall: ({ dropped }) => seen.push(dropped) });
+  const call = { run_id: 'r1', method: 'say' };
+  await (await b.next()).write(start('c1'), sse('call', call), sse('dropped', call), sse('call', call));
+  assert.deepEqual(seen, [undefined, true, undefined]);
+});
+
 test('calls share a ticket, which is renewed after two thirds of its life', async (t) => {
   const b = new Bench(t);
   const ticketsOfTwoCalls = async () => {

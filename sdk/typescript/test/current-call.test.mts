@@ -157,13 +157,12 @@ test("a step of the method's handle inside another step causes a warning", async
     assert.deepEqual(warnings, []);
     await call.step('deposit', () => call.step('charge', () => 1));
   });
-  assert.match(warnings.join(), /inside the step 'deposit'.*one after the other/);
+  assert.match(warnings.join(), /inside the step 'deposit'.*inner steps.*currentCall\(\) inside/);
 });
 
-test('the handles of a step, a hook and a shared method take no step', async () => {
+test('the handles of a hook and a shared method take no step', async () => {
   const refuses = (reason: RegExp) => () => assert.rejects(currentCall().step('inner', fail), reason);
-  const { run, peek } = scripted({}, refuses(/in a hook/));
-  await run('k', () => step('outer', refuses(/inside the step 'outer'/)));
+  const { peek } = scripted({}, refuses(/in a hook/));
   await peek('k', refuses(/shared method/));
 });
 

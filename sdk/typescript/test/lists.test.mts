@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { inspect } from 'node:util';
-import { App, type Schema, Stateful, Stored, StoredList } from 'limpet';
+import { App, JsonItem, type Schema, Stateful, Stored, StoredList } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
 import { ClusterItemStore } from '../dist/cluster/item-store.js';
@@ -120,6 +120,91 @@ test('a schema checks new items, and completes old items', async (t) => {
       badState(/lines\.3\.(text|extra)/),
     );
   }
+});
+
+test('a reader can get the items that do not fit as JSON, and pop leaves them', async (t) => {
+  let schema: Schema = z.unknown();
+  const { chats, run, stored } = setUp(t, {
+    '~standard': { validate: (value) => schema['~standard'].validate(value) },
+  });
+  await run((list) => list.extend(['a', { old: true }]));
+  schema = z.string();
+  const describe = (item: unknown) => (item instanceof JsonItem ? [item.value, item.position, item.error.code] : item);
+  const want = ['a', [{ old: true }, 1, 'limpet.bad_state']];
+  await run(async (list) => {
+    await assert.rejects(list.pop(), /lines\.orJson\(\)/);
+    const view = list.orJson();
+    for (const items of [view.last(5), view.read(0, 5), collect(view)])
+      assert.deepEqual((await items).map(describe), want);
+  });
+  assert.deepEqual((await chats.readList('k', 'lines', { orJson: true })).items.map(describe), want);
+  await run((list) => list.truncate(1));
+  assert.deepEqual(await stored(), ['a']);
+});
+
+test('a cut changes the generation only if it removes committed items, and keeps the cache', async (t) => {
+  const { chats, run, stored, loads } = setUp(t);
+  const generation = async () => (await chats.readList('k', 'lines')).generation;
+  await run((list) => list.extend(numbers(5)));
+  const first = await generation();
+  await run(async (list) => {
+    for (const length of [-1, 1.5, undefined]) assert.throws(() => list.truncate(length), TypeError);
+    for (let i = 0; i < 3; i++) {
+      list.append('x'.repeat(2 << 20));
+      await list.pop();
+    }
+    list.truncate(9);
+  });
+  assert.equal(await generation(), first);
+  await run(async (list) => {
+    list.append('cut');
+    const before = collect(list);
+    list.truncate(3);
+    list.append('new');
+    assert.deepEqual(await before, [...numbers(5), 'cut']);
+  });
+  assert.notEqual(await generation(), first);
+  assert.deepEqual([await run(collect), await stored(), loads], [[0, 1, 2, 'new'], [0, 1, 2, 'new'], []]);
+});
+
+test('parallel pops return different items, and lose no append', async (t) => {
+  const { run, stored, release, loads } = setUp(t);
+  await run((list) => list.extend(numbers(5)));
+  await release();
+  await run(async (list) => {
+    assert.deepEqual(await Promise.all([list.pop(), list.pop()]), [4, 3]);
+    const popping = list.pop();
+    list.append('new');
+    assert.deepEqual([await popping, await list.last(9)], [2, [0, 1, 'new']]);
+  });
+  assert.deepEqual(
+    [await run(collect), loads],
+    [
+      [0, 1, 'new'],
+      ['4+1', '3+1', '2+1', '0+2'],
+    ],
+  );
+  await run(async (list) => {
+    const popping = list.pop();
+    list.clear();
+    assert.equal(await popping, undefined);
+  });
+  assert.deepEqual(await stored(), []);
+});
+
+test('a read after a cut does not put the new items into the cache of the committed list', async (t) => {
+  const { run, release } = setUp(t);
+  await run((list) => list.extend(numbers(3)));
+  await release();
+  await assert.rejects(
+    run(async (list) => {
+      list.truncate(1);
+      list.extend(['a', 'b']);
+      await list.last(3);
+      fail();
+    }),
+  );
+  assert.deepEqual(await run(collect), numbers(3));
 });
 
 test('the habits of arrays fail, and lose nothing', async (t) => {
@@ -279,7 +364,7 @@ test('stored lists that the class lacks stay, and count towards the limit', () =
   const heads = numbers(16).map((number) => ({ name: `old${number}`, generation: 'g', length: 1 }));
   const changes = new ListChanges('T', createLists(heads));
   assert.throws(() => changes.add('new', ['1'], 1), { code: 'limpet.state_limit' });
-  changes.clear('old0');
+  changes.truncate('old0', 0);
   changes.add('new', ['1'], 1);
   assert.deepEqual([changes.encode().map(({ name }) => name), changes.apply('v').size], [['old0', 'new'], 16]);
 });

@@ -1,4 +1,5 @@
-// A property test: it generates methods, and kills the worker after each step that they store, and each call that they make.
+// A property test: it generates methods, and kills the worker after each step that they store, each call that they make,
+// and each item that a step yields. Steps can have inner steps, whose tokens become part of the outer step's result or error.
 //
 // Each execution of a function, and each run of a call, yields a token that names its place in the method and its input. The
 // input is derived from the earlier tokens, so another path or another winner of a race changes all later tokens. The attempt
@@ -12,14 +13,14 @@ import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
 import { test } from 'node:test';
 import { setImmediate as tick } from 'node:timers/promises';
-import { App, currentCall, Stateful, StepInterrupted } from 'limpet';
+import { App, type CurrentCall, currentCall, Stateful, StepInterrupted } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import PQueue from 'p-queue';
 import { type StepStore, stepStatuses } from '../dist/scope.js';
 import { FakeSteps } from '../dist/testing/fake-steps.js';
 import { captureWarnings, type Loose } from './scripted.mjs';
 
-const { SEED, SEEDS = '40' } = process.env;
+const { SEED, SEEDS = '60' } = process.env;
 const seeds = SEED ? [Number(SEED)] : [...Array(Number(SEEDS)).keys()];
 const keys = ['ann', 'bob'];
 
@@ -31,6 +32,21 @@ interface StepNode {
   makesCall: boolean;
   /** Whether the queue runs the whole step, or the call in its function. */
   queued: 'step' | 'call' | undefined;
+  yields: boolean;
+  /** The work of the function, and for a yielding step the step in the body of its loop. */
+  inner?: Node | undefined;
+  inLoop?: StepNode | undefined;
+}
+
+/** Context belongs to a method, or to one execution of an outer function. */
+interface Context {
+  readonly call: CurrentCall;
+  /** The start of the places. */
+  readonly path: string;
+  /** An outer step can hold the queue, so inner work doesn't use it. */
+  readonly hasQueue: boolean;
+  readonly trace: string[];
+  readonly racers: Promise<unknown>[];
 }
 
 type Node =
@@ -56,24 +72,47 @@ function generate(seed: number): Node {
   const random = randomOf(seed);
   let labels = 0;
   const several = <T,>(make: () => T) => Array.from({ length: 2 + random(2) }, make);
-  const step = (canFail: boolean, fixed: Partial<StepNode> = {}): StepNode => ({
-    kind: 'step',
-    label: `s${++labels}`,
-    canFail,
-    atMostOnce: random(6) === 0,
-    makesCall: random(3) === 0,
-    queued: (['step', 'call'] as const)[random(5)],
-    ...fixed,
-  });
-  // The order of outcomes covers only steps that are requested together, and a queue would request them one by one.
-  const racer = (canFail: boolean, fixed = {}) => step(canFail, { queued: undefined, ...fixed });
+  // Each third method has inner and yielding steps. It is shorter, because the time of a test grows with the square of its size.
+  const nests = seed % 3 === 2;
+  let nesting = 0;
   const ordinary = { atMostOnce: false };
+  const inside = (make: () => Node) => {
+    if (!nests || nesting > 1 || random(2 + 3 * nesting) > 0) return undefined;
+    nesting++;
+    const inner = make();
+    nesting--;
+    return inner;
+  };
+  const step = (canFail: boolean, fixed: Partial<StepNode> = {}): StepNode => {
+    const [label, yields, atMostOnce] = [`s${++labels}`, nests && random(3) === 0, random(6) === 0];
+    return {
+      kind: 'step',
+      label,
+      canFail,
+      atMostOnce,
+      makesCall: random(3) === 0,
+      queued: (['step', 'call'] as const)[random(5)],
+      yields,
+      inner: inside(() => node(random(2), true)),
+      // An interrupted step has no items, so it would leave the step of its loop unused.
+      inLoop:
+        yields && !atMostOnce && random(2) === 0 ? step(false, { queued: undefined, inner: undefined }) : undefined,
+      ...fixed,
+    };
+  };
+  // The order of outcomes covers only steps that are requested together, and a queue would request them one by one.
+  const racer = (canFail: boolean, fixed = {}) => step(canFail, { queued: undefined, inLoop: undefined, ...fixed });
+  // A retry can take another inner path, so no input of these inner steps depends on an earlier result.
+  const retried = () => {
+    const [body, fallback] = [true, true].map((canFail) => racer(canFail, { inner: undefined })) as [Node, Node];
+    return step(true, { ...ordinary, inner: nests ? { kind: 'try', body, fallback } : undefined });
+  };
   const node = (depth: number, canFail: boolean): Node => {
     const makers: (() => Node)[] = [
       () => step(canFail),
       () => ({ kind: 'call', label: `c${++labels}`, canFail, isQueued: random(3) === 0 }),
       () => ({ kind: 'race', steps: several(() => racer(canFail)) }),
-      () => ({ kind: 'retry', pay: step(true, ordinary), refresh: step(false, ordinary) }),
+      () => ({ kind: 'retry', pay: retried(), refresh: step(false, ordinary) }),
       () => ({ kind: 'asCompleted', steps: several(() => racer(false, ordinary)), common: step(false, ordinary) }),
       () => ({ kind: 'row', parts: several(() => node(depth - 1, canFail)) }),
       () => ({ kind: 'parallel', parts: several(() => node(depth - 1, canFail)) }),
@@ -82,7 +121,7 @@ function generate(seed: number): Node {
     ];
     return (makers[depth > 0 ? 2 + random(7) : Math.max(0, random(5) - 2)] as () => Node)();
   };
-  return { kind: 'row', parts: [node(2, false), node(1, false), step(false)] };
+  return { kind: 'row', parts: [...(nests ? [] : [node(2, false)]), node(1, false), step(false)] };
 }
 
 const digest = (text: string) => createHash('sha1').update(text).digest('hex').slice(0, 6);
@@ -90,7 +129,7 @@ const digest = (text: string) => createHash('sha1').update(text).digest('hex').s
 /** World has a cluster that runs one generated method for each key, and records what happens outside of the methods. */
 class World {
   readonly faults: string[] = [];
-  /** The number of stored steps and of started calls. */
+  /** The number of stored steps, started calls and yielded items. */
   writes = 0;
   #isKilled = false;
   #tokens = 0;
@@ -133,11 +172,13 @@ class World {
     const traces = await Promise.all(keys.map((key) => this.#orders.key(key).run()));
     await this.#cluster.stop();
     const trace = traces.flat().join('\n');
+    const interrupted = [...trace.matchAll(/interrupted \[(.*?)\]/g)].map(([, place]) => `<${place}`);
+    const isUsed = (token: string) => trace.includes(token) || interrupted.some((start) => token.startsWith(start));
     for (const token of this.#stored) {
-      if (!trace.includes(token)) this.faults.push(`a stored result is unused: ${token}`);
+      if (!isUsed(token)) this.faults.push(`a stored result is unused: ${token}`);
     }
     for (const { place, token } of this.#calls.values()) {
-      if (trace.includes(token) || trace.includes(`interrupted ${place}`)) continue;
+      if (isUsed(token)) continue;
       this.faults.push(`${trace.includes(`<${place}#`) ? 'a call was made twice' : 'a call is unused'}: ${token}`);
     }
   }
@@ -186,9 +227,14 @@ class World {
 
   /** attempt is the generated method. It returns all tokens that its steps and calls have given to it. */
   async #attempt(program: Node, key: string, signal: AbortSignal): Promise<string[]> {
-    const call = currentCall();
-    const trace: string[] = [];
-    const racers: Promise<unknown>[] = [];
+    return this.#perform(program, { call: currentCall(), path: key, hasQueue: true, trace: [], racers: [] }, signal);
+  }
+
+  async #perform(
+    program: Node,
+    { call, path, hasQueue, trace, racers }: Context,
+    signal: AbortSignal,
+  ): Promise<string[]> {
     const book = (place: string, canFail: boolean) =>
       this.#ledgers.key(digest(place).charCodeAt(0) % 2).book({ place, canFail });
     const note = (place: string, text: string) => {
@@ -201,26 +247,55 @@ class World {
         note(place, token);
         return token;
       } catch (error) {
-        if (error instanceof StepInterrupted) trace.push(`interrupted ${place}`);
+        if (error instanceof StepInterrupted) trace.push(`interrupted [${place}]`);
         else if (/<.*>/.test(String(error))) note(place, String(error));
         else if (!signal.aborted) this.faults.push(`an unexpected error: ${error}`);
         throw error;
       }
     };
-    const takeStep = ({ label, canFail, atMostOnce, makesCall, queued }: StepNode, input: string) => {
-      const place = `${key} ${label} ${digest(input)}`;
-      const fn = async ({ id }: { id: string }) => {
+    const takeStep = (node: StepNode, input: string): Promise<string> => {
+      const { label, canFail, atMostOnce, makesCall, inner, inLoop } = node;
+      const queued = hasQueue ? node.queued : undefined;
+      const place = `${path} ${label} ${digest(input)}`;
+      const work = async (id: string) => {
         if (this.#storedIds.has(id)) this.faults.push(`a stored step has run again: ${place}`);
         const inStep = currentCall();
         const { token, fails } = this.#chooseOutcome(place, canFail);
         this.#stepIds.set(token, id);
         const bookInStep = () => inStep.run(() => book(place, canFail).catch(String));
         const booked = makesCall ? await (queued === 'call' ? this.#queue.add(bookInStep) : bookInStep()) : '';
+        const context = { call: inStep, path: `${place} /`, hasQueue: false, trace: [], racers: [] };
+        const innerTrace = inner ? await this.#perform(inner, context, signal) : [];
         await this.#takeTime();
-        if (fails) throw new Error(token + booked);
-        return token + booked;
+        return { text: token + booked + innerTrace.join(), fails };
       };
-      const take = () => call.step(label, fn, { atMostOnce });
+      const fn = async ({ id }: { id: string }) => {
+        const { text, fails } = await work(id);
+        if (fails) throw new Error(text);
+        return text;
+      };
+      const world = this;
+      async function* generator({ id }: { id: string }) {
+        yield 'first';
+        const { text, fails } = await work(id);
+        yield text;
+        if (!signal.aborted) world.#countWrite();
+        if (fails) throw new Error(text);
+      }
+      const loop = async () => {
+        const items: string[] = [];
+        try {
+          for await (const item of call.yieldingStep(label, generator, { atMostOnce })) {
+            if (items.push(item) === 1 && inLoop) await takeStep(inLoop, place).catch(() => {});
+          }
+        } catch (error) {
+          const want = error instanceof StepInterrupted ? '' : `first,${(error as Error).message}`;
+          if (!signal.aborted && items.join() !== want) this.faults.push(`wrong items before an error: ${items}`);
+          throw error;
+        }
+        return items.join();
+      };
+      const take = node.yields ? loop : () => call.step(label, fn, { atMostOnce });
       return record(place, queued === 'step' ? this.#queue.add(take) : take());
     };
     const evaluate = async (node: Node, input: string): Promise<string> => {
@@ -228,9 +303,9 @@ class World {
         case 'step':
           return takeStep(node, input);
         case 'call': {
-          const place = `${key} ${node.label} ${digest(input)}`;
+          const place = `${path} ${node.label} ${digest(input)}`;
           const send = () => call.run(() => book(place, node.canFail));
-          return record(place, node.isQueued ? this.#queue.add(send) : send());
+          return record(place, node.isQueued && hasQueue ? this.#queue.add(send) : send());
         }
         case 'row': {
           let value = input;
@@ -270,7 +345,7 @@ class World {
   }
 }
 
-test('a kill after any stored step or call repeats nothing, and changes no path', async (t) => {
+test('a kill after any stored step, call or item repeats nothing, and changes no path', async (t) => {
   const warnings = captureWarnings(t);
   const { storeFor } = FakeSteps.prototype;
   let world: World;

@@ -194,8 +194,7 @@ test('a mail that runs beside a failing step is sent once', async () => {
 
 for (const [cause, code, fn] of [
   ['its type', 'limpet.bad_state', () => new Response()],
-  ['its size', 'limpet.state_limit', () => 'x'.repeat(1 << 20)],
-  ['its text', 'limpet.state_limit', (self: Loose) => self.stream('x'.repeat(2 << 20))],
+  ['its size', 'limpet.state_limit', () => 'x'.repeat(3 << 20)],
   ['a change of the state', 'limpet.bad_state', (self: Loose) => ++self.state.count],
 ] as const) {
   test(`a timer runs a function once whose result cannot be stored because of ${cause}`, async () => {

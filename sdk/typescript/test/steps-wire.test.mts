@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as tick } from 'node:timers/promises';
-import { AppError, NonRetryableError, step, stepId } from 'limpet';
+import { AppError, NonRetryableError, step, stepId, yieldingStep } from 'limpet';
 import { ClusterStepStore } from '../dist/cluster/step-store.js';
 import { keyOf } from '../dist/instances/earlier-steps.js';
 import { noteReturn, reportUnusedSteps, stepsOf } from '../dist/instances/steps.js';
@@ -120,6 +120,46 @@ test('an attempt that is over runs no function, and its loop lets other work run
 test('old nodes are refused before a function runs', async () => {
   const { take } = setUp(new RpcError('UNIMPLEMENTED', 'unknown method'));
   await assert.rejects(take('a', fail), { name: 'NonRetryableError', message: /newer nodes/ });
+});
+
+test('an inner step needs nodes that store errors', async () => {
+  const { take } = setUp({ storesErrors: false });
+  await assert.rejects(
+    take('tool', () => step('pay', fail)),
+    /'pay' in 'tool'.*upgrade all nodes/,
+  );
+});
+
+test('a loop that retries an outer step stores neither its errors nor the last inner ones', async () => {
+  const { requests, take } = setUp();
+  const tool = () => step('look', () => 1).then(() => step('pay', fail));
+  for (let i = 0; i < 3; i++) await assert.rejects(take('tool', tool));
+  await take('next', () => 1);
+  assert.deepEqual(requests, ['load 0', 'put 1:tool\0look', ...Array(3).fill('raised tool'), 'put next']);
+});
+
+test('inner steps are unused only if the store has answered none of their outer steps', async () => {
+  const names = ['a', '1:a\0b', '1:a\x001:b\0c', '2:a\0b'];
+  const { warnings, take, complete } = setUp({ steps: names.map((name) => stored(name, done, '1')) });
+  await take('a', fail);
+  await complete();
+  assert.match(warnings.join(), /attempt: 'b' in 'a' \(count 2\)\. It/);
+});
+
+test('a step keeps the text that fits into max-message beside its value', async () => {
+  const { puts, take } = setUp({
+    steps: [stored('1:s\0talk', done, '1', { streamed: `["a","${'b'.repeat(5000)}"]` })],
+  });
+  await take('s', () => step('talk', fail).then(() => 'x'.repeat(5000)));
+  assert.equal(puts[0].streamed, '["a",null]');
+});
+
+test('yielded items do not count if an earlier attempt has stored others meanwhile', async () => {
+  const { scope } = setUp({}, { earlier: stored('s', done, '[1]') });
+  const loop = async () => {
+    for await (const _ of yieldingStep('s', () => [2]));
+  };
+  await assert.rejects(scope.run(loop), /another outcome/);
 });
 
 test('a full cluster is asked again, and its earlier outcome counts', async (t) => {

@@ -41,7 +41,7 @@ export class Digits {
 /** Warn gets the description of a loss. Without it, a loss is an error. */
 export type Warn = (problem: string) => void;
 
-/** Chunk is a piece of streamed text, a streamed value, or the mark of a new attempt. */
+/** Chunk is a piece of streamed text, a streamed value, or the mark of a new attempt or of dropped text. */
 export interface Chunk {
   readonly text: string;
   /** Present if the method has streamed a JSON value other than a string. The text of this chunk is empty. */
@@ -50,6 +50,8 @@ export interface Chunk {
   readonly restart: boolean;
   /** The number of chunks before this one that were lost, if any. */
   readonly missing?: number;
+  /** True if the rest of this attempt's text was dropped at a limit. The call goes on. The text of this chunk is empty. */
+  readonly dropped?: boolean;
 }
 
 /** SentChunk is a chunk as it travels. With isJson, its text is the JSON of a value. */
@@ -148,6 +150,20 @@ export type OnDigits = (digits: Digits, path: string) => unknown;
 export function decodeValue(envelope: Envelope, root: 'input' | 'output', onDigits?: OnDigits): unknown {
   const base64 = new Set(envelope.hints?.base64?.map((path) => JSON.stringify(path.map(String))));
   return decodeJson(envelope[root], root, { base64, onDigits });
+}
+
+/**
+ * decodeUntyped returns a JSON text, or the argument in the text of an envelope, for a reader that must get each value. A
+ * large whole number becomes a bigint. If binary data is malformed, all of it keeps its JSON form.
+ */
+export function decodeUntyped(text: string, member?: 'input'): unknown {
+  const json = parseJson(text, (digits) => Number.isSafeInteger(Number(digits)));
+  const onDigits = (digits: Digits) => BigInt(digits.text);
+  try {
+    return member ? decodeValue(json as Envelope, member, onDigits) : decodeJson(json, 'value', { onDigits });
+  } catch {
+    return member ? JSON.parse(text)?.[member] : JSON.parse(text);
+  }
 }
 
 /**

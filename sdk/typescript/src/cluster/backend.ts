@@ -17,7 +17,15 @@ import {
   type Request,
 } from '../caller.js';
 import { type Definition, decodeChunk } from '../definition.js';
-import { CallError, CircleError, ClusterError, guessError, messageOf, readMarkedError } from '../errors.js';
+import {
+  CallError,
+  CircleError,
+  ClusterError,
+  describeLargeArgument,
+  guessError,
+  messageOf,
+  readMarkedError,
+} from '../errors.js';
 import { stepsOf } from '../instances/steps.js';
 import type { ItemRange, ListPage } from '../list-page.js';
 import { currentScope, currentStep } from '../scope.js';
@@ -27,7 +35,7 @@ import type { ItemSink, WatchRequest } from '../watch.js';
 import { Addresses } from '../wire/addresses.js';
 import { kinds } from '../wire/call-stream.js';
 import { decodeResponse, encodeRequest, hasCode, RpcError } from '../wire/connection.js';
-import type { WorkflowRunEvent } from '../wire/generated.js';
+import type { UnfinishedCall, WorkflowRunEvent } from '../wire/generated.js';
 import { KeyReader } from '../wire/key-reader.js';
 import { Nodes, type Tries } from '../wire/nodes.js';
 import { cannotWait, patienceMs, Results, TextReader } from '../wire/results.js';
@@ -93,13 +101,25 @@ export class ClusterBackend implements Backend {
     return this.#callOf((await this.#start(request, false))[0], request);
   }
 
-  async attach(runId: string, address: Address): Promise<Call<unknown>> {
+  async attach(runId: string, address: Address, latestAttempt: boolean): Promise<Call<unknown>> {
     const asking = this.#nodes.call('GetCall', { runId }, { patienceMs: startMs });
     const run = await publicly(`can't attach to the run ${runId}`, untilAborted(asking, signalsOf(address)));
     if (run.workflow !== this.#workflowOf(address) || run.key !== address.key) {
       throw new ClusterError(`the run ${runId} is not a call of ${address.method.title} for this key`, 404);
     }
-    return this.#callOf(runId, address);
+    return this.#callOf(runId, address, latestAttempt);
+  }
+
+  async listCalls({ name, title }: Definition, key: string): Promise<UnfinishedCall[]> {
+    const [space, calls] = [qualify(this.settings, name), [] as UnfinishedCall[]];
+    let after = '';
+    do {
+      const asking = this.#nodes.call('ListCalls', { space, key, after }, { patienceMs: startMs });
+      const page = await publicly(`can't list the calls of ${title}`, asking);
+      calls.push(...page.calls);
+      after = page.next;
+    } while (after);
+    return calls;
   }
 
   async readState({ name, title }: Definition, key: string): Promise<VersionedFields | undefined> {
@@ -136,7 +156,7 @@ export class ClusterBackend implements Backend {
   }
 
   async watch({ definition, ...request }: WatchRequest, sink: ItemSink): Promise<void> {
-    const reader = new KeyReader({ space: qualify(this.settings, definition.name), ...request }, sink);
+    const reader = new KeyReader({ space: qualify(this.settings, definition.name), ...request, withDrops: true }, sink);
     const group = this.#addReader();
     try {
       await reader.read(group.nodes);
@@ -170,13 +190,13 @@ export class ClusterBackend implements Backend {
     return group;
   }
 
-  #callOf(runId: string, address: Address): Call<unknown> {
+  #callOf(runId: string, address: Address, latestAttempt = false): Call<unknown> {
     return {
       runId,
       result: () => this.#result(runId, address),
       instance: () => this.#instance(runId, address),
       cancel: () => this.#cancel(runId),
-      [Symbol.asyncIterator]: () => this.#chunks(runId, address),
+      [Symbol.asyncIterator]: () => this.#chunks(runId, address, latestAttempt),
     };
   }
 
@@ -236,8 +256,15 @@ export class ClusterBackend implements Backend {
         return started;
       } catch (error) {
         if (hasCode(error, 'UNAVAILABLE')) throw new ClusterError(`${messageOf(error)}; the call may have started`);
-        const isOverload = hasCode(error, 'RESOURCE_EXHAUSTED') && encoded.length < smallTriggerBytes;
-        if (!isOverload || performance.now() + pauseMs > deadline) throw error;
+        if (!hasCode(error, 'RESOURCE_EXHAUSTED')) throw error;
+        // gRPC refuses a message above max-message with the same code as an overload, and doesn't name the setting.
+        const { maxMessage } = this.#nodes;
+        const isKnown = Number.isFinite(maxMessage);
+        if (encoded.length > (isKnown ? maxMessage : smallTriggerBytes)) {
+          const limit = isKnown ? `max-message is ${maxMessage}` : messageOf(error);
+          throw new ClusterError(describeLargeArgument(encoded.length, limit), (error as RpcError).status);
+        }
+        if (performance.now() + pauseMs > deadline) throw error;
       }
       await pause(pauseMs);
     }
@@ -298,10 +325,10 @@ export class ClusterBackend implements Backend {
     await publicly(`can't cancel the run ${runId}`, cancelling);
   }
 
-  async *#chunks(runId: string, address: Address): AsyncGenerator<Chunk> {
+  async *#chunks(runId: string, address: Address, latestAttempt: boolean): AsyncGenerator<Chunk> {
     const received: SentChunk[] = [];
     let wake = () => {};
-    const reader = new TextReader(runId, (chunk) => {
+    const reader = new TextReader(runId, latestAttempt, (chunk) => {
       received.push(chunk);
       wake();
     });
@@ -363,7 +390,8 @@ function currentAttempt(): Attempt | undefined {
 function currentParent(): Parent | undefined {
   const [scope, attempt] = [currentScope(), currentAttempt()];
   if (!scope) return adapterIfUsed()?.currentParent();
-  const execution = currentStep() ?? scope;
+  const step = currentStep();
+  const execution = step ?? scope;
   return (
     attempt && {
       runId: attempt.runId,
@@ -371,7 +399,7 @@ function currentParent(): Parent | undefined {
       execution,
       isHook: scope.isHook,
       signal: scope.isHook ? undefined : attempt.signal, // a load goes on after its call has ended
-      storeErrors: () => (execution === scope ? stepsOf(scope)?.storeErrors() : undefined),
+      storeErrors: () => stepsOf(scope)?.storeErrors(step),
       takeChildIndex: () => execution.takeChildIndex(),
     }
   );

@@ -9,7 +9,7 @@ import type { CallTimes } from '../base/times.js';
 import { withSpan } from '../base/tracing.js';
 import { type Envelope, parseJson } from '../base/values.js';
 import { untilAborted } from '../base/waiting.js';
-import type { Method } from '../definition.js';
+import { type Method, titleOf } from '../definition.js';
 import { codes, describeTooLarge, markError, NonRetryableError } from '../errors.js';
 import { describeFailure } from '../instances/failure.js';
 import type { Instances } from '../instances/instances.js';
@@ -138,6 +138,16 @@ export class Attempt implements Task {
       : yieldToLoop());
   }
 
+  dropText(): void {
+    this.assignment.dropText();
+  }
+
+  /** warn writes to the worker's log and to the call's log. */
+  warn(message: string): void {
+    this.executor.log.warn(`${titleOf(this.handler.instances.definition, this.key)}, run ${this.runId}: ${message}`);
+    this.log('WARN', message);
+  }
+
   interrupt(reason: Error): void {
     if (this.signal.aborted) return;
     this.executor.reportFailure(this, reason);
@@ -185,7 +195,7 @@ export class Executor {
   constructor(
     readonly link: Link,
     private readonly handlers: ReadonlyMap<string, Handler>,
-    private readonly log: Log,
+    readonly log: Log,
     /** Returns the adapter's side of this worker, and creates it if necessary. */
     readonly bridge: () => Bridge,
     private readonly hasMiddleware: () => boolean,

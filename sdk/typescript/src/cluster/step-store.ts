@@ -1,4 +1,4 @@
-import { show } from '../base/options.js';
+import { showStep } from '../base/step-name.js';
 import { within } from '../base/waiting.js';
 import { codes, messageOf, NonRetryableError, StateError } from '../errors.js';
 import type { StepPage, StepStore } from '../scope.js';
@@ -30,6 +30,10 @@ export class ClusterStepStore extends AttemptStore implements StepStore {
     super(nodes, action, signal, cancelAttempt);
   }
 
+  get maxRequestBytes(): number {
+    return this.nodes.maxMessage;
+  }
+
   async load(page: StepPage): Promise<LoadStepsResponse> {
     try {
       const request = { ...this.attempt, ...page, withErrors: true };
@@ -54,7 +58,7 @@ export class ClusterStepStore extends AttemptStore implements StepStore {
 
   async put(step: MethodStep, late?: LateStep): Promise<PutStepResponse> {
     const request = encodeRequest('PutStep', { ...this.attempt, step, late });
-    const describe = () => `can't store the step ${show(step.name)}`;
+    const describe = () => `can't store the step ${showStep(step.name)}`;
     // A node refuses a larger message with RESOURCE_EXHAUSTED, which would be tried for ever.
     if (request.length > this.nodes.maxMessage) {
       const problem = `it has ${request.length} bytes, but max-message is ${this.nodes.maxMessage}`;

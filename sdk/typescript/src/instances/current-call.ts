@@ -1,19 +1,14 @@
 import { NonRetryableError } from '../errors.js';
 import { currentPlace, currentStep, type Scope, StepScope, type Task } from '../scope.js';
-import { type StepOptions, type StepResult, takeStep } from './step.js';
+import { type RunningStep, type StepOptions, type StepResult, takeStep } from './step.js';
 import { titleOfStep } from './step-values.js';
+import { type ItemSource, takeYieldingStep } from './yielding-step.js';
 
 // The free functions, such as step and stepId, find their call in the asynchronous context. Many queues start a job in the
 // context of the job before it, which can belong to another key. No library can see that, so a handle keeps its own scope.
 //
 // `run` restores only the contexts of this library and of Hatchet's SDK. A snapshot of all contexts would also take a step
 // out of the program's own database transaction or span.
-
-/** RunningStep is the argument of a function that `CurrentCall.step` runs. */
-export interface RunningStep {
-  /** A UUID that is the same in each attempt, like `stepId()`. Pass it to another service as an idempotency key. */
-  readonly id: string;
-}
 
 /** CurrentCall stands for the method or step in which `currentCall` was called, wherever it is used. */
 export interface CurrentCall {
@@ -30,6 +25,12 @@ export interface CurrentCall {
     fn: ((step: RunningStep) => T) & StorableCheck<Awaited<T>>,
     options?: StepOptions,
   ): Promise<StepResult<Awaited<T>>>;
+  /** Is like the function `yieldingStep`, but always belongs to this call. The compiler refuses items that can't be stored. */
+  yieldingStep<T>(
+    name: string,
+    fn: ((step: RunningStep) => ItemSource<T> | PromiseLike<ItemSource<T>>) & StorableCheck<T>,
+    options?: StepOptions,
+  ): AsyncIterableIterator<StepResult<T>>;
   /**
    * Calls fn as this call: its calls of other keys, its text, its log lines and its use of the state belong to this call.
    * It throws once the method has ended with an error or a cancellation, or the handle's step with an error.
@@ -73,7 +74,11 @@ function createHandle(place: Scope | StepScope, scope: Scope, { callId, runId, u
     user,
     step(name, fn, options) {
       warnIfInStep(place);
-      return takeStep(place, name, fn, options, true) as Promise<never>;
+      return takeStep(place, name, fn, options, { passesId: true }) as Promise<never>;
+    },
+    yieldingStep(name, fn, options) {
+      warnIfInStep(place);
+      return takeYieldingStep(place, name, fn, options) as AsyncIterableIterator<never>;
     },
     run(fn) {
       if (typeof fn !== 'function') {
@@ -98,10 +103,11 @@ function createHandle(place: Scope | StepScope, scope: Scope, { callId, runId, u
 /** warnIfInStep can't refuse the work, because a queue can also start a job of the method in the context of a step. */
 function warnIfInStep(place: Scope | StepScope): void {
   const ambient = currentStep();
-  if (ambient?.scope !== place) return;
+  if (!ambient || ambient === place || !(ambient.scope === place || ambient.chain.includes(place as StepScope))) return;
+  const owner = place instanceof StepScope ? titleOfStep(place.name) : 'the method';
   ambient.scope.warnOnce(
     'handle',
-    `the method's handle is used inside ${titleOfStep(ambient.name)}, so this work belongs to the method, although a ` +
-      "later attempt skips it. For run, call currentCall() inside the step's function; take steps one after the other",
+    `${place instanceof StepScope ? `the handle of ${owner}` : "the method's handle"} is used inside ${titleOfStep(ambient.name)}, so this work belongs to ${owner}, although a ` +
+      "later attempt skips it. For inner steps and for run, call currentCall() inside the step's function",
   );
 }

@@ -1,3 +1,4 @@
+import { prefixInside } from '../base/step-name.js';
 import { stepStatuses } from '../scope.js';
 import type { MethodStep, StepName } from '../wire/generated.js';
 
@@ -45,6 +46,17 @@ export class EarlierSteps {
     const queue = this.#queues.get(keyOf(name));
     if (queue?.length === 1) this.#queues.delete(keyOf(name));
     return queue?.shift();
+  }
+
+  /** discardInnerErrors removes the errors that belong to the execution of an outer function that has ended with `error`. */
+  discardInnerErrors(error: MethodStep): void {
+    const prefix = prefixInside(error);
+    for (const [key, queue] of this.#queues) {
+      if (!queue[0]?.name.startsWith(prefix)) continue;
+      const rest = queue.filter((step) => !isOrdinaryError(step) || step.order > error.order);
+      if (rest.length > 0) this.#queues.set(key, rest);
+      else this.#queues.delete(key);
+    }
   }
 
   /** findUnused returns the steps that the method hasn't asked for. A step whose function has only raised errors doesn't count. */

@@ -45,13 +45,18 @@ export class KeptErrors {
     this.#byName.delete(name);
   }
 
+  /** dropInside forgets the errors of the inner steps of a function that has ended. Its own result now decides the path. */
+  dropInside(prefix: string): void {
+    for (const name of this.#byName.keys()) if (name.startsWith(prefix)) this.#byName.delete(name);
+  }
+
   /**
-   * store stores all errors, except for those of one name. It returns undefined if there is nothing to wait for. The promise
+   * store stores the errors of the matching names. It returns undefined if there is nothing to wait for. The promise
    * also covers the writes that other branches of the method have begun, and never rejects.
    */
-  store(exceptName?: string): Promise<void> | undefined {
+  store(matches: (name: string) => boolean): Promise<void> | undefined {
     for (const [name, kept] of this.#byName) {
-      if (name === exceptName) continue;
+      if (!matches(name)) continue;
       this.#byName.delete(name);
       if (kept.problem) this.#warn(name, kept.problem);
       if (kept.errors.length === 0) continue;

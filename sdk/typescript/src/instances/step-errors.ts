@@ -13,7 +13,6 @@ import {
   StateError,
   StepInterrupted,
 } from '../errors.js';
-import type { ChildCounts } from '../scope.js';
 import { decodeExactly, encodeExactly } from '../state/json.js';
 import type { MethodStep } from '../wire/generated.js';
 import { describeFailure } from './failure.js';
@@ -23,6 +22,10 @@ import { describeFailure } from './failure.js';
 //
 // An ordinary step can run again after its error, and its calls of other keys are then numbered on. An attempt that only
 // gets the copy must continue with the same numbers to find those calls, so typescript_children has the counts.
+// The member items has the items that a yielding step had yielded before its error.
+
+/** StoredCounts has the child counts of a step, and of its inner steps by their own names and counts. */
+export type StoredCounts = [children: number, calls: [string, number][], inner?: [string, number, StoredCounts][]];
 
 /** The classes that a rebuilt error can have. Each subclass comes before its base. The names are stored. */
 const classes: Record<string, { readonly prototype: Error } & (abstract new (...args: never[]) => Error)> = {
@@ -74,13 +77,13 @@ interface Room {
   readonly lacks: Set<string>;
 }
 
-type EncodedError = Pick<MethodStep, 'value' | 'error'> & { lacks: string[] };
+export type EncodedError = Pick<MethodStep, 'value' | 'error'> & { lacks: string[] };
 
 /**
  * encodeError returns the fields of a step's error. Members that aren't JSON, or are too large, are left out. `lacks` names
  * each difference between the error and its copy, apart from the stack.
  */
-export function encodeError(error: unknown, counts?: ChildCounts): EncodedError {
+export function encodeError(error: unknown, counts?: StoredCounts): EncodedError {
   try {
     return encodeReadable(error, counts);
   } catch {
@@ -89,7 +92,7 @@ export function encodeError(error: unknown, counts?: ChildCounts): EncodedError 
   }
 }
 
-function encodeReadable(error: unknown, counts: ChildCounts | undefined): EncodedError {
+function encodeReadable(error: unknown, counts: StoredCounts | undefined): EncodedError {
   const room = { length: maxDetailLength, errors: maxNestedErrors, lacks: new Set<string>() };
   const typescript = describe(error, room, '');
   const shown = 'thrown' in typescript && room.lacks.size > 0 ? JSON.parse(typescript.thrown) : error;
@@ -99,7 +102,7 @@ function encodeReadable(error: unknown, counts: ChildCounts | undefined): Encode
     final: describeFailure(error).isFinal,
     type: isError(error) ? String(error.name).slice(0, maxReasonLength) : typeof error,
     typescript,
-    typescript_children: counts?.children || counts?.calls.size ? [counts.children, [...counts.calls]] : undefined,
+    typescript_children: counts,
   });
   const reason = reasonOf(shown).slice(0, maxReasonLength).replaceAll('\0', '\\0');
   return { value, error: reason, lacks: [...room.lacks].slice(0, maxLacks) };
@@ -179,12 +182,11 @@ function hiddenMembersOf(error: Error): string[] {
 }
 
 /** decodeChildCounts returns the counts after the execution that has stored an error, or undefined if it has none. */
-export function decodeChildCounts(step: Pick<MethodStep, 'value'>): ChildCounts | undefined {
+export function decodeChildCounts(step: Pick<MethodStep, 'value'>): StoredCounts | undefined {
   try {
-    const [children, calls] = JSON.parse(step.value).typescript_children;
-    return { children, calls: new Map(calls) };
+    return JSON.parse(step.value).typescript_children;
   } catch {
-    return undefined; // the function has started no child, or another library has stored the error
+    return undefined; // another library has stored the error without a value
   }
 }
 

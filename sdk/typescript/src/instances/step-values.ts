@@ -1,8 +1,9 @@
-import { show } from '../base/options.js';
+import { types } from 'node:util';
 import { addNote } from '../base/stack.js';
+import { outerStepsOf, ownNameOf, showStep } from '../base/step-name.js';
 import { codes, isError, messageOf, StateError } from '../errors.js';
 import { type Scope, type StepScope, stepStatuses, type Task } from '../scope.js';
-import { decodeExactly, encodeExactly } from '../state/json.js';
+import { adviseJsonForm, decodeExactly, encodeExactly } from '../state/json.js';
 import { maxStepStreamedBytes, maxStepValueBytes } from '../state/limits.js';
 import type { MethodStep, StepName } from '../wire/generated.js';
 import { decodeError } from './step-errors.js';
@@ -15,7 +16,7 @@ export const outlivedAdvice =
   'call.step in the job';
 
 export function titleOfStep(name: string): string {
-  return `the step ${show(name)}`;
+  return `the step ${showStep(name)}`;
 }
 
 export function encodeResult(name: string, result: unknown): string {
@@ -23,7 +24,9 @@ export function encodeResult(name: string, result: unknown): string {
   try {
     json = encodeExactly('result', result ?? null);
   } catch (error) {
-    throw new StateError(`the result of ${titleOfStep(name)} can't be stored exactly: ${messageOf(error)}`);
+    const isStream = types.isGeneratorObject(result) || Symbol.asyncIterator in Object(result);
+    const advice = isStream ? 'For a stream of items, use yieldingStep' : adviseJsonForm('return');
+    throw new StateError(`the result of ${titleOfStep(name)} can't be stored exactly: ${messageOf(error)}. ${advice}`);
   }
   const size = Buffer.byteLength(json);
   if (size <= maxStepValueBytes) return json;
@@ -31,10 +34,14 @@ export function encodeResult(name: string, result: unknown): string {
   throw new StateError(`${message}; store large data elsewhere, and return a reference`, codes.stateLimit);
 }
 
-export function encodeStreamed({ name, chunks, streamedBytes }: StepScope): string {
-  if (streamedBytes <= maxStepStreamedBytes) return chunks.length > 0 ? `[${chunks}]` : '';
-  const message = `${titleOfStep(name)} has streamed ${streamedBytes} bytes, but the limit is ${maxStepStreamedBytes}`;
-  throw new StateError(`${message}; divide it into several steps, or stream in the method`, codes.stateLimit);
+/** encodeStreamed returns the chunks that fit into `room` bytes and into a step. If any are left out, null follows them. */
+export function encodeStreamed({ chunks, streamedBytes, lacksChunks }: StepScope, room: number): string {
+  const limit = Math.min(room, maxStepStreamedBytes);
+  if (!lacksChunks && chunks.length === 0) return '';
+  if (!lacksChunks && streamedBytes <= limit) return `[${chunks}]`;
+  let [count, bytes] = [chunks.length, streamedBytes + 'null,'.length];
+  while (count > 0 && bytes > limit) bytes -= Buffer.byteLength(chunks[--count] as string) + 1;
+  return `[${chunks.slice(0, count).concat('null')}]`;
 }
 
 /** outcomeOf returns the value of a stored step, or throws its error. */
@@ -62,7 +69,8 @@ export function outcomeOf(stored: MethodStep, scope: Scope): unknown {
 export function adviseToForget({ name, count }: StepName, { definition, key, task }: Scope): string {
   const { callId, runId } = task as Task;
   const call = callId ? `--key ${quoteForShell(`${definition.name}/${key}`)} --timer TIMER` : `--run ${runId}`;
-  const command = `limpet step forget ${quoteForShell(name)} ${call}${count > 1 ? ` --count ${count}` : ''}`;
+  const outer = outerStepsOf(name).map((step) => ` --in ${quoteForShell(step)}`);
+  const command = `limpet step forget ${quoteForShell(ownNameOf(name))}${outer.join('')} ${call}${count > 1 ? ` --count ${count}` : ''}`;
   return `\`${command}\` removes the step, and its function then runs again`;
 }
 

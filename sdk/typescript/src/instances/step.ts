@@ -1,9 +1,13 @@
+import { types } from 'node:util';
 import { aBoolean, checkOptions, invalid, isText, show } from '../base/options.js';
 import { nextTurn } from '../base/waiting.js';
 import { NonRetryableError } from '../errors.js';
 import { currentPlace, currentStep, type Scope, StepScope, type Task } from '../scope.js';
+import { maxStepDepth } from '../state/limits.js';
+import { type StepFrame, warnOfSkippedStep } from './step-frame.js';
 import { outlivedAdvice, titleOfStep } from './step-values.js';
-import { Steps, warnOfSkippedStep } from './steps.js';
+import { Steps } from './steps.js';
+import type { YieldedItems } from './yielded-items.js';
 
 // The functions with which a method takes steps, and their checks. steps.ts executes the steps.
 
@@ -13,6 +17,12 @@ export interface StepOptions {
    * If the function has thrown an error, later attempts get a copy of that error.
    */
   atMostOnce?: boolean | undefined;
+}
+
+/** RunningStep is the argument of a function that `CurrentCall.step` or a yielding step runs. */
+export interface RunningStep {
+  /** A UUID that is the same in each attempt, like `stepId()`. Pass it to another service as an idempotency key. */
+  readonly id: string;
 }
 
 // biome-ignore lint/suspicious/noConfusingVoidType: functions without a result return void
@@ -29,41 +39,51 @@ const tasksWithCancelledSteps = new WeakSet<Task>();
  * Behind a queue that several keys share, use `currentCall().step` instead.
  *
  * Steps are found by name, and a name that is used again is counted. In a loop over different things, put their IDs into
- * the names. The result must be a value that stored state accepts, and undefined becomes null. The function can stream and
- * call other keys. It gets a copy from `this.state`, and must not change the state, set timers or publish.
+ * the names. The result must be a value that stored state accepts, and undefined becomes null. The function can stream, call
+ * other keys, and take inner steps, whose names belong to this step. It gets a copy from `this.state`, and must not change
+ * the state, set timers or publish.
  */
 export function step<T>(name: string, fn: () => T, options?: StepOptions): Promise<StepResult<Awaited<T>>> {
-  return takeStep(currentPlace(), name, fn, options, false) as Promise<StepResult<Awaited<T>>>;
+  return takeStep(currentPlace(), name, fn, options, { passesId: false }) as Promise<StepResult<Awaited<T>>>;
 }
 
-/** takeStep takes a step for the code of a place. With passesId, fn gets an object with the step's ID. */
+/** takeStep takes a step for the code of a place. With passesId, fn gets a RunningStep. A yielding step has items. */
 export function takeStep(
   place: Scope | StepScope | undefined,
   name: string,
   fn: (...args: never[]) => unknown,
   options: StepOptions | undefined,
-  passesId: boolean,
+  { passesId, items }: { passesId: boolean; items?: YieldedItems },
 ): Promise<unknown> {
   let steps: Steps;
+  let frame: StepFrame;
   try {
     if (!isText(name, 256)) throw invalid('step', 'name', name, 'a text of 1 to 256 bytes without NUL');
     if (typeof fn !== 'function') {
       const kind = (fn as unknown) instanceof Promise ? 'is a promise' : `has the type ${typeof fn}`;
+      const isStream = items || types.isGeneratorObject(fn);
+      const example = isStream
+        ? `yieldingStep(${show(name)}, () => ask(model))`
+        : `step(${show(name)}, () => pay(order))`;
       throw new TypeError(
         `${titleOfStep(name)} needs a function, but its second argument ${kind}; ` +
-          `pass a function without calling it, as in step(${show(name)}, () => pay(order))`,
+          `pass a function without calling it, as in ${example}`,
       );
     }
+    if (!items && types.isGeneratorFunction(fn)) {
+      throw new TypeError(`${titleOfStep(name)} has a generator function; use yieldingStep, with for await`);
+    }
     if (options !== undefined) checkOptions(titleOfStep(name), options, stepRules);
-    steps = stepsAt(place, name);
+    steps = stepsAt(place, storedNameAt(place, name));
+    frame = steps.frameAt(place as Scope | StepScope);
   } catch (error) {
     return Promise.reject(error);
   }
   const invoke = passesId ? () => fn({ id: stepId() } as never) : fn;
   const result: Promise<unknown> = steps
-    .take(name, invoke, options?.atMostOnce ?? false)
+    .take(frame, storedNameAt(place, name), { fn: invoke, atMostOnce: options?.atMostOnce ?? false, items })
     .catch(async (error: unknown) => {
-      if (!steps.isOver && !steps.hasMethodFailed) throw error;
+      if (!frame.refusesSteps) throw error;
       if (steps.task.signal.aborted) tasksWithCancelledSteps.add(steps.task);
       result.catch(() => {}); // the method may never await this step
       await nextTurn(); // a loop that swallows the cancellation must not block the worker
@@ -87,6 +107,10 @@ export function hasCancelledStep(task: Task): boolean {
   return tasksWithCancelledSteps.has(task);
 }
 
+export function storedNameAt(place: Scope | StepScope | undefined, name: string): string {
+  return place instanceof StepScope ? place.innerPrefix + String(name) : name;
+}
+
 function stepsAt(place: Scope | StepScope | undefined, name: string): Steps {
   const scope = place instanceof StepScope ? place.scope : place;
   const refuse = (problem: string) => new NonRetryableError(`${titleOfStep(name)} ${problem}`);
@@ -97,8 +121,8 @@ function stepsAt(place: Scope | StepScope | undefined, name: string): Steps {
     if (scope.task?.signal.aborted) warnOfSkippedStep(scope, name);
     throw refuse(`is in work that has outlived its method; let the method await that work. ${outlivedAdvice}`);
   }
-  if (place instanceof StepScope && !place.hasEnded) {
-    throw refuse(`is inside ${titleOfStep(place.name)}; take both steps in the method, one after the other`);
+  if (place instanceof StepScope && place.chain.length >= maxStepDepth) {
+    throw refuse(`is too deep: at most ${maxStepDepth} steps can be inside each other`);
   }
   return Steps.of(scope);
 }

@@ -1,26 +1,28 @@
 import { createHash } from 'node:crypto';
-import { show } from '../base/options.js';
+import { outerStepsOf, ownNameOf, prefixInside, showStep } from '../base/step-name.js';
 import { within } from '../base/waiting.js';
 import { codes, messageOf, NonRetryableError, StateError, StepInterrupted } from '../errors.js';
-import { type ChildCounts, type Scope, StepScope, type StepStore, stepStatuses, type Task } from '../scope.js';
-import { splitJson } from '../state/json.js';
-import { maxSteps, maxUnusedSteps } from '../state/limits.js';
+import { type Scope, StepScope, type StepStore, stepStatuses, type Task } from '../scope.js';
+import { itemsOf } from '../state/json.js';
+import { maxStepErrorBytes, maxSteps, maxStepValueBytes, maxUnusedSteps } from '../state/limits.js';
 import { StepGuard } from '../state/step-guard.js';
-import { streamEncoded } from '../stateful.js';
+import { dropText, streamEncoded } from '../stateful.js';
 import type { MethodStep, StepName } from '../wire/generated.js';
 import { EarlierSteps, isOrdinaryError, keyOf } from './earlier-steps.js';
 import { KeptErrors } from './kept-errors.js';
 import { decodeChildCounts, encodeError } from './step-errors.js';
-import { type Slot, StepOrder } from './step-order.js';
-import { adviseToForget, encodeResult, encodeStreamed, outcomeOf, outlivedAdvice, titleOfStep } from './step-values.js';
+import { StepFrame, type Use } from './step-frame.js';
+import { StepOrder } from './step-order.js';
+import { adviseToForget, encodeResult, encodeStreamed, outcomeOf, titleOfStep } from './step-values.js';
+import type { YieldedItems } from './yielded-items.js';
 
 /** A function starts only if the cluster has confirmed the attempt in answer to a request that is at most this old. */
 const confirmedMs = 500;
-/** A method that has failed or was cancelled waits this long for its running steps. */
-const graceMs = 10_000;
 /** optionalMs limits the requests that a call can do without: a late result, and the report of unused steps. */
 const optionalMs = 5000;
 const maxNamesInWarning = 10;
+/** The request that stores a step needs at most this much for its IDs, its numbers and the text of an error. */
+const [envelopeBytes, maxReasonBytes] = [1 << 10, 12 << 10];
 
 const stepsOfScopes = new WeakMap<Scope, Steps>();
 const stepsOfReturnedMethods = new WeakMap<Task, Steps>();
@@ -42,31 +44,22 @@ export async function reportUnusedSteps(task: Task): Promise<void> {
   await stepsOfReturnedMethods.get(task)?.reportUnused();
 }
 
-export function warnOfSkippedStep(scope: Scope, name: string): void {
-  const cause = scope.task?.signal.aborted ? 'its attempt was cancelled or has timed out' : 'its method has ended';
-  scope.warnOnce(`skipped ${name}`, `${titleOfStep(name)} doesn't run, because ${cause}`);
+/** StepBody describes the work of a step. */
+export interface StepBody {
+  readonly fn: () => unknown;
+  readonly atMostOnce: boolean;
+  /** Only a yielding step has items. They take the place of the function's result. */
+  readonly items?: YieldedItems | undefined;
 }
 
-/** Position is the next step of one name in an attempt. An outcome replaces it with the following position. */
-interface Position extends StepName {
-  /** All executions of the function count their children together, so that a retry makes new calls. */
-  counts: ChildCounts;
-  /** True if STARTED is stored. Then the function never runs again. */
-  isStarted: boolean;
-}
-
-/** Use is one call of `step`, until the method gets its result. */
-interface Use {
-  readonly position: Position;
-  /** True once the function has started, or a stored entry has taken its place. */
-  hasBegun: boolean;
-  /** True once nothing remains to be stored. */
-  isSettled: boolean;
-  /** True if the step has got its outcome, so that the next use of the name is another step. */
-  hasOutcome: boolean;
-  slot?: Slot;
-  /** Set while the step only waits for its turn. It resolves when the name is free. */
-  freed?: Promise<void>;
+/** Execution is one run of a step's function that has ended. */
+interface Execution {
+  readonly use: Use;
+  readonly running: StepScope;
+  readonly items: YieldedItems | undefined;
+  readonly ending: Ending;
+  /** The entry to store, without its status and its content. */
+  readonly ended: Omit<MethodStep, 'status'>;
 }
 
 type Ending = { value: unknown } | { error: unknown };
@@ -81,21 +74,21 @@ type Ending = { value: unknown } | { error: unknown };
  *     DONE or FAILED         streams the stored chunks, and returns the value or throws the error
  *     RAISED or UNSTORABLE   throws the error once; the step keeps its count and its ID
  *
- * StepOrder decides when the method gets each result.
+ * StepOrder decides when the method gets each result. The method, and each execution of a step's function, has a StepFrame
+ * that counts its steps. Apart from its frame and its longer name, an inner step is like any other.
  *
- * After each wait, it checks that the attempt and its method are still running. Otherwise, it starts no function, and returns
- * no value. But a function that has returned has had its effect, so its result is stored as long as the attempt has the key.
+ * After each wait, it checks that the attempt and the step's frame are still running. Otherwise, it starts no function, and
+ * returns no value. But a function that has returned has had its effect, so its result is stored as long as the attempt has the key.
  */
 export class Steps {
-  /** True once the method has thrown an error. Running steps go on, but new steps are refused. */
-  hasMethodFailed = false;
   readonly task: Task;
   readonly #store: StepStore;
-  /** By name. */
-  readonly #positions = new Map<string, Position>();
-  readonly #uses = new Map<string, Use>();
-  /** By name, the highest count that the method has asked for. */
+  readonly #methodFrame: StepFrame;
+  readonly #innerFrames = new WeakMap<StepScope, StepFrame>();
+  /** By the stored name, the highest count that the attempt has asked for. */
   readonly #requested = new Map<string, number>();
+  /** The results of prefixInside for the steps that the store has answered. Their inner steps aren't missed. */
+  readonly #answered = new Set<string>();
   readonly #running = new Set<StepScope>();
   readonly #order = new StepOrder(() => this.#earlier.hasUntaken);
   readonly #kept: KeptErrors;
@@ -106,7 +99,8 @@ export class Steps {
   #lastOrder = 0;
   /** The steps that are stored or running. */
   #size = 0;
-  #onLastUseEnded: (() => void) | undefined;
+  /** The number of unfinished uses in all frames. */
+  #uses = 0;
   #check: { readonly sentAt: number; readonly answered: Promise<unknown> } | undefined;
   /** When the latest request was sent whose answer has confirmed the attempt, by performance.now. */
   #confirmedAt = Number.NEGATIVE_INFINITY;
@@ -121,10 +115,11 @@ export class Steps {
   private constructor(private readonly scope: Scope) {
     this.task = scope.task as Task;
     this.#store = this.task.steps as StepStore;
+    this.#methodFrame = new StepFrame(scope);
     this.#kept = new KeptErrors(
       scope,
       (error) => this.#putError(error),
-      () => this.isOver,
+      () => this.#methodFrame.isOver,
     );
     const { onEnd } = scope;
     scope.onEnd = () => {
@@ -133,32 +128,41 @@ export class Steps {
     };
   }
 
-  get isOver(): boolean {
-    return this.scope.hasEnded || this.task.signal.aborted;
+  frameAt(place: Scope | StepScope): StepFrame {
+    return place instanceof StepScope ? (this.#innerFrames.get(place) as StepFrame) : this.#methodFrame;
   }
 
-  async take(name: string, fn: () => unknown, atMostOnce: boolean): Promise<unknown> {
-    for (let earlier = this.#uses.get(name); earlier?.freed; earlier = this.#uses.get(name)) await earlier.freed;
-    const use = this.#beginUse(name);
+  /** take returns the result of a step. `name` is the stored name. */
+  async take(frame: StepFrame, name: string, body: StepBody): Promise<unknown> {
+    for (let freed = frame.whenFreed(name); freed; freed = frame.whenFreed(name)) await freed;
+    const use = frame.beginUse(name);
+    const { position } = use;
+    this.#uses++;
+    this.#requested.set(name, Math.max(position.count, this.#requested.get(name) ?? 0));
     let ending: Ending;
     let stored: MethodStep | undefined;
     try {
       this.#loading ??= this.#load((page) => this.#ask(() => this.#store.load(page)));
       await this.#loading;
-      this.#throwIfOver();
-      stored = this.#earlier.take(use.position);
+      frame.throwIfOver();
+      if (frame.outer && !this.#storesErrors) {
+        throw new NonRetryableError(
+          `${titleOfStep(name)} is an inner step, which needs newer nodes; upgrade all nodes`,
+        );
+      }
+      stored = position.outcome ?? this.#earlier.take(position);
       if (stored) use.slot = this.#order.reserve(stored.order);
-      ending = { value: await (stored ? this.#replay(use, stored) : this.#run(use, fn, atMostOnce)) };
+      ending = { value: await (stored ? this.#replay(use, stored, body) : this.#run(use, body)) };
     } catch (error) {
       ending = { error };
     }
-    if (!use.hasBegun && (this.isOver || this.hasMethodFailed)) warnOfSkippedStep(this.scope, name);
+    if (!use.hasBegun && frame.refusesSteps) frame.warnOfSkipped(name);
     use.isSettled = true;
     if (use.slot) {
-      const turn = use.slot.awaitTurn(use.hasOutcome && !stored, this.#uses.size === 1);
+      const turn = use.slot.awaitTurn(use.hasOutcome && !stored, this.#uses === 1);
       use.freed = turn.then(() => this.#endUse(use));
       await use.freed;
-      this.#throwIfOver();
+      frame.throwIfOver();
     } else {
       this.#endUse(use);
     }
@@ -166,32 +170,25 @@ export class Steps {
     return ending.value;
   }
 
-  /** storeErrors must precede each call of another key that the method itself makes. See `KeptErrors.store`. */
-  storeErrors(): Promise<void> | undefined {
-    return this.#kept.store();
+  /**
+   * storeErrors must precede each call of another key. `caller` is the step whose function makes the call, which goes on
+   * only from the errors of its inner steps. See `KeptErrors.store`.
+   */
+  storeErrors(caller: StepScope | undefined): Promise<void> | undefined {
+    return this.#kept.store((name) => name.startsWith(caller?.innerPrefix ?? ''));
   }
 
-  /**
-   * waitForRunning lets the running steps store their outcomes after the method has failed or was cancelled. Otherwise, the
-   * next attempt would repeat their effects. The method's scope must not have ended.
-   */
+  /** waitForRunning must follow a failure or a cancellation of the method. See `StepFrame.waitForRunning`. */
   async waitForRunning(): Promise<void> {
-    this.hasMethodFailed = true;
-    if (this.#uses.size === 0) return;
-    await within(
-      graceMs,
-      new Promise<void>((resolve) => {
-        this.#onLastUseEnded = resolve;
-      }),
-    );
+    await this.#methodFrame.waitForRunning();
   }
 
   warnIfRunning(): void {
-    const running = [...this.#uses.values()].find(({ isSettled }) => !isSettled);
-    if (!running || this.task.signal.aborted) return;
+    const name = this.#methodFrame.unsettled;
+    if (name === undefined || this.task.signal.aborted) return;
     this.scope.warnOnce(
       'running',
-      `the method has returned while its step ${show(running.position.name)} is running, ` +
+      `the method has returned while its step ${showStep(name)} is running, ` +
         "so the step's outcome isn't stored; await the step before the method returns",
     );
   }
@@ -201,11 +198,11 @@ export class Steps {
     if (this.task.signal.aborted) return;
     const report = async () => {
       if (!this.#isLoaded) await this.#load((page) => this.#store.load(page));
-      const unused = this.#earlier.findUnused(({ name, count }) => count <= (this.#requested.get(name) ?? 0));
+      const unused = this.#earlier.findUnused((step) => this.#wasUsed(step));
       if (unused.length === 0) return;
       const names = unused
         .slice(0, maxNamesInWarning)
-        .map(({ name, count }) => show(name) + (count > 1 ? ` #${count}` : ''));
+        .map(({ name, count }) => showStep(name) + (count > 1 ? ` #${count}` : ''));
       const more = unused.length > names.length ? ` and ${unused.length - names.length} more` : '';
       this.scope.warn(
         `the method has returned without using stored steps of an earlier attempt: ${names.join(', ')}${more}. ` +
@@ -216,30 +213,18 @@ export class Steps {
     await within(optionalMs, report()).catch(() => {});
   }
 
-  #beginUse(name: string): Use {
-    if (this.isOver || this.hasMethodFailed) {
-      warnOfSkippedStep(this.scope, name);
-      this.#throwIfOver();
-      throw outlivedError();
-    }
-    if (this.#uses.has(name)) {
-      throw new NonRetryableError(
-        `${titleOfStep(name)} is already running; give parallel steps different names, such as the IDs of their items. ` +
-          'To retry a step, for example after Promise.race, wait until it has ended, because another name gets another ID',
-      );
-    }
-    const position = this.#positions.get(name) ?? newPosition(name, 1);
-    const use = { position, hasBegun: false, isSettled: false, hasOutcome: false };
-    this.#positions.set(name, position);
-    this.#uses.set(name, use);
-    this.#requested.set(name, position.count);
-    return use;
+  #wasUsed({ name, count }: StepName): boolean {
+    if (count <= (this.#requested.get(name) ?? 0)) return true;
+    let prefix = '';
+    return outerStepsOf(name).some((outer) => {
+      prefix += `${outer}\0`;
+      return this.#answered.has(prefix);
+    });
   }
 
-  #endUse({ position: { name, count }, hasOutcome }: Use): void {
-    if (hasOutcome) this.#positions.set(name, newPosition(name, count + 1));
-    this.#uses.delete(name);
-    if (this.#uses.size === 0) this.#onLastUseEnded?.();
+  #endUse(use: Use): void {
+    this.#uses--;
+    use.frame.endUse(use);
   }
 
   async #load(loadPage: StepStore['load']): Promise<void> {
@@ -262,36 +247,54 @@ export class Steps {
     }
   }
 
-  async #replay(use: Use, stored: MethodStep): Promise<unknown> {
+  async #replay(use: Use, stored: MethodStep, { items }: StepBody): Promise<unknown> {
+    const { position, frame } = use;
     use.hasBegun = true;
     use.isSettled = true;
+    this.#answered.add(prefixInside(position));
     if (stored.status === stepStatuses.started) {
-      use.position.isStarted = true;
-      throw new StepInterrupted(stored.name, this.#idOf(stored));
+      position.isStarted = true;
+      throw this.#interruptionOf(position);
     }
     if (isOrdinaryError(stored)) {
-      use.position.counts = decodeChildCounts(stored) ?? use.position.counts;
-      return outcomeOf(stored, this.scope);
+      const counts = decodeChildCounts(stored);
+      if (counts) position.restoreCounts(counts);
+      this.#earlier.discardInnerErrors(stored);
+    } else {
+      await this.#streamAgain(stored, frame.outer);
+      use.hasOutcome = true;
+      position.outcome = stored;
     }
-    const chunks = splitJson(stored.streamed.trim()).flatMap((json) => json.trim() || []);
-    await Promise.all(
-      chunks.map((json) =>
-        json.startsWith('"') ? streamEncoded(this.task, JSON.parse(json), false) : streamEncoded(this.task, json, true),
-      ),
-    );
-    use.hasOutcome = true;
-    return outcomeOf(stored, this.scope);
+    if (stored.status !== stepStatuses.done) items?.restore(stored);
+    const value = outcomeOf(stored, this.scope);
+    if (items && !Array.isArray(value)) {
+      const problem = `the stored result of ${titleOfStep(stored.name)} is no array, so it can't be yielded`;
+      throw new StateError(`${problem}. ${adviseToForget(stored, this.scope)}`);
+    }
+    items?.restore(stored);
+    return value;
   }
 
-  async #run(use: Use, fn: () => unknown, atMostOnce: boolean): Promise<unknown> {
-    const { position } = use;
+  async #streamAgain({ streamed }: MethodStep, outer: StepScope | undefined): Promise<void> {
+    const sending = itemsOf(streamed).map((json) => {
+      if (json === 'null') return dropText(this.task, outer);
+      const isJson = !json.startsWith('"');
+      return streamEncoded(this.task, outer, isJson ? json : JSON.parse(json), isJson);
+    });
+    await Promise.all(sending);
+  }
+
+  async #run(use: Use, body: StepBody): Promise<unknown> {
+    const { position, frame } = use;
     const { name, count } = position;
-    if (position.isStarted) throw new StepInterrupted(name, this.#idOf(position));
-    const storing = this.#kept.store(name);
+    const { atMostOnce, items } = body;
+    if (position.isStarted) throw this.#interruptionOf(position);
+    // A loop that retries this step, or one of its outer steps, doesn't go on from their errors.
+    const retried = [name, ...(frame.outer?.chain ?? []).map((outer) => outer.name)];
+    const storing = this.#kept.store((other) => !retried.includes(other));
     if (storing) await storing;
     if (!atMostOnce && performance.now() - this.#confirmedAt > confirmedMs) await this.#confirm();
-    this.#throwIfOver();
-    if (this.hasMethodFailed) throw outlivedError(); // while this step was waiting for a node
+    frame.throwIfRefusing(); // it can have failed while this step was waiting for a node
     if (this.#size >= maxSteps) {
       const message = `${titleOfStep(name)} would exceed the limit of ${maxSteps} steps in a call`;
       throw new StateError(`${message}; continue in another call, for example with a timer`, codes.stateLimit);
@@ -303,58 +306,64 @@ export class Steps {
         const started = { ...empty, status: stepStatuses.started };
         const { earlier } = await this.#ask(() => this.#store.put(started));
         position.isStarted = true;
-        if (earlier) return await this.#replay(use, earlier);
+        if (earlier) return await this.#replay(use, earlier, body);
       }
-      this.#throwIfOver();
+      frame.throwIfOver();
       use.hasBegun = true;
       const guard = this.scope.state && new StepGuard(this.scope.state);
-      const running = new StepScope(this.scope, name, this.#idOf(position), position.counts, guard);
+      const running = new StepScope(this.scope, frame.outer, position, this.#idOf(position), position.counts, guard);
       const began = performance.now();
-      const ending = await this.#execute(running, fn);
+      const fn = items ? () => items.collect(body.fn(), () => frame.throwIfOver()) : body.fn;
+      const ending = await this.#execute(running, new StepFrame(running, position.inner), fn);
       const ended = { ...empty, durationUs: Math.round((performance.now() - began) * 1000), order: ++this.#lastOrder };
       use.slot = this.#order.reserve(ended.order);
-      if (atMostOnce) return await this.#storeOutcome(use, running, ending, ended);
-      return await this.#storeOrKeep(use, running, ending, ended);
+      const execution = { use, running, items, ending, ended };
+      return await (atMostOnce ? this.#storeOutcome(execution) : this.#storeOrKeep(execution));
     } finally {
       if (!position.isStarted && !use.hasOutcome) this.#size--;
     }
   }
 
-  async #execute(running: StepScope, fn: () => unknown): Promise<Ending> {
+  /** execute runs a function, and ends the frame of its inner steps as a method ends its own. */
+  async #execute(running: StepScope, inner: StepFrame, fn: () => unknown): Promise<Ending> {
     const { guard } = running;
     this.#running.add(running);
+    this.#innerFrames.set(running, inner);
+    let ending: Ending;
     try {
-      return { value: await running.run(guard ? () => guard.call(fn) : fn) };
+      ending = { value: await running.run(guard ? () => guard.call(fn) : fn) };
     } catch (error) {
       running.hasFailed = true;
-      return { error };
-    } finally {
-      this.#running.delete(running);
-      running.end();
+      ending = { error };
     }
+    const waiting = (running.hasFailed || this.task.signal.aborted) && inner.waitForRunning();
+    if (waiting) await waiting;
+    const outliving = inner.unsettled;
+    if (outliving !== undefined && !inner.isOver) inner.warnOfOutlived(outliving);
+    this.#running.delete(running);
+    running.end();
+    this.#kept.dropInside(running.innerPrefix);
+    return ending;
   }
 
-  /** storeOrKeep ends the execution of an ordinary step. `ended` lacks only the status and the content. */
-  async #storeOrKeep(
-    use: Use,
-    running: StepScope,
-    ending: Ending,
-    ended: Omit<MethodStep, 'status'>,
-  ): Promise<unknown> {
+  /** storeOrKeep ends the execution of an ordinary step. */
+  async #storeOrKeep(execution: Execution): Promise<unknown> {
+    const { use, running, items, ending, ended } = execution;
     if ('error' in ending) {
-      this.#throwIfOver();
+      use.frame.throwIfOver();
       const error = findStateChange(running, ending) ?? ending.error;
-      const { lacks, ...fields } = encodeError(error, running.counts);
+      const encoded = encodeError(error, use.position.encodeCounts());
+      const { lacks, ...fields } = items?.addTo(encoded, maxStepErrorBytes) ?? encoded;
       this.#kept.keep({ ...ended, ...fields, status: stepStatuses.raised }, lacks);
       throw error;
     }
     try {
-      return await this.#storeOutcome(use, running, ending, ended);
+      return await this.#storeOutcome(execution);
     } catch (error) {
       if (use.hasOutcome || !(error instanceof StateError)) throw error;
-      const { lacks: _, ...fields } = encodeError(error, running.counts);
+      const { lacks: _, ...fields } = encodeError(error, use.position.encodeCounts());
       await this.#putError({ ...ended, ...fields, status: stepStatuses.unstorable }).catch((problem: unknown) => {
-        if (this.isOver) throw error;
+        if (use.frame.isOver) throw error;
         this.scope.warnOnce(
           `unstorable ${running.name}`,
           `the function of ${titleOfStep(running.name)} has returned, but neither its result nor the error about it is ` +
@@ -368,35 +377,49 @@ export class Steps {
   }
 
   /** storeOutcome stores DONE or FAILED, and returns the value for the method. It throws a StateError if it can't. */
-  async #storeOutcome(
-    use: Use,
-    running: StepScope,
-    ending: Ending,
-    ended: Omit<MethodStep, 'status'>,
-  ): Promise<unknown> {
-    if ('error' in ending || this.scope.hasEnded) this.#throwIfOver();
+  async #storeOutcome({ use, running, items, ending, ended }: Execution): Promise<unknown> {
+    const { frame, position } = use;
+    const { name } = position;
+    if ('error' in ending || frame.hasEnded) frame.throwIfOver();
     const changed = findStateChange(running, ending);
     if (changed) throw changed;
+    const room = this.#store.maxRequestBytes - envelopeBytes - Buffer.byteLength(name);
     const content =
       'error' in ending
-        ? { status: stepStatuses.failed, ...this.#encodeFailure(running.name, ending.error) }
-        : { status: stepStatuses.done, value: encodeResult(running.name, ending.value) };
-    const outcome = { ...ended, ...content, streamed: encodeStreamed(running) };
+        ? { status: stepStatuses.failed, ...this.#encodeFailure(name, ending.error, items, room - maxReasonBytes) }
+        : { status: stepStatuses.done, value: items?.encode() ?? encodeResult(name, ending.value), error: '' };
+    const streamed = encodeStreamed(
+      running,
+      room - Buffer.byteLength(content.value) - Buffer.byteLength(content.error),
+    );
+    const outcome = { ...ended, ...content, streamed };
     const { earlier = outcome } = await this.#ask(() => this.#store.put(outcome)).catch(async (error: unknown) => {
       // The cancellation can also arrive during the write.
-      const isLate = outcome.status === stepStatuses.done && this.task.signal.aborted && !this.scope.hasEnded;
+      const isLate = outcome.status === stepStatuses.done && this.task.signal.aborted && !frame.hasEnded;
       if (isLate) await this.#store.putLate(outcome, optionalMs).catch(() => {});
       throw error;
     });
     use.hasOutcome = true;
-    this.#kept.drop(running.name);
+    position.outcome = { ...earlier, order: ended.order };
+    this.#kept.drop(name);
     if ('error' in ending && earlier.value === outcome.value) throw ending.error;
-    return outcomeOf(earlier, this.scope);
+    if (!items) return outcomeOf(earlier, this.scope);
+    if (earlier.value === outcome.value) return undefined;
+    throw new Error(
+      `an earlier attempt has stored another outcome of ${titleOfStep(name)} meanwhile, so the yielded items don't count; ` +
+        'the next attempt gets the stored items',
+    );
   }
 
   /** encodeFailure encodes the error of a step with atMostOnce. It warns now, because only later attempts get the copy. */
-  #encodeFailure(name: string, error: unknown): Pick<MethodStep, 'value' | 'error'> {
-    const { lacks, ...fields } = encodeError(error);
+  #encodeFailure(
+    name: string,
+    error: unknown,
+    items: YieldedItems | undefined,
+    room: number,
+  ): Pick<MethodStep, 'value' | 'error'> {
+    const encoded = encodeError(error);
+    const { lacks, ...fields } = items?.addTo(encoded, Math.min(room, maxStepValueBytes)) ?? encoded;
     if (lacks.length > 0) {
       this.scope.warnOnce(
         `inexact ${name}`,
@@ -423,18 +446,17 @@ export class Steps {
 
   /** ask sends a request, and cancels the attempt if the cluster has taken it back. */
   async #ask<T extends { isStale: boolean }>(send: () => Promise<T>): Promise<T> {
-    this.#throwIfOver();
+    this.#methodFrame.throwIfOver();
     const sentAt = performance.now();
     const answer = await send();
-    if (answer.isStale && !this.isOver) this.#store.cancelAttempt();
-    this.#throwIfOver();
+    if (answer.isStale && !this.#methodFrame.isOver) this.#store.cancelAttempt();
+    this.#methodFrame.throwIfOver();
     this.#confirmedAt = Math.max(this.#confirmedAt, sentAt);
     return answer;
   }
 
-  #throwIfOver(): void {
-    this.task.signal.throwIfAborted();
-    if (this.scope.hasEnded) throw outlivedError();
+  #interruptionOf(step: StepName): StepInterrupted {
+    return new StepInterrupted(ownNameOf(step.name), this.#idOf(step), showStep(step.name));
   }
 
   /** idOf returns a UUID of version 5 in the namespace of the call's ID. All libraries and releases must agree on it. */
@@ -445,14 +467,6 @@ export class Steps {
     hash[8] = (hash.readUInt8(8) & 0x3f) | 0x80;
     return hash.toString('hex', 0, 16).replace(/^(.{8})(.{4})(.{4})(.{4})/, '$1-$2-$3-$4-');
   }
-}
-
-function newPosition(name: string, count: number): Position {
-  return { name, count, counts: { children: 0, calls: new Map() }, isStarted: false };
-}
-
-function outlivedError(): Error {
-  return new NonRetryableError(`a step has outlived its method; let the method await it. ${outlivedAdvice}`);
 }
 
 /** findStateChange returns the error for a function that has changed the state. */

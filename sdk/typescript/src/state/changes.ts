@@ -10,11 +10,13 @@ import type { StateObjects } from './objects.js';
 import { checkNames, type StateType, type VersionedFields } from './state-type.js';
 import { keepUnknownMembers } from './unknown-members.js';
 
-export const operations = { set: 1, append: 2, remove: 3, appendItems: 4, replaceItems: 5 } as const;
+export const operations = { set: 1, append: 2, remove: 3, appendItems: 4, replaceItems: 5, cutItems: 6 } as const;
 
 /** isListChange reports whether a change belongs to a stored list, and not to a field of the state. */
 export function isListChange({ operation }: FieldChange): boolean {
-  return operation === operations.appendItems || operation === operations.replaceItems;
+  return (
+    operation === operations.appendItems || operation === operations.replaceItems || operation === operations.cutItems
+  );
 }
 
 /** Base is the state before a method. */
@@ -113,9 +115,15 @@ export class ChangePlanner {
 export function diffFields(before: Fields, after: Fields): FieldChange[] {
   return findChangedFields(after, before).map((name) => {
     const json = after.get(name);
-    if (json === undefined) return { name, operation: operations.remove, value: '', items: [] };
+    if (json === undefined) return { name, operation: operations.remove, value: '', items: [], keptItems: 0 };
     const items = findAppended(before.get(name), json);
-    return { name, operation: items ? operations.append : operations.set, value: items ?? json, items: [] };
+    return {
+      name,
+      operation: items ? operations.append : operations.set,
+      value: items ?? json,
+      items: [],
+      keptItems: 0,
+    };
   });
 }
 

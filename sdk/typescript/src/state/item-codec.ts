@@ -1,7 +1,9 @@
 import { show } from '../base/options.js';
 import { describeIssues, type Schema } from '../base/schema.js';
+import { decodeUntyped } from '../base/values.js';
 import { messageOf, StateError } from '../errors.js';
-import { decodeExactly, encodeExactly, findDifference } from './json.js';
+import { adviseJsonForm, decodeExactly, encodeExactly, findDifference } from './json.js';
+import { JsonItem } from './json-item.js';
 import { validateState } from './schema.js';
 
 /** ItemCodec converts the items of one stored list to and from JSON, by the rules of stored state. */
@@ -20,8 +22,9 @@ export class ItemCodec {
   /** encode throws a StateError if the item would be read differently. */
   encode(item: unknown, position: number): string {
     const path = `${this.name}.${position}`;
+    let json: string | undefined;
     try {
-      const json = encodeExactly(path, item);
+      json = encodeExactly(path, item);
       const read = this.#applySchema(path, json);
       if (read === json) return json;
       const asFields = (text: string) => new Map([[String(position), text]]);
@@ -29,17 +32,23 @@ export class ItemCodec {
       if (difference) throw new Error(difference);
       return json;
     } catch (error) {
-      throw new StateError(`an item of ${this.title} can't be stored exactly: ${messageOf(error)}`);
+      const advice = json === undefined ? `. ${adviseJsonForm('append')}` : '';
+      throw new StateError(`an item of ${this.title} can't be stored exactly: ${messageOf(error)}${advice}`);
     }
   }
 
-  /** decode returns a new value. It throws a StateError if the item doesn't fit its type. */
-  decode(json: string, position: number): unknown {
+  /** decode returns a new value. If the item doesn't fit its type, it throws a StateError, or with orJson returns a JsonItem. */
+  decode(json: string, position: number, orJson = false): unknown {
     const path = `${this.name}.${position}`;
     try {
       return decodeExactly(path, this.#applySchema(path, json));
-    } catch (error) {
-      throw new StateError(`item ${position} of ${this.title} doesn't fit its type: ${messageOf(error)}`);
+    } catch (cause) {
+      const error = new StateError(
+        `item ${position} of ${this.title} doesn't fit its type: ${messageOf(cause)}. To get such items as JSON, read ` +
+          `this.${this.name}.orJson(), or pass { orJson: true } to readList`,
+      );
+      if (orJson) return new JsonItem(decodeUntyped(json), position, error);
+      throw error;
     }
   }
 

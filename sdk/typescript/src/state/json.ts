@@ -58,6 +58,11 @@ export function encodeExactly(root: string, rootValue: unknown, skippedItems = 0
   return encode(rootValue, skippedItems);
 }
 
+/** adviseJsonForm returns the way out of an error of encodeExactly. */
+export function adviseJsonForm(verb: 'return' | 'yield' | 'append'): string {
+  return `For an object of a library, ${verb} its JSON form, such as JSON.parse(JSON.stringify(value))`;
+}
+
 /** namesOf returns the names of the members that are stored. It throws if the object itself would change. */
 function namesOf(value: object, refuse: (problem: string) => Error): string[] {
   if (!isPlainObject(value)) {
@@ -119,6 +124,11 @@ export function splitJson(json: string): string[] {
     start = index + 1;
   }
   return parts;
+}
+
+/** itemsOf returns the JSON of the items of a list that any library has written. An empty text has no items. */
+export function itemsOf(json: string): string[] {
+  return splitJson(json.trim()).flatMap((item) => item.trim() || []);
 }
 
 /** membersOf returns the members of an object by name, or the items of a list by position. */

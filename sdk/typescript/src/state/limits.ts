@@ -4,12 +4,15 @@ import { deletedField } from './nested-defaults.js';
 export const maxKeyBytes = 1 << 20;
 export const maxFields = 1000;
 export const maxLists = 16;
-export const maxCallItemBytes = 1 << 20;
+export const maxCallItemBytes = 3 << 20;
 export const maxPageItems = 1000;
 export const maxSteps = 10_000;
 export const maxStepErrors = 1000;
 export const maxUnusedSteps = 1000;
-export const maxStepValueBytes = 1 << 20;
+export const maxStepValueBytes = 3 << 20;
+/** The errors of all ordinary steps of a call share this limit. */
+export const maxStepErrorBytes = 1 << 20;
+export const maxStepDepth = 8;
 export const maxStepStreamedBytes = 2 << 20;
 const nearlyFull = 0.8;
 const maxNamedFields = 3;

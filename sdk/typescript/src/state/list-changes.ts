@@ -3,24 +3,28 @@ import { codes, StateError } from '../errors.js';
 import type { FieldChange } from '../wire/generated.js';
 import { operations } from './changes.js';
 import { maxCallItemBytes, maxLists } from './limits.js';
-import { emptyList, type Lists, type ListVersion } from './list-version.js';
+import { emptyList, type Lists, type ListVersion, sizeOfItems } from './list-version.js';
 
-/** ListView is a list at one moment: its stored items, and then the JSON of the items that the running method has added. */
+/** ListView is a list at one moment: its first stored items, and then the JSON of the items that the running method has added. */
 export interface ListView {
   readonly stored: ListVersion;
+  /** The number of stored items that the running method hasn't removed. */
+  readonly kept: number;
   /** Later appends extend this array beyond `length`. */
   readonly added: readonly string[];
   readonly length: number;
 }
 
-export function viewOf(stored = emptyList, added: readonly string[] = []): ListView {
-  return { stored, added, length: stored.length + added.length };
+export function viewOf(stored = emptyList): ListView {
+  return { stored, kept: stored.length, added: [], length: stored.length };
 }
 
 interface Draft {
-  /** True if the commit must remove stored items. */
-  readonly isCleared: boolean;
-  readonly items: string[];
+  readonly stored: ListVersion;
+  kept: number;
+  /** Views share this array, so it never shrinks. Only its first `count` items belong to the list. */
+  items: string[];
+  count: number;
   bytes: number;
 }
 
@@ -37,7 +41,8 @@ export class ListChanges {
 
   view(name: string): ListView {
     const draft = this.#drafts.get(name);
-    return viewOf(draft?.isCleared ? emptyList : this.base.get(name), draft?.items);
+    if (!draft) return viewOf(this.base.get(name));
+    return { stored: draft.stored, kept: draft.kept, added: draft.items, length: draft.kept + draft.count };
   }
 
   /** checkRoom throws a StateError unless the call can add items with `bytes` bytes. */
@@ -55,33 +60,56 @@ export class ListChanges {
       const problem = `the key would have ${maxLists + 1} lists, but the limit is ${maxLists}`;
       throw this.#limitError(name, `${problem}; clear a list. Lists that the class no longer declares count too`);
     }
-    const draft = this.#drafts.get(name) ?? { isCleared: false, items: [], bytes: 0 };
-    this.#drafts.set(name, draft);
+    const draft = this.#draftOf(name);
+    if (draft.items.length > draft.count) draft.items = draft.items.slice(0, draft.count);
     for (const json of items) draft.items.push(json);
+    draft.count += items.length;
     draft.bytes += bytes;
     this.#bytes += bytes;
   }
 
-  clear(name: string): void {
-    this.#bytes -= this.#drafts.get(name)?.bytes ?? 0;
-    if (this.base.has(name)) this.#drafts.set(name, { isCleared: true, items: [], bytes: 0 });
-    else this.#drafts.delete(name);
+  /** truncate keeps the first `length` items. */
+  truncate(name: string, length: number): void {
+    if (length >= this.view(name).length) return;
+    const draft = this.#draftOf(name);
+    draft.kept = Math.min(draft.kept, length);
+    const count = length - draft.kept;
+    const freed = sizeOfItems(draft.items.slice(count, draft.count));
+    draft.count = count;
+    draft.bytes -= freed;
+    this.#bytes -= freed;
+    if (count === 0 && draft.kept === draft.stored.length) this.#drafts.delete(name);
+  }
+
+  /** removeLastStored removes the last of the kept items. The items that the method has added move up. */
+  removeLastStored(name: string): void {
+    this.#draftOf(name).kept--;
   }
 
   encode(): FieldChange[] {
-    return [...this.#drafts].map(([name, { isCleared, items }]) => {
-      return { name, operation: isCleared ? operations.replaceItems : operations.appendItems, value: '', items };
+    return [...this.#drafts].map(([name, { stored, kept, items, count }]) => {
+      const change = { name, value: '', items: items.slice(0, count), keptItems: 0 };
+      if (kept === stored.length) return { ...change, operation: operations.appendItems };
+      return { ...change, operation: kept > 0 ? operations.cutItems : operations.replaceItems, keptItems: kept };
     });
   }
 
   /** apply returns the lists that the cluster stores if the commit with this version counts. */
   apply(version: string): Lists {
     const lists = new Map(this.base);
-    for (const [name, { items, bytes }] of this.#drafts) {
-      if (items.length > 0) lists.set(name, this.view(name).stored.withItems(version, items, bytes));
+    for (const [name, { stored, kept, items, count, bytes }] of this.#drafts) {
+      const rest = kept < stored.length ? stored.cut(version, kept) : stored;
+      if (kept + count > 0) lists.set(name, rest.withItems(version, items.slice(0, count), bytes));
       else lists.delete(name);
     }
     return lists;
+  }
+
+  #draftOf(name: string): Draft {
+    const stored = this.base.get(name) ?? emptyList;
+    const draft = this.#drafts.get(name) ?? { stored, kept: stored.length, items: [], count: 0, bytes: 0 };
+    this.#drafts.set(name, draft);
+    return draft;
   }
 
   #countLists(): number {

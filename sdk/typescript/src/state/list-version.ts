@@ -47,6 +47,14 @@ export class ListVersion {
     return next;
   }
 
+  /** cut returns the list after the commit with this version has removed the items from the position `length` on. */
+  cut(version: string, length: number): ListVersion {
+    const next = new ListVersion(version, length);
+    const items = this.#cached.slice(0, Math.max(0, length - this.cacheStart));
+    next.#setCache(items, sizeOfItems(items));
+    return next;
+  }
+
   #setCache(items: readonly string[], bytes: number): void {
     let first = 0;
     this.#cachedBytes = bytes;
@@ -66,6 +74,6 @@ export function createLists(heads: readonly ListHead[] | undefined): Lists {
   return new Map(heads.map(({ name, generation, length }) => [name, new ListVersion(generation, length)]));
 }
 
-function sizeOfItems(items: readonly string[]): number {
+export function sizeOfItems(items: readonly string[]): number {
   return items.reduce((sum, json) => sum + Buffer.byteLength(json), 0);
 }

@@ -8,6 +8,9 @@ import { CallError, codes } from '../errors.js';
 import { describeFailure } from '../instances/failure.js';
 import { currentScope, type Scope } from '../scope.js';
 
+/** The default of a node's setting max-message. */
+export const maxMessage = 4 << 20;
+
 /** FakeRequest is a call that can have the user of a ticket, or the ID of a timer. */
 export interface FakeRequest extends Request {
   readonly user?: string;
@@ -40,13 +43,18 @@ export class FakeCall implements Call<unknown> {
   timerBeganMs = Number.POSITIVE_INFINITY;
   /** The value of hasAtMostOnceWork when the call has failed. An unfinished call below it may have counted then. */
   #wasSpent = false;
+  /** True during an attempt. */
+  isRunning = false;
   readonly #chunks: SentChunk[] = [];
+  /** The position of the first chunk that doesn't belong to a dead attempt. */
+  #latestStart = 0;
   readonly #changes = new EventEmitter().setMaxListeners(0);
   #outcome: Envelope | CallError | undefined;
   #attempt: AbortController | undefined;
 
   constructor(
     readonly request: FakeRequest,
+    readonly createdMs: number,
     readonly runId: string = randomUUID(),
   ) {
     this.releasesKey = request.metadata['limpet.release'] === 'true';
@@ -81,8 +89,26 @@ export class FakeCall implements Call<unknown> {
   /** beginAttempt returns the controller that aborts the new attempt. */
   beginAttempt(): AbortController {
     if (this.#chunks.at(-1)?.restart === false) this.add({ text: '', restart: true });
+    this.isRunning = true;
     this.#attempt = new AbortController();
     return this.#attempt;
+  }
+
+  /** requeue records that an attempt has ended, and that another one will follow. */
+  requeue(): void {
+    this.isRunning = false;
+    this.#latestStart = this.#chunks.length;
+  }
+
+  /** withLatestAttempt returns this call for a reader that skips the text of dead attempts. */
+  withLatestAttempt(): Call<unknown> {
+    return {
+      runId: this.runId,
+      result: () => this.result(),
+      instance: () => this.instance(),
+      cancel: () => this.cancel(),
+      [Symbol.asyncIterator]: () => this.#read(this.#latestStart),
+    };
   }
 
   abortAttempt(reason: Error): void {
@@ -125,11 +151,15 @@ export class FakeCall implements Call<unknown> {
     return this.instanceInfo && { ...this.instanceInfo };
   }
 
-  async *[Symbol.asyncIterator](): AsyncGenerator<Chunk> {
-    for (let next = 0; next < this.#chunks.length || !this.#outcome; ) {
+  [Symbol.asyncIterator](): AsyncGenerator<Chunk> {
+    return this.#read(0);
+  }
+
+  async *#read(start: number): AsyncGenerator<Chunk> {
+    for (let next = start; next < this.#chunks.length || !this.#outcome; ) {
       const chunk = this.#chunks[next];
       if (chunk) {
-        next++;
+        if (next++ === start && chunk.restart) continue; // this reader has no text to discard
         yield decodeChunk(chunk, this.request.method);
       } else {
         await this.#nextChange();

@@ -29,7 +29,7 @@ import {
 } from '../caller.js';
 import { encodeOutput } from '../cluster/executor.js';
 import { type Definition, describeTimerOnly, type Method } from '../definition.js';
-import { CallError, ClusterError, codes } from '../errors.js';
+import { CallError, ClusterError, codes, describeLargeArgument } from '../errors.js';
 import { describeFailure } from '../instances/failure.js';
 import { stepsOf } from '../instances/steps.js';
 import { anObjectOfTotals, readTotals } from '../resource.js';
@@ -40,8 +40,8 @@ import { checkNames } from '../state/state-type.js';
 import type { Stateful } from '../stateful.js';
 import type { Stored } from '../stored.js';
 import { aUser, type TicketRequest, type UrlRequest } from '../tickets.js';
-import type { Commit } from '../wire/generated.js';
-import { currentMethod, FakeCall, type FakeRequest } from './fake-call.js';
+import type { Commit, UnfinishedCall } from '../wire/generated.js';
+import { currentMethod, FakeCall, type FakeRequest, maxMessage } from './fake-call.js';
 import { FakeChildren } from './fake-children.js';
 import { FakeDisk } from './fake-disk.js';
 import { readItems } from './fake-lists.js';
@@ -49,6 +49,7 @@ import { FakePauses, pauseAfter } from './fake-pauses.js';
 import { type FakeBinding, FakeSpace, keyLeft } from './fake-space.js';
 import { FakeSteps } from './fake-steps.js';
 import { FakeStore, hasData, type Row, type StoredTimer } from './fake-store.js';
+import { textSinkFor } from './fake-text.js';
 
 /** FakeTimer is a timer whose call hasn't completed. */
 export interface FakeTimer {
@@ -69,8 +70,6 @@ const stateReplaced = new Error('the state was replaced during the call');
 
 /** advance gives up after this many rounds of timers at one moment. */
 const maxRounds = 10_000;
-/** The default of a node's setting max-message. */
-const maxMessage = 4 << 20;
 
 /**
  * FakeCluster executes all calls of an app's classes in this process, until it is stopped. It stands in for a cluster
@@ -127,6 +126,7 @@ export class FakeCluster {
       ...this.#callsWith({}),
       watch: (request, sink) =>
         this.#store.eventsOf(request.definition, request.key).watch(request, sink, this.#stopped),
+      listCalls: async (definition, key) => this.#listCalls(definition, key),
       createTicket: async (definition, request) => unsignedTicket(definition, request, this.#store.nowMs),
       createUrl: (definition, request) => this.#createUrl(definition, request),
       readState: async (definition, key) => {
@@ -272,7 +272,7 @@ export class FakeCluster {
   /**
    * Kills the worker once, when the outcome of a step has been stored, and before `step` returns. With `stored: false`, it
    * dies after the step's function, and the outcome is lost. `count: 2` chooses the second step with this name in a call.
-   * Without a name, it is the next step whose function runs. The call then starts again, as after `killWorker`.
+   * An inner step goes by its own name. Without a name, it is the next step whose function runs. The call then starts again, as after `killWorker`.
    */
   killWorkerAfterStep(name?: string, options: { count?: number | undefined; stored?: boolean | undefined } = {}): void {
     const where = 'killWorkerAfterStep';
@@ -292,7 +292,7 @@ export class FakeCluster {
     // The result and the commit reach the cluster together, so the call stays completed.
     if (first.request.definition.stateType) return first.result() as Promise<Result>;
     if (first.request.method.atMostOnce) throw lostError(first, workerKilled);
-    return this.#start(new FakeCall(first.request, first.runId)).result() as Promise<Result>;
+    return this.#start(new FakeCall(first.request, first.createdMs, first.runId)).result() as Promise<Result>;
   }
 
   /**
@@ -325,8 +325,24 @@ export class FakeCluster {
     return {
       start: (request) => this.#startOrFindChild({ ...request, ...fields }),
       call: async (request) => (await this.#startOrFindChild({ ...request, ...fields })).result(),
-      attach: async (runId, address) => this.#find(runId, address),
+      attach: async (runId, address, latestAttempt) => {
+        const call = this.#find(runId, address);
+        return latestAttempt ? call.withLatestAttempt() : call;
+      },
     };
+  }
+
+  #listCalls(definition: Definition, key: string): UnfinishedCall[] {
+    return [...this.#calls.values()]
+      .filter(({ hasEnded, request }) => !hasEnded && request.definition === definition && request.key === key)
+      .map(({ runId, isRunning, createdMs, request: { method, user = '', input } }) => ({
+        runId,
+        method: method.name.toLowerCase(),
+        isRunning,
+        user,
+        input: JSON.stringify({ key, input }),
+        createdUnixMs: createdMs,
+      }));
   }
 
   async #createUrl(definition: Definition, { key, port }: UrlRequest): Promise<string> {
@@ -351,18 +367,28 @@ export class FakeCluster {
     if (earlier && !isDeepStrictEqual(earlier.request.input, request.input)) {
       throw new ClusterError(`an earlier call with the idempotencyKey ${show(idempotencyKey)} had another input`, 409);
     }
-    return earlier ?? this.#start(Object.assign(new FakeCall(request), { movesClock: parent?.movesClock ?? true }));
+    return (
+      earlier ??
+      this.#start(Object.assign(new FakeCall(request, this.#store.nowMs), { movesClock: parent?.movesClock ?? true }))
+    );
   }
 
   /** startOrFindChild starts a call. A method's next attempt can get its earlier call instead. */
   async #startOrFindChild(request: FakeRequest): Promise<FakeCall> {
     const { method } = request;
     if (method.timerOnly) throw new ClusterError(`can't call ${method.title}: ${describeTimerOnly(method)}`, 400);
+    const size = Buffer.byteLength(JSON.stringify({ key: request.key, input: request.input }));
+    if (size > maxMessage) {
+      throw new ClusterError(
+        `can't call ${method.title}: ${describeLargeArgument(size, `max-message is ${maxMessage}`)}`,
+        429,
+      );
+    }
     const scope = currentMethod();
     const parent = this.#calls.get(scope?.task?.runId ?? '');
     if (!scope || !parent) return this.#startOnce(request);
     const findOrStart = this.#children.prepare(parent, scope, request);
-    const storing = currentStep() ? undefined : stepsOf(scope)?.storeErrors();
+    const storing = stepsOf(scope)?.storeErrors(currentStep());
     if (storing) await storing;
     scope.task?.signal.throwIfAborted();
     return findOrStart(() => this.#startOnce(request, parent));
@@ -417,7 +443,7 @@ export class FakeCluster {
       const { definition, key } = row;
       const method = definition.methods.find(({ name }) => name.toLowerCase() === timer.method) as Method;
       const options = { metadata: {}, signal: undefined, idempotencyKey: undefined, callId: timer.callId };
-      timer.call = new FakeCall({ definition, method, key, input: inputOf(timer), ...options });
+      timer.call = new FakeCall({ definition, method, key, input: inputOf(timer), ...options }, this.#store.nowMs);
       timer.call.movesClock = movesClock;
       timer.call.timerBeganMs = this.#store.nowMs;
       this.#children.beginTry(timer.call);
@@ -513,6 +539,7 @@ export class FakeCluster {
       } catch (error) {
         if (error === workerKilled || error === stateReplaced || error === keyLeft) {
           if (method.atMostOnce) return lostError(call, error as Error);
+          call.requeue();
           continue; // this doesn't use a retry
         }
         if (call.hasEnded) break;
@@ -527,6 +554,7 @@ export class FakeCluster {
           );
           return Object.assign(failure, { cause: error });
         }
+        call.requeue();
         const pauseMs = pauseAfter(call, retryAfterMs);
         if (pauseMs > 0 && yieldsTurn) return pauseMs;
         if (pauseMs > 0) await this.#pauses.pass(call, pauseMs);
@@ -546,11 +574,6 @@ export class FakeCluster {
     const { signal } = controller;
     const events = this.#store.eventsOf(definition, key);
     events.beginAttempt(call);
-    const stream = async (text: string, isJson = false) => {
-      if (signal.aborted || !text) return;
-      call.add({ text, restart: false, ...(isJson && { isJson }) });
-      events.addChunk(call, text, isJson);
-    };
     const timeOut = () =>
       controller.abort(new TimeoutError(`${method.title} timed out after ${method.timeoutSeconds}s`));
     const timer = setTimeout(timeOut, method.timeoutSeconds * 1000);
@@ -582,7 +605,7 @@ export class FakeCluster {
         callId,
         user,
         signal,
-        stream,
+        ...textSinkFor(call, events, signal),
         interrupt,
         renewFence,
         store,

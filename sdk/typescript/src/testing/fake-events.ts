@@ -79,6 +79,10 @@ export class FakeEvents {
     if (text) this.#sendOfCall(call, { kind: itemKinds.chunk, [isJson ? 'value' : 'text']: text });
   }
 
+  dropText(call: FakeCall): void {
+    this.#sendOfCall(call, { kind: itemKinds.dropped });
+  }
+
   endCall(call: FakeCall, status: string): void {
     this.#sendOfCall(call, { kind: itemKinds.end, status });
     this.#running.delete(call);

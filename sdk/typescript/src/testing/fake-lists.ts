@@ -14,8 +14,12 @@ export interface FakeList extends ListHead {
 /** applyListChanges returns the lists after a commit. The given lists stay valid, in case the commit is refused. */
 export function applyListChanges(before: readonly FakeList[], { changes, version }: Commit): readonly FakeList[] {
   const lists = new Map(before.map((list) => [list.name, list]));
-  for (const { name, operation, items: added } of changes.filter(isListChange)) {
+  for (const { name, operation, items: added, keptItems } of changes.filter(isListChange)) {
     if (operation === operations.replaceItems) lists.delete(name);
+    const old = lists.get(name);
+    if (old && operation === operations.cutItems) {
+      lists.set(name, { name, generation: version, length: keptItems, items: old.items.slice(0, keptItems) });
+    }
     const { generation = version, length = 0, items = [] } = lists.get(name) ?? {};
     items.length = length;
     for (const json of added) items.push(json);

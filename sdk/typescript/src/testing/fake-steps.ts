@@ -1,13 +1,13 @@
 import { show } from '../base/options.js';
+import { ownNameOf, showStep } from '../base/step-name.js';
 import { codes, StateError } from '../errors.js';
 import { isOrdinaryError, keyOf } from '../instances/earlier-steps.js';
 import { type StepStore, stepStatuses } from '../scope.js';
-import { maxStepErrors } from '../state/limits.js';
+import { maxStepErrorBytes, maxStepErrors } from '../state/limits.js';
 import type { MethodStep } from '../wire/generated.js';
-import type { FakeCall } from './fake-call.js';
+import { type FakeCall, maxMessage } from './fake-call.js';
 
 const maxCallBytes = 16 << 20;
-const maxErrorBytes = 1 << 20;
 const overheadBytes = 200;
 
 /** PlannedKill names the step at which the worker dies. Without a name, it is the next step whose function runs. */
@@ -42,6 +42,7 @@ export class FakeSteps {
    */
   storeFor(call: FakeCall, isWorkerKilled: () => boolean): StepStore {
     return {
+      maxRequestBytes: maxMessage,
       load: async ({ onlyCheck }) => ({
         isStale: false,
         steps: onlyCheck ? [] : this.#listOf(call),
@@ -88,7 +89,7 @@ export class FakeSteps {
   #takeKill({ name, count, status }: MethodStep): PlannedKill | undefined {
     const kill = this.plannedKill;
     if (!kill || (status !== stepStatuses.done && status !== stepStatuses.failed)) return undefined;
-    if (kill.name !== undefined && (kill.name !== name || kill.count !== count)) return undefined;
+    if (kill.name !== undefined && (kill.name !== ownNameOf(name) || kill.count !== count)) return undefined;
     this.plannedKill = undefined;
     return kill;
   }
@@ -102,21 +103,23 @@ export class FakeSteps {
     const call: CallSteps = this.#calls.get(callId) ?? { steps: new Map(), bytes: 0, errors: [] };
     this.#calls.set(callId, call);
     const refuse = (problem: string) =>
-      new StateError(`can't store the step ${show(step.name)}: ${problem}`, codes.stateLimit);
+      new StateError(`can't store the step ${showStep(step.name)}: ${problem}`, codes.stateLimit);
     if (isOrdinaryError(step)) {
       const bytes = call.errors.reduce((sum, error) => sum + sizeOf(error), sizeOf(step));
-      if (call.errors.length >= maxStepErrors || bytes > maxErrorBytes) {
-        throw refuse(`a call can store ${maxStepErrors} errors of steps, with ${maxErrorBytes} bytes together`);
+      if (call.errors.length >= maxStepErrors || bytes > maxStepErrorBytes) {
+        throw refuse(`a call can store ${maxStepErrors} errors of steps, with ${maxStepErrorBytes} bytes together`);
       }
       call.errors.push(step);
       return;
     }
-    const bytes = call.bytes + sizeOf(step) - sizeOf(call.steps.get(keyOf(step)));
+    const others = call.bytes - sizeOf(call.steps.get(keyOf(step)));
+    const fitted = step.streamed && others + sizeOf(step) > maxCallBytes ? { ...step, streamed: '[null]' } : step;
+    const bytes = others + sizeOf(fitted);
     if (bytes > maxCallBytes) {
       const problem = `the steps of the call would have ${bytes} bytes, but the limit is ${maxCallBytes}`;
       throw refuse(`${problem}; store large data elsewhere, and return a reference`);
     }
-    call.steps.set(keyOf(step), step);
+    call.steps.set(keyOf(step), fitted);
     call.bytes = bytes;
   }
 }

@@ -1,7 +1,7 @@
 import { CallTimes } from '../base/times.js';
 import { markError, messageOf } from '../errors.js';
 import { kinds } from './call-stream.js';
-import { encodeRequest, hasCode } from './connection.js';
+import { encodeRequest, hasCode, RpcError } from './connection.js';
 import type { AssignedAction, Commit, StepActionEvent, TextChunk } from './generated.js';
 import { forever, type Link, reportTypes } from './link.js';
 import type { Init } from './protobuf.js';
@@ -16,9 +16,13 @@ export function reportOf(action: AssignedAction, fields: Init<StepActionEvent>):
   return { jobRunId, taskRunExternalId, retryCount, ...fields };
 }
 
+export function describeDrop(problem: string): string {
+  return `the rest of this attempt's text is dropped, and the call goes on: ${problem}`;
+}
+
 /** Assignment sends everything about one attempt of a method: its start, its text and its end. */
 export class Assignment {
-  /** Why the cluster has refused text, or empty. */
+  /** Why the cluster has refused JSON values, or empty. Any other refusal only drops text. */
   textError = '';
   readonly times = new CallTimes();
   #startTimer: NodeJS.Timeout | undefined = setTimeout(() => this.#reportStart(true), startDelayMs).unref();
@@ -27,6 +31,8 @@ export class Assignment {
   #nextIndex = 0;
   readonly #unsent: TextChunk[] = [];
   #sending: Promise<void> | undefined;
+  /** The index of the first dropped chunk, from the drop on. */
+  #droppedIndex: number | undefined;
   /** Nodes of release 0.1.0 accept only single chunks. */
   #hasBatches = true;
   #commit: Commit | undefined;
@@ -35,7 +41,7 @@ export class Assignment {
   constructor(
     private readonly link: Link,
     readonly action: AssignedAction,
-    private readonly attempt: { readonly signal: AbortSignal },
+    private readonly attempt: { readonly signal: AbortSignal; warn(message: string): void },
   ) {
     this.#removeStartCopy = link.reportStartIfBlocked(action);
   }
@@ -49,9 +55,16 @@ export class Assignment {
   }
 
   addText(text: string, isJson: boolean): void {
-    this.#reportStart(true);
+    if (this.#droppedIndex !== undefined) return;
     this.#unsent.push({ index: this.takeIndex(), text, isJson });
-    if (!this.signal.aborted && !this.textError) this.#sending ??= this.#sendText();
+    this.#startSending();
+  }
+
+  /** dropText discards all later text. Readers learn of it after the earlier text. */
+  dropText(): void {
+    if (this.#droppedIndex !== undefined) return;
+    this.#droppedIndex = this.takeIndex();
+    this.#startSending();
   }
 
   /** flush waits until the cluster has accepted or refused all text. */
@@ -108,20 +121,40 @@ export class Assignment {
     await sending;
   }
 
+  #startSending(): void {
+    this.#reportStart(true);
+    if (!this.signal.aborted && !this.textError) this.#sending ??= this.#sendText();
+  }
+
   async #sendText(): Promise<void> {
-    try {
-      while (this.#unsent.length > 0 && !this.signal.aborted && !this.textError) {
-        let size = 0;
-        const end = this.#unsent.findIndex(({ text }) => {
-          size += Buffer.byteLength(text) + chunkBytes;
-          return size > batchBytes;
-        });
-        await this.#sendBatch(this.#unsent.splice(0, end < 0 ? this.#unsent.length : Math.max(end, 1)));
-      }
-    } catch (error) {
-      this.textError = `the cluster has refused streamed text: ${messageOf(error)}`;
+    while (this.#unsent.length > 0 && !this.signal.aborted && !this.textError) {
+      let size = 0;
+      const end = this.#unsent.findIndex(({ text }) => {
+        size += Buffer.byteLength(text) + chunkBytes;
+        return size > batchBytes;
+      });
+      const batch = this.#unsent.splice(0, end < 0 ? this.#unsent.length : Math.max(end, 1));
+      await this.#sendBatch(batch).catch((error: unknown) => this.#handleRefusal(batch, error));
+    }
+    if (this.#droppedIndex !== undefined) {
+      const { taskRunExternalId: taskRunId, retryCount: attempt } = this.action;
+      const request = { taskRunId, attempt, droppedIndex: this.#droppedIndex };
+      // Nodes below level 10 refuse it, so their readers aren't told.
+      await this.link.nodes.call('PutText', request, { ...forever, signal: this.signal }).catch(() => {});
     }
     this.#sending = undefined;
+  }
+
+  #handleRefusal(batch: readonly TextChunk[], error: unknown): void {
+    const problem = `the cluster has refused streamed text: ${messageOf(error)}`;
+    const lacksValues = hasCode(error, 'FAILED_PRECONDITION') && batch.some(({ isJson }) => isJson);
+    if (lacksValues || !(error instanceof RpcError)) {
+      this.textError = problem;
+      return;
+    }
+    this.#unsent.length = 0;
+    this.#droppedIndex = batch[0]?.index;
+    this.attempt.warn(describeDrop(problem));
   }
 
   async #sendBatch(chunks: TextChunk[]): Promise<void> {

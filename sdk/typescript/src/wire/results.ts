@@ -84,52 +84,78 @@ export function cannotWait(runId: string, error: unknown): ClusterError {
   return new ClusterError(`can't wait for the run ${runId}, which may continue: ${messageOf(error)}`, status);
 }
 
+/** TextPosition identifies a chunk of a run. */
+interface TextPosition {
+  /** The number of the chunk's text in its subscription, from 1. */
+  text: number;
+  /** The attempt that has begun the text. Nodes of release 0.3.0 don't name it. */
+  textAttempt: number | undefined;
+  index: number;
+}
+
 /**
- * TextReader passes each chunk of a run on once, although each new subscription repeats all chunks. Events don't name the
- * attempt that has sent a chunk, but an index that doesn't grow begins a new text. So the position of a chunk is the
- * number of its text, from 1, and its index.
+ * TextReader passes each chunk of a run on once, although each new subscription repeats the chunks. A text is identified by
+ * its attempt. If the events don't name that attempt, the reader counts the texts: an index that doesn't grow begins a new one.
  */
 export class TextReader {
   /** The position of the latest delivered chunk, and the attempt that the task had then. */
-  #last = { text: 0, index: -1, attempt: 0 };
+  #last: TextPosition & { attempt: number } = { text: 0, textAttempt: undefined, index: -1, attempt: 0 };
   /** Whether text was delivered since the latest mark of a new attempt. */
   #hasText = false;
 
   constructor(
     private readonly runId: string,
+    private readonly latestAttempt: boolean,
     private readonly deliver: (chunk: SentChunk) => void,
   ) {}
 
   /** readFrom returns when the run has ended. */
   async readFrom(connection: Connection, signal: AbortSignal): Promise<void> {
-    const position = { text: 0, index: -1 };
+    const position: TextPosition = { text: 0, textAttempt: undefined, index: -1 };
     let hasEnded = false;
     const onMessage = (event: WorkflowEvent) => {
       hasEnded ||= event.hangup;
       if ((event.retryCount ?? 0) > this.#last.attempt) this.#markNewAttempt();
       if (event.eventType !== streamEvent) return;
-      const index = event.eventIndex ?? 0;
-      if (position.text === 0 || index <= position.index) position.text++;
+      const { eventIndex: index = 0, limpetTextAttempt: textAttempt } = event;
+      if (position.text === 0 || index <= position.index || textAttempt !== position.textAttempt) position.text++;
       position.index = index;
+      position.textAttempt = textAttempt;
       this.#add(position, event);
     };
     const stream = connection.start('SubscribeToWorkflowEvents', { onMessage });
-    stream.sendLast({ workflowRunId: this.runId });
+    // A reader that has counted the texts needs all of them again.
+    const hasCounted = this.#last.text > 0 && this.#last.textAttempt === undefined;
+    stream.sendLast({
+      workflowRunId: this.runId,
+      limpetLatestAttempt: this.latestAttempt && !hasCounted,
+      limpetWithDrops: true,
+    });
     const reason = await untilAborted(stream.ended, [signal]).finally(stream.close);
     if (!hasEnded) throw reason;
   }
 
-  #add({ text, index }: { text: number; index: number }, event: WorkflowEvent): void {
-    const isSameText = text === this.#last.text;
+  #add(position: TextPosition, event: WorkflowEvent): void {
+    const { text, textAttempt, index } = position;
+    const { text: lastText, textAttempt: lastAttempt } = this.#last;
+    const advance =
+      textAttempt === undefined || lastAttempt === undefined ? text - lastText : textAttempt - lastAttempt;
+    const isSameText = advance === 0;
     const isRepetition = isSameText && index <= this.#last.index;
     const isDiscarded = isSameText && !this.#hasText;
-    if (text < this.#last.text || isRepetition || isDiscarded) return;
+    if (advance < 0 || isRepetition || isDiscarded) return;
     if (!isSameText) this.#markNewAttempt();
     const missing = index - (isSameText ? this.#last.index + 1 : 0);
-    this.#last = { text, index, attempt: event.retryCount ?? 0 };
+    this.#last = { ...position, attempt: event.retryCount ?? 0 };
     this.#hasText = true;
-    const { eventPayload, limpetIsJson: isJson } = event;
-    this.deliver({ text: eventPayload, restart: false, ...(missing > 0 && { missing }), ...(isJson && { isJson }) });
+    const { eventPayload, limpetIsJson: isJson, limpetIsDropped: dropped } = event;
+    this.deliver({
+      text: eventPayload,
+      restart: false,
+      ...(missing > 0 && { missing }),
+      ...(isJson && { isJson }),
+      ...(dropped && { dropped }),
+    });
   }
 
   #markNewAttempt(): void {

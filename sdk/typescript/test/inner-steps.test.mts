@@ -1,0 +1,199 @@
+// Inner and yielding steps. step-kills.test.mts kills the worker inside both, and tests/contract has the cases of all languages.
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { currentCall, StepInterrupted, step, stepId, yieldingStep } from 'limpet';
+import { captureWarnings, fail, type Loose, scripted } from './scripted.mjs';
+import { Gate, settle, textsOf } from './support.mjs';
+
+const atMostOnce = true;
+
+async function collect(items: AsyncIterable<unknown>, seen: unknown[] = []): Promise<unknown[]> {
+  for await (const item of items) seen.push(item);
+  return seen;
+}
+
+test('inner names belong to their outer step, and a retry of that step repeats no inner step', async () => {
+  const ids: string[] = [];
+  const pay = () => step('pay', () => ids.push(stepId()));
+  let tries = 0;
+  const results = await scripted({}).run('k', async () => {
+    const tool = async () => [await pay(), await pay(), ++tries > 1 || fail()];
+    const first = await step('tool', tool).catch(() => step('tool', tool));
+    return [first, await step('tool', pay), await Promise.all([step('a', pay), step('b', pay)]), await pay()];
+  });
+  assert.deepEqual([results, new Set(ids).size], [[[1, 2, true], 3, [4, 5], 6], 6]);
+});
+
+test('an interrupted inner step can be caught in its outer step, or fails the call', async () => {
+  const { cluster, run } = scripted({});
+  const pay = () => step('pay', () => 1, { atMostOnce });
+  cluster.killWorkerAfterStep('pay', { stored: false });
+  const describe = (error: unknown) => error instanceof StepInterrupted && error.stepName;
+  assert.equal(await run('k', () => step('tool', () => pay().catch(describe))), 'pay');
+  cluster.killWorkerAfterStep('pay', { stored: false });
+  const failing = run('k', () => step('tool', pay));
+  await assert.rejects(failing, { code: 'limpet.step_interrupted', reason: /'pay' in 'tool' was interrupted/ });
+});
+
+test('at most 8 steps are inside each other', async () => {
+  const { run } = scripted({});
+  const nest = (depth: number): Promise<unknown> => step('s', () => (depth > 1 ? nest(depth - 1) : 'deepest'));
+  assert.equal(await run('k', () => nest(8)), 'deepest');
+  await assert.rejects(
+    run('k', () => nest(9)),
+    /at most 8 steps/,
+  );
+});
+
+test('an inner step that outlives its outer function fails with one warning', async (t) => {
+  const warnings = captureWarnings(t);
+  await scripted({}).run('k', async () => {
+    const gate = new Gate();
+    const late: Promise<unknown>[] = [];
+    await step('tool', async () => {
+      late.push(
+        step('running', () => gate.opened),
+        gate.opened.then(() => step('later', fail)),
+      );
+      await settle();
+    });
+    gate.open();
+    await Promise.all(late.map((one) => assert.rejects(one, /outlived the function of the step 'tool'/)));
+  });
+  assert.deepEqual(
+    warnings.map((line) => /'(\w+)' in 'tool' has outlived/.exec(line)?.[1]),
+    ['running', 'later'],
+  );
+});
+
+test('a failing outer function, or a failing method, lets running steps and their inner steps finish', async () => {
+  const { carts, register } = scripted({});
+  const effects: string[] = [];
+  const slowly = (name: string) => step(name, () => settle().then(() => effects.push(name)));
+  let tries = 0;
+  const action = register(() =>
+    Promise.all([
+      step('slow', () => slowly('a').then(() => slowly('b')), { atMostOnce }),
+      step('tool', () => Promise.all([slowly('c'), step('crm', () => ++tries > 1 || fail())])),
+    ]),
+  );
+  await carts.key('k').retried(action);
+  assert.deepEqual(effects.sort(), ['a', 'b', 'c']);
+});
+
+test("the advice for an inner step names its outer steps, and a library's object its JSON form", async () => {
+  const failing = scripted({}).run('k', () => step('a', () => step('b', () => step('pay', () => new Date()))));
+  await assert.rejects(failing, { reason: /return its JSON form.*forget 'pay' --in '1:a' --in '1:b' --run/ });
+});
+
+test('the text of an inner step, also replayed text, is recorded in its outer steps', async () => {
+  const { cluster, carts, register } = scripted({});
+  cluster.killWorkerAfterStep('inner');
+  const action = register((self) =>
+    step('outer', async () => {
+      await step('inner', () => self.stream('a'));
+      cluster.killWorkerAfterStep('outer');
+      await self.stream('b');
+    }),
+  );
+  assert.equal((await textsOf(await carts.key('k').run.start(action))).join(''), 'a<restart>ab<restart>ab');
+});
+
+test('items arrive live as copies, the loop can change the state, and a later attempt needs no function', async () => {
+  const { cluster, run, read } = scripted({ items: [] });
+  const gate = new Gate();
+  let runs = 0;
+  cluster.killWorkerAfterStep('model');
+  await run('k', async (self) => {
+    const model = currentCall().yieldingStep('model', async function* () {
+      const item = { n: ++runs };
+      yield item;
+      await gate.opened;
+      item.n++;
+      yield item;
+    });
+    for await (const { n } of model) {
+      self.state.items.push(n);
+      gate.open();
+    }
+  });
+  assert.deepEqual([await read('k'), runs], [{ items: [1, 2] }, 1]);
+});
+
+test('the function can return any iterable or stream, or a promise of one', async () => {
+  await scripted({}).run('k', async () => {
+    const stream = async () => new Blob(['a']).stream().pipeThrough(new TextDecoderStream());
+    assert.deepEqual(await collect(yieldingStep('s', stream)), ['a']);
+    assert.deepEqual(await collect(yieldingStep('s', () => new Set([1, undefined]))), [1, null]);
+    assert.deepEqual(await collect(yieldingStep('s', () => [])), []);
+    await assert.rejects(collect(yieldingStep('s', () => 'text' as Loose)), /no iterable/);
+    const generator = async function* () {};
+    for (const fn of [generator, () => generator(), generator(), stream]) {
+      await assert.rejects(step('plain', fn as Loose), /yieldingStep/);
+    }
+  });
+});
+
+test('leaving the loop waits for the whole result, and only logs a later error', async (t) => {
+  const warnings = captureWarnings(t);
+  const { cluster, run } = scripted({});
+  const effects: string[] = [];
+  async function* model(end: () => unknown) {
+    yield 1;
+    await settle();
+    end();
+  }
+  cluster.killWorkerAfterStep('end');
+  await run('k', async () => {
+    for await (const _ of yieldingStep('s', () => model(() => effects.push('ended')))) break;
+    effects.push('left');
+    await step('end', () => {});
+    for await (const _ of yieldingStep('s', () => model(fail))) break;
+  });
+  assert.deepEqual([effects, warnings.length], [['ended', 'left', 'left'], 1]);
+});
+
+test('a stored error comes after its items, unless they are too large', async (t) => {
+  const warnings = captureWarnings(t);
+  for (const [item, options, wantRuns] of [
+    ['a', {}, 1],
+    ['a', { atMostOnce }, 1],
+    ['a'.repeat(2 << 20), { atMostOnce }, 1],
+    ['a'.repeat(2 << 20), {}, 2],
+  ] as const) {
+    const { cluster, run } = scripted({});
+    const seen: unknown[] = [];
+    let runs = 0;
+    function* model() {
+      runs++;
+      yield item;
+      fail();
+    }
+    cluster.killWorkerAfterStep('end');
+    await run('k', async () => {
+      await assert.rejects(collect(yieldingStep('s', model, options), seen), /no/);
+      await step('end', () => {});
+    });
+    assert.deepEqual([seen, runs, warnings.length > 0], [[item, item], wantRuns, wantRuns > 1]);
+  }
+});
+
+test('an item that cannot be stored, the limit, or a cancellation stops the function', async () => {
+  const { carts, register, run } = scripted({});
+  let stops = 0;
+  async function* endless(item: unknown) {
+    try {
+      for (;;) yield await settle().then(() => item);
+    } finally {
+      stops++;
+    }
+  }
+  const loop = (item: unknown) => () => collect(yieldingStep('s', () => endless(item)));
+  await assert.rejects(run('k', loop(new Date())), { code: 'limpet.bad_state', reason: /item 0.*yield its JSON form/ });
+  await assert.rejects(run('k', loop('a'.repeat(1 << 20))), { code: 'limpet.state_limit' });
+  const call = await carts.key('k').run.start(register(loop(1)));
+  await settle();
+  await call.cancel();
+  await run('k', () => {});
+  assert.equal(stops, 3);
+});
