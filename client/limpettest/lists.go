@@ -30,7 +30,8 @@ func (l storedLists) apply(change *limpetv1.FieldChange, version string) {
 		delete(l, change.GetName())
 	}
 	if change.GetOperation() == limpetv1.FieldChange_CUT_ITEMS {
-		l[change.GetName()] = storedList{version, l[change.GetName()].items[:change.GetKeptItems()]}
+		// The commit can still be refused, so new items must not overwrite the cut ones.
+		l[change.GetName()] = storedList{version, slices.Clip(l[change.GetName()].items[:change.GetKeptItems()])}
 	}
 	if old := l[change.GetName()]; len(change.GetItems()) > 0 {
 		l[change.GetName()] = storedList{cmp.Or(old.generation, version), append(old.items, change.GetItems()...)}
