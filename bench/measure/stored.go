@@ -46,7 +46,7 @@ func measureStored(ctx context.Context, args []string) error {
 	counters := &counterTrial{storedTrial: t}
 	program := []string{testbed.Python, testbed.Workers + "stored_cases.py"}
 	flags := newFlags()
-	parts := choiceFlag(flags, "parts", "calls", "timers", "size", "idle", "burst", "lists", "sustained")
+	parts := choiceFlag(flags, "parts", "calls", "timers", "size", "idle", "burst", "lists", "large", "sustained")
 	*parts = []string{"calls", "timers", "size"} // the other parts take long
 	flags.Lookup("parts").Usage += " (default " + strings.Join(*parts, ",") + ")"
 	worker := flags.String("worker", strings.Join(program, " ")+" worker", "shell command of a worker with the classes of stored_cases.py")
@@ -71,6 +71,7 @@ func measureStored(ctx context.Context, args []string) error {
 		"timers":    {t.fireSingleTimers},
 		"size":      {t.importLargeStates, t.callIdleKeys, t.startLoad, t.awaitSnapshot, t.loseNodes, t.saveAndRestore, t.erase, t.fillQuota},
 		"lists":     {t.compareLists, t.moveLongList},
+		"large":     {t.appendLargeItems},
 		"idle":      {counters.measureIdleKeys},
 		"burst":     {counters.fireBurst, counters.verifyCounters},
 		"sustained": {counters.importDocuments, counters.sustainLoad},

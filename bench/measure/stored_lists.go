@@ -113,6 +113,7 @@ func (p listPair) compareCalls(ctx context.Context) error {
 		}),
 		p.compare("last(50)", "ms", 10*turns, call("last")),
 		p.compare("read_list of 50 items at a random position", "ms", 10*turns, call("page")),
+		p.compare("truncate by two items, and append two", "ms", 10*turns, call("replace_end")),
 		p.compare("append", "ms", 10*turns, call("append")),
 		p.compare("highest memory of the worker", "MiB", 1, func(t *storedTrial) (float64, error) {
 			return testbed.ProcessFigure(t.worker.PID(), "status", "VmHWM") / 1024, nil
@@ -151,6 +152,23 @@ func (p listPair) compareNodes(when string) func(context.Context) error {
 			p.compare("its live heap", "MiB", 1, mean(func(t *storedTrial, n int) (float64, error) { return t.liveHeap(ctx, n) })),
 		)
 	}
+}
+
+// appendLargeItems lets 20 calls at once append 3 MB each, in several rounds.
+func (t *storedTrial) appendLargeItems(ctx context.Context) error {
+	const rounds, calls, size = 10, 20, 3_000_000
+	t.countElections(ctx)
+	var seconds []float64
+	for range rounds {
+		began := time.Now()
+		if err := t.caller.Ask(nil, "append_large_items", calls, size); err != nil {
+			return err
+		}
+		seconds = append(seconds, time.Since(began).Seconds())
+	}
+	t.row("20 calls at once that append 3 MB", "median %.1f s, most %.1f s; %.0f elections in %d rounds",
+		testbed.Median(seconds), slices.Max(seconds), t.countElections(ctx), rounds)
+	return nil
 }
 
 // moveLongList measures the operations on the whole key, while other keys get calls. It fails if they change an item.

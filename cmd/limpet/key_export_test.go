@@ -168,7 +168,7 @@ func TestImportNamesTheLineAndTheField(t *testing.T) {
 		start + `"lists":{"":[1]}}`:                                     "empty name",
 		start + `"lists":{"l":[],"l":[]}}`:                              "only once",
 		start + `"lists":{"l":{"length":2,"items":[1]}}}`:               "the file has 1 of its items",
-		start + `"lists":{"l":["` + strings.Repeat("x", 1<<20) + `"]}}`: "the limit for an item",
+		start + `"lists":{"l":["` + strings.Repeat("x", 3<<20) + `"]}}`: "the limit for an item",
 		start + `"list":"l","items":[1]}`:                               "must have begun",
 		start + `"list":"l","items":[1],"state":{}}`:                    "the line before it",
 		start + `"list":"l"}`:                                           "items is missing",

@@ -97,7 +97,8 @@ func newClasses(sdk *limpet.Client) (c classes) {
 	})
 	c.add = limpet.NewMethod(carts, "add", func(x *cart, ctx limpet.Context, line string) (int, error) {
 		x.State.Lines, x.State.Counts, x.State.Photo = append(x.State.Lines, line), map[string]int{line: 1}, []byte{0, 255}
-		return len(x.State.Lines), errors.Join(x.Log.Append(ctx, line),
+		_, _, cutErr := x.Log.Pop(ctx)
+		return len(x.State.Lines), errors.Join(cutErr, x.Log.Append(ctx, line, "the next call cuts this item"),
 			x.Publish(ctx, line), c.ring.SetTimer(ctx, "soon", time.Millisecond, line), c.ring.SetTimer(ctx, "later "+line, distant, line))
 	})
 	c.held = limpet.NewMethod(carts, heldMethod, func(*cart, limpet.Context, string) (int, error) { return 0, nil })
@@ -105,7 +106,9 @@ func newClasses(sdk *limpet.Client) (c classes) {
 		return 0, c.held.SetTimer(ctx, "due", time.Millisecond, text)
 	})
 	c.pay = limpet.NewMethod(carts, "pay", func(_ *cart, ctx limpet.Context, text string) (int, error) {
-		price, err := limpet.Step(ctx, "price", func(step context.Context) (int, error) { return len(text), limpet.StreamValue(step, text) })
+		price, err := limpet.Step(ctx, "price", func(step context.Context) (int, error) {
+			return limpet.Step(step, "count", func(inner context.Context) (int, error) { return len(text), limpet.StreamValue(inner, text) })
+		})
 		if err != nil {
 			return 0, err
 		}

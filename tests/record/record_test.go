@@ -108,16 +108,22 @@ func checkRareFields(t *testing.T, path string) {
 		t.Fatalf("got the key %+v, want one with a timer", owing)
 	}
 	failed := owing.Timers[0]
-	var hasSteps bool
+	var hasSteps, hasBatch bool
 	for task := range s.TaskRuns() {
-		hasSteps = hasSteps || s.CountMethodSteps(task.ID) == 2
+		hasSteps = hasSteps || s.CountMethodSteps(task.ID) == 3
+		for x := range s.StoredChunks(task.ID, 0, 0) {
+			hasBatch = hasBatch || x.Count == 2
+		}
 	}
+	shared, _ := keys.Get(state.NewKeyID(tenant.ID, cartClass, sharedKey))
 	kept, _ := keys.Get(state.NewKeyID(tenant.ID, filesClass, "kept-4"))
 	held, isHeld := s.Binding(state.NewKeyID(tenant.ID, modelClass, "2.5-held-4"))
 	waiting, broken := s.KeyNeed(state.NewKeyID(tenant.ID, modelClass, "70-waiting-4")), s.KeyNeed(state.NewKeyID(tenant.ID, modelClass, "1-broken-4"))
 	for field, isSet := range map[string]bool{
 		"DurableLog.IsOfMethod":         hasSteps,
 		"DurableStep.ErrorKind":         len(failed.Steps) == 1 && failed.Steps[0].ErrorKind == state.StepUnstorable && failed.Steps[0].Turn == 1,
+		"Chunk.Count":                   hasBatch,
+		"StoredList.FirstGeneration":    shared.List("log") != nil && shared.List("log").FirstGeneration != "",
 		"StoredKey.Folder":              s.FolderOf(kept) != nil && tenant.FolderHome != "",
 		"WorkerClass.Ports":             slices.ContainsFunc(slices.Collect(s.Workers()), (*state.Worker).HasPorts),
 		"WorkerClass.Resource":          isHeld && s.MustWorker(held.Worker).Class(modelClass).Resource != nil,

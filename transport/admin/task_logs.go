@@ -102,6 +102,9 @@ func streamedText(v state.View, task state.TaskRunID, limit int) (text string, o
 		if all = append(all, c.Message...); c.IsJSON {
 			all = append(all, '\n')
 		}
+		if c.IsDropped {
+			all = append(all, "\n[the rest of the text was dropped at a limit]\n"...)
+		}
 	}
 	start := max(0, len(all)-limit)
 	for start > 0 && start < len(all) && !utf8.RuneStart(all[start]) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"strconv"
+	"strings"
 	"testing"
 
 	"google.golang.org/grpc/codes"
@@ -138,6 +139,15 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			{feature.StepHistory, errorOf(limpetv1.NewMemberClient(sdk.Conn).PutStep(ctx, &limpetv1.PutStepRequest{
 				TaskRunId: tokenID, Step: &limpetv1.MethodStep{Name: "n", Count: 1, Status: limpetv1.MethodStep_RAISED, Order: 1},
 			}))},
+			{feature.InnerSteps, errorOf(limpetv1.NewMemberClient(sdk.Conn).PutStep(ctx, &limpetv1.PutStepRequest{
+				TaskRunId: tokenID, Step: &limpetv1.MethodStep{Name: "1:tool\x00pay", Count: 1, Status: limpetv1.MethodStep_STARTED},
+			}))},
+			{feature.LongAnswers, errorOf(limpetv1.NewMemberClient(sdk.Conn).PutText(ctx, &limpetv1.PutTextRequest{TaskRunId: tokenID, DroppedIndex: new(int64(0))}))},
+			{feature.LargeTurns, errorOf(a.UploadListPart(ctx, &limpetv1.UploadListPartRequest{Part: &limpetv1.ListPart{
+				Space: "chat", Key: "17", Part: &limpetv1.UploadPart{Id: tokenID, Number: 1}, Changes: []*limpetv1.FieldChange{{
+					Name: "l", Operation: limpetv1.FieldChange_APPEND_ITEMS, Items: []string{strings.Repeat("1", limpetv1.MaxTurnBytesOfLevel9+1)},
+				}},
+			}}))},
 			{feature.ForgottenSteps, errorOf(a.ForgetStep(ctx, &limpetv1.ForgetStepRequest{Name: "n", Space: "chat", Key: "17", Timer: "t"}))},
 			{feature.TimerOnlyMethods, putClass(&limpetv1.ClassOptions{Stored: true, TimerOnly: true})},
 			{feature.Tickets, errorOf(limpetv1.NewMemberClient(sdk.Conn).CreateTicket(ctx, &limpetv1.CreateTicketRequest{Space: "chat", Key: "17", User: "ada", Watch: true}))},

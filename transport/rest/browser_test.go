@@ -137,6 +137,7 @@ func TestTicketAtEveryRoute(t *testing.T) {
 		served := map[string]int{
 			"POST /api/v1/call/{class}/{key}/{method}": http.StatusAccepted, "GET /api/v1/calls/{run}": http.StatusAccepted,
 			"DELETE /api/v1/calls/{run}": http.StatusOK, "GET /api/v1/watch/{class}/{key}": http.StatusOK,
+			"GET /api/v1/calls/{class}/{key}":              http.StatusOK,
 			"ANY /api/v1/port/{class}/{key}/{port}/{path}": http.StatusForbidden, // the ticket lists no port
 		}
 		values := strings.NewReplacer("{class}", "chat", "{key}", "a", "{method}", "say", "{run}", run, "{tenant}", string(b.cluster.Tenant), "{$}", "", "{workflow}", "chat.say")

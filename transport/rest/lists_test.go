@@ -327,7 +327,8 @@ func TestEveryParameterOfAListIsTested(t *testing.T) {
 			tenantRoute + "/queue-metrics":          {"workflows", "additionalMetadata"},
 			tenantRoute + "/explain/{id}":           {"kind"},
 			stableRoute + "/streams/payloads":       {"ref"},
-			"/api/v1/calls/{run}":                   {"wait"},
+			"/api/v1/calls/{run}":                   {"wait", "attempt"},
+			"/api/v1/calls/{class}/{key}":           {"after"}, // see TestPagesOfCallsSkipNoCallWhileOthersEnd
 			"/api/v1/watch/{class}/{key}":           {"after", "text"},
 			"/api/v1/state/{class}/{key}":           {"list", "start", "last", "limit"},
 			"/api/v1/state/{class}":                 {"prefix", "after", "limit", "values", "key", "list", "start", "last"}, // also a list; see TestStateOfAnyKeyCanBeReadAndListed

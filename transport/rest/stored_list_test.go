@@ -14,6 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/storedjson"
+	"github.com/limpet-dev/limpet/internal/taskerror"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -134,6 +135,85 @@ func TestItemsAreNeverSilentlyMissing(t *testing.T) {
 			if status.Code(err) != codes.Unavailable {
 				t.Errorf("got %v without the rows, want Unavailable", err)
 			}
+		}
+	})
+}
+
+func cutItems(kept int64, items ...string) *limpetv1.Commit {
+	c := appendItems("v1", "v2", items...)
+	c.Changes[0].Operation, c.Changes[0].KeptItems = limpetv1.FieldChange_CUT_ITEMS, kept
+	return c
+}
+
+func TestCutChangesTheGenerationForReadersAndWorkers(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b, task := newListCluster(t, "0", "1", "2")
+		before := b.readPage("chat/a?list=l")
+		b.commit(task, cutItems(2, "7"))
+		b.commit(task, cutItems(2, "7"))
+		if p := b.readPage("chat/a?list=l"); fmt.Sprintf("%s", p.Items) != "[0 1 7]" || p.Generation == before.Generation {
+			t.Errorf("got %s in the generation %q, after %q", p.Items, p.Generation, before.Generation)
+		}
+		task = b.begin("say")
+		if res, err := b.member.LoadItems(t.Context(), itemsRequest(task, "v2", 0, 3)); fmt.Sprint(res.GetItems()) != "[0 1 7]" {
+			t.Errorf("the next call has got %v and %v", res, err)
+		}
+		if res, err := b.member.LoadItems(t.Context(), itemsRequest(task, "v1", 0, 1)); !res.GetIsStale() {
+			t.Errorf("a read of the old generation has got %v and %v", res, err)
+		}
+	})
+}
+
+func TestBadCutFailsItsCallAndKeepsTheList(t *testing.T) {
+	for name, spoil := range map[string]func(*limpetv1.Commit){
+		"nothing is kept":                      func(c *limpetv1.Commit) { c.Changes[0].KeptItems = 0 },
+		"a negative length":                    func(c *limpetv1.Commit) { c.Changes[0].KeptItems = -1 },
+		"nothing is cut":                       func(c *limpetv1.Commit) { c.Changes[0].KeptItems = 3 },
+		"another list":                         func(c *limpetv1.Commit) { c.Changes[0].Name = "other" },
+		"a destroyed key":                      func(c *limpetv1.Commit) { c.Destroy = true },
+		"an append":                            func(c *limpetv1.Commit) { c.Changes[0].Operation = limpetv1.FieldChange_APPEND_ITEMS },
+		"checksums that the worker has chosen": func(c *limpetv1.Commit) { c.Changes[0].Cut = &limpetv1.ListCut{} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				b, task := newListCluster(t, "0", "1", "2")
+				c := cutItems(1)
+				spoil(c)
+				b.commit(task, c)
+				wantCodeOfCall(t, b.do(http.MethodGet, "/api/v1/calls/"+task.GetWorkflowRunId(), ""), taskerror.BadState, "")
+				if p := b.readPage("chat/a?list=l"); p.Length != 3 {
+					t.Errorf("the call has left %d items", p.Length)
+				}
+			})
+		})
+	}
+}
+
+func TestCutAtANodeWithoutTheRowsLeavesTheCallToAnotherNode(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b, task := newListCluster(t, "0", "1")
+		b.cluster.LoseValues()
+		_, err := b.member.CommitCall(t.Context(), &limpetv1.CommitCallRequest{
+			TaskRunId: task.GetTaskRunExternalId(), Proof: task.GetJobRunId(), Output: "{}", Commit: cutItems(1),
+		})
+		if status.Code(err) != codes.Unavailable {
+			t.Errorf("got %v, want Unavailable", err)
+		}
+		wantCall(t, b.do(http.MethodGet, "/api/v1/calls/"+task.GetWorkflowRunId()+"?wait=0s", ""), http.StatusAccepted, "RUNNING", "null")
+	})
+}
+
+func TestPageHasAnItemThatIsLargerThanAPage(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		large := `"` + strings.Repeat("x", limpetv1.MaxCallItemBytes-3) + `"`
+		b, task := newListCluster(t, "0", large)
+		for _, query := range []string{"start=1", "last=2"} {
+			if p := b.readPage("chat/a?list=l&" + query); p.Start != 1 || len(p.Items) != 1 || string(p.Items[0]) != large {
+				t.Errorf("%s: got %d items from %d on, want only the large one", query, len(p.Items), p.Start)
+			}
+		}
+		if res, err := b.member.LoadItems(t.Context(), itemsRequest(task, "v1", 1, 1)); len(res.GetItems()) != 1 {
+			t.Errorf("a worker has got %d items and %v", len(res.GetItems()), err)
 		}
 	})
 }

@@ -47,6 +47,13 @@ class Listed(limpet.Stored[Memory]):
     async def append(self, text: str) -> None:
         self.lines.append(text)
 
+    async def append_random(self, size: int) -> None:
+        self.lines.append(random_text(size))
+
+    async def replace_end(self, text: str) -> None:
+        self.lines.truncate(len(self.lines) - 2)
+        self.lines.extend([text, text])
+
     async def last(self) -> int:
         assert len(await self.lines.last(50)) == 50
         return len(self.lines)
@@ -74,15 +81,20 @@ class Requests:
             await Kept.key(key).append([random_text(1000) for _ in range(kilobytes)])
 
     async def time_list_call(self, name: str) -> float:
-        """Returns the milliseconds of "last", "append" or "page". "last" must come first."""
+        """Returns the milliseconds of "last", "append", "replace_end" or "page". "last" must come first."""
         began = time.perf_counter()
         if name == "last":
             self.list_length = await Listed.key("chat0").last()
         elif name == "append":
             await Listed.key("chat0").append(random_text(1000))
+        elif name == "replace_end":
+            await Listed.key("chat0").replace_end(random_text(1000))
         else:
             await limpet.read_list(Listed, "chat0", "lines", start=random.randrange(self.list_length - 50), limit=50)
         return 1000 * (time.perf_counter() - began)
+
+    async def append_large_items(self, calls: int, size: int) -> None:
+        await asyncio.gather(*(Listed.key(f"large-{n}").append_random(size) for n in range(calls)))
 
     async def lateness_of_single_timers(self) -> list[float]:
         first = time.time() + 3

@@ -63,7 +63,7 @@ var layers = []layer{
 	{dir: "internal/devcluster", allowedDirs: []string{"api", "internal/devenv", "internal/files", "internal/textfile", "internal/tlsfiles", "internal/shell", "internal/workerdisk"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "internal/invariant"},
 	{dir: testTools, allowedDirs: []string{"api"}, deniedLibs: []string{raftLib, metricsLib}},
-	{dir: testTools + "/memvalues", allowedDirs: []string{"fsm"}, deniedLibs: []string{raftLib, metricsLib}},
+	{dir: testTools + "/memvalues", allowedDirs: []string{"api", "fsm"}, deniedLibs: []string{raftLib, metricsLib}},
 	// The packages cluster and transport both import internal/clusterapi, which uses the types of the state.
 	{dir: "internal/clusterapi", allowedDirs: []string{"api", "fsm", "internal/runindex"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
 	{dir: "internal/runindex", allowedDirs: []string{"fsm", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
