@@ -181,7 +181,7 @@ test('a reconnect ends the open calls without a status', async (t) => {
   void call.send(item('call', 'a'), { ...item('end', 'a'), status: 'FAILED' }, item('call', 'b'), chunk);
   call.end(codes.unavailable);
   const second = await nextCall();
-  assert.deepEqual(second.request, { space: 'ns_room', key: 'k', after: 'c.0', withCalls: true });
+  assert.deepEqual(second.request, { space: 'ns_room', key: 'k', after: 'c.0', withCalls: true, withDrops: true });
   void second.send(start(0), item('call', 'b'));
   assert.deepEqual((await take(updates, 6)).slice(1), [
     { kind: 'end', runId: 'a', method: 'm', status: 'FAILED' },
@@ -219,7 +219,7 @@ test('each reconnect ends only the calls that are open then', async (t) => {
     assert.equal(got.join(), want);
     call.end(after === 'c.0' ? codes.exhausted : codes.unavailable);
     call = await nextCall();
-    assert.deepEqual(call.request, { space: 'ns_room', key: 'k', after, withCalls: true });
+    assert.deepEqual(call.request, { space: 'ns_room', key: 'k', after, withCalls: true, withDrops: true });
   }
 });
 

@@ -156,7 +156,10 @@ export class ClusterBackend implements Backend {
   }
 
   async watch({ definition, ...request }: WatchRequest, sink: ItemSink): Promise<void> {
-    const reader = new KeyReader({ space: qualify(this.settings, definition.name), ...request, withDrops: true }, sink);
+    const reader = new KeyReader(
+      { space: qualify(this.settings, definition.name), ...request, withDrops: request.withCalls },
+      sink,
+    );
     const group = this.#addReader();
     try {
       await reader.read(group.nodes);

@@ -381,7 +381,7 @@ export class FakeCluster {
     if (size > maxMessage) {
       throw new ClusterError(
         `can't call ${method.title}: ${describeLargeArgument(size, `max-message is ${maxMessage}`)}`,
-        429,
+        400,
       );
     }
     const scope = currentMethod();
