@@ -12,7 +12,7 @@ from limpet._base import _requirements as _requirements
 # isort: split
 from limpet import blocking as blocking
 from limpet._app import App
-from limpet._call import Call, attach, start
+from limpet._call import Call, UnfinishedCall, attach, list_calls, start
 from limpet._declare import method
 from limpet._errors import (
     AppError,
@@ -27,12 +27,13 @@ from limpet._errors import (
 from limpet._folder import Folder
 from limpet._instances._current_call import CurrentCall, current_call
 from limpet._instances._step_api import step, step_id
+from limpet._instances._yielding_step import YieldingStep, yielding_step
 from limpet._port import Port
 from limpet._read_list import ListPage, read_list
 from limpet._resource import Resource
 from limpet._stateful import Stateful
 from limpet._stored import Stored, delete_key, list_keys, read_state
-from limpet._stored_list import StoredList
+from limpet._stored_list import JsonItem, ListView, StoredList
 from limpet._task import Chunk, InstanceInfo, Update, current_call_id
 from limpet._threads import to_thread
 from limpet._tickets import create_ticket, create_url, current_user
@@ -50,7 +51,9 @@ __all__ = [
     "Folder",
     "HookError",
     "InstanceInfo",
+    "JsonItem",
     "ListPage",
+    "ListView",
     "NonRetryableError",
     "Port",
     "Resource",
@@ -60,10 +63,12 @@ __all__ = [
     "StepInterrupted",
     "Stored",
     "StoredList",
+    "UnfinishedCall",
     "Update",
     "Updates",
     "Worker",
     "WorkerLabel",
+    "YieldingStep",
     "attach",
     "create_ticket",
     "create_url",
@@ -71,6 +76,7 @@ __all__ = [
     "current_call_id",
     "current_user",
     "delete_key",
+    "list_calls",
     "list_keys",
     "method",
     "read_list",
@@ -80,4 +86,5 @@ __all__ = [
     "step_id",
     "to_thread",
     "watch",
+    "yielding_step",
 ]

@@ -1,13 +1,15 @@
-"""The side of the caller: `Chat.key("k").say(...)`, `limpet.start` and `limpet.attach`."""
+"""The side of the caller: `Chat.key("k").say(...)`, `limpet.start`, `limpet.attach` and `limpet.list_calls`."""
 
 import asyncio
 import json
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Any, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, cast
 
 from limpet._base import _options
+from limpet._base._values import decode_untyped
 from limpet._declare import Class, Method
 from limpet._task import Chunk, InstanceInfo, Update, is_inside_key
 
@@ -27,6 +29,32 @@ class Request:
         """Returns a text that is the same for equal calls of a method, in all processes and releases."""
         text = json.dumps({name: value for name, value in self.input.items() if name != "hints"}, sort_keys=True)
         return text + (self.idempotency_key or "")
+
+
+@dataclass(frozen=True)
+class UnfinishedCall:
+    """A call of a key that runs or waits. `user` is the user of its ticket, or None.
+
+    `argument` is plain JSON, except for bytes, and None if the call has no argument. `created` is a time in UTC.
+    """
+
+    run_id: str
+    method: str
+    is_running: bool
+    user: str | None
+    argument: Any = field(hash=False)
+    created: datetime
+
+
+class CallEntry(NamedTuple):
+    """The fields of the message UnfinishedCall. `method` is in lower case, and `input` is JSON."""
+
+    run_id: str
+    method: str
+    is_running: bool
+    user: str
+    input: str
+    created: datetime
 
 
 class TicketRequest(NamedTuple):
@@ -86,7 +114,9 @@ class Transport(Protocol):
 
     async def cancel(self, run_id: str) -> None: ...
 
-    def chunks(self, run_id: str) -> AsyncGenerator[Chunk, None]: ...
+    def chunks(self, run_id: str, latest_attempt: bool) -> AsyncGenerator[Chunk, None]: ...
+
+    async def list_calls(self, cls: Class, key: str) -> list[CallEntry]: ...
 
     async def read_state(self, cls: Class, key: str) -> dict[str, bytes] | None:
         """Returns the stored fields of a key, or None if it has no stored data."""
@@ -191,14 +221,15 @@ def as_remote(method: object) -> RemoteMethod:
 class Call(Generic[R]):
     """A call that has started. `async for chunk in call` yields its streamed text and values until the run ends."""
 
-    def __init__(self, remote: RemoteMethod, transport: Transport, run_id: str) -> None:
+    def __init__(self, remote: RemoteMethod, transport: Transport, run_id: str, latest_attempt: bool = False) -> None:
         self.run_id = run_id
         self._remote = remote
         self._transport = transport
+        self._latest_attempt = latest_attempt
 
     def __aiter__(self) -> AsyncGenerator[Chunk, None]:
         self._remote.refuse_own_key()
-        return self._transport.chunks(self.run_id)
+        return self._transport.chunks(self.run_id, self._latest_attempt)
 
     async def result(self) -> R:
         """Waits for the result. It raises `CallError` if the run has failed or was cancelled."""
@@ -226,12 +257,33 @@ async def start(method: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, *
     return Call(remote, transport, await transport.start(request))
 
 
-async def attach(method: Callable[..., Coroutine[Any, Any, R]], run_id: str, /) -> Call[R]:
+async def attach(
+    method: Callable[..., Coroutine[Any, Any, R]], run_id: str, /, *, latest_attempt: bool = False
+) -> Call[R]:
     """Returns a call that any process has started: `await limpet.attach(Chat.key("k").say, run_id)`.
 
     It raises `ClusterError` unless the run is a call of this key and method. So the ID can come from a user.
+    With `latest_attempt`, its chunks omit the attempts that are over. A later attempt still begins with `restart`.
     """
     remote, run_id = as_remote(method), _options.run_id(run_id)
+    _options.boolean("latest_attempt", latest_attempt)
     transport = remote.declaration.transport()
     await transport.check_run(run_id, remote.request({}))
-    return Call(remote, transport, run_id)
+    return Call(remote, transport, run_id, latest_attempt)
+
+
+async def list_calls(cls: type[Any], key: str | int, /) -> list[UnfinishedCall]:
+    """Returns the calls of a key that run or wait, the oldest first, including shared calls and those of timers."""
+    declaration, key = declaration_of(cls), _options.key(key)
+    names = {name.lower(): name for name in declaration.cls.methods}
+    return [
+        UnfinishedCall(
+            entry.run_id,
+            names.get(entry.method, entry.method),
+            entry.is_running,
+            entry.user or None,
+            decode_untyped(entry.input),
+            entry.created,
+        )
+        for entry in await declaration.transport().list_calls(declaration.cls, key)
+    ]

@@ -105,14 +105,15 @@ class StepInterrupted(NonRetryableError):
     fails with the code "limpet.step_interrupted".
     """
 
-    def __init__(self, name: str, step_id: str) -> None:
-        super().__init__(name, step_id)
+    def __init__(self, name: str, step_id: str, *title: str) -> None:
+        super().__init__(name, step_id, *title)  # the title of an inner step also names its outer steps
         self.name = name
         self.step_id = step_id
 
     def __str__(self) -> str:
+        title = self.args[2] if self.args[2:] else repr(self.name)
         return (
-            f"the step {self.name!r} with the ID {self.step_id} was interrupted, and must not run again: "
+            f"the step {title} with the ID {self.step_id} was interrupted, and must not run again: "
             "catch limpet.StepInterrupted, and check whether the step took effect"
         )
 
@@ -131,6 +132,17 @@ class CircleError(CallError, NonRetryableError):
 
 def describe_too_large(size: int, limit: str) -> str:
     return f"the result of {size} bytes is too large ({limit}); store large data elsewhere, and return a reference"
+
+
+def describe_large_argument(size: int, max_message: float) -> str:
+    return (
+        f"the call has {size} bytes with its argument, but the nodes' setting max-message is {max_message}: "
+        "store large data elsewhere and pass a reference, or raise max-message"
+    )
+
+
+def describe_dropped_text(call_id: str, reason: str) -> str:
+    return f"the remaining streamed text of the call {call_id} is dropped, and the call goes on: {reason}"
 
 
 # Package internal/taskerror of the node describes this format.

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast, overload
 from limpet._base import _log
 from limpet._base._values import dump_compactly, encode_streamed
 from limpet._call import Proxy
-from limpet._task import StepScope, Task, current_scope
+from limpet._task import StepScope, Task, current_scope, record_chunk
 
 if TYPE_CHECKING:
     from hatchet_sdk import Context
@@ -80,6 +80,8 @@ class Stateful:
 
         The call ends only after all of them have been sent. A background task that `load` has started streams to the
         running call. A task that has outlived its method can't stream, because its text belongs to no later call.
+
+        Text never fails a call. Beyond 8 MiB, the rest is dropped, and readers get a chunk with `dropped`.
         """
         task, scope = _current_task(self), current_scope()
         text, is_json = encode_streamed(text, task.method.warn_of_change if task.method else _log.warn_once)
@@ -92,7 +94,7 @@ class Stateful:
             )
         elif text:
             if is_own_scope and isinstance(scope, StepScope):
-                scope.chunks.append(text if is_json else dump_compactly(text))
+                record_chunk(scope, text if is_json else dump_compactly(text))
             await task.stream(text, is_json)
 
     async def load(self) -> None:

@@ -133,7 +133,7 @@ def state_in_method(instance: Stored[Any], action: str) -> KeyState:
     scope = _method_scope(instance, action)
     if isinstance(scope, StepScope):
         raise StateError(
-            f"the step {scope.name!r} can't {action}, because a later attempt would skip that: "
+            f"the step {scope.title} can't {action}, because a later attempt would skip that: "
             f"return a value from the step, and {action} in the method"
         )
     if scope.is_shared:

@@ -3,22 +3,35 @@
 import asyncio
 import functools
 import inspect
+import json
 from collections.abc import AsyncIterator, Awaitable, Coroutine, Iterable, Mapping
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar, cast, overload
 
 from pydantic import BaseModel
 
 from limpet._base import _options
 from limpet._errors import StateError
-from limpet._state._lists import MAX_LISTS, ListDraft, ListVersion
-from limpet._state._step_type import StepType
+from limpet._state._lists import MAX_LISTS, CallLists, ListDraft, ListVersion
+from limpet._state._step_type import StepType, advise_json_form
 from limpet._stored import Done, Stored, state_in_method
 from limpet._task import Scope, Task, current_scope
 
 T = TypeVar("T")
 
 MAX_POSITION = 2**63 - 1
-_OPERATIONS = "use append, extend, clear, len, await last(n), await read(start, limit) or async for"
+_OPERATIONS = (
+    "use append, extend, clear, truncate, len, await pop(), await last(n), await read(start, limit) or async for"
+)
+
+
+@dataclass(frozen=True)
+class JsonItem:
+    """An item of a stored list that doesn't fit the list's type. `value` is its JSON, and `error` the reason."""
+
+    value: Any = field(hash=False)
+    position: int
+    error: str
 
 
 class StoredList(Generic[T]):
@@ -28,11 +41,12 @@ class StoredList(Generic[T]):
     the result of their call, or not at all. Reads and `async for` return copies, and cover the list as it was when they
     began. A method sees its own changes, and a shared method the committed list. Hooks and steps can only read.
 
-    One call can add 1 MiB of JSON to all lists together. A key can have 16 lists.
+    One call can add 3 MiB of JSON to all lists together. A key can have 16 lists.
     """
 
     _name = ""
     _instance: Stored[Any] | None = None  # set in the copies that `__get__` returns
+    _allows_json = False  # true in the copy behind `or_json`
 
     @overload
     def __init__(self, item_type: type[T], /) -> None: ...
@@ -63,7 +77,8 @@ class StoredList(Generic[T]):
             try:
                 texts.append(text := self._type.encode(item)[0].encode())
             except StateError as error:
-                raise StateError(f"item {position} of {self._title()} can't be stored exactly: {error}") from None
+                problem = f"{error}{advise_json_form(item, 'append')}"
+                raise StateError(f"item {position} of {self._title()} can't be stored exactly: {problem}") from None
             lists.check_room(self._name, size := size + len(text))
         # If this code runs in a thread, the method may have ended meanwhile.
         state_in_method(instance, action).lists_of_call().extend(self._name, texts)
@@ -71,11 +86,43 @@ class StoredList(Generic[T]):
 
     def clear(self) -> Awaitable[None]:
         """Removes all items."""
-        state_in_method(self._bound_instance(), f"clear the list {self._name!r}").lists_of_call().clear(self._name)
+        self._lists_to("clear").truncate(self._name, 0)
         return Done()
 
+    def truncate(self, length: int, /) -> Awaitable[None]:
+        """Keeps the first `length` items, and removes the others. It does nothing if the list isn't longer."""
+        self._lists_to("truncate").truncate(self._name, _options.whole_number("length", length, 0, MAX_POSITION))
+        return Done()
+
+    async def pop(self) -> T:
+        """Removes the last item, and returns it. It raises `IndexError` if the list is empty.
+
+        If the item doesn't fit its type, it raises `StateError`, and removes nothing.
+        """
+        async with self._lists_to("pop from").popping:
+            load = functools.partial(self._load, self._check_scope(current_scope()))
+            while (position := (draft := self._lists_to("pop from").draft(self._name)).length - 1) >= 0:
+                kept = draft.kept
+                (text,) = await draft.read_page(position, position + 1, load)
+                lists = self._lists_to("pop from")
+                # If other code has changed the list during the load, another item may be the last one.
+                if lists.draft(self._name) is draft and (draft.kept, draft.length) == (kept, position + 1):
+                    item = decode_item(self._type, self._title(), position, text, False)
+                    lists.truncate(self._name, position)
+                    return cast(T, item)
+        raise IndexError(f"can't pop from {self._title()}, because it is empty")
+
+    def _lists_to(self, verb: str) -> CallLists:
+        return state_in_method(self._bound_instance(), f"{verb} the list {self._name!r}").lists_of_call()
+
+    def or_json(self) -> "ListView[T | JsonItem]":
+        """Returns a view for reading, in which an item that doesn't fit its type comes as a `JsonItem`."""
+        tolerant: StoredList[Any] = self.__get__(self._bound_instance())
+        tolerant._allows_json = True
+        return ListView(tolerant)
+
     def __len__(self) -> int:
-        return self._begin_read()[1].length
+        return self._find_draft()[1].length
 
     def last(self, n: int) -> Coroutine[Any, Any, list[T]]:
         """Returns up to `n` latest items, the oldest first. The instance caches up to 1,000 items with 256 KiB."""
@@ -94,9 +141,9 @@ class StoredList(Generic[T]):
         texts: list[bytes] = []
         while start + len(texts) < end:
             texts += await draft.read_page(start + len(texts), end, functools.partial(self._load, scope))
-        draft.base.cache(start, texts)
+        draft.cache(start, texts)
         title = self._title()
-        return [decode_item(self._type, title, position, text) for position, text in enumerate(texts, start)]
+        return [decode_item(self._type, title, *item, self._allows_json) for item in enumerate(texts, start)]
 
     def __aiter__(self) -> AsyncIterator[T]:
         scope, draft = self._begin_read()
@@ -107,10 +154,15 @@ class StoredList(Generic[T]):
         while position < end:
             for text in await draft.read_page(position, end, functools.partial(self._load, scope)):
                 self._check_scope(scope)
-                yield cast(T, decode_item(self._type, title, position, text))
+                yield cast(T, decode_item(self._type, title, position, text, self._allows_json))
                 position += 1
 
     def _begin_read(self) -> tuple[Scope, ListDraft]:
+        scope, draft = self._find_draft()
+        draft.has_readers = True
+        return scope, draft
+
+    def _find_draft(self) -> tuple[Scope, ListDraft]:
         scope = self._check_scope(current_scope())
         if scope.state:
             return scope, scope.state.lists_of_call().draft(self._name)
@@ -202,15 +254,39 @@ class StoredList(Generic[T]):
             raise AttributeError(f"the StoredList {self._name!r} has no attribute {name!r}: {_OPERATIONS}")
 
 
+class ListView(Generic[T]):
+    """The result of `StoredList.or_json`. It has the list's members for reading."""
+
+    def __init__(self, stored_list: StoredList[T]) -> None:
+        self._list = stored_list
+
+    def __len__(self) -> int:
+        return len(self._list)
+
+    def last(self, n: int) -> Coroutine[Any, Any, list[T]]:
+        return self._list.last(n)
+
+    def read(self, start: int, limit: int) -> Coroutine[Any, Any, list[T]]:
+        return self._list.read(start, limit)
+
+    def __aiter__(self) -> AsyncIterator[T]:
+        return self._list.__aiter__()
+
+
 def title_of_list(owner: type[Any], key: str, name: str) -> str:
     return f"the list {name!r} of {owner.__name__} {key!r}"
 
 
-def decode_item(item_type: StepType, title: str, position: int, text: bytes) -> Any:
+def decode_item(item_type: StepType, title: str, position: int, text: bytes, allows_json: bool) -> Any:
     try:
         return item_type.decode(text.decode())
     except StateError as error:
-        raise StateError(f"item {position} of {title} doesn't fit its type: {error}") from None
+        problem = f"item {position} of {title} doesn't fit its type: {error}"
+    if allows_json:
+        return JsonItem(json.loads(text), position, problem)
+    raise StateError(
+        f"{problem}; to get such items as JSON, read the list's or_json(), or pass or_json=True to read_list"
+    )
 
 
 def find_lists(owner: type[Any]) -> dict[str, StepType]:

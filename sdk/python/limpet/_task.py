@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, Protocol
 
+from limpet._base._step_text import StepText
 from limpet._base._times import CallTimes
 from limpet._declare import Class, Method, PortOptions
 from limpet._state._key_state import Commit, KeyState, StateView
@@ -24,17 +25,18 @@ class Chunk:
     """Streamed text or a value. If `restart` is true, the method has started again: discard the earlier chunks.
 
     `value` is None for text, and `text` is empty for a value. `missing` is the number of chunks before this one that
-    were lost.
+    were lost. If `dropped` is true, the attempt's remaining text was dropped at a limit, and the call goes on.
     """
 
     text: str
     restart: bool = False
     missing: int = 0
     value: Any = field(default=None, hash=False)
+    dropped: bool = False
 
     def __repr__(self) -> str:
         value = "" if self.value is None else f", value={self.value!r}"
-        return f"Chunk(text={self.text!r}, restart={self.restart!r}{value})"
+        return f"Chunk(text={self.text!r}, restart={self.restart!r}{value}{', dropped=True' * self.dropped})"
 
 
 @dataclass(frozen=True)
@@ -55,7 +57,7 @@ class Update:
     event   value, cursor    A completed call has published the value.
     reset   cursor           Events are missing, or the key was deleted. Load the state again.
     call    run_id, method   An attempt of a call is running. Discard the earlier text of this run.
-    chunk   run_id, method, text or value, missing   The call has streamed this; see `Chunk`.
+    chunk   run_id, method, text or value, missing, dropped   The call has streamed this; see `Chunk`.
     end     run_id, method, status   The call has ended: "COMPLETED", "FAILED" or "CANCELLED".
 
     `method` is in lower case. `status` is empty if the outcome is unknown, as after a reconnect. If the call still
@@ -70,6 +72,7 @@ class Update:
     text: str = ""
     missing: int = 0
     status: str = ""
+    dropped: bool = False
 
 
 class StepStatus(enum.IntEnum):
@@ -161,11 +164,15 @@ class Task(Protocol):
     has_steps: bool  # true if earlier attempts have stored steps
     has_children: bool  # true if they have called other keys
     earlier_calls: EarlierCalls
-    stores_errors: bool  # true if the nodes accept the errors of ordinary steps; `load_steps` sets it
+    stores_errors: bool  # true if the nodes accept inner steps and the errors of ordinary steps; `load_steps` sets it
     is_abandoned: bool  # true if the worker no longer holds the key for this attempt, although its code still runs
 
     @property
     def is_cancelled(self) -> bool: ...
+
+    @property
+    def max_message(self) -> float:
+        """The nodes' setting max-message, in bytes."""
 
     @property
     def context(self) -> Any:
@@ -179,8 +186,11 @@ class Task(Protocol):
 
     async def stream(self, text: str, is_json: bool) -> None: ...
 
+    def drop_text(self) -> None:
+        """Drops all further text of the attempt, and tells its readers."""
+
     async def check_completion(self, output: dict[str, Any]) -> None:
-        """Raises an error if the cluster would fail the call after all, because of its output or its text."""
+        """Raises an error if the cluster would fail the call after all, because of its output or a streamed value."""
 
     async def renew_fence(self, fence: int) -> int:
         """Returns a higher fence for the key, or the given one if the cluster is too old to renew fences."""
@@ -239,8 +249,11 @@ class Scope:
     steps: object = None  # the attempt's `Steps`, from the method's first step on
     sole_task: object = None  # a stored method's asyncio task, until other code uses the state or takes a step
     owner: asyncio.Task[Any] | None = None  # the asyncio task of a method or hook, while it runs
+    is_stopping: Callable[[], bool] = bool  # in a method, reports whether its worker is stopping
     has_failed: bool = False  # true once the method or the step's function has raised an error or a cancellation
     refused_steps: set[str] = field(default_factory=set)  # the names in the warnings about steps that came too late
+    step_counts: dict[str, int] = field(default_factory=dict)  # the outcomes that this execution has used, by name
+    unsent_chunks: dict[str, Iterator[Any]] = field(default_factory=dict)  # of the replays that have begun, by name
     used_positions: dict[str, int] = field(default_factory=dict)  # see `_child_keys`
     positions_lock: threading.Lock = field(default_factory=threading.Lock)
     sdk_action: str = ""  # the adapter for the published SDK sets it
@@ -267,14 +280,24 @@ class StepScope(Scope):
     """One execution of the function of a step."""
 
     method: Scope
-    name: str
+    parent: Scope  # the method, or the function of the outer step
+    title: str  # the step's quoted name, for messages
+    prefix: str  # begins the names of its inner steps
     step_id: str
     first_child_index: int
-    chunks: list[str] = field(default_factory=list)  # that the function has streamed, as JSON
+    is_beside_method: bool  # true in a yielding step and its inner steps, during which the method goes on
+    text: StepText = field(default_factory=StepText)
 
     @property
     def is_open(self) -> bool:
-        return self._pid is not None and self.method.is_open
+        return self._pid is not None and self.parent.is_open
+
+
+def record_chunk(scope: Scope, chunk: str | None) -> None:
+    """Adds the JSON of a chunk to a step and its outer steps. None means that the remaining chunks were dropped."""
+    while isinstance(scope, StepScope):
+        scope.text.add(chunk)
+        scope = scope.parent
 
 
 _scope: ContextVar[Scope | None] = ContextVar("limpet_scope", default=None)
@@ -333,7 +356,7 @@ def enter_step(scope: StepScope) -> Iterator[None]:
         scope._pid = None
         with contextlib.suppress(ValueError):  # as in ScopeBlock
             _scope.reset(token)
-            scope.task.enter(scope.method)
+            scope.task.enter(scope.parent)
 
 
 def current_call_id() -> str:

@@ -18,6 +18,7 @@ __all__ = [
     "create_ticket",
     "create_url",
     "delete_key",
+    "list_calls",
     "list_keys",
     "read_list",
     "read_state",
@@ -119,9 +120,15 @@ def start(method: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwarg
     return Call(_call.Call(remote, transport, _wait(transport, transport.start(request))))
 
 
-def attach(method: Callable[..., Coroutine[Any, Any, R]], run_id: str, /) -> Call[R]:
+def attach(method: Callable[..., Coroutine[Any, Any, R]], run_id: str, /, *, latest_attempt: bool = False) -> Call[R]:
     """Like `limpet.attach`."""
-    return Call(_wait(_call.as_remote(method).declaration.transport(), _call.attach(method, run_id)))
+    transport = _call.as_remote(method).declaration.transport()
+    return Call(_wait(transport, _call.attach(method, run_id, latest_attempt=latest_attempt)))
+
+
+def list_calls(cls: type[Any], key: str | int, /) -> list[_call.UnfinishedCall]:
+    """Like `limpet.list_calls`."""
+    return _wait(_call.declaration_of(cls).transport(), _call.list_calls(cls, key))
 
 
 def read_state(cls: type[_stored.Stored[R]], key: str | int, /) -> R | None:
@@ -131,10 +138,17 @@ def read_state(cls: type[_stored.Stored[R]], key: str | int, /) -> R | None:
 
 
 def read_list(
-    cls: type[_stored.Stored[Any]], key: str | int, name: str, /, start: int = 0, limit: int = 100
+    cls: type[_stored.Stored[Any]],
+    key: str | int,
+    name: str,
+    /,
+    start: int = 0,
+    limit: int = 100,
+    *,
+    or_json: bool = False,
 ) -> _read_list.ListPage:
     """Like `limpet.read_list`."""
-    transport, reading, decode = _read_list.prepare_read(cls, key, name, start, limit)
+    transport, reading, decode = _read_list.prepare_read(cls, key, name, start, limit, or_json)
     return decode(_wait(transport, reading))
 
 

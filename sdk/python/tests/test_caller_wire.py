@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
@@ -44,7 +44,8 @@ class Node:
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
     node, server = Node(), grpc.server(ThreadPoolExecutor(8))
-    for name in "CreateTicket", "GetCall", "ListStates", "SubscribeToWorkflowEvents", "SubscribeToWorkflowRuns":
+    streams = "SubscribeToWorkflowEvents", "SubscribeToWorkflowRuns"
+    for name in "CreateTicket", "GetCall", "ListCalls", "ListStates", *streams:
         _, service, method = generated.METHODS[name][0].split("/")
         handler = grpc.stream_stream_rpc_method_handler(partial(node.answer, name))
         server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, {method: handler})])
@@ -55,9 +56,9 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
     server.stop(0).wait()
 
 
-async def attach(node: Node) -> limpet.Call[None]:
+async def attach(node: Node, latest_attempt: bool = False) -> limpet.Call[None]:
     node.scripts["GetCall"].insert(0, [{"workflow": "ns_room.sayhello", "key": "k"}])
-    return await limpet.attach(Room.key("k").sayHello, RUN)
+    return await limpet.attach(Room.key("k").sayHello, RUN, latest_attempt=latest_attempt)
 
 
 @pytest.mark.parametrize(
@@ -123,3 +124,49 @@ async def test_text_arrives_once_after_two_reconnects(node: Node, second: Any, t
     scripts = [[*chunks(0, "ab"), DOWN], [*second, DOWN], [*third, {"hangup": True}]]
     node.scripts["SubscribeToWorkflowEvents"] = scripts
     assert "".join(["|" if chunk.restart else "." * chunk.missing + chunk.text async for chunk in call]) == want
+
+
+def text_of(attempt: int, latest: int, text: str) -> list[dict[str, Any]]:
+    """Like `chunks`, from a node that names the attempt of each text. An exclamation mark stands for a drop."""
+    events = [one | {"limpet_text_attempt": attempt} for one in chunks(latest, text)]
+    dropped = {"event_payload": "", "limpet_is_dropped": True}
+    return [one | dropped if one["event_payload"] == "!" else one for one in events]
+
+
+@pytest.mark.parametrize(
+    ("second", "want"),
+    [
+        (text_of(0, 1, "x") + text_of(1, 1, "abc"), "abc"),
+        (text_of(1, 1, "ab!"), "ab!"),
+        (text_of(1, 2, "a") + text_of(2, 2, "..z"), "ab|..z"),
+        (chunks(1, "abc"), "ab|abc"),
+    ],
+    ids=["dead attempt", "drop", "later attempt", "older node"],
+)
+async def test_latest_attempt_continues_after_a_reconnect(node: Node, second: Any, want: str) -> None:
+    call = await attach(node, latest_attempt=True)
+    node.scripts["SubscribeToWorkflowEvents"] = [[DOWN], [*text_of(1, 1, "ab"), DOWN], [*second, {"hangup": True}]]
+    shown = ["|" * one.restart + "." * one.missing + "!" * one.dropped + one.text async for one in call]
+    assert "".join(shown) == want
+    flags = [(one.limpet_latest_attempt, one.limpet_with_drops) for one in node.requests["SubscribeToWorkflowEvents"]]
+    assert flags == [(True, True), (True, True), (False, True)]
+
+
+def test_list_of_calls_has_all_pages(node: Node) -> None:
+    argument = '{"key":"k","input":{"a":["é"],"b":{"$limpet.bytes":"/w=="}},"hints":{"utf8":[["a",0]],"base64":[[5]]}}'
+    first = {"run_id": "1", "method": "sayhello", "is_running": True, "user": "ada", "input": argument}
+    second = {"run_id": "2", "method": "other", "input": '{"key":"k"}', "created_unix_ms": 1500}
+    node.scripts["ListCalls"] = [[{"calls": [first], "next": "n"}], [{"calls": [second]}]]
+    epoch = datetime.fromtimestamp(0, UTC)
+    assert limpet.blocking.list_calls(Room, 17) == [
+        limpet.UnfinishedCall("1", "sayHello", True, "ada", {"a": ["é".encode()], "b": b"\xff"}, epoch),
+        limpet.UnfinishedCall("2", "other", False, None, None, epoch + timedelta(seconds=1.5)),
+    ]
+    sent = [(one.space, one.key, one.after) for one in node.requests["ListCalls"]]
+    assert sent == [("ns_room", "17", ""), ("ns_room", "17", "n")]
+
+
+def test_older_nodes_cannot_list_calls(node: Node) -> None:
+    node.scripts["ListCalls"] = [[grpc.StatusCode.UNIMPLEMENTED]]
+    with pytest.raises(limpet.ClusterError, match="upgrade its nodes"):
+        limpet.blocking.list_calls(Room, 17)

@@ -65,8 +65,8 @@ async def test_handle_from_a_step_belongs_to_that_step() -> None:
 
     async def pay() -> str:
         call = limpet.current_call()
-        with pytest.raises(RuntimeError, match="inside the step 'pay'"):
-            await queue.add(lambda: call.step("nested", str))
+        inner_id = await queue.add(lambda: call.step("inner", limpet.step_id))
+        assert inner_id == str(uuid.uuid5(uuid.UUID(call.id), "1:1:pay\0inner"))
         assert await queue.add(lambda: call.run(limpet.step_id)) == limpet.step_id()
         return limpet.step_id()
 

@@ -254,14 +254,14 @@ async def test_only_the_method_and_its_threads_can_use_a_list() -> None:
 @pytest.mark.parametrize(
     ("code", "advice"),
     [
-        *[(f"self.items{rest}", "await last") for rest in ("[0]", "[0] = 1", " += [1]", ".pop()")],
+        *[(f"self.items{rest}", "await last") for rest in ("[0]", "[0] = 1", " += [1]", ".sort()")],
         ("list(self.items)", "async for"),
         ("1 in self.items", "async for"),
         ("self.items = []", "clear and extend"),
         ("del self.items", "use clear"),
         ("self.items.extend('ab')", "use append"),
         ("self.items.extend({'a': 1})", "use append"),
-        ("self.items.extend(endless)", "limit is 1048576"),
+        ("self.items.extend(endless)", "limit is 3145728"),
         ("self.state['a'] = self.items", "await last"),
         ("self.publish(self.items)", "await last"),
         ("self.items == []", "await last"),

@@ -48,6 +48,10 @@ class Node:
     def record(self, kind: int, request: bytes) -> Code | str:
         if kind == Kind.COMMIT:
             self.reports.append((rpc("CommitCall").request.FromString(request).task_run_id, "commit"))
+        elif kind == Kind.TEXT:
+            text = rpc("PutText").request.FromString(request)
+            content = f"drop {text.dropped_index}" if text.HasField("dropped_index") else f"{len(text.chunks)} chunks"
+            self.reports.append((text.task_run_id, content))
         else:
             event = rpc("SendStepActionEvent").request.FromString(request)
             self.reports.append((event.task_run_external_id, event.event_type))
@@ -57,6 +61,10 @@ class Node:
     def report(self, request: bytes, context: Any) -> bytes:
         self.record(Kind.REPORT, request)
         return b""
+
+    def put_text(self, request: bytes, context: Any) -> bytes:
+        self.record(Kind.TEXT, request)
+        context.abort(grpc.StatusCode.INVALID_ARGUMENT, "like an older node")
 
     def listen(self, request: bytes, context: Any) -> Iterator[bytes]:
         context.add_callback((has_ended := threading.Event()).set)
@@ -79,6 +87,7 @@ def settings(node: Node) -> Iterator[Settings]:
     for name, handler in {
         "StreamCalls": grpc.stream_stream_rpc_method_handler(node.stream_calls),
         "SendStepActionEvent": grpc.unary_unary_rpc_method_handler(node.report),
+        "PutText": grpc.unary_unary_rpc_method_handler(node.put_text),
         "Listen": grpc.unary_stream_rpc_method_handler(node.listen),
     }.items():
         _, service, method = generated.METHODS[name][0].split("/")
@@ -158,6 +167,30 @@ async def test_worker_leaves_after_its_last_report(node: Node, settings: Setting
     node.may_answer.set()
     await leaving
     assert sent.done() and not sent.cancelled()
+    link.nodes.close()
+
+
+@pytest.mark.parametrize(
+    ("outcome", "rest"), [(Code.OK, ["500 chunks", "drop 503"]), (Code.RESOURCE_EXHAUSTED, ["drop 1"])], ids=str
+)
+async def test_dropped_text_is_reported_once_and_fails_no_call(
+    node: Node, settings: Settings, outcome: Code, rest: list[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    link = await connect(settings)
+    link.log = lambda *_: None
+    attempt = Assignment(link, DelayedStarts(link), action("a"))
+    attempt._starts.discard(attempt)
+    node.script = [Code.OK, outcome]
+    for count in 1, 2, 500:
+        for _ in range(count):
+            attempt.add_text("word", False)
+        await attempt.flush()
+    attempt.drop_text()
+    attempt.add_text("late", False)
+    attempt.finish(COMPLETED)
+    await wait_until(lambda: ("a", COMPLETED) in node.reports)
+    assert [content for _, content in node.reports] == ["1 chunks", "2 chunks", *rest, COMPLETED]
+    assert len(caplog.messages) == (outcome != Code.OK)
     link.nodes.close()
 
 

@@ -4,14 +4,18 @@ Each function gives another outcome and duration whenever it runs. It gets the *
 outcomes that the method has seen on the way to it. A run without a kill has one history for each place in the method.
 So if all effects of all attempts have the histories of the last attempt, such a run could have given them too.
 
+Some seeds add outer steps, whose functions interpret a part, and yielding steps. There, the worker also dies after each
+item, and at the end of each outer function.
+
 To repeat a failure, select its seed: `pytest tests/test_step_properties.py -k 'seed17]'`.
 """
 
 import asyncio
+import contextlib
 import itertools
 import random
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -22,9 +26,11 @@ from limpet._task import StepRecord, StepStatus
 from limpet.testing import FakeCluster, _fake_cluster, _fake_steps
 from virtual_time import in_virtual_time
 
-SEEDS = 40
+FLAT_SEEDS, SEEDS = 40, 55
 LEAVES = ["step", "once", "call", "step with a call"]
 KINDS = [*LEAVES, "row", "row", "parallel", "parallel", "race", "try", "retry", "same name", "queue"]
+NESTED_LEAVES = [*LEAVES, "yield", "yield once", "leave"]
+NESTED_KINDS = [*KINDS, *NESTED_LEAVES[-3:], "outer", "outer", "outer once", "retried outer", "yielding outer"]
 
 
 @dataclass(frozen=True)
@@ -33,26 +39,31 @@ class Part:
     name: str
     parts: tuple["Part", ...] = ()
 
+    def names(self) -> list[str]:
+        return [self.name, *(name for part in self.parts for name in part.names())]
+
     def has_queue(self) -> bool:
         return self.kind == "queue" or any(part.has_queue() for part in self.parts)
 
 
-def generate(dice: random.Random) -> Part:
-    names = itertools.count()
+def generate(seed: int) -> Part:
+    dice, names = random.Random(seed), itertools.count()
+    all_kinds, leaves = (KINDS, LEAVES) if seed < FLAT_SEEDS else (NESTED_KINDS, NESTED_LEAVES)
 
     def choose(kinds: list[str], depth: int) -> Part:
         kind, name, count = dice.choice(kinds), f"p{next(names)}", dice.randint(2, 3)
-        inner = KINDS if depth else LEAVES
+        inner = all_kinds if depth else leaves
         choices = {
             "row": [inner] * count,
             "parallel": [["row"]] * 2 if depth else [LEAVES] * count,
             "race": [["step", "once", "step with a call"]] * count + [LEAVES],
             "try": [LEAVES, inner],
             "queue": [LEAVES],
+            **dict.fromkeys(["outer", "outer once", "retried outer", "yielding outer"], [inner] * 2),
         }
         return Part(kind, name, tuple(choose(one, max(depth - 1, 0)) for one in choices.get(kind, [])))
 
-    return choose(["row", "parallel"], 2)
+    return choose(["row", "parallel"] if seed < FLAT_SEEDS else ["row", "parallel", "outer"], 2)
 
 
 class Declined(Exception):
@@ -67,13 +78,18 @@ class World:
         self.tokens = itertools.count()
         self.queue = JobQueue()
         self.faults: set[str] = set()
-        self.writes = 0
+        self.pass_moment: Callable[[], None] = lambda: None  # the worker can die here
+        self.moments = 0
         self.stored: set[tuple[str, str, int]] = set()  # the key, the name and the count of each outcome
         self.effects: dict[str, set[str]] = defaultdict(set)  # histories by place, in all attempts
         self.step_ids: dict[str, set[str]] = defaultdict(set)  # by place
         self.runs: dict[str, set[str]] = defaultdict(set)  # the IDs of the ledger's calls, by argument
         self.callers: dict[str, set[str]] = defaultdict(set)  # the places that have made these calls
         self.answers: dict[str, set[str]] = defaultdict(set)  # the results of these calls, by place
+
+    def effects_inside(self, key: str, part: Part) -> dict[str, set[str]]:
+        names = {f"{key}/{name}" for name in part.names()}
+        return {place: histories for place, histories in self.effects.items() if place.partition(".")[0] in names}
 
     async def pause(self) -> None:
         if seconds := self.dice.choice([0, 0, 1, 1, 2, 5]):
@@ -89,8 +105,9 @@ class World:
 class Attempt:
     """Interprets a method. `run` returns the history after a part, and whether the part's last action has failed."""
 
-    def __init__(self, world: World, key: str) -> None:
+    def __init__(self, world: World, key: str, prefix: str = "") -> None:
         self.world, self.key, self.call = world, key, limpet.current_call()
+        self.prefix = prefix  # of the names on the wire, in the function of an outer step
         self.reached: dict[str, str] = {}  # histories by place
 
     async def run(self, part: Part, history: str, *, is_queued: bool = False) -> tuple[str, bool]:
@@ -99,6 +116,10 @@ class Attempt:
             return await self.call_ledger(name, history, is_queued)
         if part.kind in LEAVES:
             return await self.step(part.kind, name, name, history, is_queued=is_queued)
+        if part.kind in NESTED_LEAVES:
+            return await self.take_items(part.kind, name, history)
+        if "outer" in part.kind:
+            return await self.take_outer(part, history)
         if part.kind == "queue":
             return await self.world.queue.add(lambda: self.run(parts[0], history, is_queued=True))
         if part.kind == "race":
@@ -124,6 +145,72 @@ class Attempt:
 
             ends = await asyncio.gather(*map(branch, range(3)))
         return "(" + "|".join(end.removeprefix(history) for end, _ in ends) + f") after {history}", False
+
+    async def take_items(self, kind: str, name: str, history: str) -> tuple[str, bool]:
+        world, place = self.world, f"{self.key}/{name}"
+        self.reached[place] = history
+
+        async def function() -> AsyncIterator[str]:
+            self.note_start(name, 1)
+            world.effects[place].add(history)
+            for number in range(3):
+                yield await world.act(may_fail=kind != "leave" and number > 0)
+                world.pass_moment()
+
+        items = []
+        try:
+            async with limpet.yielding_step(name, function, at_most_once=kind == "yield once") as stream:
+                async for item in stream:
+                    items.append(item)
+                    if kind == "leave":
+                        break
+        except (Declined, limpet.StepInterrupted) as error:
+            return f"{history} {name}:{items}{error}", True
+        return f"{history} {name}:{items}", False
+
+    async def take_outer(self, part: Part, history: str) -> tuple[str, bool]:
+        """The function's result includes the places that it has reached, because later attempts skip them."""
+        world, name = self.world, part.name
+
+        async def function() -> tuple[str, dict[str, str]]:
+            self.note_start(name, 1)
+            inner = Attempt(world, self.key, f"{self.prefix}1:{name}\0")
+            end, _ = await inner.run(Part("row", "", part.parts), history)
+            world.pass_moment()
+            await world.pause()
+            return end, inner.reached
+
+        async def generator() -> AsyncIterator[tuple[str, dict[str, str]]]:
+            yield await function()
+
+        async def fail_after_inner_steps() -> None:
+            self.note_start(name, 1)
+            inner = Attempt(world, self.key, f"{self.prefix}1:{name}\0")
+            await inner.step("safe", "first", f"{name}.first", history)
+            raise Declined
+
+        if part.kind == "retried outer":
+            for _ in range(2):
+                with contextlib.suppress(Declined):  # a later attempt can get the outcome at once
+                    outcome = await limpet.step(name, fail_after_inner_steps, returns=Any)
+                    self.reached |= outcome[1] | {f"{self.key}/{name}.first": history}
+                    return outcome[0], False
+            self.reached[f"{self.key}/{name}.first"] = history
+        try:
+            if part.kind == "yielding outer":
+                [(end, reached)] = [item async for item in limpet.yielding_step(name, generator)]
+            else:
+                end, reached = await limpet.step(name, function, at_most_once=part.kind == "outer once")
+        except limpet.StepInterrupted:  # its inner steps have taken effect, but no attempt returns to them
+            self.reached |= {place: one for place, [one, *_] in world.effects_inside(self.key, part).items()}
+            return f"{history} {name}:interrupted", True
+        self.reached |= reached
+        return end, False
+
+    def note_start(self, name: str, count: int) -> None:
+        if (self.key, self.prefix + name, count) in self.world.stored:
+            self.world.faults.add("a stored step has run again")
+        self.world.step_ids[f"{self.key}/{self.prefix}{name}/{count}"].add(limpet.step_id())
 
     async def race(self, parts: tuple[Part, ...], history: str) -> str:
         tasks = [asyncio.create_task(self.run(part, history)) for part in parts]
@@ -153,10 +240,8 @@ class Attempt:
         self.reached[place] = history
 
         async def function() -> list[str]:
-            if (self.key, name, count) in world.stored:
-                world.faults.add("a stored step has run again")
+            self.note_start(name, count)
             world.effects[place].add(history)
-            world.step_ids[f"{self.key}/{name}/{count}"].add(limpet.step_id())
             if kind == "step with a call":
                 await self.send(Ledger.key(name).book, f"{self.key}/{name}", place)
             return [place, history, await world.act(may_fail=kind != "safe")]
@@ -211,7 +296,7 @@ class Shop(limpet.Stateful):
         return attempt.reached
 
 
-async def play(method: Part, seed: int, fatal_write: int | None) -> World:
+async def play(method: Part, seed: int, fatal_moment: int | None) -> World:
     world, put, put_step = World(seed), _fake_steps.FakeSteps.put, _fake_cluster._Attempt.put_step
     current.update(world=world, method=method)
     owners: dict[object, str] = {}
@@ -225,13 +310,18 @@ async def play(method: Part, seed: int, fatal_write: int | None) -> World:
         earlier = put(steps, record)
         if record.status in (StepStatus.DONE, StepStatus.FAILED):
             world.stored.add((owners[steps], record.name, record.number))
-        world.writes += 1
-        if world.writes == fatal_write:
+        pass_moment()
+        return earlier
+
+    def pass_moment() -> None:
+        world.moments += 1
+        if world.moments == fatal_moment:
             cluster._kill()
             if world.queue.consumer:  # it dies with its process
                 world.queue.consumer.cancel()
             world.queue = JobQueue()
-        return earlier
+
+    world.pass_moment = pass_moment
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(_fake_steps.FakeSteps, "put", put_and_kill)
@@ -259,12 +349,12 @@ def check(world: World, reached: dict[str, str]) -> None:
 
 
 async def find_faults(seed: int) -> dict[int | None, set[str]]:
-    """Returns the faults by the number of the write after which the worker has died."""
-    method = generate(random.Random(seed))
+    """Returns the faults by the number of the moment at which the worker has died."""
+    method = generate(seed)
     worlds = {None: await play(method, seed, None)}
-    for write in range(1, worlds[None].writes + 1):
-        worlds[write] = await play(method, seed, write)
-    return {write: world.faults for write, world in worlds.items() if world.faults}
+    for moment in range(1, worlds[None].moments + 1):
+        worlds[moment] = await play(method, seed, moment)
+    return {moment: world.faults for moment, world in worlds.items() if world.faults}
 
 
 @pytest.mark.parametrize("seed", range(SEEDS), ids="seed{}".format)
@@ -274,5 +364,5 @@ async def test_kill_changes_nothing(
 ) -> None:
     if seed % 3 == 0:  # as in a busy worker, and with uvloop
         monkeypatch.setattr("limpet._instances._step_order.is_loop_idle", lambda _: False)
-    assert await find_faults(seed) == {}, generate(random.Random(seed))
+    assert await find_faults(seed) == {}, generate(seed)
     assert caplog.messages == []

@@ -174,7 +174,6 @@ async def test_step_in_finally_is_named_once(end: str, caplog: pytest.LogCapture
         ("type", "limpet.bad_state"),
         ("state", "limpet.bad_state"),
         ("size", "limpet.state_limit"),
-        ("stream", "limpet.state_limit"),
         ("call", "limpet.state_limit"),
     ],
 )
@@ -188,9 +187,7 @@ async def test_timer_whose_result_cannot_be_stored_posts_once(
             posts.append(1)
             if case == "state":
                 self.state["posted"] = True
-            if case == "stream":
-                await self.stream("x" * 2**21)
-            return {"type": object(), "size": "x" * 2**20, "call": "x" * 2000}.get(case)
+            return {"type": object(), "size": "x" * (3 << 20), "call": "x" * 2000}.get(case)
 
         try:
             await limpet.step("post it", post)

@@ -625,11 +625,6 @@ async def test_parallel_branches_can_change_the_state_through_references() -> No
         assert keys.stored() == {"lines": ["0", "1", "2"]}
 
 
-async def test_streamed_chunks_are_limited() -> None:
-    error = await failure_of(lambda self: limpet.step("a", self.stream, "x" * 2**21))
-    assert error.code == "limpet.state_limit"
-
-
 async def test_method_that_swallows_a_kill_runs_no_further_step() -> None:
     attempts, payments = [], []
 

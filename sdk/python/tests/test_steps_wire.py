@@ -143,7 +143,7 @@ async def test_stale_attempt_is_cancelled_at_each_step(accepted: int, events: st
                 await node.step(name, at_most_once=name == "once")
         with pytest.raises(asyncio.CancelledError):
             await node.step("later")
-        await current_scope().steps.wait_for_writes(is_stopping=False)  # a refused result is sent once more
+        await current_scope().steps.wait_for_writes()  # a refused result is sent once more
     assert " ".join(node.events) == events
 
 
@@ -198,7 +198,7 @@ async def test_result_of_a_stale_attempt_is_sent_again_as_a_late_result(timer: s
         scope.task.is_timer = bool(timer)
         with pytest.raises(asyncio.CancelledError):
             await node.step("a")
-        await scope.steps.wait_for_writes(is_stopping=False)
+        await scope.steps.wait_for_writes()
     assert [(put.late.worker_id, put.late.call_id) for put in node.puts] == [("", ""), ("worker", timer)]
 
 

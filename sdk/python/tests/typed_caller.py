@@ -1,5 +1,6 @@
 """The types that a caller sees. `make lint NAME=python` checks them, and fails if an ignored error is gone."""
 
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import assert_type
 
@@ -124,6 +125,17 @@ async def steps() -> None:
     assert_type(await call.step("a", lambda: [], returns=list[int]), list[int])
     assert_type(await call.run(Chat.key("k").count), int)
     assert_type(await call.run(count, "hello", start=1), int)
+
+    async def words(text: str) -> AsyncIterator[Message]:
+        yield Message(text=text)
+
+    async def open_stream() -> AsyncIterator[Message]:
+        return words("hello")
+
+    assert_type(await anext(limpet.yielding_step("a", words, "hello")), Message)
+    assert_type(await anext(call.yielding_step("a", open_stream)), Message)
+    assert_type(call.yielding_step("a", lambda: [], yields=int), limpet.YieldingStep[int])
+    limpet.yielding_step("a", words, 5)  # type: ignore[arg-type]
     await call.step("a", ask, 5)  # type: ignore[arg-type]
     await limpet.step("a", ask, 5)  # type: ignore[arg-type]
     await limpet.step("a", count, "hello")  # type: ignore[arg-type]

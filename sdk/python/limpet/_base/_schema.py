@@ -9,7 +9,7 @@ Route = tuple[tuple[Any, Any], ...]
 """Leads to a part of a value. Each step has a model or a container, and a field's name, a key or an index in it."""
 
 # These members of a node contain the program's data, and no schemas.
-_DATA_MEMBERS = ("default", "metadata", "expected", "members", "custom_error_context")
+DATA_MEMBERS = ("default", "metadata", "expected", "members", "custom_error_context")
 # These members of a node contain schemas for the node's own value, and not for its fields or items.
 _INNER_MEMBERS = ("schema", "lax_schema", "strict_schema", "json_schema", "python_schema", "steps")
 
@@ -89,7 +89,7 @@ def _walk(schema: Any, descends: Callable[[_Node], bool]) -> Iterator[_Node]:
     if isinstance(schema, dict) and isinstance(schema.get("type"), str):
         yield schema
         if descends(schema):
-            yield from _walk([part for name, part in schema.items() if name not in _DATA_MEMBERS], descends)
+            yield from _walk([part for name, part in schema.items() if name not in DATA_MEMBERS], descends)
     elif isinstance(schema, dict | list | tuple):
         for part in schema.values() if isinstance(schema, dict) else schema:
             yield from _walk(part, descends)

@@ -36,6 +36,7 @@ from typing import Any, NamedTuple
 from pydantic import BaseModel, TypeAdapter, ValidationError
 from pydantic_core import from_json, to_jsonable_python
 
+from limpet._base._iterables import build_validator, is_lazy
 from limpet._base._schema import Route, SchemaFacts
 from limpet._base._set_order import in_fixed_order
 
@@ -79,7 +80,12 @@ class Codec:
 
     @functools.cached_property
     def facts(self) -> SchemaFacts:
+        len(self._adapter.core_schema)  # builds a deferred schema
         return SchemaFacts(self._adapter.core_schema)
+
+    @functools.cached_property
+    def validator(self) -> Any:
+        return build_validator(self._adapter, self.facts)
 
     def encode(self, value: Any, *, must_be_valid: bool, warn: Warn | None = None) -> Encoded:
         """Raises `ChangedValueError`, or `ValidationError` if the value must be valid and isn't.
@@ -131,11 +137,11 @@ class Codec:
         text = json.dumps(data)
         # pydantic's JSON can't express arbitrary bytes.
         if f'"{BYTES_MEMBER}"' in text and (with_bytes := json.loads(text, object_hook=_read_bytes)) != data:
-            value = self._adapter.validate_python(with_bytes, strict=False)
+            value = self.validator.validate_python(with_bytes, strict=False)
         elif hints.get("plain"):
-            value = self._adapter.validate_python(json.loads(text), strict=False)
+            value = self.validator.validate_python(json.loads(text), strict=False)
         else:
-            value = self._adapter.validator.validate_json(text)
+            value = self.validator.validate_json(text)
         if paths := hints.get("base64"):
             decoded = {text.encode(): base64.b64decode(text) for text in (_find(data, path) for path in paths)}
             value = _map_bytes(value, lambda found: decoded.get(bytes(found), found))
@@ -251,6 +257,22 @@ def decode_streamed(text: str) -> Any:
     return json.loads(text, object_hook=_read_bytes)
 
 
+def decode_untyped(run_input: str) -> Any:
+    """Returns the argument in the input of a run as JSON values and bytes. It ignores hints that don't fit."""
+    try:
+        envelope = decode_streamed(run_input)
+    except (ValueError, TypeError):  # any HTTP client can send a malformed member for bytes
+        envelope = json.loads(run_input or "{}")
+    if not isinstance(envelope, dict):
+        return None
+    for hint, decode in ("utf8", str.encode), ("base64", base64.b64decode):
+        with contextlib.suppress(LookupError, TypeError, ValueError):
+            for path in envelope["hints"][hint]:
+                route = ["input", *path]
+                _find(envelope, route[:-1])[route[-1]] = decode(_find(envelope, route))
+    return envelope.get("input")
+
+
 def explain(root: str, error: ValidationError) -> str:
     problems = []
     for problem in error.errors()[:5]:
@@ -281,7 +303,7 @@ def find_iterator(value: Any, root: str) -> tuple[str, Any] | None:
     """Returns the path of an iterator in a value, and the unread iterator. It ignores those of `Iterable` fields."""
     queue, seen = [(root, value)], set()
     for path, part in queue:
-        if isinstance(part, Iterator) and type(part).__name__ != "ValidatorIterator":
+        if isinstance(part, Iterator) and not is_lazy(part):
             return path, part
         if id(part) not in seen:
             seen.add(id(part))

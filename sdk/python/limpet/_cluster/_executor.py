@@ -122,6 +122,10 @@ class Attempt:
         return self.assignment.is_cancelled or (self.sdk_context is not None and self.sdk_context.is_cancelled)
 
     @property
+    def max_message(self) -> float:
+        return self.executor.link.nodes.max_message
+
+    @property
     def context(self) -> Any:
         _sdk.adapter()
         if (scope := current_scope()) and scope.is_open and scope.task is self:
@@ -142,6 +146,10 @@ class Attempt:
             await self._confirm_text()
         else:
             await asyncio.sleep(0)  # a loop that only streams must not starve the other keys
+
+    def drop_text(self) -> None:
+        if not (self.is_cancelled or self.has_ended):
+            self.assignment.drop_text()
 
     async def check_completion(self, output: dict[str, Any]) -> None:
         self.encode_output(output)

@@ -4,20 +4,30 @@ import asyncio
 import concurrent.futures
 import contextlib
 import json
+import math
 import time
 import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Hashable, Iterator
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import Any, TypeVar
 
 from limpet._adapter import _sdk
 from limpet._base import _tracing
 from limpet._base._settings import Settings
-from limpet._call import Feed, Request, TicketRequest, UrlRequest
+from limpet._call import CallEntry, Feed, Request, TicketRequest, UrlRequest
 from limpet._child_keys import claim_key, hash_call
 from limpet._cluster._executor import Attempt
 from limpet._declare import Class
-from limpet._errors import BAD_ARGUMENT, CallError, CircleError, ClusterError, guess_error, read_marked_error
+from limpet._errors import (
+    BAD_ARGUMENT,
+    CallError,
+    CircleError,
+    ClusterError,
+    describe_large_argument,
+    guess_error,
+    read_marked_error,
+)
 from limpet._instances._steps import store_errors_before_call
 from limpet._task import Chunk, InstanceInfo, current_scope
 from limpet._wire import thread
@@ -97,10 +107,10 @@ class ClusterTransport:
     async def cancel(self, run_id: str) -> None:
         await thread.on_wire(self._client().ask("CancelTasks", external_ids=[run_id]))
 
-    async def chunks(self, run_id: str) -> AsyncGenerator[Chunk, None]:
+    async def chunks(self, run_id: str, latest_attempt: bool) -> AsyncGenerator[Chunk, None]:
         received: asyncio.Queue[Chunk | None] = asyncio.Queue()
         post = thread.Mailbox(asyncio.get_running_loop()).post
-        reader = TextReader(run_id, lambda chunk: post(received.put_nowait, chunk))
+        reader = TextReader(run_id, lambda chunk: post(received.put_nowait, chunk), latest_attempt)
         reading = thread.submit(self._client().read_text(run_id, reader, _current_watch()))
         reading.add_done_callback(lambda _: post(received.put_nowait, None))
         try:
@@ -109,6 +119,17 @@ class ClusterTransport:
             reading.result()
         finally:
             reading.cancel()
+
+    async def list_calls(self, cls: Class, key: str) -> list[CallEntry]:
+        calls: list[CallEntry] = []
+        space, after = self._settings.qualify(cls.name), ""
+        while True:
+            page = await thread.on_wire(self._client().ask("ListCalls", space=space, key=key, after=after))
+            for one in page.calls:
+                created = datetime.fromtimestamp(one.created_unix_ms / 1000, UTC)
+                calls.append(CallEntry(one.run_id, one.method, one.is_running, one.user, one.input, created))
+            if not (after := page.next):
+                return calls
 
     async def read_state(self, cls: Class, key: str) -> dict[str, bytes] | None:
         answer = await thread.on_wire(self._client().ask("GetState", space=self._settings.qualify(cls.name), key=key))
@@ -353,6 +374,10 @@ class _Client:
                 )
                 return run.workflow_run_id, result
             except RpcError as error:
+                if error.code == Code.RESOURCE_EXHAUSTED and self._nodes.max_message == math.inf:
+                    await self._nodes.describe()
+                if error.code == Code.RESOURCE_EXHAUSTED and (size := len(trigger.request)) > self._nodes.max_message:
+                    raise RpcError(error.code, describe_large_argument(size, self._nodes.max_message)) from None
                 is_overload = error.code == Code.RESOURCE_EXHAUSTED and len(trigger.request) < _SMALL_TRIGGER_BYTES
                 if error.code == Code.UNAVAILABLE:
                     raise RpcError(error.code, f"{error.detail}; the call may have started") from None

@@ -7,6 +7,7 @@ that. A handle keeps the whole context in which it was taken, because the publis
 
 import asyncio
 import contextvars
+import functools
 import inspect
 import types
 from collections.abc import Awaitable, Callable, Coroutine, Generator
@@ -14,7 +15,9 @@ from typing import Any, ParamSpec, TypeVar, TypeVarTuple, overload
 
 from limpet._base import _log
 from limpet._instances._step_api import FROM_ANNOTATION, step
-from limpet._instances._steps import outlived
+from limpet._instances._step_producers import enclosing_producers
+from limpet._instances._steps import method_of, outlived
+from limpet._instances._yielding_step import Items, YieldingStep
 from limpet._task import Scope, StepScope, current_scope
 
 P = ParamSpec("P")
@@ -36,7 +39,7 @@ class CurrentCall:
     def __init__(self, scope: Scope) -> None:
         assert scope.task
         self._scope = scope
-        self._method = scope.method if isinstance(scope, StepScope) else scope
+        self._method = method_of(scope)
         self._id, self._user = scope.task.call_id, scope.task.user
         self._context = contextvars.copy_context()
         self._has_warned = False
@@ -94,15 +97,54 @@ class CurrentCall:
         returns: object = FROM_ANNOTATION,
     ) -> Any:
         """Like `limpet.step`, for this call."""
+        return await self._run_step(
+            name, lambda: step(name, function, *arguments, at_most_once=at_most_once, returns=returns)
+        )
+
+    @overload
+    def yielding_step(
+        self,
+        name: str,
+        function: Callable[[*Arguments], object],
+        /,
+        *arguments: *Arguments,
+        at_most_once: bool = False,
+        yields: type[R],
+    ) -> YieldingStep[R]: ...
+
+    @overload
+    def yielding_step(
+        self,
+        name: str,
+        function: Callable[[*Arguments], Items[R]],
+        /,
+        *arguments: *Arguments,
+        at_most_once: bool = False,
+        yields: object = ...,
+    ) -> YieldingStep[R]: ...
+
+    def yielding_step(
+        self,
+        name: str,
+        function: Callable[[*Arguments], Any],
+        /,
+        *arguments: *Arguments,
+        at_most_once: bool = False,
+        yields: object = FROM_ANNOTATION,
+    ) -> YieldingStep[Any]:
+        """Like `limpet.yielding_step`, for this call."""
+        return YieldingStep(name, function, arguments, at_most_once, yields, functools.partial(self._run_step, name))
+
+    async def _run_step(self, name: str, function: Callable[[], Any]) -> Any:
         try:
-            return await self._run(lambda: step(name, function, *arguments, at_most_once=at_most_once, returns=returns))
+            return await self._run(function)
         except asyncio.CancelledError:
             # A step raises this error when its attempt is over. It must not end a consumer task that other calls need.
             task, owner = asyncio.current_task(), self._method.owner
             awaits_cancellation = current_scope() is self._scope and owner and not owner.cancelling()
             if not self._is_over() or awaits_cancellation or (task and task.cancelling()):
                 raise
-            raise outlived(name) from None
+            raise outlived(name, self._method) from None
 
     @overload
     async def run(self, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
@@ -132,7 +174,7 @@ class CurrentCall:
                 f"the job has outlived its attempt of the call {self._id}, which has failed or was cancelled"
             )
         if isinstance(self._scope, StepScope) and self._scope.has_failed:
-            raise RuntimeError(f"the job has outlived the step {self._scope.name!r}, which has failed or was cancelled")
+            raise RuntimeError(f"the job has outlived the step {self._scope.title}, which has failed or was cancelled")
         return await self._run(lambda: function(*args, **kwargs))
 
     def _is_over(self) -> bool:
@@ -152,13 +194,18 @@ class CurrentCall:
             return await result if inspect.isawaitable(result) else result
 
         # In its own call, the function also keeps the variables that were set after the handle was taken.
-        return await (call() if ambient is scope else _await_in(self._context.copy(), call()))
+        if ambient is scope:
+            return await call()
+        context = self._context.copy()
+        if producers := enclosing_producers.get():
+            context.run(enclosing_producers.set, producers)
+        return await _await_in(context, call())
 
     def _warn_if_in_step(self, ambient: Scope | None) -> None:
         if isinstance(ambient, StepScope) and ambient.is_open and ambient.method is self._scope:
             if not self._has_warned:
                 _log.warning(
-                    f"the step {ambient.name!r} uses the handle of its method, in call {self._id}, so this work counts "
+                    f"the step {ambient.title} uses the handle of its method, in call {self._id}, so this work counts "
                     "for the method, although a later attempt skips it: take the handle inside the step"
                 )
             self._has_warned = True

@@ -223,25 +223,28 @@ class Hooks:
         entry.has_changes, entry.needs_rescue, entry.latest_call = True, False, None
         try:
             with task.times.method, UserCode(self._class, task.key, task, is_hook=False, state=entry.state) as scope:
+                scope.is_stopping = lambda: self.is_stopping
                 try:
                     output = method.encode_result(await invoke(entry.instance))
                     if scope.steps and task.is_cancelled:  # the method has swallowed the cancellation
-                        await steps_of(scope).wait_for_running(self.is_stopping)
-                except _FAILURES:
+                        await steps_of(scope).end_with_failure(scope, asyncio.CancelledError())
+                    elif scope.steps:
+                        await steps_of(scope).producers.finish(scope)
+                except _FAILURES as error:
                     if scope.steps:
-                        await steps_of(scope).wait_for_running(self.is_stopping)
+                        await steps_of(scope).end_with_failure(scope, error)
                     raise
                 finally:
                     steps = steps_of(scope) if scope.steps or task.has_steps else None
                 if steps:
-                    steps.warn_if_running()
+                    steps.warn_if_running(scope)
         except _FAILURES:
             if steps:
-                await steps.wait_for_writes(self.is_stopping)
+                await steps.wait_for_writes()
             raise
         else:
             if steps:
-                await steps.wait_for_writes(self.is_stopping)
+                await steps.wait_for_writes()
                 if task.has_steps:
                     await steps.report_unused()
                 raise_if_cancelled(task)  # the method may have swallowed the cancellation of a step

@@ -4,17 +4,24 @@ A method that catches an error and then does something else has made a decision.
 again: otherwise, the function could succeed this time, and both the step and its fallback would take effect. So the
 errors are stored before a step with another name begins, and before the method calls another key.
 
-A loop that only retries one step has made no such decision, so it stores nothing.
+A loop that only retries one step has made no such decision, so it stores nothing. For the same reason, an inner step
+doesn't store the errors of its outer steps. The errors of inner steps matter only until their outer function ends.
 """
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 
+from limpet._base._step_name import quote_name
 from limpet._errors import StateError
 from limpet._task import StepRecord, Task
 
 MAX_ERRORS = 1000  # the limit of a node for one call
+MAX_ERROR_BYTES = 1 << 20  # of all these errors together
 _MAX_WARNINGS = 100
+
+# Accepts the name of a step, and reports whether the code goes on from that step's errors.
+IsPassed = Callable[[str], bool]
 
 
 class KeptErrors:
@@ -44,16 +51,21 @@ class KeptErrors:
             self._records.pop(name).clear()
             self._problems.pop(name, None)
 
-    def must_wait(self, name: str | None) -> bool:
-        """Reports whether a step, or a call without a name, needs `store`. Calls must not overtake waiting calls."""
-        return bool(self._waiters) or len(self._records) > (name in self._records)
+    def drop_inside(self, prefix: str) -> None:
+        """Forgets the errors of the inner steps of a function that has ended."""
+        for name in [name for name in self._records if name.startswith(prefix)]:
+            self.drop(name)
 
-    async def store(self, name: str | None) -> None:
-        """Stores the errors of all steps but the named one. Callers return in the order in which they have come."""
+    def must_wait(self, is_passed: IsPassed) -> bool:
+        """Reports whether a step or a call needs `store`. Calls must not overtake waiting calls."""
+        return bool(self._waiters) or any(map(is_passed, list(self._records)))
+
+    async def store(self, is_passed: IsPassed) -> None:
+        """Stores the errors of the passed steps. Callers return in the order in which they have come."""
         self._waiters += 1
         try:
             async with self._storing:
-                for other in [other for other in self._records if other != name]:
+                for other in list(filter(is_passed, self._records)):
                     await self._store_errors_of(other)
         finally:
             self._waiters -= 1
@@ -63,8 +75,8 @@ class KeptErrors:
         if name not in self._warned and len(self._warned) < _MAX_WARNINGS:
             self._warned.add(name)
             self._task.warn(
-                f"the error of the step {name!r} isn't stored, in call {self._task.call_id}, so a later attempt runs "
-                f"its function again, and can take another path; {problem}"
+                f"the error of the step {quote_name(name)} isn't stored, in call {self._task.call_id}, so a later "
+                f"attempt runs its function again, and can take another path; {problem}"
             )
 
     async def _store_errors_of(self, name: str) -> None:

@@ -1,14 +1,15 @@
 """`limpet.step` and `limpet.step_id`: they check their arguments, and find their attempt. `_steps` does the work."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterator
 from typing import Any, TypeVar, TypeVarTuple, overload
 
 from limpet._base import _options
-from limpet._instances._step_function import call_function, find_result_type
-from limpet._instances._steps import Steps, refuse_outlived, steps_of
+from limpet._base._step_name import MAX_DEPTH, outer_steps, quote_name
+from limpet._instances._step_function import call_function, find_result_type, is_generator
+from limpet._instances._steps import Steps, method_of, refuse_outlived, steps_of
 from limpet._state._step_type import step_type_of
-from limpet._task import StepScope, current_scope
+from limpet._task import Scope, StepScope, current_scope
 
 R = TypeVar("R")
 Arguments = TypeVarTuple("Arguments")
@@ -78,26 +79,53 @@ async def step(
     If the method fails while steps run, the attempt waits up to 10 seconds for them. Behind a queue that several calls
     share, use `limpet.current_call().step`.
 
-    A call can have 10,000 steps with 16 MiB together. A step can have a value of 1 MiB, and stream 2 MiB.
+    A step in the function is an inner step. Its name belongs to the outer step, and it keeps its outcome if the outer
+    function runs again. Up to 8 steps can be inside each other.
+
+    A call can have 10,000 steps with 16 MiB together. A step can have a value of 3 MiB, and replays 2 MiB of text.
     """
-    name = _options.text("the name of the step", name)
+    check_arguments("step", name, function, at_most_once)
+    steps, parent, name = find_place(name)
+    try:
+        result_type = find_result_type(function) if returns is FROM_ANNOTATION else step_type_of(returns)
+    except TypeError as error:
+        _refuse_generator(name, function)
+        raise TypeError(
+            f"the step {quote_name(name)} can't use the type of its value: {error}. "
+            "Return plain data, such as a dict, or pass a type that pydantic supports as returns="
+        ) from None
+    if not result_type.can_convert:  # a type with its own code can read a generator
+        _refuse_generator(name, function)
+
+    async def take() -> Any:
+        await steps.producers.wait_before(parent, name)
+        return await steps.take(parent, name, lambda: call_function(function, arguments), result_type, at_most_once)
+
+    if isinstance(parent, StepScope) and asyncio.get_running_loop() is not steps.loop:
+        # Blocking functions take their inner steps with `asyncio.run`, in parallel threads, and `Steps` has no locks.
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(take(), steps.loop))
+    return await take()
+
+
+def check_arguments(form: str, name: str, function: object, at_most_once: bool) -> None:
+    _options.text("the name of the step", name)
     _options.boolean("at_most_once", at_most_once)
     if not callable(function):
         if asyncio.iscoroutine(function):
             function.close()  # otherwise, Python also warns that it was never awaited
+        form = "yielding_step" if isinstance(function, AsyncIterable | Iterator) else form
         raise TypeError(
             f"the step {name!r} needs a function, but its second argument has the type {type(function).__name__}: "
-            f"pass the function and its arguments without calling it, as in limpet.step({name!r}, function, argument)"
+            f"pass the function and its arguments without calling it, as in limpet.{form}({name!r}, function, argument)"
         )
-    steps = _current_steps(name)
-    try:
-        result_type = find_result_type(function) if returns is FROM_ANNOTATION else step_type_of(returns)
-    except TypeError as error:
+
+
+def _refuse_generator(name: str, function: Callable[..., Any]) -> None:
+    if is_generator(function):
         raise TypeError(
-            f"the step {name!r} can't use the type of its value: {error}. "
-            "Return plain data, such as a dict, or pass a type that pydantic supports as returns="
+            f"the function of the step {quote_name(name)} is a generator: "
+            "use `async for item in limpet.yielding_step(name, function)`, which stores its items"
         ) from None
-    return await steps.take(name, lambda: call_function(function, arguments), result_type, at_most_once)
 
 
 def step_id() -> str:
@@ -108,7 +136,8 @@ def step_id() -> str:
     return scope.step_id
 
 
-def _current_steps(name: str) -> Steps:
+def find_place(name: str) -> tuple[Steps, Scope, str]:
+    """Returns the steps of the current attempt, the method or function that takes a step, and its name on the wire."""
     scope = current_scope()
     if scope is None:
         problem = "is outside of a method: take steps in the methods of a class, and test them with a FakeCluster"
@@ -116,13 +145,12 @@ def _current_steps(name: str) -> Steps:
         problem = "is in a hook: take it in a method, or call the function directly"
     elif scope.is_shared:
         problem = "is in a shared method: take it in a method that isn't shared, or call the function directly"
-    elif isinstance(scope, StepScope) and not scope.is_open:
-        problem = f"is in a task that has outlived the step {scope.name!r}: start the task in the method"
-    elif isinstance(scope, StepScope):
-        problem = f"is inside the step {scope.name!r}: call the function directly, or take both steps in the method"
-    elif not scope.is_open:
-        raise refuse_outlived(name, scope)
+    elif isinstance(scope, StepScope) and len(outer_steps(scope.prefix)) >= MAX_DEPTH:
+        problem = f"in {scope.title} is too deep: up to {MAX_DEPTH} steps can be inside each other"
     else:
+        name = scope.prefix + name if isinstance(scope, StepScope) else name
+        if not scope.is_open:
+            raise refuse_outlived(name, scope)
         scope.note_current_task()
-        return steps_of(scope)
+        return steps_of(method_of(scope)), scope, name
     raise RuntimeError(f"the step {name!r} {problem}")

@@ -1,9 +1,10 @@
 """Stores the error of a step, and rebuilds it in later attempts.
 
-All libraries store the members message, code, final and type. The member python adds the names of the class and its
-bases, and the arguments and public attributes that are plain JSON. Other attributes are never stored, because objects
-such as requests contain API keys. Stored text never causes an import or a call of a class's constructor: the class must
-be in a loaded module, and its nearest built-in base creates the object.
+All libraries store the members message, code, final and type, and items if a yielding step has failed after some.
+The member python adds the names of the class and its bases, and the arguments and public attributes that are plain
+JSON. Other attributes are never stored, because objects such as requests contain API keys. Stored text never causes an
+import or a call of a class's constructor: the class must be in a loaded module, and its nearest built-in base creates
+the object.
 
 The attempt that has the original rebuilds it once, and compares both. If the copy lacks something, the JSON lists it,
 and later attempts get an instance of a subclass, which explains each missing attribute.
@@ -13,10 +14,11 @@ import contextlib
 import json
 import sys
 import types
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import timedelta
 from typing import Any, NamedTuple
 
+from limpet._base._step_name import Identity
 from limpet._base._values import dump_compactly
 from limpet._errors import AppError, NonRetryableError, StateError
 from limpet._instances import _failure
@@ -55,7 +57,9 @@ class EncodedError(NamedTuple):
     missing: str  # names the parts that a copy lacks; empty if the copy is exact
 
 
-def encode_error(error: Exception, children: Children | None = None) -> EncodedError:
+def encode_error(
+    error: Exception, children: Children | None = None, inner_children: Mapping[Identity, Children] | None = None
+) -> EncodedError:
     failure = _failure.describe(error)
     classes = [[cls.__module__, cls.__qualname__] for cls in type(error).__mro__ if issubclass(cls, Exception)]
     details: dict[str, Any] = {"classes": classes, "missing": ""}
@@ -79,13 +83,32 @@ def encode_error(error: Exception, children: Children | None = None) -> EncodedE
     details["missing"] = _clean(", ".join(missing), _MAX_MISSING_CHARACTERS)
     if children:
         details["children"] = list(children)
+    if inner_children:
+        details["inner_children"] = [[*identity, *calls] for identity, calls in inner_children.items()]
     return EncodedError(dump_compactly(stored), reason, details["missing"])
 
 
-def read_children(text: str) -> Children | None:
+def add_items(text: str, items: str) -> str:
+    """Adds a JSON array to the JSON of an error."""
+    return f'{text[:-1]},"items":{items}}}'
+
+
+def read_items(text: str) -> Any:
+    with contextlib.suppress(LookupError, TypeError, ValueError):
+        return json.loads(text)["items"]
+    return []
+
+
+def read_children(text: str, identity: Identity) -> dict[Identity, Children]:
+    """Returns the calls of a step and of its inner steps."""
+    found: dict[Identity, Children] = {}
     with contextlib.suppress(LookupError, TypeError, ValueError):  # the JSON can come from another library
-        return Children(*json.loads(text)["python"]["children"])
-    return None
+        details = json.loads(text)["python"]
+        if "children" in details:
+            found[identity] = Children(*details["children"])
+        for name, count, *calls in details["inner_children"]:
+            found[name, count] = Children(*calls)
+    return found
 
 
 def read_code(text: str) -> str | None:

@@ -1,13 +1,17 @@
-"""Finds the type that the function of a step returns, and calls the function."""
+"""Finds the type that the function of a step returns or yields, and calls the function."""
 
 import asyncio
+import contextlib
 import functools
 import inspect
+import threading
 import types
 import typing
 import weakref
-from collections.abc import Callable
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
 from typing import Any
+
+from pydantic import BaseModel
 
 from limpet._call import RemoteMethod
 from limpet._declare import signature_of
@@ -18,7 +22,7 @@ _types: weakref.WeakKeyDictionary[Callable[..., Any], StepType] = weakref.WeakKe
 
 
 class ReturnedAfterCancel(BaseException):
-    """The step was cancelled, but Python can't stop a thread, and the function has returned a value."""
+    """The step was cancelled, but its function has returned a value, for example because Python can't stop a thread."""
 
     def __init__(self, value: Any, cancellation: asyncio.CancelledError) -> None:
         self.value = value
@@ -39,6 +43,99 @@ def find_result_type(function: Callable[..., Any]) -> StepType:
     if (found := _types.get(target)) is None:
         found = _types[target] = step_type_of(_read_annotation(target))
     return found
+
+
+def find_item_type(function: Callable[..., Any]) -> StepType:
+    """Like `find_result_type`, for the items in an annotation such as `AsyncIterator[Item]`."""
+    target = _find_target(function)
+    annotation = target.method.result_annotation if isinstance(target, RemoteMethod) else _read_annotation(target)
+    item_types = _item_types_of(annotation)
+    return step_type_of(item_types[0] if len(item_types) == 1 else Any)
+
+
+def _item_types_of(annotation: Any) -> list[Any]:
+    """Looks into unions, because clients annotate one function for both forms, as in `Answer | AsyncStream[Chunk]`."""
+    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    if origin in (typing.Union, types.UnionType):
+        return [item_type for member in arguments for item_type in _item_types_of(member)]
+    if origin is typing.Annotated:
+        return _item_types_of(arguments[0])
+    if not isinstance(origin, type) or not arguments:
+        return []
+    if issubclass(origin, AsyncIterable | Iterable) and not issubclass(origin, asyncio.Future):
+        return [arguments[0]]
+    return _item_types_of(arguments[-1]) if issubclass(origin, Awaitable) else []
+
+
+def is_generator(function: Callable[..., Any]) -> bool:
+    target = _find_target(function)
+    return inspect.isasyncgenfunction(target) or inspect.isgeneratorfunction(target)
+
+
+async def iterate_function(
+    function: Callable[..., Any], arguments: tuple[Any, ...], accept: Callable[[Any], bool]
+) -> None:
+    """Passes each item of a function's result to `accept`, until that returns False."""
+    try:
+        source = function(*arguments) if is_generator(function) else await call_function(function, arguments)
+    except ReturnedAfterCancel as late:  # nobody has read its items
+        await _close(late.value)
+        raise late.cancellation from None
+    if isinstance(source, AsyncIterable):
+        await _iterate_in_loop(source, accept)
+    elif isinstance(source, Iterable) and not isinstance(source, str | bytes | bytearray | Mapping | BaseModel):
+        await _iterate_in_thread(source, accept)
+    else:
+        raise TypeError(
+            f"the function of a yielding step has returned a {type(source).__name__}: it must be a generator, "
+            "or return a stream of items. For a single value, use limpet.step"
+        )
+
+
+async def _iterate_in_loop(source: AsyncIterable[Any], accept: Callable[[Any], bool]) -> None:
+    iterator, has_ended = aiter(source), False
+    try:
+        async for item in iterator:
+            if not accept(item):
+                return
+            await asyncio.sleep(0)  # the loop gets the item now, even if the function never waits
+        has_ended = True
+    finally:
+        if not has_ended:
+            await _close(iterator)
+            if source is not iterator:
+                await _close(source)
+
+
+async def _iterate_in_thread(source: Iterable[Any], accept: Callable[[Any], bool]) -> None:
+    """A cancellation stops the thread at its next item. If there is none, the result is complete, and is stored."""
+    is_cancelled = threading.Event()
+
+    def iterate() -> bool:
+        for item in source:
+            if is_cancelled.is_set() or not accept(item):
+                with contextlib.suppress(Exception):
+                    getattr(source, "close", lambda: None)()
+                return False
+        return True
+
+    thread = start_thread(iterate)
+    try:
+        await asyncio.shield(thread)
+    except asyncio.CancelledError as cancellation:
+        is_cancelled.set()
+        with contextlib.suppress(Exception, asyncio.CancelledError):
+            await finish(thread)
+        if not thread.cancelled() and not thread.exception() and thread.result():
+            raise ReturnedAfterCancel(None, cancellation) from None
+        raise
+
+
+async def _close(stream: Any) -> None:
+    """Ends a stream that wasn't read to its end. It hides errors, because the step already has one."""
+    with contextlib.suppress(Exception):
+        if inspect.isawaitable(closing := (getattr(stream, "aclose", None) or stream.close)()):
+            await closing
 
 
 async def call_function(function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:

@@ -1,67 +1,95 @@
 """Turns the value of a step into its record and back, and explains why that fails."""
 
+import json
 import shlex
+from collections.abc import AsyncIterable
 from typing import Any
 
+from limpet._base._step_name import quote_name, split_name
 from limpet._base._values import find_iterator
 from limpet._errors import BAD_STATE, STATE_LIMIT, StateError
-from limpet._instances._step_error import read_code, rebuild_error
+from limpet._instances._step_error import read_code, read_items, rebuild_error
+from limpet._instances._step_items import StepItems
 from limpet._state._read_back import TYPE_ADVICE
-from limpet._state._step_type import StepType
+from limpet._state._step_type import StepType, advise_json_form
 from limpet._task import Scope, StepRecord, StepStatus
 
-_MAX_VALUE_BYTES = 1 << 20
-_MAX_STREAMED_BYTES = 2 << 20
+MAX_VALUE_BYTES = 3 << 20
+_ENVELOPE_BYTES = 1024  # for the IDs and numbers in a request that stores a step
 _PLAIN_ADVICE = "Return plain data, such as a dict, a list or a string"
+_SIZE_ADVICE = "store large data elsewhere, and return a reference"
+
+ResultType = StepType | StepItems
 
 
-def encode_value(name: str, value: Any, result_type: StepType) -> tuple[str, Any]:
-    """Returns the JSON of a value, and the copy that later attempts will read."""
-    # pydantic reads an iterator, such as an HTTP response, to its end. Only a type with its own code can store one.
-    if not result_type.can_convert:
-        _refuse_iterator(name, value)
+def encode_value(name: str, value: Any, result_type: ResultType) -> tuple[str, Any]:
+    """Returns the JSON of a step's result, and the copy that later attempts will read."""
+    if isinstance(result_type, StepItems):
+        if result_type.problem:
+            raise result_type.problem
+        return result_type.as_json(), None
+    text, copy = _encode(f"the value of the step {quote_name(name)}", value, result_type, "returns")
+    if (size := len(text.encode())) > MAX_VALUE_BYTES:
+        problem = f"the step {quote_name(name)} has a value of {size} bytes, but the limit is {MAX_VALUE_BYTES}"
+        raise StateError(f"{problem}: {_SIZE_ADVICE}", STATE_LIMIT)
+    return text, copy
+
+
+def add_item(title: str, item: Any, items: StepItems) -> bool:
+    """Passes an item on. If it can't be stored, it notes the error for `encode_value` instead, and returns False."""
     try:
-        return result_type.encode(value)
+        text, copy = _encode(f"item {len(items)} of the step {title}", item, items.item_type, "yields")
+        if (size := items.size + len(text.encode()) + 1) > MAX_VALUE_BYTES:
+            problem = f"the step {title} has yielded {size} bytes, but the limit is {MAX_VALUE_BYTES}"
+            raise StateError(f"{problem}: yield only the parts that the method needs", STATE_LIMIT)
     except StateError as error:
-        _refuse_iterator(name, value)  # the error would quote the content
+        items.problem = error
+        return False
+    items.add(text, copy)
+    return True
+
+
+def _encode(subject: str, value: Any, value_type: StepType, option: str) -> tuple[str, Any]:
+    # pydantic reads an iterator, such as an HTTP response, to its end. Only a type with its own code can store one.
+    if not value_type.can_convert:
+        _refuse_iterator(subject, value)
+    try:
+        return value_type.encode(value)
+    except StateError as error:
+        _refuse_iterator(subject, value)  # the error would quote the content
         problem = str(error)
-        if result_type.is_any:
+        if value_type.is_any:
             problem = (
                 f"{problem.removesuffix(f': {TYPE_ADVICE}')}. {_PLAIN_ADVICE}. For a model, a dataclass, a date or "
-                "another type that pydantic supports, annotate the function's result, or pass returns="
+                f"another type that pydantic supports, annotate the function's result, or pass {option}="
             )
-        raise StateError(f"the value of the step {name!r} can't be stored exactly: {problem}") from None
+        advice = advise_json_form(value, option.removesuffix("s"))
+        raise StateError(f"{subject} can't be stored exactly: {problem}{advice}") from None
 
 
-def _refuse_iterator(name: str, value: Any) -> None:
-    if found := find_iterator(value, "value"):
+def _refuse_iterator(subject: str, value: Any) -> None:
+    if found := ("value", value) if isinstance(value, AsyncIterable) else find_iterator(value, "value"):
         raise StateError(
-            f"the value of the step {name!r} can't be stored: {found[0]} has the type {type(found[1]).__name__}, "
-            f"which is a stream or an iterator. {_PLAIN_ADVICE}, with the parts that the method needs"
+            f"{subject} can't be stored: {found[0]} has the type {type(found[1]).__name__}, "
+            f"which is a stream or an iterator. {_PLAIN_ADVICE}, with the parts that the method needs, "
+            "or store the stream's items with limpet.yielding_step"
         ) from None
 
 
-def check_size(record: StepRecord) -> None:
-    for part, text, limit, advice in [
-        ("a value", record.value, _MAX_VALUE_BYTES, "store large data elsewhere, and return a reference"),
-        ("streamed chunks", record.streamed, _MAX_STREAMED_BYTES, "stream less, or use several steps"),
-    ]:
-        if (size := len(text.encode())) > limit:
-            problem = f"the step {record.name!r} has {part} of {size} bytes, but the limit is {limit}"
-            raise StateError(f"{problem}: {advice}", STATE_LIMIT)
+def find_room(record: StepRecord, max_message: float) -> float:
+    """Returns the bytes that a record can still get before its request exceeds the nodes' setting max-message."""
+    return max_message - _ENVELOPE_BYTES - sum(len(text.encode()) for text in (record.name, record.value, record.error))
 
 
-def read_record(record: StepRecord, result_type: StepType, method: Scope) -> Any:
-    """Returns the stored value of a step, or raises its stored error."""
+def read_record(record: StepRecord, result_type: ResultType, method: Scope) -> Any:
+    """Returns the stored value of a step, or raises its stored error. A yielding step gets its items first."""
+    if isinstance(result_type, StepItems):
+        replay_items(record, result_type, method)
     if record.status == StepStatus.DONE:
         try:
-            return result_type.decode(record.value)
+            return None if isinstance(result_type, StepItems) else result_type.decode(record.value)
         except StateError as error:
-            raise StateError(
-                f"the stored value of the step {record.name!r} doesn't fit its type: {error}; let the type read the "
-                f"earlier value, or remove the step with `{_forget_command(record, method)}`: "
-                "then its function runs again"
-            ) from None
+            raise _describe_misfit(record, error, method) from None
     stored = rebuild_error(record.value, record.error)
     if record.status == StepStatus.UNSTORABLE:
         raise StateError(
@@ -69,9 +97,29 @@ def read_record(record: StepRecord, result_type: StepType, method: Scope) -> Any
             f"error with `{_forget_command(record, method)}`",
             STATE_LIMIT if read_code(record.value) == STATE_LIMIT else BAD_STATE,
         )
-    note = f"stored error of the step {record.name!r} from an earlier attempt; its function didn't run again"
+    note = f"stored error of the step {quote_name(record.name)} from an earlier attempt; its function didn't run again"
     vars(stored)["__notes__"] = [note]  # add_note fails for a frozen dataclass
     raise stored
+
+
+def replay_items(record: StepRecord, items: StepItems, method: Scope) -> None:
+    stored = json.loads(record.value or "null") if record.status == StepStatus.DONE else read_items(record.value)
+    if not items.continues_with(stored):
+        raise RuntimeError(
+            f"an earlier attempt has stored the step {quote_name(record.name)} while its function ran again, so the "
+            "loop has got other items than the stored ones: let the call try again, and it gets the stored items"
+        )
+    try:
+        items.add_stored(stored)
+    except StateError as error:
+        raise _describe_misfit(record, error, method) from None
+
+
+def _describe_misfit(record: StepRecord, error: StateError, method: Scope) -> StateError:
+    return StateError(
+        f"the stored value of the step {quote_name(record.name)} doesn't fit its type: {error}; let the type read the "
+        f"earlier value, or remove the step with `{_forget_command(record, method)}`: then its function runs again"
+    )
 
 
 def advise_to_forget(error: StateError, record: StepRecord, method: Scope) -> StateError:
@@ -87,6 +135,8 @@ def _forget_command(record: StepRecord, method: Scope) -> str:
     """A worker doesn't know the name of the timer that has made its call."""
     task, key = method.task, shlex.quote(f"{method.cls.name}/{method.key}")
     assert task
+    outer, own = split_name(record.name)
+    step = " --in ".join(map(shlex.quote, [own, *outer]))
     call = f"--key {key} --timer TIMER" if task.is_timer else f"--run {task.run_id}"
     count = f" --count {record.number}" if record.number > 1 else ""
-    return f"limpet step forget {shlex.quote(record.name)} {call}{count}"
+    return f"limpet step forget {step} {call}{count}"

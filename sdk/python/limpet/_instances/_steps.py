@@ -12,6 +12,10 @@ The function runs in a `StepScope`, which gives it a copy of the state, records 
 from the method's calls. Only the current attempt can load or store; an older attempt is cancelled when it tries.
 `_step_order` explains the turns, and `_kept_errors` the errors of ordinary steps.
 
+An inner step takes the same way under a longer name; see `_step_name`. Its *parent* is one execution of the outer
+function instead of the method. Each execution counts from 1, so the attempt keeps inner outcomes like stored ones,
+until their outer step has an outcome. A yielding step takes the same way in a task of its own; see `_step_producers`.
+
 A function that has returned has taken effect, so its result is never thrown away:
 
 * A method can cancel a step, for example with `asyncio.timeout`, after the function has ended, or although the function
@@ -33,17 +37,25 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from limpet._base import _log
+from limpet._base._step_name import Identity, inner_prefix, outer_steps, quote_name, split_name
 from limpet._base._values import dump_compactly
 from limpet._errors import STATE_LIMIT, ClusterError, NonRetryableError, StateError, StepInterrupted
-from limpet._instances._kept_errors import KeptErrors
-from limpet._instances._step_error import COPY_ADVICE, Children, encode_error, read_children
+from limpet._instances._kept_errors import MAX_ERROR_BYTES, KeptErrors
+from limpet._instances._step_error import COPY_ADVICE, Children, add_items, encode_error, read_children
 from limpet._instances._step_function import ReturnedAfterCancel
+from limpet._instances._step_items import StepItems
 from limpet._instances._step_order import Place, StepOrder
-from limpet._instances._step_value import advise_to_forget, check_size, encode_value, read_record
-from limpet._state._step_type import StepType
-from limpet._task import Scope, StepRecord, StepScope, StepStatus, current_scope, enter_step
-
-Identity = tuple[str, int]  # the name and the count of a step
+from limpet._instances._step_producers import Producers
+from limpet._instances._step_value import (
+    MAX_VALUE_BYTES,
+    ResultType,
+    advise_to_forget,
+    encode_value,
+    find_room,
+    read_record,
+    replay_items,
+)
+from limpet._task import Scope, StepRecord, StepScope, StepStatus, current_scope, enter_step, record_chunk
 
 MAX_STEPS = 10_000
 _MAX_UNUSED_STEPS = 1000  # in a report to a node
@@ -54,6 +66,11 @@ _CONFIRMED_SECONDS = 0.5
 _GRACE_SECONDS = 10
 # The same, after a stopping worker has cancelled the attempt. The worker must still have time to close the instance.
 _STOP_GRACE_SECONDS = 1
+_ITEMS_PROBLEM = "its items are too large to be stored with it: catch the error inside the step's function"
+
+
+def method_of(scope: Scope) -> Scope:
+    return scope.method if isinstance(scope, StepScope) else scope
 
 
 def steps_of(method: Scope) -> "Steps":
@@ -62,13 +79,18 @@ def steps_of(method: Scope) -> "Steps":
     return method.steps
 
 
-def refuse_outlived(name: str, method: Scope) -> RuntimeError:
-    """Returns the error for a step whose method has failed or ended."""
-    _warn_of_refusal(name, method)
-    return outlived(name)
+def refuse_outlived(name: str, parent: Scope) -> RuntimeError:
+    """Returns the error for a step whose method or outer function has failed or ended."""
+    _warn_of_refusal(name, parent)
+    return outlived(name, parent)
 
 
-def outlived(name: str) -> RuntimeError:
+def outlived(name: str, parent: Scope) -> RuntimeError:
+    if isinstance(parent, StepScope):
+        return RuntimeError(
+            f"the step {split_name(name)[1]!r} is in a task that has outlived the step {parent.title}: "
+            "await each inner step before the outer function returns, or start the task in the method"
+        )
     return RuntimeError(
         f"the step {name!r} has outlived its method: await each step before the method returns. A queue that calls "
         "share can also run a job as an earlier call: take call = limpet.current_call() in the method, "
@@ -76,28 +98,38 @@ def outlived(name: str) -> RuntimeError:
     )
 
 
-def _warn_of_refusal(name: str, method: Scope) -> None:
+def _warn_of_refusal(name: str, parent: Scope) -> None:
     """Nobody sees the refusal itself, because the call has another error, or has been cancelled."""
-    task, refused = method.task, method.refused_steps
+    task, refused = parent.task, method_of(parent).refused_steps
     if task is None or task.is_abandoned or name in refused or len(refused) >= _MAX_NAMED_STEPS:
         return
-    if task.is_cancelled or method.has_failed:
-        refused.add(name)
-        reason = "it has timed out or was cancelled" if task.is_cancelled else "its method has failed"
-        task.warn(f"the step {name!r} didn't run, because its attempt is over, in call {task.call_id}: {reason}")
+    if task.is_cancelled:
+        reason = f"its attempt is over, in call {task.call_id}: it has timed out or was cancelled"
+    elif isinstance(parent, StepScope):
+        reason = f"it has outlived the function of its outer step, in call {task.call_id}"
+    elif parent.has_failed:
+        reason = f"its attempt is over, in call {task.call_id}: its method has failed"
+    else:
+        return
+    refused.add(name)
+    task.warn(f"the step {quote_name(name)} didn't run, because {reason}")
 
 
 def store_errors_before_call() -> Awaitable[None] | None:
     """Returns the work that the current code must await before it sends a call to another key, if there is any."""
-    scope = current_scope()
-    steps = scope.steps if scope and scope.is_open else None
-    return steps.store_errors_before_call() if isinstance(steps, Steps) else None
+    if not (scope := current_scope()) or not scope.is_open or not isinstance(steps := method_of(scope).steps, Steps):
+        return None
+    return steps.store_errors_before_call(scope.prefix if isinstance(scope, StepScope) else "")
 
 
 @dataclass
 class _RunningStep:
-    caller: asyncio.Task[Any] | None
-    ended: asyncio.Future[None]
+    parent: Scope
+    name: str
+    result_type: ResultType
+    is_once: bool
+    caller: asyncio.Task[Any] | None = field(default_factory=asyncio.current_task)
+    ended: asyncio.Future[None] = field(default_factory=asyncio.Future)
     place: Place | None = None  # set as soon as the step has a result or an error
 
     @property
@@ -128,14 +160,14 @@ class _Ending:
 
 
 class Steps:
-    """The steps of one attempt. `take` runs in the scope of the attempt's method."""
+    """The steps of one attempt. All names are those on the wire."""
 
     def __init__(self, method: Scope) -> None:
         assert method.task
         self._method, self._task = method, method.task
-        self._loop = method.owner.get_loop() if method.owner else asyncio.get_running_loop()
+        self.loop = method.owner.get_loop() if method.owner else asyncio.get_running_loop()
+        self.producers = Producers(self._task)
         self._call_id = uuid.UUID(self._task.call_id)
-        self._counts: dict[str, int] = {}  # the outcomes that this attempt has used, by name
         self._requested: dict[str, int] = {}  # the highest count that the method has asked for, by name
         self._running: dict[str, _RunningStep] = {}
         self._order = StepOrder()
@@ -144,93 +176,119 @@ class Steps:
         self._records: dict[Identity, tuple[float, StepRecord]] = {}
         self._errors: dict[Identity, deque[tuple[float, StepRecord]]] = {}
         self._earlier_steps: dict[Identity, None] = {}  # all steps of earlier attempts that may have taken effect
+        self._replayed: set[Identity] = set()  # the steps that were answered without their function
+        self._inner_outcomes: dict[str, set[Identity]] = {}  # that `_records` keeps, by the prefix of their outer step
         self._pending: dict[Identity, _Ending] = {}
         self._writes: list[asyncio.Task[None]] = []  # store the pending outcomes
-        self._unsent_chunks: dict[Identity, Iterator[Any]] = {}  # of the replays that have begun
         self._occupied: set[Identity] = set()  # all steps that count for the limit
         self._children: dict[Identity, Children] = {}  # the calls of functions that have left no outcome
         self._confirmed_at: float | None = None  # when the latest successful request was sent; None before the load
         self._asking = asyncio.Lock()
         self._interruptions = 0  # the warnings about functions that the end of the attempt has cancelled
 
-    async def take(self, name: str, run: Callable[[], Awaitable[Any]], result_type: StepType, is_once: bool) -> Any:
-        # A step that only waits for its turn is no longer running, as far as the method can know.
-        while (previous := self._running.get(name)) and previous.place:
+    async def take(
+        self, parent: Scope, name: str, run: Callable[[], Awaitable[Any]], result_type: ResultType, is_once: bool
+    ) -> Any:
+        """Runs in the scope `parent`."""
+        # A step that only waits for its turn is no longer running, as far as the method can know. Neither is a step
+        # that has outlived an earlier execution of the outer function.
+        while (previous := self._running.get(name)) and (previous.place or previous.parent is not parent):
             await asyncio.wait([previous.ended])
-        await self._refuse_if_ending(name)
+        step = _RunningStep(parent, name, result_type, is_once)
+        await self._refuse_if_ending(step)
         if name in self._running:
             raise RuntimeError(
-                f"the step {name!r} is already running: give parallel steps different names, "
-                f"such as {name + ':ID'!r}. To retry a step, wait until it has ended, "
+                f"the step {quote_name(name)} is already running: give parallel steps different names, "
+                f"such as {split_name(name)[1] + ':ID'!r}. To retry a step, wait until it has ended, "
                 "because another name gets another ID"
             )
-        step = self._running[name] = _RunningStep(asyncio.current_task(), asyncio.Future())
-        count = self._requested[name] = self._counts.get(name, 0) + 1
+        self._running[name] = step
+        count = parent.step_counts.get(name, 0) + 1
+        self._requested[name] = max(count, self._requested.get(name, 0))
         identity = name, count
         try:
             if self._confirmed_at is None:
-                await self._wait_for_load(name)
+                await self._wait_for_load(step)
+            if parent is not self._method and not self._task.stores_errors:
+                raise NonRetryableError(f"the inner step {quote_name(name)} needs newer nodes: upgrade all nodes")
             if identity in self._pending:
-                return await self._deliver(step, self._pending.pop(identity), result_type, is_pending=True)
+                return await self._deliver(step, self._pending.pop(identity), is_pending=True)
             if errors := self._errors.get(identity):
-                return await self._replay_error(step, errors, result_type)
+                return await self._replay_error(step, errors)
             if identity in self._records:
-                return await self._replay(step, *self._records[identity], result_type)
-            return await self._execute(step, identity, run, result_type, is_once)
+                return await self._replay(step, *self._records[identity])
+            return await self._execute(step, identity, run)
         finally:
             if step.place:
                 self._order.leave(step.place)
             self._running.pop(name).ended.set_result(None)
 
-    def store_errors_before_call(self) -> Awaitable[None] | None:
-        if self._task.is_cancelled or not self._kept_errors.must_wait(None):
+    def store_errors_before_call(self, prefix: str) -> Awaitable[None] | None:
+        """A call in a step goes on only from the step's inner steps. The step's start has stored the other errors."""
+
+        def is_passed(name: str) -> bool:
+            return name.startswith(prefix)
+
+        if self._task.is_cancelled or not self._kept_errors.must_wait(is_passed):
             return None
 
         async def store() -> None:
-            await self._kept_errors.store(None)
+            await self._kept_errors.store(is_passed)
             if self._task.is_cancelled:
                 raise asyncio.CancelledError
 
-        if asyncio.get_running_loop() is self._loop:
+        if asyncio.get_running_loop() is self.loop:
             return store()
-        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(store(), self._loop))  # for `limpet.blocking`
+        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(store(), self.loop))  # for `limpet.blocking`
 
-    # The end of the attempt
+    # The end of the method, or of an outer function. Its scope must still be open.
 
-    async def wait_for_running(self, is_stopping: bool) -> None:
-        """Lets the running steps of a failed or cancelled method store their outcomes. Its scope must still be open."""
-        if not self._method.has_failed:
-            self._method.has_failed = True
-            await self._wait_briefly([step.ended for step in self._running.values()], is_stopping)
+    async def end_with_failure(self, parent: Scope, error: BaseException) -> None:
+        """Lets the running steps of a failed or cancelled method or function store their outcomes."""
+        if parent.has_failed:
+            return
+        parent.has_failed = True
+        try:
+            if not isinstance(error, asyncio.CancelledError) and not self._task.is_cancelled:
+                await self.producers.finish(parent)
+        finally:
+            self.producers.cancel(parent)
+            await self._wait_briefly([step.ended for step in self._running_in(parent)])
 
-    async def wait_for_writes(self, is_stopping: bool) -> None:
+    async def wait_for_writes(self) -> None:
         """Waits for the pending outcomes. They must arrive before the key's next attempt loads its steps."""
         try:
-            await self._wait_briefly(self._writes, is_stopping)
+            await self._wait_briefly(self._writes)
         finally:
             for write in self._writes:
                 write.cancel()
 
-    def warn_if_running(self) -> None:
-        """Logs one warning if the method has returned before a step that it hasn't cancelled."""
-        names = [name for name, step in self._running.items() if not (step.is_cancelled or step.waits_for_turn)]
+    def warn_if_running(self, parent: Scope) -> None:
+        """Logs one warning if a method or function has returned before a step that it hasn't cancelled."""
+        names = [step.name for step in self._running_in(parent) if not (step.is_cancelled or step.waits_for_turn)]
         if names and not self._task.is_cancelled:
+            owner = "method" if parent is self._method else "function"
             _log.warning(
-                f"a method has returned while its step {names[0]!r} is running, in call {self._call_id}, "
-                "so the step's outcome isn't stored: await the step before the method returns"
+                f"a {owner} has returned while its step {quote_name(names[0])} is running, in call {self._call_id}, "
+                f"so the step's outcome isn't stored: await the step before the {owner} returns"
             )
+
+    def _running_in(self, parent: Scope) -> list[_RunningStep]:
+        return [step for step in self._running.values() if step.parent is parent]
 
     async def report_unused(self) -> None:
         """Reports the steps of earlier attempts that the method hasn't requested. A failure doesn't fail the call."""
         with contextlib.suppress(ClusterError, NonRetryableError):
             if self._confirmed_at is None:
                 await self._confirm()
-            unused = [(name, count) for name, count in self._earlier_steps if count > self._requested.get(name, 0)]
+            unused = [
+                (name, count)
+                for name, count in self._earlier_steps
+                if count > self._requested.get(name, 0) and self._replayed.isdisjoint(outer_steps(name))
+            ]
             if not unused or self._task.is_cancelled:
                 return
-            names = [
-                repr(name) + (f" (count {count})" if count > 1 else "") for name, count in unused[:_MAX_NAMED_STEPS]
-            ]
+            names = [quote_name(*identity) for identity in unused[:_MAX_NAMED_STEPS]]
             more = f" and {len(unused) - len(names)} more" if len(unused) > len(names) else ""
             self._task.warn(
                 f"the call {self._call_id} has left these steps of an earlier attempt unused: "
@@ -239,12 +297,12 @@ class Steps:
             )
             await self._task.report_unused_steps(unused[:_MAX_UNUSED_STEPS])
 
-    async def _wait_briefly(self, work: Sequence[asyncio.Future[None]], is_stopping: bool) -> None:
+    async def _wait_briefly(self, work: Sequence[asyncio.Future[None]]) -> None:
         """Raises a cancellation only after the wait, because an attempt that times out must store its results too."""
-        began, cancellation = self._loop.time(), None
+        began, cancellation = self.loop.time(), None
         while (unfinished := [one for one in work if not one.done()]) and not self._task.is_abandoned:
-            grace = _STOP_GRACE_SECONDS if is_stopping and self._task.is_cancelled else _GRACE_SECONDS
-            if (seconds := began + grace - self._loop.time()) <= 0:
+            grace = _STOP_GRACE_SECONDS if self._method.is_stopping() and self._task.is_cancelled else _GRACE_SECONDS
+            if (seconds := began + grace - self.loop.time()) <= 0:
                 break
             try:
                 await asyncio.wait(unfinished, timeout=seconds)
@@ -255,61 +313,73 @@ class Steps:
 
     # Steps of earlier attempts
 
-    async def _replay(self, step: _RunningStep, number: float, record: StepRecord, result_type: StepType) -> Any:
+    async def _replay(self, step: _RunningStep, number: float, record: StepRecord) -> Any:
         step.place = self._order.line_up(number)
         identity = record.name, record.number
+        self._replayed.add(identity)
         if record.status == StepStatus.STARTED:
-            await self._wait_for_turn(step, record.name)
-            raise StepInterrupted(record.name, self._id_of(identity))
-        if identity not in self._unsent_chunks:
-            self._unsent_chunks[identity] = iter(json.loads(record.streamed or "[]"))
-        for chunk in self._unsent_chunks[identity]:  # `stream` accepts a chunk before it waits
-            is_json = not isinstance(chunk, str)
-            await self._task.stream(dump_compactly(chunk) if is_json else chunk, is_json)
-        await self._wait_for_turn(step, record.name)
-        self._advance(identity)
-        return read_record(record, result_type, self._method)
+            await self._wait_for_turn(step)
+            outer, own = split_name(step.name)
+            raise StepInterrupted(own, self._id_of(identity), *([quote_name(step.name)] if outer else []))
+        unsent = step.parent.unsent_chunks
+        if step.name not in unsent:
+            unsent[step.name] = iter(json.loads(record.streamed or "[]"))
+        for chunk in unsent[step.name]:  # `stream` accepts a chunk before it waits
+            await self._stream_again(step.parent, chunk)
+        await self._wait_for_turn(step)
+        self._advance(step, number, record)
+        return read_record(record, step.result_type, self._method)
 
-    async def _replay_error(
-        self, step: _RunningStep, errors: deque[tuple[float, StepRecord]], result_type: StepType
-    ) -> Any:
+    async def _stream_again(self, parent: Scope, chunk: Any) -> None:
+        if chunk is None:
+            record_chunk(parent, None)
+            self._task.drop_text()
+        else:
+            record_chunk(parent, encoded := dump_compactly(chunk))
+            await self._task.stream(*((chunk, False) if isinstance(chunk, str) else (encoded, True)))
+
+    async def _replay_error(self, step: _RunningStep, errors: deque[tuple[float, StepRecord]]) -> Any:
         number, record = errors[0]
+        identity = record.name, record.number
         step.place = self._order.line_up(number)
-        await self._wait_for_turn(step, record.name)
+        self._replayed.add(identity)
+        await self._wait_for_turn(step)
         errors.popleft()  # a step that has lost a race leaves the error to the next use of its name
-        if children := read_children(record.value):
-            self._children[record.name, record.number] = children
-        return read_record(record, result_type, self._method)
+        self._children |= read_children(record.value, identity)
+        # The execution that has ended with this error has consumed the earlier errors of its inner steps.
+        prefix = inner_prefix(identity)
+        for (name, _), inner_errors in self._errors.items():
+            while name.startswith(prefix) and inner_errors and inner_errors[0][0] < number:
+                inner_errors.popleft()
+        return read_record(record, step.result_type, self._method)
 
     # Steps whose functions run in this attempt
 
-    async def _execute(
-        self,
-        step: _RunningStep,
-        identity: Identity,
-        run: Callable[[], Awaitable[Any]],
-        result_type: StepType,
-        is_once: bool,
-    ) -> Any:
-        name, count = identity
-        if self._kept_errors.must_wait(name):
-            await self._kept_errors.store(name)
+    async def _execute(self, step: _RunningStep, identity: Identity, run: Callable[[], Awaitable[Any]]) -> Any:
+        (name, count), is_once = identity, step.is_once
+        retried = {name, *(outer for outer, _ in outer_steps(name))}
+
+        def is_passed(other: str) -> bool:
+            return other not in retried
+
+        if self._kept_errors.must_wait(is_passed):
+            await self._kept_errors.store(is_passed)
         if not is_once and time.monotonic() - (self._confirmed_at or 0) > _CONFIRMED_SECONDS:
             await self._confirm()
-        await self._refuse_if_ending(name)  # while this step was waiting for a node
+        await self._refuse_if_ending(step)  # while this step was waiting for a node
         if identity not in self._occupied and len(self._occupied) >= MAX_STEPS:
             advice = "a call can't have more; continue in another call, for example with a timer"
-            raise StateError(f"the step {name!r} would come after {MAX_STEPS} steps: {advice}", STATE_LIMIT)
+            raise StateError(f"the step {quote_name(name)} would come after {MAX_STEPS} steps: {advice}", STATE_LIMIT)
         self._occupied.add(identity)
         if is_once:
             start = StepRecord(name, count, StepStatus.STARTED)
             earlier = await self._put(start)
-            await self._stop_if_over(name)
             self._records[identity] = self._order.highest + 0.5, earlier or start
+            await self._stop_if_over(step)
             if earlier:
-                return await self._replay(step, *self._records[identity], result_type)
+                return await self._replay(step, *self._records[identity])
         try:
-            ending, cancellation = await self._run_function(identity, run, result_type, is_once)
+            ending, cancellation = await self._run_function(step, identity, run)
         except BaseException:
             if not is_once:
                 self._occupied.remove(identity)
@@ -318,104 +388,137 @@ class Steps:
         if cancellation:
             self._keep_pending(ending)
             raise cancellation
-        return await self._deliver(step, ending, result_type, is_pending=False)
+        return await self._deliver(step, ending, is_pending=False)
 
     def _warn_if_interrupted(self, name: str) -> None:
         """Names an ordinary step whose function has ended without a result because its attempt is over."""
         if self._task.is_cancelled and not self._task.is_abandoned and self._interruptions < _MAX_NAMED_STEPS:
             self._interruptions += 1
             self._task.warn(
-                f"the function of the step {name!r} was cancelled, because its attempt has timed out or was cancelled, "
-                f"in call {self._call_id}. It may have taken effect, and a later attempt runs it again: "
+                f"the function of the step {quote_name(name)} was cancelled, because its attempt has timed out or was "
+                f"cancelled, in call {self._call_id}. It may have taken effect, and a later attempt runs it again: "
                 "pass limpet.step_id() as an idempotency key, or give the method a longer timeout"
             )
 
     async def _run_function(
-        self, identity: Identity, run: Callable[[], Awaitable[Any]], result_type: StepType, is_once: bool
+        self, step: _RunningStep, identity: Identity, run: Callable[[], Awaitable[Any]]
     ) -> tuple[_Ending, asyncio.CancelledError | None]:
         """Also returns the step's cancellation if the function has returned a value in spite of it."""
-        name, began = identity[0], time.monotonic()
+        name, is_once, began = step.name, step.is_once, time.monotonic()
         result: Any
         cancellation = None
-        with self._open_scope(identity) as scope:
+        with self._open_scope(step, identity) as scope:
             find_change = self._watch_state(scope)
             try:
-                result, status = await run(), StepStatus.DONE
+                result, status = await self._run_with_inner_steps(scope, run), StepStatus.DONE
             except ReturnedAfterCancel as late:
                 result, status, cancellation = late.value, StepStatus.DONE, late.cancellation
             except Exception as error:
-                result, status, scope.has_failed = error, StepStatus.FAILED, True
-            except BaseException:
-                scope.has_failed = True
-                raise
+                result, status = error, StepStatus.FAILED
         duration_us = round((time.monotonic() - began) * 1e6)
-        if status == StepStatus.FAILED or not self._method.is_open:
-            await self._stop_if_over(name)
-        streamed = f"[{','.join(scope.chunks)}]" if scope.chunks else ""
-        record = StepRecord(*identity, status, "", "", streamed, duration_us, self._order.next_number())
+        if status == StepStatus.FAILED or not step.parent.is_open:
+            await self._stop_if_over(step)
+        record = StepRecord(*identity, status, duration_us=duration_us, order=self._order.next_number())
         try:
             if changed := find_change():
                 raise StateError(
-                    f"the step {name!r} has changed {changed}, which a later attempt would skip: "
+                    f"the step {scope.title} has changed {changed}, which a later attempt would skip: "
                     "return the value from the step, and change the state in the method"
                 ) from (result if status == StepStatus.FAILED else None)
             if status == StepStatus.FAILED and not is_once:
-                return self._end_with_error(record, StepStatus.RAISED, result), None
+                return self._end_with_error(record, StepStatus.RAISED, result, step.result_type), None
             if status == StepStatus.DONE:
-                value, result = encode_value(name, result, result_type)
+                value, result = encode_value(name, result, step.result_type)
                 record = record._replace(value=value)
             else:
-                record = self._describe_failure(record, result)
-            check_size(record)
+                record = self._describe_failure(record, result, step.result_type)
         except StateError as error:
             if status == StepStatus.DONE and not is_once:
                 return self._end_with_error(record, StepStatus.UNSTORABLE, error), cancellation
-            await self._stop_if_over(name)
+            await self._stop_if_over(step)
             if cancellation:
                 raise cancellation from None
             raise
         self._kept_errors.drop(name)
+        record = record._replace(streamed=scope.text.as_json(find_room(record, self._task.max_message)))
         return _Ending(record, result, is_once), cancellation
 
-    def _describe_failure(self, record: StepRecord, error: Exception) -> StepRecord:
+    async def _run_with_inner_steps(self, scope: StepScope, run: Callable[[], Awaitable[Any]]) -> Any:
+        """Ends a function's inner steps as `Hooks.run_method` ends the steps of a method."""
+        try:
+            result = await run()
+            try:
+                await self.producers.finish(scope)
+            except asyncio.CancelledError as cancellation:
+                with contextlib.suppress(asyncio.CancelledError):
+                    await self.end_with_failure(scope, cancellation)
+                raise ReturnedAfterCancel(result, cancellation) from None
+        except (ReturnedAfterCancel, GeneratorExit):
+            raise
+        except BaseException as error:
+            await self.end_with_failure(scope, error)
+            raise
+        self.warn_if_running(scope)
+        return result
+
+    def _describe_failure(self, record: StepRecord, error: Exception, result_type: ResultType) -> StepRecord:
         """Completes the record of an error with `at_most_once`. Only the first attempt can know what the copy lacks."""
         value, reason, missing = encode_error(error)
+        record = record._replace(value=value, error=reason)
+        if not (with_items := self._add_items(record, result_type, MAX_VALUE_BYTES)):
+            missing = ", ".join(filter(None, [missing, "the items before it"]))
         if missing:
             self._task.warn(
-                f"the step {record.name!r} has raised {type(error).__name__}, in call {self._call_id}; "
+                f"the step {quote_name(record.name)} has raised {type(error).__name__}, in call {self._call_id}; "
                 f"later attempts get a copy that lacks {missing}: {COPY_ADVICE}"
             )
-        return record._replace(value=value, error=reason)
+        return with_items or record
 
-    def _end_with_error(self, record: StepRecord, status: StepStatus, error: Exception) -> _Ending:
+    def _end_with_error(
+        self, record: StepRecord, status: StepStatus, error: Exception, result_type: ResultType | None = None
+    ) -> _Ending:
         """Describes an execution of an ordinary step that leaves no outcome."""
         identity = record.name, record.number
         self._occupied.discard(identity)
-        value, reason, missing = encode_error(error, self._children.get(identity))
+        prefix = inner_prefix(identity)
+        inner_children = {inner: calls for inner, calls in self._children.items() if inner[0].startswith(prefix)}
+        value, reason, missing = encode_error(error, self._children.get(identity), inner_children)
         problem = missing and f"a copy of its {type(error).__name__} would lack {missing}: {COPY_ADVICE}"
         record = record._replace(status=status, value=value, error=reason, streamed="")
-        return _Ending(record, error, False, problem, needs_write=status == StepStatus.UNSTORABLE)
+        if not (with_items := self._add_items(record, result_type, MAX_ERROR_BYTES)):
+            problem = problem or _ITEMS_PROBLEM
+        return _Ending(with_items or record, error, False, problem, needs_write=status == StepStatus.UNSTORABLE)
 
-    async def _deliver(self, step: _RunningStep, ending: _Ending, result_type: StepType, *, is_pending: bool) -> Any:
+    def _add_items(self, record: StepRecord, items: ResultType | None, limit: int) -> StepRecord | None:
+        """Returns the record of an error with the items that came before the error, or None if they don't fit."""
+        if not isinstance(items, StepItems) or not items:
+            return record
+        record = record._replace(value=add_items(record.value, items.as_json()))
+        return record if len(record.value.encode()) <= limit and find_room(record, self._task.max_message) > 0 else None
+
+    async def _deliver(self, step: _RunningStep, ending: _Ending, *, is_pending: bool) -> Any:
         """Stores an ending, and returns or raises its result in its turn. After a cancellation, it is pending."""
-        name = ending.record.name
+        result_type = step.result_type
         step.place = self._order.line_up(ending.record.order)
         try:
             await self._store(ending)
-            await self._wait_for_turn(step, name)
-        except (asyncio.CancelledError, ClusterError):
-            self._keep_pending(ending)
+            await self._wait_for_turn(step)
+        except (asyncio.CancelledError, ClusterError, RuntimeError):
+            if step.parent.is_open or ending.record.status != StepStatus.RAISED:
+                self._keep_pending(ending)
             raise
         record, earlier = ending.record, ending.earlier
         if record.status == StepStatus.RAISED:
             self._kept_errors.keep(record, ending.problem)
         elif record.status != StepStatus.UNSTORABLE:
-            self._advance(ending.identity)
+            self._advance(step, record.order, earlier or record)
         if earlier and (earlier.status, earlier.value) != (record.status, record.value):
             return read_record(earlier, result_type, self._method)
         if ending.has_stored_error:
             raise advise_to_forget(ending.result, record, self._method)
         if record.status != StepStatus.DONE:
+            if is_pending and isinstance(result_type, StepItems):
+                replay_items(record, result_type, self._method)
             raise ending.result
         # A later use of the name can have another type.
         return read_record(record, result_type, self._method) if is_pending else ending.result
@@ -455,8 +558,8 @@ class Steps:
                 await self._task.put_late_step(ending.record)
 
     @contextlib.contextmanager
-    def _open_scope(self, identity: Identity) -> Iterator[StepScope]:
-        method, step_id = self._method, self._id_of(identity)
+    def _open_scope(self, step: _RunningStep, identity: Identity) -> Iterator[StepScope]:
+        method, parent, step_id = self._method, step.parent, self._id_of(identity)
         first_child = 2**30 + int(step_id[:8], 16) % 2**29  # above the numbers of methods and hooks
         calls, used_positions = self._children.pop(identity, Children(0, {}))
         scope = StepScope(
@@ -468,9 +571,13 @@ class Steps:
             state=method.state,
             used_positions=used_positions,
             method=method,
-            name=identity[0],
+            parent=parent,
+            title=quote_name(step.name),
+            prefix=inner_prefix(identity),
             step_id=step_id,
             first_child_index=first_child,
+            is_beside_method=isinstance(step.result_type, StepItems)
+            or (isinstance(parent, StepScope) and parent.is_beside_method),
         )
         try:
             with enter_step(scope):
@@ -478,6 +585,13 @@ class Steps:
         finally:
             if calls := scope.next_child_index() - first_child:
                 self._children[identity] = Children(calls, used_positions)
+            self._drop_inner_errors(scope.prefix)
+
+    def _drop_inner_errors(self, prefix: str) -> None:
+        self._kept_errors.drop_inside(prefix)
+        for identity, ending in list(self._pending.items()):
+            if identity[0].startswith(prefix) and ending.record.status == StepStatus.RAISED:
+                del self._pending[identity]
 
     def _watch_state(self, scope: StepScope) -> Callable[[], str | None]:
         """Returns a function that names a field that the step has changed, in its copy or through another reference.
@@ -487,7 +601,7 @@ class Steps:
         """
         if (state := scope.state) is None:
             return lambda: None
-        before = state.encode_current() if scope.method.sole_task else None
+        before = state.encode_current() if scope.method.sole_task and not scope.is_beside_method else None
 
         def find_change() -> str | None:
             if scope.view and (changed := scope.view.find_change()):
@@ -498,13 +612,13 @@ class Steps:
 
     # Requests and checks that all steps share
 
-    async def _wait_for_load(self, name: str) -> None:
+    async def _wait_for_load(self, step: _RunningStep) -> None:
         self._order.begin_load()
         try:
             await self._confirm()
         finally:
             self._order.end_load()
-        await self._stop_if_over(name)
+        await self._stop_if_over(step)
 
     async def _confirm(self) -> None:
         """Loads the steps, or after that only checks the attempt. Parallel steps share one request."""
@@ -541,32 +655,43 @@ class Steps:
         self._confirmed_at = max(sent_at, self._confirmed_at or 0)
         return earlier
 
-    async def _wait_for_turn(self, step: _RunningStep, name: str) -> None:
+    async def _wait_for_turn(self, step: _RunningStep) -> None:
         assert step.place
         if not self._task.is_cancelled:
             await self._order.wait(step.place)
-        await self._stop_if_over(name)
+        await self._stop_if_over(step)
         self._order.note_handed(step.place, needs_turn=len(self._running) > 1 or step.caller is not self._method.owner)
 
-    async def _refuse_if_ending(self, name: str) -> None:
-        """Raises an error if no function may begin any more."""
-        if self._task.is_cancelled or self._method.has_failed or not self._method.is_open:
-            refusal = refuse_outlived(name, self._method)
-            await self._stop_if_over(name)
+    async def _refuse_if_ending(self, step: _RunningStep) -> None:
+        """Raises an error if no function may begin any more.
+
+        A failed method waits for its running steps, so these can still take inner steps. Otherwise, the refusal could
+        become the stored outcome of the outer step.
+        """
+        if self._task.is_cancelled or step.parent.has_failed or not step.parent.is_open:
+            refusal = refuse_outlived(step.name, step.parent)
+            await self._stop_if_over(step)
             raise refusal
 
-    async def _stop_if_over(self, name: str) -> None:
+    async def _stop_if_over(self, step: _RunningStep) -> None:
         if self._task.is_cancelled:
             await asyncio.sleep(0)  # a method that swallows each cancellation must not block the loop
             raise asyncio.CancelledError
-        if not self._method.is_open:
-            raise outlived(name)
+        if not step.parent.is_open:
+            raise outlived(step.name, step.parent)
 
-    def _advance(self, identity: Identity) -> None:
-        self._counts[identity[0]] = identity[1]
-        self._records.pop(identity, None)
-        self._unsent_chunks.pop(identity, None)
+    def _advance(self, step: _RunningStep, number: float, outcome: StepRecord) -> None:
+        identity, parent = (outcome.name, outcome.number), step.parent
+        parent.step_counts[step.name] = outcome.number
+        parent.unsent_chunks.pop(step.name, None)
         self._children.pop(identity, None)
+        for inner in self._inner_outcomes.pop(inner_prefix(identity), ()):
+            del self._records[inner]
+        if isinstance(parent, StepScope):
+            self._records[identity] = number, outcome
+            self._inner_outcomes.setdefault(parent.prefix, set()).add(identity)
+        else:
+            self._records.pop(identity, None)
 
     def _id_of(self, identity: Identity) -> str:
         return str(uuid.uuid5(self._call_id, f"{identity[1]}:{identity[0]}"))

@@ -4,6 +4,8 @@ Each snapshot of the state has a `ListVersion` for each list, and each `ListVers
 a commit that hasn't counted disappear with its snapshot.
 """
 
+import asyncio
+import functools
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
@@ -13,8 +15,8 @@ from limpet._errors import STATE_LIMIT, StateError
 
 MAX_LISTS = 16
 MAX_PAGE_ITEMS = 1000
-APPEND_ITEMS, REPLACE_ITEMS = 4, 5
-_MAX_CALL_BYTES = 1 << 20
+APPEND_ITEMS, REPLACE_ITEMS, CUT_ITEMS = 4, 5, 6
+_MAX_CALL_BYTES = 3 << 20
 _CACHED_ITEMS, _CACHED_BYTES = 1000, 256 << 10
 
 # Accepts a generation, a start and a limit. Returns at least one committed item.
@@ -36,6 +38,10 @@ class _Tail(NamedTuple):
             first += 1
         del items[:first]
         return _Tail(items, size)
+
+    def without_last(self, count: int) -> "_Tail":
+        items = self.items[: max(0, len(self.items) - count)]
+        return _Tail(items, sum(map(len, items)))
 
 
 @dataclass
@@ -61,27 +67,38 @@ class ListChange(NamedTuple):
     name: str
     operation: int
     items: list[bytes]
+    kept_items: int = 0  # only for CUT_ITEMS
 
 
-@dataclass
 class ListDraft:
-    """A committed list with the items that a call has added. It only grows, so changes don't disturb a running read."""
+    """The first `kept` items of a committed list, and the items that a call has added.
 
-    base: ListVersion
-    added: list[bytes] = field(default_factory=list)
+    Once a read has begun, the draft only grows, so that changes don't disturb the read. A cut then makes a new draft.
+    """
+
+    def __init__(self, base: ListVersion) -> None:
+        self.base = base
+        self.kept = base.length
+        self.added: list[bytes] = []
+        self.has_readers = False
 
     @property
     def length(self) -> int:
-        return self.base.length + len(self.added)
+        return self.kept + len(self.added)
 
     async def read_page(self, start: int, end: int, load: LoadItems) -> Sequence[bytes]:
         """Returns the first items of a range, which must be inside the list and not empty."""
         base, cached = self.base, self.base.tail.items
-        if start >= base.length:
-            return self.added[start - base.length : end - base.length]
+        if start >= self.kept:
+            return self.added[start - self.kept : end - self.kept]
+        end = min(end, self.kept)
         if start >= (first_cached := base.length - len(cached)):
             return cached[start - first_cached : end - first_cached]
         return await load(base.generation, start, min(end - start, first_cached - start, MAX_PAGE_ITEMS))
+
+    def cache(self, start: int, items: list[bytes]) -> None:
+        """Offers items that were read from `start` on to the cache of the committed list."""
+        self.base.cache(start, items[: max(0, self.kept - start)])
 
 
 class CallLists:
@@ -92,6 +109,11 @@ class CallLists:
         self._committed = committed
         self._drafts = {name: ListDraft(version) for name, version in committed.items()}
         self._added_bytes = 0
+
+    @functools.cached_property
+    def popping(self) -> asyncio.Lock:
+        """Lets parallel pops get their items in the order in which they have begun."""
+        return asyncio.Lock()
 
     def draft(self, name: str) -> ListDraft:
         return self._drafts.get(name) or self._drafts.setdefault(name, ListDraft(ListVersion()))
@@ -121,25 +143,35 @@ class CallLists:
                 STATE_LIMIT,
             )
 
-    def clear(self, name: str) -> None:
-        self._added_bytes -= sum(map(len, self.draft(name).added))
-        self._drafts[name] = ListDraft(ListVersion())
+    def truncate(self, name: str, length: int) -> None:
+        old = draft = self.draft(name)
+        if length >= old.length:
+            return
+        kept_added = max(0, length - old.kept)
+        self._added_bytes -= sum(map(len, old.added[kept_added:]))
+        if old.has_readers:
+            draft = self._drafts[name] = ListDraft(old.base)
+            draft.added = old.added[:kept_added]
+        draft.kept = min(old.kept, length)
+        del draft.added[kept_added:]
 
     def find_changes(self) -> list[ListChange]:
-        return [
-            ListChange(name, REPLACE_ITEMS if is_cleared else APPEND_ITEMS, draft.added)
-            for name, draft in self._drafts.items()
-            if (is_cleared := name in self._committed and not draft.base.length) or draft.added
-        ]
+        changes = []
+        for name, draft in self._drafts.items():
+            if draft.kept < draft.base.length:
+                changes.append(ListChange(name, CUT_ITEMS if draft.kept else REPLACE_ITEMS, draft.added, draft.kept))
+            elif draft.added:
+                changes.append(ListChange(name, APPEND_ITEMS, draft.added))
+        return changes
 
 
 def apply_list_changes(lists: Lists, changes: Sequence[ListChange], version: str) -> Lists:
     """Returns the lists after a commit with this version."""
     result = dict(lists)
-    for name, operation, items in changes:
-        old = result.pop(name, None)
-        if old is None or operation == REPLACE_ITEMS:
-            old = ListVersion(version)
-        if items:
+    for name, operation, items, kept in changes:
+        old = result.pop(name, None) or ListVersion(version)
+        if operation != APPEND_ITEMS:
+            old = ListVersion(version, kept, old.tail.without_last(old.length - kept))
+        if old.length or items:
             result[name] = ListVersion(old.generation, old.length + len(items), old.tail.extended(items))
     return result

@@ -10,6 +10,7 @@ from typing import Any
 from pydantic import PydanticUserError, TypeAdapter, ValidationError
 from pydantic_core import to_json
 
+from limpet._base._iterables import has_iterables, read_lazy_parts
 from limpet._base._values import BYTES_MEMBER, Codec, explain
 from limpet._errors import StateError
 from limpet._state._guesses._container_options import (
@@ -43,7 +44,9 @@ class StateType:
 
     def _read_schema(self) -> None:
         """Finds out which of the slower steps this type needs."""
-        defaults = self._validate(b"{}")  # this also builds a deferred schema
+        self._has_iterables = has_iterables(self._codec.facts)
+        defaults = self._validate(b"{}")
+        len(self._adapter.core_schema)  # builds a deferred schema
         nodes = self._codec.facts.nodes
         runs_code = any(map(_runs_code, nodes))
         self.can_convert = runs_code or any("validation_alias" in node for node in nodes)
@@ -89,7 +92,7 @@ class StateType:
                 try:
                     if BYTES_MEMBER.encode() in text:
                         return self._codec.decode(json.loads(text), {})
-                    return self._adapter.validator.validate_json(text)
+                    return self._codec.validator.validate_json(text)
                 except ValidationError as error:
                     text = _without_forbidden(text, error)
         except ValidationError as error:
@@ -99,6 +102,8 @@ class StateType:
 
     def encode(self, state: Any) -> Fields:
         try:
+            if self._has_iterables:
+                read_lazy_parts(state)
             try:
                 dump = self._adapter.serializer.to_python  # `dump_python` would pass a dozen more options
                 plain = dump(state, mode="json", by_alias=True, round_trip=True, warnings=False)

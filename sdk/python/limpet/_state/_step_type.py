@@ -61,6 +61,13 @@ def _fits_json(scalar: str | int | None) -> bool:
     return scalar is None or (scalar.isascii() if isinstance(scalar, str) else scalar.bit_length() <= 64)
 
 
+def advise_json_form(value: Any, verb: str) -> str:
+    """Returns a sentence for the error about a value that can't be stored, unless it is a scalar or a secret."""
+    if type(value) in (*_SCALARS, float) or hasattr(value, "get_secret_value"):
+        return ""
+    return f'. For an object of a library, {verb} its JSON form, such as value.model_dump(mode="json")'
+
+
 def _rename_field(error: StateError) -> StateError:
     return StateError(str(error).replace("state.value", "value"))
 

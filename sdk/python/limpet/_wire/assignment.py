@@ -1,6 +1,7 @@
 """Everything that a worker sends about one attempt of a method: its start, its text and its end."""
 
 import asyncio
+import contextlib
 import functools
 import itertools
 import math
@@ -9,8 +10,9 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from limpet._base import _log
 from limpet._base._times import CallTimes
-from limpet._errors import ClusterError, mark_error
+from limpet._errors import ClusterError, describe_dropped_text, mark_error
 from limpet._wire.call_stream import Kind
 from limpet._wire.connection import Code, RpcError
 from limpet._wire.link import COMPLETED, FAILED, STARTED, Link
@@ -26,6 +28,7 @@ _MIN_TIMER_SECONDS = 0.005  # starts that are due at nearly the same time share 
 _BATCH_BYTES = 12_000
 _CHUNK_BYTES = 14  # without the text
 _BATCH_CHUNKS = 1000
+_DROP_REPORT_SECONDS = 5  # the completion of a call waits for this report
 
 
 class DelayedStarts:
@@ -79,7 +82,10 @@ class Assignment:
     def __init__(self, link: Link, starts: DelayedStarts, action: Message) -> None:
         self.action = action
         self.is_cancelled = False
-        self.text_error = ""  # why the cluster has refused text
+        self.text_error = ""  # why the cluster has refused a JSON value
+        self._is_dropping = False  # true once all further text is dropped
+        self._was_refused = False
+        self._dropped_index: int | None = None  # of the first dropped chunk, until it is reported
         self.next_index = itertools.count().__next__
         self.times = CallTimes()
         self.arrived_at = time.monotonic()
@@ -98,8 +104,20 @@ class Assignment:
         self.start_due = min(self.start_due, now + _START_DELAY_SECONDS)
 
     def add_text(self, text: str, is_json: bool) -> None:
-        self._unsent.append((self.next_index(), text, is_json))
-        self._link.post(self._start_sender)
+        if not self._is_dropping:
+            self._unsent.append((self.next_index(), text, is_json))
+            self._link.post(self._start_sender)
+
+    def drop_text(self) -> None:
+        """Drops all text after the chunks that were added so far."""
+        if not self._is_dropping:
+            self._is_dropping = True
+            self._link.post(self._note_drop, self.next_index())
+
+    def _note_drop(self, index: int) -> None:
+        if not self._was_refused:
+            self._dropped_index = index
+            self._start_sender()
 
     async def flush(self) -> None:
         """Waits until the cluster has accepted or refused all text."""
@@ -143,24 +161,44 @@ class Assignment:
             await self._link.report(self.action, kind, payload, self.times.as_header(), **fields)
 
     def _start_sender(self) -> None:
-        if self._unsent and self._sender is None:
+        if (self._unsent or self._dropped_index is not None) and self._sender is None:
             self._starts.report_now(self)
             self._sender = spawn(self._send_text())
 
     async def _send_text(self) -> None:
         try:
-            while self._unsent and not self.is_cancelled and not self.text_error:
+            while self._unsent and not (self.is_cancelled or self.text_error or self._was_refused):
                 batch = [self._unsent.popleft()]
                 size = len(batch[0][1].encode())
                 while self._unsent and len(batch) < _BATCH_CHUNKS:
                     if (size := size + len(self._unsent[0][1].encode()) + _CHUNK_BYTES) > _BATCH_BYTES:
                         break
                     batch.append(self._unsent.popleft())
-                await self._send_batch(batch)
-        except ClusterError as error:
-            self.text_error = f"the cluster has refused streamed text: {error}"
+                await self._send_or_drop(batch)
+            if self._was_refused:
+                self._unsent.clear()
+            await self._report_drop()
         finally:
             self._sender = None
+
+    async def _send_or_drop(self, batch: list[tuple[int, str, bool]]) -> None:
+        try:
+            await self._send_batch(batch)
+        except RpcError as error:
+            self._was_refused = self._is_dropping = True
+            self._dropped_index = batch[0][0]
+            warning = describe_dropped_text(self.action.workflow_run_id, f"the cluster has refused it: {error}")
+            asyncio.get_running_loop().call_soon(_log.warning, warning)  # the program's log handler can raise an error
+            self._link.log(self.action.task_run_external_id, self.action.retry_count, "WARN", warning)
+        except ClusterError as error:
+            self.text_error = f"the cluster has refused streamed text: {error}"
+
+    async def _report_drop(self) -> None:
+        index, self._dropped_index = self._dropped_index, None
+        if index is not None and not self.is_cancelled:
+            fields = {"task_run_id": self.action.task_run_external_id, "attempt": self.action.retry_count}
+            with contextlib.suppress(ClusterError):  # older nodes can't tell the readers
+                await self._link.nodes.call("PutText", patience=_DROP_REPORT_SECONDS, dropped_index=index, **fields)
 
     async def _send_batch(self, batch: list[tuple[int, str, bool]]) -> None:
         link, task_run_id = self._link, self.action.task_run_external_id
@@ -171,6 +209,8 @@ class Assignment:
                 await link.nodes.call_quickly("PutText", Kind.TEXT, request.SerializeToString(), patience=math.inf)
                 return
             except RpcError as error:
+                if error.code == Code.FAILED_PRECONDITION and any(is_json for _, _, is_json in batch):
+                    raise ClusterError(str(error)) from None  # some nodes don't know JSON values yet
                 if error.code != Code.UNIMPLEMENTED:
                     raise
                 self._has_batches = False

@@ -95,13 +95,15 @@ def cannot_wait(run_id: str, error: ClusterError) -> ClusterError:
 class TextReader:
     """Passes each chunk of a run on once, although each new subscription repeats all chunks.
 
-    Events don't name the attempt that has sent a chunk, but an index that doesn't grow begins a new text. So the
-    position of a chunk is the number of its text, from 1, and its index.
+    The position of a chunk is the number of its text, from 1, and its index. The number follows from the attempt that
+    has begun the text. Older nodes don't name that attempt: there, an index that doesn't grow begins the next text.
     """
 
-    def __init__(self, run_id: str, deliver: Callable[[Chunk], object]) -> None:
+    def __init__(self, run_id: str, deliver: Callable[[Chunk], object], latest_attempt: bool = False) -> None:
         self._run_id = run_id
         self._deliver = deliver
+        self._latest_attempt = latest_attempt
+        self._knows_attempts = False  # whether the number in `_last` follows from an attempt
         self._last = (0, -1)  # the position of the latest delivered chunk
         self._attempt = 0  # the attempt that the task had then
         self._has_text = False  # whether text was delivered since the latest mark of a new attempt
@@ -110,14 +112,26 @@ class TextReader:
         """Returns when the run has ended."""
         method, position = rpc("SubscribeToWorkflowEvents"), (0, -1)
         with contextlib.closing(await connection.start(method.path)) as stream:
-            stream.send(method.request(workflow_run_id=self._run_id).SerializeToString(), is_last=True)
+            # After the first chunk, the position skips the earlier attempts, and the begun text must stay complete.
+            omits_earlier = self._latest_attempt and not self._last[0]
+            fields = {"limpet_latest_attempt": omits_earlier, "limpet_with_drops": True}
+            stream.send(method.request(workflow_run_id=self._run_id, **fields).SerializeToString(), is_last=True)
             while not (event := method.response.FromString(await stream.receive())).hangup:
                 if event.retry_count > self._attempt:
                     self._mark_new_attempt()
                 if event.event_type == _STREAM_EVENT:
-                    text, index = position
-                    position = text + (text == 0 or event.event_index <= index), event.event_index
+                    position = self._find_position(position, event)
                     self._add(position, event)
+
+    def _find_position(self, previous: tuple[int, int], event: Message) -> tuple[int, int]:
+        knew_attempts, self._knows_attempts = self._knows_attempts, event.HasField("limpet_text_attempt")
+        if self._knows_attempts:
+            return event.limpet_text_attempt + 1, event.event_index
+        if knew_attempts:  # an older node numbers the texts differently, so the reader must start again
+            self._mark_new_attempt()
+            self._last = (0, -1)
+        text, index = previous
+        return text + (text == 0 or event.event_index <= index), event.event_index
 
     def _add(self, position: tuple[int, int], event: Message) -> None:
         is_same_text = position[0] == self._last[0]
@@ -128,7 +142,9 @@ class TextReader:
             self._mark_new_attempt()
         missing = position[1] - (self._last[1] + 1 if is_same_text else 0)
         self._last, self._attempt, self._has_text = position, event.retry_count, True
-        if event.limpet_is_json:
+        if event.limpet_is_dropped:
+            self._deliver(Chunk("", missing=missing, dropped=True))
+        elif event.limpet_is_json:
             self._deliver(Chunk("", missing=missing, value=decode_streamed(event.event_payload)))
         else:
             self._deliver(Chunk(event.event_payload, missing=missing))

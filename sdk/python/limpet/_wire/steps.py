@@ -4,6 +4,7 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence
 
+from limpet._base._step_name import quote_name
 from limpet._errors import STATE_LIMIT, ClusterError, NonRetryableError, StateError
 from limpet._task import StepRecord, StepStatus
 from limpet._wire.call_stream import Kind
@@ -64,7 +65,7 @@ def encode_put(nodes: Nodes, action: Message, record: StepRecord, late: dict[str
     step["count"] = step.pop("number")
     request: bytes = rpc("PutStep").request(step=step, late=late, **attempt_of(action)).SerializeToString()
     if len(request) > nodes.max_message:  # a node would refuse it with the same code as for a lack of memory
-        problem = f"the step {record.name!r} has {len(request)} bytes, but max-message is {nodes.max_message}"
+        problem = f"the step {quote_name(record.name)} has {len(request)} bytes, but max-message is {nodes.max_message}"
         raise StateError(f"{problem}: store large data elsewhere, and return a reference", STATE_LIMIT)
     return request
 
@@ -79,8 +80,10 @@ async def put_step(nodes: Nodes, name: str, request: bytes) -> Message:
         return await repeat_while_full(put)
     except RpcError as error:
         if error.code == Code.INVALID_ARGUMENT:
-            raise StateError(f"the cluster has refused the step {name!r}: {error.detail}", STATE_LIMIT) from None
-        raise ClusterError(f"can't store the step {name!r}: {error}") from None
+            raise StateError(
+                f"the cluster has refused the step {quote_name(name)}: {error.detail}", STATE_LIMIT
+            ) from None
+        raise ClusterError(f"can't store the step {quote_name(name)}: {error}") from None
 
 
 def read_step(step: Message) -> StepRecord:

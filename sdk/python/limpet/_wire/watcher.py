@@ -16,7 +16,7 @@ from limpet._wire.nodes import Nodes
 from limpet._wire.results import PATIENCE_SECONDS
 from limpet._wire.time_limit import within
 
-_START, _EVENT, _RESET, _CALL, _CHUNK, _END = range(1, 7)
+_START, _EVENT, _RESET, _CALL, _CHUNK, _END, _DROPPED = range(1, 8)
 # Nodes send a response at least every 15 s.
 _SILENCE_SECONDS = 45
 _FIRST_PAUSE_SECONDS = 0.1
@@ -33,7 +33,9 @@ class Watcher:
         self.updates: deque[Update] = deque()
         self.has_started = False
         self.title = f"{space}/{key}"
-        self._request = rpc("WatchKey").request(space=space, key=key, after=after, with_calls=with_calls)
+        self._request = rpc("WatchKey").request(
+            space=space, key=key, after=after, with_calls=with_calls, with_drops=with_calls
+        )
         self._open_calls: dict[str, str] = {}  # the methods by run ID
         self._is_wanted = asyncio.Event()
         self._changed = asyncio.Event()
@@ -110,6 +112,8 @@ class Watcher:
         elif item.kind == _CHUNK:
             value = self._decode(item, f"streamed value in the run {item.run_id}") if item.value else None
             add(Update("chunk", value=value, text=item.text, missing=item.missing, **call))
+        elif item.kind == _DROPPED:
+            add(Update("chunk", missing=item.missing, dropped=True, **call))
         elif item.kind == _END:
             self._open_calls.pop(item.run_id, None)
             add(Update("end", status=item.status, **call))

@@ -20,7 +20,7 @@ from limpet._app import App
 from limpet._base import _amounts, _log, _options
 from limpet._base._times import CallTimes
 from limpet._base._values import decode_streamed, dump_compactly
-from limpet._call import Call, Feed, Request, TicketRequest, UrlRequest, declaration_of
+from limpet._call import Call, CallEntry, Feed, Request, TicketRequest, UrlRequest, declaration_of
 from limpet._child_keys import claim_key, is_key_of_step
 from limpet._declare import Class, Method, MethodOptions, PortOptions
 from limpet._errors import (
@@ -31,6 +31,8 @@ from limpet._errors import (
     ClusterError,
     NonRetryableError,
     StateError,
+    describe_dropped_text,
+    describe_large_argument,
     describe_too_large,
 )
 from limpet._instances import _failure, _shared_calls
@@ -69,6 +71,7 @@ T = TypeVar("T")
 # `advance` gives up after this many rounds of timers at one moment.
 _MAX_ROUNDS = 10_000
 _MAX_MESSAGE_BYTES = 4 << 20  # the default of a node's max-message
+_MAX_TEXT_BYTES = 8 << 20  # of one attempt, with one further byte for each chunk
 _MAX_RETRY_PAUSE = timedelta(days=1)
 _FREE_RUN = MethodOptions(retries=FREE_RETRIES, timeout=timedelta(days=365))
 
@@ -89,6 +92,9 @@ _user: ContextVar[str | None] = ContextVar("limpet_fake_user", default=None)
 class _Run:
     id: str = field(default_factory=lambda: str(uuid.uuid4()))
     chunks: list[Chunk] = field(default_factory=list)
+    dead_chunks: int = 0  # the number of chunks that belong to attempts which are over
+    is_running: bool = False
+    created: datetime = datetime.min
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     has_destroyed: bool = False
     instance: InstanceInfo | None = None
@@ -117,6 +123,7 @@ class _Run:
     def restart(self) -> None:
         if self.chunks and not self.chunks[-1].restart:
             self.add(Chunk("", restart=True))
+        self.dead_chunks = len(self.chunks)
 
 
 @dataclass
@@ -149,6 +156,9 @@ class _Attempt:
     is_taken_back: bool = False  # true if the call starts again without using a retry, although its worker lives
     is_abandoned: bool = False
     stores_errors: bool = True
+    max_message: float = _MAX_MESSAGE_BYTES
+    text_bytes: int = 0
+    is_dropping_text: bool = False
     earlier_calls: EarlierCalls = field(default_factory=dict)
     has_steps: bool = field(init=False)
     has_children: bool = field(init=False)
@@ -172,9 +182,26 @@ class _Attempt:
         return self.given_context
 
     async def stream(self, text: str, is_json: bool) -> None:
-        if not (self.is_cancelled or self.has_ended):
-            self.run.add(chunk := Chunk("", value=decode_streamed(text)) if is_json else Chunk(text))
-            self.run.show(self.events, "chunk", text=chunk.text, value=chunk.value)
+        if self.is_cancelled or self.has_ended or self.is_dropping_text:
+            return
+        self.text_bytes += (size := len(text.encode())) + 1
+        if size > self.max_message:
+            self.warn(
+                describe_dropped_text(self.run_id, f"a chunk has {size} bytes, but max-message is {self.max_message}")
+            )
+        if size > self.max_message or self.text_bytes > _MAX_TEXT_BYTES:
+            self.drop_text()
+        else:
+            self._add_chunk(Chunk("", value=decode_streamed(text)) if is_json else Chunk(text))
+
+    def drop_text(self) -> None:
+        if not (self.is_cancelled or self.has_ended or self.is_dropping_text):
+            self.is_dropping_text = True
+            self._add_chunk(Chunk("", dropped=True))
+
+    def _add_chunk(self, chunk: Chunk) -> None:
+        self.run.add(chunk)
+        self.run.show(self.events, "chunk", text=chunk.text, value=chunk.value, dropped=chunk.dropped)
 
     async def check_completion(self, output: dict[str, Any]) -> None:
         if (size := len(dump_compactly(output).encode())) > _MAX_MESSAGE_BYTES:
@@ -397,7 +424,8 @@ class FakeCluster:
     ) -> Awaitable[None]:
         """Plans one `kill_worker` for the moment when a step's outcome is stored, before `limpet.step` returns.
 
-        `count` is 2 for a call's second step with this name. Without a name, it is the next step whose function runs.
+        `count` is 2 for a call's second step with this name. An inner step is chosen by its own name and count.
+        Without a name, it is the next step whose function ends.
         With `stored=False`, the worker dies after the function has run, and before its outcome is stored.
         If the step never occurs, the cluster raises `RuntimeError` when it closes.
         """
@@ -470,6 +498,7 @@ class FakeCluster:
     def _start(self, request: Request, run: _Run) -> asyncio.Task[Any]:
         task = asyncio.create_task(self._execute(request, run))
         task.add_done_callback(lambda _: run.changed.set())
+        run.created = self.now
         self._runs[run.id] = request, run, task
         return task
 
@@ -672,6 +701,7 @@ class FakeCluster:
                 partial(self._ports.__setitem__, (cls, key)),
             )
             attempt.method = method
+            run.is_running = True
             run.show(events, "call")
             instances = self._instances_of(cls)
             task = attempt.future = asyncio.ensure_future(function(instances, attempt))
@@ -682,7 +712,7 @@ class FakeCluster:
             try:
                 await asyncio.wait([task], timeout=options.timeout.total_seconds())
             finally:
-                attempt.is_cancelled, attempt.has_ended = task.cancel(), True
+                attempt.is_cancelled, attempt.has_ended, run.is_running = task.cancel(), True, False
                 if self._shared[cls, key].pop(task, None):
                     self._keys_changed.set()
             delay = timedelta()
@@ -700,6 +730,7 @@ class FakeCluster:
                     delay = _choose_pause(options, options.retries - retries, failure.retry_after)
             if options.at_most_once:
                 raise _worker_lost(run)
+            run.dead_chunks = len(run.chunks)
             if pause and delay > timedelta():
                 await pause(delay)
                 self._forget_failures(run)  # calls can fail during the pause
@@ -783,6 +814,8 @@ class _Transport:
     async def start(self, request: Request) -> str:
         if request.method.options.timer_only:
             raise ClusterError(f"INVALID_ARGUMENT: {request.method.describe_timer_only()}")
+        if (size := len(dump_compactly(request.input).encode(errors="replace"))) > _MAX_MESSAGE_BYTES:
+            raise ClusterError(f"RESOURCE_EXHAUSTED: {describe_large_argument(size, _MAX_MESSAGE_BYTES)}")
         children: dict[tuple[str, str], str] = {}  # the runs of earlier attempts count only for a running method
         workflow, child_key = request.cls.workflow_name(request.method), ""
         scope = current_scope()
@@ -830,6 +863,20 @@ class _Transport:
     async def cancel(self, run_id: str) -> None:
         self._cluster._runs[run_id][2].cancel()
 
+    async def list_calls(self, cls: Class, key: str) -> list[CallEntry]:
+        return [
+            CallEntry(
+                run.id,
+                request.method.name.lower(),
+                run.is_running,
+                run.user or "",
+                json.dumps(request.input),
+                run.created,
+            )
+            for request, run, task in self._cluster._runs.values()
+            if (request.cls, request.input["key"]) == (cls, key) and not task.done()
+        ]
+
     async def read_state(self, cls: Class, key: str) -> Fields | None:
         row = self._cluster._store.rows.get((cls, key))
         return row.fields if row else None
@@ -873,12 +920,14 @@ class _Transport:
             await self.output(self._start(Request(cls, cls.load_method, {"key": request.key}, {})))
         return f"http://127.0.0.1:{self._cluster._ports[cls, request.key].numbers[request.port]}/"
 
-    async def chunks(self, run_id: str) -> AsyncGenerator[Chunk, None]:
+    async def chunks(self, run_id: str, latest_attempt: bool) -> AsyncGenerator[Chunk, None]:
         _, run, task = self._cluster._runs[run_id]
-        for position in itertools.count():
+        first = run.dead_chunks if latest_attempt else 0
+        for position in itertools.count(first):
             while position == len(run.chunks):
                 if task.done():
                     return
                 run.changed.clear()
                 await run.changed.wait()
-            yield run.chunks[position]
+            if position > first or not run.chunks[position].restart:
+                yield run.chunks[position]

@@ -2,12 +2,12 @@
 
 from typing import NamedTuple
 
+from limpet._base._step_name import quote_name, split_name
 from limpet._errors import STATE_LIMIT, StateError
-from limpet._instances._kept_errors import MAX_ERRORS
+from limpet._instances._kept_errors import MAX_ERROR_BYTES, MAX_ERRORS
 from limpet._task import StepRecord, StepStatus
 
 _MAX_CALL_BYTES = 16 << 20
-_MAX_ERROR_BYTES = 1 << 20
 _OVERHEAD_BYTES = 200  # of each step
 
 
@@ -25,15 +25,17 @@ class FakeSteps:
             return earlier
         if record.status in (StepStatus.RAISED, StepStatus.UNSTORABLE):
             errors = self.errors | {(record.name, record.number, record.order): record}
-            if len(errors) > MAX_ERRORS or sum(map(_size_of, errors.values())) > _MAX_ERROR_BYTES:
-                problem = f"the steps of a call can have {MAX_ERRORS} errors with {_MAX_ERROR_BYTES} bytes together"
-                raise StateError(f"the cluster has refused the step {record.name!r}: {problem}", STATE_LIMIT)
+            if len(errors) > MAX_ERRORS or sum(map(_size_of, errors.values())) > MAX_ERROR_BYTES:
+                problem = f"the steps of a call can have {MAX_ERRORS} errors with {MAX_ERROR_BYTES} bytes together"
+                raise StateError(f"the cluster has refused the step {quote_name(record.name)}: {problem}", STATE_LIMIT)
             self.errors = errors
             return None
         size = self._bytes + _size_of(record) - (_size_of(earlier) if earlier else 0)
+        if size > _MAX_CALL_BYTES and record.streamed not in ("", "[null]"):  # a step never fails because of its text
+            return self.put(record._replace(streamed="[null]"))
         if size > _MAX_CALL_BYTES:
             problem = f"the steps of the call would have {size} bytes, but the limit is {_MAX_CALL_BYTES}"
-            raise StateError(f"the cluster has refused the step {record.name!r}: {problem}", STATE_LIMIT)
+            raise StateError(f"the cluster has refused the step {quote_name(record.name)}: {problem}", STATE_LIMIT)
         self.records[record.name, record.number], self._bytes = record, size
         self.has_at_most_once |= record.status == StepStatus.STARTED
         return None
@@ -60,7 +62,7 @@ class PlannedKill(NamedTuple):
     is_stored: bool
 
     def matches(self, record: StepRecord) -> bool:
-        is_chosen = self.name is None or (self.name, self.number) == (record.name, record.number)
+        is_chosen = self.name is None or (self.name, self.number) == (split_name(record.name)[1], record.number)
         return is_chosen and record.status in (StepStatus.DONE, StepStatus.FAILED)
 
     def describe_miss(self) -> str:

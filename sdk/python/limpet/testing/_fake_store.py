@@ -16,7 +16,7 @@ from limpet._errors import STATE_LIMIT, StateError
 from limpet._instances import _failure
 from limpet._state._changes import apply_changes
 from limpet._state._key_state import MAX_FIELDS, MAX_KEY_BYTES, Commit
-from limpet._state._lists import REPLACE_ITEMS
+from limpet._state._lists import APPEND_ITEMS
 from limpet._state._state_type import Fields
 from limpet.testing._fake_events import FakeEvents
 from limpet.testing._fake_steps import FakeSteps
@@ -98,9 +98,12 @@ class FakeStore:
         fields = apply_changes(old.fields, commit.changes)
         row = Row(commit.version or old.version, fields, timers, expires, old.lists, old.folder)
         _check_limits(key[1], row)
-        for name, operation, items in commit.list_changes:
-            if operation == REPLACE_ITEMS:
-                del row.lists[name]
+        for name, operation, items, kept in commit.list_changes:
+            if operation != APPEND_ITEMS:
+                remaining = row.lists.pop(name).items
+                del remaining[kept:]
+                if remaining:
+                    row.lists[name] = FakeList(commit.version, remaining)
             if items:
                 row.lists.setdefault(name, FakeList(commit.version, [])).items.extend(items)
         self.events[key].commit(commit.events, destroys=commit.destroys, has_data=row.has_data)

@@ -1,0 +1,105 @@
+"""Items that no longer fit their type, and types like the messages of OpenAI and Anthropic."""
+
+from collections.abc import Iterable
+from typing import Any, Literal, NotRequired
+
+import limpet
+import pytest
+from limpet._base._values import Codec
+from limpet._call import declaration_of
+from pydantic import BaseModel
+from scripted import keys_of
+from typing_extensions import TypedDict
+
+
+class Part(TypedDict):
+    type: Literal["text"]
+    text: str
+
+
+class Result(TypedDict):
+    type: Literal["result"]
+    content: str | Iterable[Part]
+
+
+class UserMessage(TypedDict):
+    role: Literal["user"]
+    content: str | Iterable[Part | Result]
+
+
+class AssistantMessage(TypedDict):
+    role: Literal["assistant"]
+    content: str | Iterable[Part] | None
+    tool_calls: NotRequired[Iterable[dict[str, Any]]]
+
+
+Message = UserMessage | AssistantMessage
+
+
+class Turn(BaseModel):
+    message: Message
+
+
+class Memory(BaseModel):
+    messages: list[Message] = []
+    turns: list[Turn] = []
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        {"role": "user", "content": "hi"},
+        {"role": "user", "content": ""},
+        {"role": "user", "content": [{"type": "result", "content": [{"type": "text", "text": "a"}]}]},
+        {"role": "user", "content": [{"type": "result", "content": "a"}]},
+        {"role": "assistant", "content": None, "tool_calls": [{"id": "1"}]},
+    ],
+)
+async def test_iterables_are_read_as_lists(message: Any) -> None:
+    async def write(self: Any) -> None:
+        self.items.append(await limpet.step("a", lambda: message, returns=Message))
+        self.state.messages.append(message)
+        self.state.turns.append(Turn(message=message))
+
+    async def read(self: Any) -> list[Any]:
+        return [*await self.items.last(1), *self.state.messages, self.state.turns[0].message]
+
+    async with keys_of(Memory, items=limpet.StoredList(Message)) as keys:
+        await keys.run(write)
+        assert await keys.run(read) == [message] * 3
+        await keys.reload()
+        assert await keys.run(read) == [message] * 3
+    assert Codec(Message, "input").decode(message, {}) == message  # as an argument
+    assert Memory.__pydantic_complete__
+
+
+@pytest.mark.parametrize("verb", ["append", "return", "yield"])
+async def test_error_about_an_object_names_its_json_form(verb: str) -> None:
+    turn = Turn(message={"role": "user", "content": "hi"})
+    actions = {
+        "append": lambda self: self.items.append(turn),
+        "return": lambda _: limpet.step("a", lambda: turn),
+        "yield": lambda _: anext(limpet.yielding_step("a", lambda: [turn])),
+    }
+    async with keys_of(dict, items=limpet.StoredList(Message)) as keys:
+        with pytest.raises(limpet.CallError, match=rf'{verb} its JSON form, such as value.model_dump\(mode="json"\)'):
+            await keys.run(actions[verb])
+
+
+async def test_item_that_does_not_fit_comes_as_json() -> None:
+    async def read(self: Any) -> list[Any]:
+        view = self.items.or_json()
+        for failing in self.items.last(2), self.items.pop():
+            with pytest.raises(limpet.StateError, match="or_json"):
+                await failing
+        return [await view.last(5), await view.read(0, 5), [item async for item in view]]
+
+    async with keys_of(dict, items=limpet.StoredList(int)) as keys:
+        await keys.do("self.items.extend([1, 2])")
+        await keys.reload()
+        keys.cluster._store.get((declaration_of(keys.cls).cls, "ann")).lists["items"].items[1] = b'{"a":[1]}'
+        for first, second in (
+            *await keys.run(read),
+            (await limpet.read_list(keys.cls, "ann", "items", or_json=True)).items,
+        ):
+            assert (first, second.value, second.position) == (1, {"a": [1]}, 1) and "doesn't fit" in second.error
