@@ -149,7 +149,7 @@ async function errorAfterOutage(t: TestContext, work: Promise<unknown>, beganMs:
 test('a watcher continues after its last cursor, however its stream breaks', async (t) => {
   const { nextCall, open } = await setUp(t);
   let { updates, call } = await open();
-  assert.deepEqual(call.request, { space: 'ns_room', key: 'k', after: '', withCalls: false });
+  assert.deepEqual(call.request, { space: 'ns_room', key: 'k', after: '', withCalls: false, withDrops: false });
   const breaks: ((call: MockCall) => void)[] = [
     (call) => call.end(codes.unavailable),
     (call) => call.end(codes.ok),
