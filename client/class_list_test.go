@@ -3,9 +3,11 @@ package limpet_test
 import (
 	"context"
 	"crypto/rand"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
+	mathrand "math/rand/v2"
 	"net"
 	"slices"
 	"strings"
@@ -485,5 +487,171 @@ func TestCommitToOneListKeepsTheOtherLists(t *testing.T) {
 		wantBoth("[a b]", "[]")
 		s.release()
 		wantBoth("[a b]", "[]")
+	})
+}
+
+func TestCutCommitsOnlyItsLengthAndKeepsTheCache(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s, changes := startDiary(t), new(journal)
+		s.add("a", "b", "c", "d")
+		s.around = func(request, _ any, send func() error) error {
+			commit, _ := request.(*limpetv1.CommitCallRequest)
+			for _, c := range commit.GetCommit().GetChanges() {
+				changes.add("%v %d %s", c.GetOperation(), c.GetKeptItems(), c.GetItems())
+			}
+			return send()
+		}
+		cut := func(length int) func(limpet.Context) error {
+			return func(ctx limpet.Context) error {
+				return errors.Join(s.diary.Lines.Append(ctx, "x", "y"), s.diary.Lines.Truncate(ctx, length))
+			}
+		}
+		s.wantLoads(cut(4))
+		s.wantLoads(cut(5))
+		s.wantLoads(cut(3))
+		s.wantLoads(s.expectLast(9, "a", "b", "c"))
+		s.release()
+		s.wantLoads(cut(2))
+		s.wantLoads(s.expectLast(9, "a", "b"), "0+2")
+		s.wantLoads(cut(0))
+		changes.want(t, `APPEND_ITEMS 0 ["x"], CUT_ITEMS 3 [], CUT_ITEMS 2 [], REPLACE_ITEMS 0 []`)
+		wantCode(t, s.run(cut(-1)), limpet.CodeCrash, "must be 0 or more")
+	})
+}
+
+func TestRandomChangesOfAListMatchASlice(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s, r := startDiary(t), mathrand.New(mathrand.NewPCG(1, 2))
+		var committed []string
+		for call := range 300 {
+			want, failure := slices.Clone(committed), errorIf(r.IntN(5) == 0)
+			_ = s.run(func(ctx limpet.Context) error {
+				for i := range r.IntN(6) {
+					switch lines, n := &s.diary.Lines, r.IntN(len(want)+2); r.IntN(6) {
+					case 0:
+						wantNoError(t, lines.Truncate(ctx, n))
+						want = want[:min(n, len(want))]
+					case 1:
+						if got, ok, err := lines.Pop(ctx); err != nil || ok != (len(want) > 0) || ok && got != want[len(want)-1] {
+							t.Errorf("call %d has popped %q with the error %v from %q", call, got, err, want)
+						}
+						want = want[:max(0, len(want)-1)]
+					case 2, 3:
+						wantNoError(t, s.expectLast(n, want[max(0, len(want)-n):]...)(ctx))
+					default:
+						want = append(want, fmt.Sprint(call, i, "a"), fmt.Sprint(call, i, "b"))
+						wantNoError(t, lines.Append(ctx, want[len(want)-2:]...))
+					}
+				}
+				return failure
+			})
+			if failure == nil {
+				committed = want
+			}
+			if page, err := limpet.ReadList[string](t.Context(), s.cluster.Client(), "diary", "k", "lines", 0, 1000); !slices.Equal(page.Items, committed) {
+				t.Fatalf("after call %d, got the items %q and the error %v, want %q", call, page.Items, err, committed)
+			}
+			if r.IntN(3) == 0 {
+				s.release()
+			}
+		}
+	})
+}
+
+func TestParallelPopsGetDifferentItemsAndLeaveARunningReadAlone(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := startDiary(t)
+		s.add("a", "b", "c")
+		s.release()
+		popped, read := make([]string, 4), new(journal)
+		wantNoError(t, s.run(func(ctx limpet.Context) error {
+			lines := &s.diary.Lines
+			wantNoError(t, lines.Append(ctx, "d"))
+			for line, err := range lines.All(ctx) {
+				wantNoError(t, err)
+				if read.add("%s", line); line != "a" {
+					continue
+				}
+				var pops sync.WaitGroup
+				for i := range popped {
+					pops.Go(func() { popped[i], _, _ = lines.Pop(ctx) })
+				}
+				pops.Wait()
+				wantNoError(t, lines.Append(ctx, "e"))
+			}
+			return nil
+		}))
+		read.want(t, "a, b, c, d")
+		if slices.Sort(popped); !slices.Equal(popped, []string{"a", "b", "c", "d"}) {
+			t.Errorf("got the items %q, want each item once", popped)
+		}
+	})
+}
+
+func TestRemovedItemsReturnTheirBytesToTheCall(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s, large := startDiary(t), strings.Repeat("x", limpetv1.MaxCallItemBytes-10)
+		wantNoError(t, s.run(func(ctx limpet.Context) error {
+			lines := &s.diary.Lines
+			return errors.Join(lines.Append(ctx, "a", large), lines.Truncate(ctx, 1), lines.Append(ctx, large))
+		}))
+		s.release()
+		wantNoError(t, s.run(s.expectLast(2, "a", large)))
+	})
+}
+
+type mixedList struct {
+	limpet.Stored[struct{}]
+
+	Numbers limpet.StoredList[int]
+}
+
+func TestItemsThatDoNotFitAreReadAsJSON(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster, got := limpettest.New(t, intercept(func(request, _ any, send func() error) error {
+			commit, _ := request.(*limpetv1.CommitCallRequest)
+			for _, c := range commit.GetCommit().GetChanges() {
+				c.Items = []string{"1", `{"old":true}`}
+			}
+			return send()
+		})), new(journal)
+		class := limpet.NewClass(cluster.Client(), "mixed", func() *mixedList { return new(mixedList) }, limpet.ClassOptions{})
+		use := limpet.NewMethod(class, "use", func(m *mixedList, ctx limpet.Context, fills bool) (int, error) {
+			if fills {
+				return 0, m.Numbers.Append(ctx, 1, 2)
+			}
+			_, _, err := m.Numbers.Pop(ctx)
+			wantText(t, fmt.Sprint(err), "item 1", "OrJSON")
+			last, lastErr := m.Numbers.OrJSON().Last(ctx, 1)
+			items, err := m.Numbers.OrJSON().Read(ctx, 0, 1)
+			for item := range m.Numbers.OrJSON().All(ctx) {
+				items = append(items, item)
+			}
+			for _, item := range append(items, last...) {
+				got.add("%d %s %t", item.Value, item.JSON, item.Err != nil)
+			}
+			return 0, errors.Join(err, lastErr)
+		})
+		cluster.StartWorker(limpet.WithClasses(class))
+		for _, fills := range []bool{true, false} {
+			_, err := use.Call(t.Context(), "k", fills)
+			wantNoError(t, errors.Join(err, cluster.Release("mixed", "k")))
+		}
+		got.want(t, `1 1 false, 1 1 false, 0 {"old":true} true, 0 {"old":true} true`)
+		if page, err := limpet.ReadList[json.RawMessage](t.Context(), cluster.Client(), "mixed", "k", "Numbers", 0, 0); fmt.Sprintf("%s", page.Items) != `[1 {"old":true}]` {
+			t.Errorf("got the items %s and the error %v", page.Items, err)
+		}
+	})
+}
+
+func TestAdviceForAForeignObjectWorks(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		wantNoError(t, newStepBed(t).call(func(ctx limpet.Context, _ *stepper) error {
+			_, err := stepWithResult(ctx, "object", struct{ raw string }{"<"})
+			wantText(t, fmt.Sprint(err), "JSON form", "json.RawMessage")
+			raw, _ := json.Marshal(map[string]any{"text": "<é>", "n": 1.5, "list": []any{nil}})
+			_, err = stepWithResult(ctx, "json", json.RawMessage(raw))
+			return err
+		}))
 	})
 }

@@ -108,7 +108,7 @@ func (s *methodSteps) storeKeptErrors(isDue func(*methodStep) bool) error {
 	}
 }
 
-// firstKeptError returns a step for which isDue returns true, with its oldest kept error. The error stays kept, so that it isn't lost if its
+// firstKeptError returns a step that isDue selects, with its oldest kept error. The error stays kept, so that it isn't lost if its
 // request fails. If the step has only errors that can't be stored, firstKeptError removes them, and returns the reason.
 func (s *methodSteps) firstKeptError(isDue func(*methodStep) bool) (_ *methodStep, _ *limpetv1.MethodStep, problem string) {
 	s.mu.Lock()
@@ -127,8 +127,8 @@ func (s *methodSteps) firstKeptError(isDue func(*methodStep) bool) (_ *methodSte
 	return nil, nil, ""
 }
 
-// storeErrorsBeforeCall stores the kept errors if ctx belongs to a method, because the fallback of a step can be a call. In a
-// step, it stores those of the inner steps. A cancelled attempt can store nothing, but it can still try to clean up with a call.
+// storeErrorsBeforeCall stores the kept errors if ctx belongs to a method, because the fallback of a step can be a call. In a step,
+// it stores the errors of the inner steps. A cancelled attempt can store nothing, but it can still try to clean up with a call.
 //
 //nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func storeErrorsBeforeCall(ctx context.Context) error {

@@ -275,7 +275,7 @@ func (s *methodSteps) putOutcome(run *runningStep, outcome *limpetv1.MethodStep)
 	s.task.execution.text.flush(s.task) // readers have the text of a step before the step is stored
 	earlier, err = s.put(run.methodStep, outcome)
 	for _, shorter := range []string{droppedChunks, ""} { // older nodes don't drop the text at the limit of a call
-		if _, isTooLarge := errors.AsType[*StateError](err); isTooLarge && len(outcome.GetStreamed()) > len(shorter) {
+		if _, isTooLarge := errors.AsType[*StateError](err); isTooLarge && outcome.GetStreamed() != "" && outcome.GetStreamed() != shorter {
 			outcome.Streamed = shorter
 			earlier, err = s.put(run.methodStep, outcome)
 		}

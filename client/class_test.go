@@ -367,7 +367,7 @@ func TestStoppingWorkerSavesItsKeys(t *testing.T) {
 }
 
 // streamText returns the text of a call, with a bar for each new attempt.
-func streamText(ctx context.Context, call *limpet.Call[int]) (text string, err error) {
+func streamText[Out any](ctx context.Context, call *limpet.Call[Out]) (text string, err error) {
 	for chunk, err := range call.Stream(ctx) {
 		if err != nil {
 			return text, err

@@ -80,7 +80,8 @@ func (k *stepKill) matches(step *limpetv1.MethodStep) bool {
 type stepList struct {
 	steps     []*limpetv1.MethodStep // in the order in which they were first stored
 	positions map[stepName]int
-	bytes     int
+	// bytes is the size of the steps without their streamed text, which has a limit of its own.
+	bytes, textBytes int
 	// errors contains the errors of ordinary steps, which aren't outcomes, and have limits of their own.
 	errors []*limpetv1.MethodStep
 	// lastWriter is the number of the latest attempt that has stored a step. See [run.attemptNumbers].
@@ -129,7 +130,7 @@ func (r *run) stepList() *stepList {
 }
 
 func sizeOfStep(step *limpetv1.MethodStep) int {
-	return stepOverheadBytes + len(step.GetName()) + len(step.GetValue()) + len(step.GetError()) + len(step.GetStreamed())
+	return stepOverheadBytes + len(step.GetName()) + len(step.GetValue()) + len(step.GetError())
 }
 
 // put stores a step, unless it has an outcome already. In that case, put returns this outcome.
@@ -146,13 +147,13 @@ func (l *stepList) put(step *limpetv1.MethodStep) (earlier *limpetv1.MethodStep,
 		}
 		bytes -= sizeOfStep(l.steps[position])
 	}
-	if bytes > limpetv1.MaxCallStepBytes && step.GetStreamed() != "" {
-		const dropped = "[null]"
-		bytes, step.Streamed = bytes-len(step.GetStreamed())+len(dropped), dropped
-	}
 	if bytes > limpetv1.MaxCallStepBytes {
 		return nil, status.Errorf(codes.InvalidArgument, "the steps of the call would have %d bytes, but the limit is %d", bytes, limpetv1.MaxCallStepBytes)
 	}
+	if step.GetStreamed() != "" && l.textBytes+len(step.GetStreamed()) > maxTextBytes {
+		step.Streamed = "[null]"
+	}
+	l.textBytes += len(step.GetStreamed())
 	if l.positions == nil {
 		l.positions = map[stepName]int{}
 	}
@@ -168,7 +169,7 @@ func (l *stepList) put(step *limpetv1.MethodStep) (earlier *limpetv1.MethodStep,
 func (l *stepList) page(first int) (steps []*limpetv1.MethodStep, next int64) {
 	end := first
 	for bytes := 0; end < len(l.steps) && bytes < stepPageBytes; end++ {
-		bytes += sizeOfStep(l.steps[end])
+		bytes += sizeOfStep(l.steps[end]) + len(l.steps[end].GetStreamed())
 	}
 	if end < len(l.steps) {
 		return slices.Clone(l.steps[first:end]), int64(end)

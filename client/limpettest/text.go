@@ -13,7 +13,8 @@ import (
 
 // This file has the streamed text of the fake cluster.
 
-// maxTextBytes limits the text of an attempt of a call. Each chunk counts one byte more than its text.
+// maxTextBytes limits the text of an attempt of a call, in which each chunk counts one byte extra. It also limits the
+// text that the steps of a call store.
 const maxTextBytes = 8 << 20
 
 func (s dispatcherService) SubscribeToWorkflowEvents(request *compat.SubscribeToWorkflowEventsRequest, stream grpc.ServerStreamingServer[compat.WorkflowEvent]) error {
