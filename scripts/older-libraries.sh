@@ -56,13 +56,14 @@ unpack() {
 
 # test_release RELEASE: runs the release's own tests, and the contract.
 test_release() {
-	local older=$folder/$1 unfit=of_0_1_0
+	local older=$folder/$1 unfit="(of_0_1_0 or of_0_3_0)"
 	cd "$older"
 	case $1 in
-	0.1.0) unfit="(since_0_2_0 or since_0_3_0)" ;;
-	0.2.0) unfit="(of_0_1_0 or since_0_3_0)" ;;
+	0.1.0) unfit="(since_0_2_0 or 0_3_0)" ;;
+	0.2.0) unfit="(of_0_1_0 or 0_3_0)" ;;
 	*) go build -trimpath -o .cache/probe ./tests/contract/probe ;; # today's probe doesn't compile with an older SDK
 	esac
+	[ "$1" != 0.3.0 ] || unfit=of_0_1_0
 	go build -trimpath -ldflags "-s -w" -o limpet ./cmd/limpet
 	cd "$older/sdk/python"
 	run_pytest "older-python-$1" "$PWD" tests/test_cluster.py

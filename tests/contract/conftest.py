@@ -9,6 +9,7 @@ import functools
 import pytest
 from driver import LANGUAGES, Bed
 from fake_bed import FakeBed, FakeProbe
+from interruption import Interruption
 from limpet.testing import DevCluster
 
 
@@ -111,3 +112,15 @@ def next_language(pytestconfig, language):
 def one_caller(bed, next_language):
     """The caller for scenarios in which only the worker matters."""
     return bed.caller(next_language)
+
+
+@pytest.fixture
+def kill(bed, language, one_caller):
+    return Interruption(bed, language, one_caller, kills=True)
+
+
+@pytest.fixture(
+    params=[pytest.param("killed", marks=pytest.mark.slow), pytest.param("cancelled", marks=pytest.mark.needs_nodes)]
+)
+def interruption(request, bed, language, one_caller):
+    return Interruption(bed, language, one_caller, kills=request.param == "killed")

@@ -67,9 +67,6 @@ FAKE_NEVER_EVICTS = ("go",)
 # Calls that wait for each other end by their timeout. Only nodes search for such circles.
 FAKE_MISSES_CIRCLES = ALL
 
-# A call can stream more than 8 MiB. Only nodes count these bytes.
-FAKE_ACCEPTS_LONG_STREAMS = ALL
-
 # Each call with the same limpet.request_id in its metadata starts a run. Only nodes remember these IDs.
 FAKE_IGNORES_REQUEST_IDS = ALL
 

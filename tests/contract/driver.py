@@ -35,10 +35,16 @@ and once (at_most_once). Its worker has 2 slots, and lacks once if the variable 
 WITHOUT_OPTIONS, both are ordinary methods. The variable CLASS_VERSION sets its version, and its results also have
 "version". With "noevict" in the name, it has evict=False and room for one key. With "keeps", it has
 on_stop="keep_until_idle" and idle 3s. The caller's operation "instance" is addressed like "result", and returns
-{"id": ..., "is_new": ...} or null. Its operation "stream" returns a JSON value as {"value": ...}.
+{"id": ..., "is_new": ...} or null. Its operation "stream" returns a JSON value as {"value": ...}, a restart as null,
+and the notice of dropped text as {"dropped": true, "text": ""}. The first chunk creates KEY.read.
+
+The operation "calls" returns the unfinished calls of a key, with the fields of Python's `limpet.list_calls` and with
+"created" in Unix seconds. "attach" accepts latest_attempt.
 
 A stored class with "live" in its name has the stored lists "lines" and "notes", whose items are texts. The caller's
 operation "list" reads the list "name", optionally with start and limit, and returns items, length and generation.
+The type of the third list, "checked", accepts only a text, and only while no file TEXT.unfit exists. With or_json, the
+operation returns any other item as "json POSITION JSON".
 
 A stored class with "guarded" in its name also has the method ring. It is like run, and has the option timer_only unless
 the variable WITHOUT_OPTIONS is set.
@@ -57,7 +63,6 @@ import contextlib
 import itertools
 import json
 import os
-import re
 import subprocess
 import sys
 import threading
@@ -79,6 +84,7 @@ ROOT = Path(__file__).parents[2]
 LANGUAGES = ("python", "typescript", "go")
 # No scenario may depend on the default timeout of a method, which is a minute.
 WAIT_SECONDS = 45
+EVENT_STREAM = {"Accept": "text/event-stream"}
 
 
 def probe(language, sdk=ROOT / "sdk"):
@@ -145,6 +151,11 @@ def step(do, text="", call=None, steps=()):
     step-once NAME  does the same with at_most_once
     draw WORD       appends the word to KEY.events, and the value WORD + N if the word is now N times in that file
     big N           appends a value of N bytes
+    numbers N       appends the numbers below N
+    sizes           executes the inner steps, and appends the length of each of their values
+    chunk N         streams one chunk of N bytes
+    handle          keeps the handle of the call, or Go's context
+    handle-step NAME  is like step, but uses the handle that the key has kept
     read            appends the lines of a stored class's state
     step-id         appends "id=STEP_ID" to KEY.events
     try             executes the inner steps, and appends their values. After an error, it appends only "interrupted
@@ -157,6 +168,11 @@ def step(do, text="", call=None, steps=()):
     report          appends "values=A,B" to KEY.events, with the values so far
     sleep MS        waits for these milliseconds, or for cancellation
     fail-rich TEXT  raises an error whose member "response" is an object of a library, which contains "sk_secret"
+
+    The steps "yielding NAME" and "yielding-once NAME" loop over a yielding step, and append each item. Its function
+    executes the inner steps one by one, and yields their values, or NaN for "nan". The member "body" maps an item to
+    the steps that the loop then executes with the same result. Among them, "break" leaves the loop. Python closes the
+    iterator only if the text of "break" is "close".
 
     Only Python and TypeScript have the next two. Go has no races of steps, and its context is its handle.
 
@@ -174,12 +190,16 @@ def step(do, text="", call=None, steps=()):
     fill COUNT SIZE   extends the list once by COUNT items: their positions, padded at the end with "x" to SIZE bytes
     move              extends the list by the lines of the state, and empties these lines
     clear             clears the list
+    truncate LENGTH   keeps the first items
     note              appends "length=LENGTH" to KEY.events
 
     length            the length, as text
+    pop               the item that it removes, or "empty"
     last N            the last N items
     read START LIMIT  these items
     each              all items of an iteration. After the first item, it executes the inner steps with the same result
+
+    json-last, json-read and json-each read through `or_json`, and append an unfit item as "json POSITION JSON".
     """
     return {"do": do, "text": text, **({"call": call} if call else {}), **({"steps": list(steps)} if steps else {})}
 
@@ -380,6 +400,19 @@ class Bed:
         """Calls a method at the port for browsers, and returns the status."""
         return self._status_with_ticket(ticket, "POST", _path_of(key, method), json.dumps(steps))
 
+    def start_with_ticket(self, ticket, key, method, *steps):
+        """Starts a call at the port for browsers, and returns its run."""
+        with self._open("POST", _path_of(key, method) + "?wait=0s", json.dumps(steps), ticket=ticket) as answer:
+            return json.load(answer)["run_id"]
+
+    def get_with_ticket(self, ticket, path):
+        with self._open("GET", path, ticket=ticket) as answer:
+            return answer.status, json.load(answer)
+
+    def open_events(self, path, ticket=None):
+        """Opens a stream, and returns an iterator over the name and the data of its server-sent events."""
+        return _read_events(self._open("GET", path, None, EVENT_STREAM, ticket))
+
     def watch_with_ticket(self, ticket, key):
         """Opens a stream at the port for browsers, and returns its status."""
         return self._status_with_ticket(ticket, "GET", f"watch/{key.cls}/{quote(key.key)}", None)
@@ -393,9 +426,7 @@ class Bed:
 
     def post_for_events(self, key, method, steps):
         """Calls a method, and returns the name and the data of each server-sent event."""
-        with self._open("POST", _path_of(key, method), json.dumps(steps), {"Accept": "text/event-stream"}) as answer:
-            events = re.findall(r"^event: (\w+)\n(?:id: .*\n)?data: (.*)$", answer.read().decode(), re.MULTILINE)
-        return [(name, json.loads(data)) for name, data in events]
+        return list(_read_events(self._open("POST", _path_of(key, method), json.dumps(steps), EVENT_STREAM)))
 
     def _error_of(self, *arguments):
         """Runs a command, and returns its error or None."""
@@ -405,11 +436,13 @@ class Bed:
             return error
         return None
 
-    def _open(self, verb, path, body, headers):
-        return _open(verb, f"{self.cluster.url}/api/v1/{path}", self.cluster.token, body, headers)
+    def _open(self, verb, path, body=None, headers=None, ticket=None):
+        """With a ticket, the request goes to the port for browsers."""
+        url = read_claims(ticket)["url"] if ticket else self.cluster.url
+        return _open(verb, f"{url}/api/v1/{path}", ticket or self.cluster.token, body, headers)
 
     def _status_with_ticket(self, ticket, verb, path, body):
-        with _open(verb, f"{read_claims(ticket)['url']}/api/v1/{path}", ticket, body) as answer:
+        with self._open(verb, path, body, ticket=ticket) as answer:
             return answer.status
 
 
@@ -420,6 +453,16 @@ def _open(verb, url, token, body=None, headers=None):
         return urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=WAIT_SECONDS)
     except urllib.error.HTTPError as error:
         return error
+
+
+def _read_events(answer):
+    with answer:
+        for line in answer:
+            field, _, value = line.decode().removesuffix("\n").partition(": ")
+            if field == "event":
+                name = value
+            elif field == "data":
+                yield name, json.loads(value)
 
 
 def _path_of(key, method):

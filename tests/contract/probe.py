@@ -11,13 +11,16 @@ import logging
 import os
 import sys
 import time
+from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import limpet
+from pydantic import AfterValidator
 
 app = limpet.App()
 background = set()
+handles = {}
 CONSTANT = ["start"]
 log = logging.getLogger("probe")
 logging.root.setLevel(logging.INFO)
@@ -147,6 +150,18 @@ async def execute(instance, step, result):
     match step["do"]:
         case "step" | "step-once":
             put(*(await limpet.step(text, execute_all, steps, at_most_once=step["do"] == "step-once"))["values"])
+        case "handle":
+            handles[key] = limpet.current_call()
+        case "handle-step":
+            put(*(await handles[key].step(text, execute_all, steps))["values"])
+        case "yielding" | "yielding-once":
+            await loop_over_step(instance, step, result)
+        case "numbers":
+            put(*map(str, range(int(text))))
+        case "sizes":
+            put(*(str(len(value)) for value in (await execute_all(steps))["values"]))
+        case "chunk":
+            await instance.stream("x" * int(text))
         case "draw":
             note(key, text)
             put(f"{text}{file_of(key, 'events').read_text().split().count(text)}")
@@ -194,9 +209,43 @@ async def execute(instance, step, result):
             await instance._do(step["do"], text, step.get("call"), result)
 
 
+async def loop_over_step(instance, step, result):
+    async def generate() -> AsyncIterator[Any]:
+        for one in step.get("steps", []):
+            if one["do"] == "nan":
+                yield float("nan")
+                continue
+            await execute(instance, one, inner := {"values": []})
+            for value in inner["values"]:
+                yield value
+
+    items = limpet.yielding_step(step["text"], generate, at_most_once=step["do"] == "yielding-once")
+    async for item in items:
+        result.setdefault("values", []).append(item)
+        for one in step["body"].get(item, []):
+            if one["do"] == "break":
+                return await items.aclose() if one["text"] == "close" else None
+            await execute(instance, one, result)
+
+
+def check_text(text):
+    if file_of(text, "unfit").exists():
+        raise ValueError("the text is outdated")
+    return text
+
+
+def describe_item(item):
+    if isinstance(item, str):
+        return item
+    assert item.error
+    return f"json {item.position} {json.dumps(item.value, separators=(',', ':'))}"
+
+
 async def use_list(instance, step, result):
     name, operation, text = step["text"].split(" ", 2)
     items, values = getattr(instance, name), result.setdefault("values", [])
+    if operation.startswith("json-"):
+        items, operation = items.or_json(), operation.removeprefix("json-")
     match operation:
         case "append":
             items.append(text)
@@ -208,18 +257,25 @@ async def use_list(instance, step, result):
             instance.state.lines = []
         case "clear":
             items.clear()
+        case "truncate":
+            items.truncate(int(text))
+        case "pop":
+            try:
+                values.append(await items.pop())
+            except IndexError:
+                values.append("empty")
         case "note":
             note(instance.key, f"length={len(items)}")
         case "length":
             values.append(str(len(items)))
         case "last":
-            values += await items.last(int(text))
+            values += map(describe_item, await items.last(int(text)))
         case "read":
-            values += await items.read(*map(int, text.split()))
+            values += map(describe_item, await items.read(*map(int, text.split())))
         case "each":
             inner = list(step.get("steps", []))
             async for item in items:
-                values.append(item)
+                values.append(describe_item(item))
                 while inner:
                     await execute(instance, inner.pop(0), result)
 
@@ -515,6 +571,7 @@ def add_live_methods(base, version):
         if base is not Probe and hasattr(limpet, "StoredList"):  # the last release lacks it
             lines = limpet.StoredList(str)
             notes = limpet.StoredList(str)
+            checked = limpet.StoredList(Annotated[str, AfterValidator(check_text)])
 
         async def run(self, steps: list[Any]) -> dict[str, Any]:
             return await super().run(steps) | {"version": version}
@@ -646,6 +703,18 @@ calls = {}
 watchers = {}
 
 
+def describe_chunk(chunk):
+    """Earlier releases lack `dropped` and `value`."""
+    if getattr(chunk, "dropped", False):
+        return {"dropped": True, "text": chunk.text}
+    value = getattr(chunk, "value", None)
+    return None if chunk.restart else chunk.text if value is None else {"value": value}
+
+
+def describe_call(call):
+    return dataclasses.asdict(call) | {"user": call.user or "", "created": call.created.timestamp()}
+
+
 async def answer(request):
     call, key = calls.get(request.get("run"), (None, None))
     match request["op"]:
@@ -661,9 +730,11 @@ async def answer(request):
             state = await limpet.read_state(declare(request["class"]), request["key"])
             return state and dataclasses.asdict(state)
         case "list":
-            page = {name: request[name] for name in ("start", "limit") if name in request}
-            cls = declare(request["class"])
-            return dataclasses.asdict(await limpet.read_list(cls, request["key"], request["name"], **page))
+            page = {name: request[name] for name in ("start", "limit", "or_json") if name in request}
+            found = await limpet.read_list(declare(request["class"]), request["key"], request["name"], **page)
+            return {"items": [*map(describe_item, found.items)], "length": found.length, "generation": found.generation}
+        case "calls":
+            return [*map(describe_call, await limpet.list_calls(declare(request["class"]), request["key"]))]
         case "delete":
             return await limpet.delete_key(declare(request["class"]), request["key"])
         case "keys":
@@ -689,7 +760,8 @@ async def answer(request):
             if request["op"] == "start":
                 call = await limpet.start(method_of(request), request["argument"])
             else:
-                call = await limpet.attach(method_of(request), request["run"])
+                options = {"latest_attempt": True} if request.get("latest_attempt") else {}  # earlier releases lack it
+                call = await limpet.attach(method_of(request), request["run"], **options)
             calls[call.run_id] = call, request["key"]
             return call.run_id
         case "result":
@@ -702,9 +774,9 @@ async def answer(request):
         case "stream":
             chunks = []
             async for chunk in call:
-                value = getattr(chunk, "value", None)  # the last release lacks it
-                chunks.append(None if chunk.restart else chunk.text if value is None else {"value": value})
-                file_of(key, "read").touch()
+                if not chunks:
+                    file_of(key, "read").touch()
+                chunks.append(describe_chunk(chunk))
             return chunks
 
 

@@ -1,7 +1,9 @@
 """Scenarios for the client for browsers, which runs in Node.js here."""
 
 import pytest
-from driver import ROOT, WAIT_SECONDS, unique_class, wait_until
+from driver import ROOT, WAIT_SECONDS, step, unique_class, wait_until
+from test_steps import MIB, shared_key
+from test_unfinished_calls import two_attempts
 from test_watch import create_ticket, publish
 
 pytestmark = pytest.mark.needs_nodes
@@ -24,6 +26,20 @@ def test_page_refuses_an_event_with_a_number_that_would_be_rounded(bed, language
     ticket = create_ticket(one_caller, key, "ada", "run", watch=True)
     failure = page.failure("event", key.request("run", publish({"id": 2**60 + 1})), ticket=ticket)
     assert f"value.id is {2**60 + 1}" in failure.reason
+
+
+@pytest.mark.languages("typescript")
+def test_reloaded_page_finds_its_call_and_reads_the_latest_attempt(bed, language, one_caller, page):
+    key = shared_key(bed, language, "storedlive")
+    ticket = create_ticket(one_caller, key, "ada", "retried")
+    key.file("read").touch()
+    run = bed.start_with_ticket(ticket, key, "retried", *two_attempts(key), step("chunk", str(9 * MIB)))
+    key.wait_for("in")
+    found = page.ask("reload", ticket=ticket)
+    [call] = found["calls"]
+    assert (call["runId"], call["method"], call["isRunning"], found["text"]) == (run, "retried", True, "live")
+    key.file("go").touch()
+    assert page.ask("rest", ticket=ticket) == ["end", None]
 
 
 @pytest.mark.slow

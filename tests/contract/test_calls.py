@@ -8,7 +8,6 @@ import pytest
 from differences import (
     CLASS_IN_ERRORS,
     ERROR_TYPE,
-    FAKE_ACCEPTS_LONG_STREAMS,
     FAKE_IGNORES_RELEASE,
     FAKE_IGNORES_REQUEST_IDS,
     FAKE_MISSES_CIRCLES,
@@ -241,6 +240,13 @@ def test_result_that_is_too_large_fails_at_once_and_is_not_saved(one_caller, key
     assert one_caller.lines(key, "run") == ["1"]
 
 
+def test_error_for_a_large_argument_names_the_setting(bed, caller, key):
+    large = add("x" * 2**22)
+    assert "max-message" in caller.failure("call", key.request("run", large)).reason
+    assert "max-message" in caller.failure("start", key.request("run", large)).reason
+    assert caller.lines(key, "run") == []
+
+
 # Calls between keys
 
 
@@ -353,13 +359,6 @@ def test_stream_of_a_failed_call(other, caller, key):
 def test_chunk_can_end_inside_a_character(one_caller, key):
     run = one_caller.ask("start", key.request("run", step("split", "aé😀b")))
     assert "".join(one_caller.ask("stream", run=run)) == "aé😀b"
-
-
-def test_stream_beyond_its_limit_fails_the_call(bed, one_caller, key):
-    if bed.differs(FAKE_ACCEPTS_LONG_STREAMS):
-        assert one_caller.lines(key, "run", step("flood", "9")) == []
-    else:
-        assert "limit" in one_caller.failure("call", key.request("run", step("flood", "9"))).reason
 
 
 # Values

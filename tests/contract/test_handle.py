@@ -4,7 +4,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from driver import WAIT_SECONDS, step
-from test_steps import FAIL_ONCE, STEP_ID, ask, caught, draw, durable, effects, id_of, result_values, shared_key
+from test_inner_steps import ids, inner_id
+from test_steps import FAIL_ONCE, STEP_ID, ask, draw, durable, effects, id_of, result_values, shared_key
 from test_stored import add, hold, stored_lines
 
 pytestmark = pytest.mark.languages("python", "typescript")
@@ -53,10 +54,10 @@ def test_function_of_the_handle_uses_the_steps_calls_and_state_of_its_call(bed, 
 
 
 def test_handle_from_inside_a_step_belongs_to_that_step(one_caller, ann, bob):
-    paying = durable("pay", queued(STEP_ID), caught(queued(draw("nested"), name="inner")))
+    paying = durable("pay", queued(STEP_ID), queued(STEP_ID, draw("nested"), name="inner"))
     _, run = start_behind(one_caller, ann, bob, paying, name="pay")
-    [refusal] = result_values(one_caller, run)
-    assert f"id={id_of(run, 'pay')}" in effects(bob) and "nested" not in effects(bob) and "step" in refusal
+    assert result_values(one_caller, run) == ["nested1"]
+    assert ids(bob) == [id_of(run, "pay"), inner_id(run, "1:pay", "1:inner")]
 
 
 def test_handle_has_the_user_of_its_own_ticket(bed, one_caller, ann, bob):

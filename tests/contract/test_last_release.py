@@ -1,7 +1,7 @@
 """Scenarios with an earlier release. scripts/older-libraries.sh runs them, and puts its folder into LIMPET_RELEASE.
 
-The script selects the scenarios whose names end with of_0_1_0 only for that release, which lacks their features, and
-those whose names end with since_0_2_0 or since_0_3_0 for that release and all later ones.
+The script selects the scenarios whose names end with of_0_1_0 or of_0_3_0 only for that release, which lacks their
+features, and those whose names end with since_0_2_0 or since_0_3_0 for that release and all later ones.
 """
 
 import json
@@ -11,8 +11,23 @@ from pathlib import Path
 
 import pytest
 from driver import WAIT_SECONDS, probe, step, unique_class
-from test_steps import STEP_ID, caught, drawn, durable, effects, id_of, shared_key, together
+from test_lists import LAST, LENGTH, POP, fill, truncate
+from test_steps import (
+    FAIL_ONCE,
+    STEP_ID,
+    caught,
+    draw,
+    drawn,
+    durable,
+    effects,
+    id_of,
+    result_values,
+    shared_key,
+    together,
+    values,
+)
 from test_stored import add, convert_to_stored, hold, stored_lines, timer, wait_for_failures, wait_for_lines
+from test_yielding_steps import yielding
 
 pytestmark = [pytest.mark.needs_nodes, pytest.mark.last_release]
 
@@ -128,6 +143,23 @@ def test_class_with_new_features_is_refused_by_nodes_of_0_1_0(new_bed, language,
         assert worker.returncode != 0 and "newer nodes" in worker.stdout + worker.stderr
         assert bed.ask("worker", "list") == []
         assert bed.caller(language).failure("state", bed.key_of(cls).request("run")).kind == "other"
+
+
+def test_new_features_fail_clearly_or_work_with_nodes_of_0_3_0(new_bed, language, release, monkeypatch):
+    monkeypatch.setenv("LIMPET_BIN", str(release / "limpet"))
+    with new_bed() as bed, bed.worker(language, "live,storedlive"):
+        key, caller = bed.key_of("storedlive"), bed.caller(language)
+        assert "upgrade" in caller.failure("call", key.request("run", durable("tool", drawn("pay")))).reason.lower()
+        assert "upgrade" in caller.failure("calls", key.request("run")).reason.lower() and effects(key) == []
+        assert values(caller, key, "retried", yielding(draw("a"), draw("b")), FAIL_ONCE) == ["a1", "b1"]
+
+        caller.lines(key, "run", fill(3))
+        assert caller.failure("call", key.request("run", truncate(1))).code == "limpet.bad_state"
+        assert values(caller, key, "run", fill(1), POP, LAST, truncate(0), LENGTH) == ["3", "0", "1", "2", "0"]
+
+        run = caller.ask("start", bed.key_of("live").request("run", step("flood", "9"), draw("end")))
+        assert [len(chunk) for chunk in caller.ask("stream", run=run)] == [2**20] * 7
+        assert result_values(caller, run) == ["end1"]
 
 
 def test_old_and_new_workers_share_a_stored_key_since_0_2_0(bed, language, old_probe):

@@ -2,7 +2,7 @@
 
 import pytest
 from driver import step, unique_class, wait_until
-from test_steps import FAIL_ONCE, MIB, caught, draw, durable, effects, result_values, shared_key, values
+from test_steps import FAIL_ONCE, MAX_BYTES, MIB, caught, draw, durable, effects, result_values, shared_key, values
 from test_stored import add, hold, slow, state_of, stored_lines, timer, wait_for_lines
 
 
@@ -18,12 +18,16 @@ def fill(count, size=0, name="lines"):
     return use("fill", count, size, name=name)
 
 
+def truncate(length, name="lines"):
+    return use("truncate", length, name=name)
+
+
 def filled(count, size=0):
     """Returns the items that `fill` adds to an empty list."""
     return [str(position).ljust(size, "x") for position in range(count)]
 
 
-CLEAR, LENGTH, EACH, LAST = use("clear"), use("length"), use("each"), use("last", 50)
+CLEAR, POP, LENGTH, EACH, LAST = use("clear"), use("pop"), use("length"), use("each"), use("last", 50)
 DESTROY, FAIL = step("destroy"), step("fail", "no")
 EMPTY_PAGE = {"items": [], "length": 0, "generation": ""}
 
@@ -145,7 +149,7 @@ def test_bad_numbers_are_refused_with_their_values(one_caller, key):
 # Changes
 
 
-def test_only_clear_changes_the_generation(one_caller, key):
+def test_clear_changes_the_generation_and_an_append_does_not(one_caller, key):
     pages = []
     for steps in [append("1")], [append("2"), use("clear", name="notes")], [append("x"), CLEAR, append("3")], [CLEAR]:
         run_and_release(one_caller, key, *steps)
@@ -201,13 +205,25 @@ def test_destroy_empties_all_lists_and_keeps_later_items(one_caller, key):
     assert (state_of(one_caller, key), page_of(one_caller, key)) == (None, EMPTY_PAGE)
 
 
-def test_call_can_add_one_mib_to_all_lists_together(one_caller, key):
-    most = fill(1, MIB - len('"""é"'.encode()))
+def test_call_can_add_three_mib_to_all_lists_together(one_caller, key):
+    most = fill(1, MAX_BYTES - len('"""é"'.encode()))
     assert one_caller.failure("call", key.request("run", most, append("€", "notes"))).code == "limpet.state_limit"
     too_many = caught(fill(2, name="notes"))  # its first item would fit
     [refusal] = values(one_caller, key, "run", most, too_many, append("é", "notes"))
-    assert str(MIB) in refusal and stored_items(one_caller, key, "notes") == ["é"]
+    assert str(MAX_BYTES) in refusal and stored_items(one_caller, key, "notes") == ["é"]
     assert values(one_caller, key, "run", most, CLEAR, most, LENGTH) == ["1"]  # cleared items don't count
+    assert values(one_caller, key, "run", most, truncate(1), most, LENGTH) == ["2"]  # nor do cut ones
+
+
+def test_item_of_three_mib_is_read_in_a_page_of_its_own(bed, one_caller, key):
+    size = MAX_BYTES - len('""')
+    for steps in [append("a")], [fill(1, size)], [append("b")]:
+        run_and_release(one_caller, key, *steps)
+    assert values(one_caller, key, "run", step("sizes", steps=[EACH, LAST])) == ["1", str(size), "1"] * 2
+    assert stored_items(one_caller, key) == ["a", "1".ljust(size, "x"), "b"]
+    if bed.has_nodes:
+        page = bed.http("GET", f"state/{key.cls}/{key.key}?list=lines&start=1")[1]
+        assert ([len(item) for item in page["items"]], page["next"]) == ([size], 2)
 
 
 def test_full_state_moves_into_a_list(language, one_caller, key):
@@ -246,7 +262,7 @@ def test_shared_call_starts_again_after_a_clear(one_caller, key):
 
 def test_shared_calls_and_steps_cannot_change_a_list(one_caller, key):
     one_caller.lines(key, "run", append("1"))
-    for change in append("x"), fill(1), CLEAR:
+    for change in append("x"), fill(1), CLEAR, truncate(0), truncate(5), POP:
         assert "shared" in one_caller.failure("call", key.request("peek", change)).reason.lower()
         assert "step" in one_caller.failure("call", key.request("run", durable("a", change))).reason.lower()
     assert values(one_caller, key, "run", LAST) == ["1"]

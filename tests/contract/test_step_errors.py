@@ -1,7 +1,7 @@
 """Scenarios for the errors of steps: a later attempt takes the same path, and a copy of an error hides no loss."""
 
 import pytest
-from driver import step, unique_class, wait_until
+from driver import step, wait_until
 from test_steps import (
     FAIL_ONCE,
     REPORT,
@@ -25,50 +25,6 @@ from test_stored import add, hold, slow, timer, wait_for_lines
 needs_fake, needs_nodes = pytest.mark.needs_fake, pytest.mark.needs_nodes
 
 DONE = add("done")
-
-
-class Interruption:
-    """Ends the first attempt of a key's call at its `hold`, without a failure of the method."""
-
-    def __init__(self, bed, language, caller, kills):
-        self._bed, self._language, self._caller, self._kills = bed, language, caller, kills
-        self.key = bed.key_of(unique_class("stored")) if kills else shared_key(bed, language, "stored")
-
-    def run(self, *steps):
-        """Returns the ID of the run when it has completed. The steps must end with DONE."""
-        return self._kill(steps) if self._kills else self._cancel(steps)
-
-    def _start(self, steps):
-        run = self._caller.ask("start", self.key.request("run", *steps))
-        self.key.wait_for("in")
-        return run
-
-    def _kill(self, steps):
-        with self._bed.worker(self._language, self.key.cls) as first:
-            run = self._start(steps)
-            first.kill()
-        self.key.file("go").touch()
-        with self._bed.worker(self._language, self.key.cls):
-            wait_for_lines(self._caller, self.key, 1)
-        return run
-
-    def _cancel(self, steps):
-        self._caller.ask("cancel", run=(run := self._start(steps)))
-        self._caller.lines(self.key, "run")  # waits until the attempt has ended
-        self.key.file("go").touch()
-        self._bed.cluster.run("run", "retry", run)
-        wait_for_lines(self._caller, self.key, 1)
-        return run
-
-
-@pytest.fixture
-def kill(bed, language, one_caller):
-    return Interruption(bed, language, one_caller, kills=True)
-
-
-@pytest.fixture(params=[pytest.param("killed", marks=slow), pytest.param("cancelled", marks=needs_nodes)])
-def interruption(request, bed, language, one_caller):
-    return Interruption(bed, language, one_caller, kills=request.param == "killed")
 
 
 @pytest.fixture

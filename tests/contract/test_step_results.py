@@ -6,9 +6,9 @@ from limpet import ClusterError
 from test_live import start_long_call
 from test_steps import (
     FAIL_ONCE,
-    MIB,
     REPORT,
     STEP_ID,
+    TOO_LARGE,
     ask,
     caught,
     draw,
@@ -25,7 +25,7 @@ from test_stored import add, hold, slow, timer, wait_for_failures, wait_for_line
 
 needs_nodes, slow_with_fakes = pytest.mark.needs_nodes, pytest.mark.slow_with_fakes
 
-DONE, TOO_LARGE = add("done"), step("big", str(MIB))
+DONE = add("done")
 # A function that pays, and returns its receipt only after the attempt is over.
 LATE_PAYMENT = durable("pay", draw("pay"), step("mark", "in"), step("outlast"))
 
@@ -95,7 +95,7 @@ def test_step_in_finally_runs_after_an_error(one_caller, key):
 # Results that can't be stored
 
 
-@pytest.mark.parametrize("result", [step("nan"), TOO_LARGE, step("flood", "3")], ids=["type", "size", "stream"])
+@pytest.mark.parametrize("result", [step("nan"), TOO_LARGE], ids=["type", "size"])
 def test_later_attempt_gets_the_error_of_a_result_that_cannot_be_stored(bed, language, one_caller, result):
     key = shared_key(bed, language, "live")
     one_caller.lines(key, "retried", caught(durable("notify", draw("post"), result)), REPORT, FAIL_ONCE)

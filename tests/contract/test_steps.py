@@ -13,6 +13,10 @@ needs_fake, needs_nodes = pytest.mark.needs_fake, pytest.mark.needs_nodes
 
 FAIL_ONCE, STEP_ID, REPORT = step("fail-once"), step("step-id"), step("report")
 MIB = 2**20
+# The limit of a step's value, and of the items that one call appends.
+MAX_BYTES = 3 * MIB
+TOO_LARGE = step("big", str(MAX_BYTES))
+HOOKS = "load", "save", "rollback", "close"
 
 
 def durable(name, *steps):
@@ -59,7 +63,7 @@ def result_values(caller, run):
 
 def effects(key):
     """Returns the events of a key without its hooks."""
-    return [event for event in key.events() if event not in ("load", "save", "rollback", "close")]
+    return [event for event in key.events() if event not in HOOKS]
 
 
 def reports(key):
@@ -155,9 +159,7 @@ def test_name_of_a_running_step_is_refused(one_caller, key):
 
 
 @pytest.mark.parametrize(
-    ("method", "misplaced"),
-    [("run", durable("outer", drawn("a"))), ("peek", drawn("a")), ("run", STEP_ID)],
-    ids=["nested", "shared", "id-outside"],
+    ("method", "misplaced"), [("peek", drawn("a")), ("run", STEP_ID)], ids=["shared", "id-outside"]
 )
 def test_misplaced_step_is_refused(one_caller, key, method, misplaced):
     reason = one_caller.failure("call", key.request(method, misplaced)).reason.lower()
@@ -183,23 +185,32 @@ def test_step_that_outlives_its_method_disturbs_no_later_call(one_caller, key):
 def test_value_that_cannot_be_stored_fails_the_first_attempt_finally(one_caller, plain_key):
     request = plain_key.request("retried", durable("a", draw("a"), step("nan")), draw("after"))
     assert one_caller.failure("call", request).code == "limpet.bad_state"
-    request = plain_key.request("retried", durable("b", draw("b"), step("big", str(MIB))), draw("after"))
+    request = plain_key.request("retried", durable("b", draw("b"), TOO_LARGE), draw("after"))
     assert one_caller.failure("call", request).code == "limpet.state_limit"
     assert effects(plain_key) == ["a", "b"]
 
 
+@pytest.mark.parametrize("kind", [once, durable], ids=["at-most-once", "plain"])
+def test_value_can_have_three_mib(one_caller, key, kind):
+    """The probes put the text into an object, whose size depends on the language."""
+    size = MAX_BYTES - 100
+    steps = step("sizes", steps=[kind("a", step("big", str(size)), draw("a"))]), FAIL_ONCE
+    assert (values(one_caller, key, "retried", *steps), effects(key)) == ([str(size), "2"], ["a"])
+    assert str(MAX_BYTES) in one_caller.failure("call", key.request("run", kind("b", TOO_LARGE))).reason
+
+
 @slow
 def test_large_steps_are_loaded_in_pages(one_caller, key):
-    sizes = [MIB - 1000, 700_000, 700_001, 5]
+    sizes = [700_000, MAX_BYTES - 1000, 700_001, 5]
     steps = [durable("a", draw("a"), step("big", str(size))) for size in sizes]
-    found = values(one_caller, key, "retried", *steps, FAIL_ONCE)
-    assert (found[::2], [len(value) for value in found[1::2]]) == (["a1", "a2", "a3", "a4"], sizes)
+    found = values(one_caller, key, "retried", step("sizes", steps=steps), FAIL_ONCE)
+    assert (found[::2], found[1::2], effects(key)) == (["2"] * 4, [*map(str, sizes)], ["a"] * 4)
 
 
 @slow
 @pytest.mark.slow_with_fakes
 def test_steps_of_a_call_are_limited_in_number_and_size(one_caller, key):
-    many = [together(*(durable(f"n{number}") for number in range(100)))] * 99 + [durable("n")] * 99
+    many = [together(*(durable(f"n{number}") for number in range(100)))] * 99 + [durable("n", *[durable("n")] * 98)]
     error = one_caller.failure("call", key.request("run", *many, drawn("last"), drawn("extra")))
     assert (error.code, effects(key)) == ("limpet.state_limit", ["last"])
     large = [durable("a", draw("a"), step("big", "1000000"))] * 20
@@ -223,7 +234,7 @@ def test_stored_error_fails_each_attempt(one_caller, key):
 
 
 def test_function_without_an_outcome_is_interrupted_in_the_same_attempt(one_caller, key):
-    too_large = caught(once("a", draw("a"), step("big", str(MIB))))
+    too_large = caught(once("a", draw("a"), TOO_LARGE))
     run = one_caller.ask("start", key.request("run", too_large, caught(once("a", draw("a"))), caught(drawn("a"))))
     assert result_values(one_caller, run)[1:] == [f"interrupted a {id_of(run, 'a')}"] * 2
     assert effects(key) == ["a"]

@@ -31,6 +31,8 @@ type request struct {
 	After          string          `json:"after,omitempty"`
 	Start          int             `json:"start,omitempty"`
 	Limit          int             `json:"limit,omitempty"`
+	OrJSON         bool            `json:"or_json,omitempty"`
+	LatestAttempt  bool            `json:"latest_attempt,omitempty"`
 	WithCalls      bool            `json:"with_calls,omitempty"`
 	Watcher        int             `json:"watcher,omitempty"`
 	User           string          `json:"user,omitempty"`
@@ -106,7 +108,9 @@ func (c *caller) answer(ctx context.Context, r request) (any, error) {
 		state, exists, err := limpet.ReadState[storedState](ctx, c.client, qualify(r.Class), r.Key)
 		return map[bool]any{true: state}[exists], err
 	case "list":
-		return limpet.ReadList[string](ctx, c.client, qualify(r.Class), r.Key, r.Name, r.Start, r.Limit)
+		return c.readList(ctx, r)
+	case "calls":
+		return c.listCalls(ctx, r)
 	case "delete":
 		return c.client.DeleteKey(ctx, qualify(r.Class), r.Key)
 	case "keys":
@@ -144,10 +148,25 @@ func (c *caller) answer(ctx context.Context, r request) (any, error) {
 }
 
 func (c *caller) startOrAttach(ctx context.Context, r request) (*limpet.Call[json.RawMessage], error) {
+	if r.LatestAttempt {
+		return c.method(r).AttachLatest(ctx, r.Key, r.Run)
+	}
 	if r.Op == "attach" {
 		return c.method(r).Attach(ctx, r.Key, r.Run)
 	}
 	return c.method(r).Start(ctx, r.Key, r.Argument, r.options()...)
+}
+
+func (c *caller) listCalls(ctx context.Context, r request) ([]any, error) {
+	calls, err := c.client.ListCalls(ctx, qualify(r.Class), r.Key)
+	described := []any{}
+	for _, call := range calls {
+		described = append(described, map[string]any{
+			"run_id": call.RunID, "method": call.Method, "is_running": call.IsRunning, "user": call.User,
+			"argument": call.Argument, "created": float64(call.Created.UnixMicro()) / 1e6,
+		})
+	}
+	return described, err
 }
 
 // many starts all calls before it waits for a result. Goroutines have no order.
@@ -171,10 +190,15 @@ func (c *caller) many(ctx context.Context, requests []request) (results []json.R
 func readChunks(ctx context.Context, call startedCall) ([]any, error) {
 	chunks := []any{}
 	for chunk, err := range call.Stream(ctx) {
-		if err := errors.Join(err, mark(call.key, "read")); err != nil {
+		if err == nil && len(chunks) == 0 {
+			err = mark(call.key, "read")
+		}
+		if err != nil {
 			return nil, err
 		}
 		switch {
+		case chunk.Dropped:
+			chunks = append(chunks, map[string]any{"dropped": true, "text": chunk.Text})
 		case chunk.NewAttempt:
 			chunks = append(chunks, nil)
 		case chunk.JSON != "":

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"math"
 	"os"
 	"slices"
 	"strconv"
@@ -16,6 +17,9 @@ import (
 
 	limpet "github.com/limpet-dev/limpet/client"
 )
+
+// handles has the context that the step "handle" has kept for each key.
+var handles sync.Map //nolint:gochecknoglobals // the runner of a step's function must find it
 
 // stepRunner executes the steps that all classes have for the scenarios of [limpet.Step]. Out is the result of the class.
 type stepRunner[Out any] struct {
@@ -42,6 +46,18 @@ func (r stepRunner[Out]) execute(ctx limpet.Context, s step, out *Out) (values [
 		return r.takeStep(ctx, s)
 	case "step-once":
 		return r.takeStep(ctx, s, limpet.AtMostOnce())
+	case "handle":
+		handles.Store(r.probe.Key, ctx)
+		return nil, nil
+	case "handle-step":
+		handle, _ := handles.Load(r.probe.Key)
+		return r.takeStep(handle.(limpet.Context), s) //nolint:forcetypeassert // only "handle" stores values
+	case "yielding":
+		return nil, r.loopOverStep(ctx, s, out)
+	case "yielding-once":
+		return nil, r.loopOverStep(ctx, s, out, limpet.AtMostOnce())
+	case "numbers", "sizes", "chunk":
+		return r.executeWithSizes(ctx, s)
 	case "draw":
 		return r.draw(s.Text)
 	case "big":
@@ -116,6 +132,63 @@ func (r stepRunner[Out]) takeStep(ctx limpet.Context, s step, options ...limpet.
 		return inner, err
 	}, options...)
 	return *r.values(&out), err
+}
+
+func (r stepRunner[Out]) loopOverStep(ctx limpet.Context, s step, out *Out, options ...limpet.StepOption) error {
+	generate := func(ctx context.Context, yield func(any) error) error {
+		for _, one := range s.Steps {
+			if err := r.yieldValues(ctx.(limpet.Context), one, yield); err != nil { //nolint:forcetypeassert // as for Step
+				return err
+			}
+		}
+		return nil
+	}
+	for item, err := range limpet.YieldingStep(ctx, s.Text, generate, options...) {
+		if err != nil {
+			return err
+		}
+		text, _ := item.(string)
+		*r.values(out) = append(*r.values(out), text)
+		for _, one := range s.Body[text] {
+			if one.Do == "break" {
+				return nil
+			}
+			if err := r.executeAll(ctx, []step{one}, out); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (r stepRunner[Out]) yieldValues(ctx limpet.Context, s step, yield func(any) error) error {
+	if s.Do == "nan" {
+		return yield(math.NaN())
+	}
+	values, err := r.valuesOf(ctx, []step{s})
+	for i := 0; err == nil && i < len(values); i++ {
+		err = yield(values[i])
+	}
+	return err
+}
+
+// executeWithSizes executes the steps that make or measure many or large values.
+func (r stepRunner[Out]) executeWithSizes(ctx limpet.Context, s step) (values []string, err error) {
+	number, _ := strconv.Atoi(s.Text) // 0 for "sizes"
+	switch s.Do {
+	case "numbers":
+		for i := range number {
+			values = append(values, strconv.Itoa(i))
+		}
+	case "sizes":
+		values, err = r.valuesOf(ctx, s.Steps)
+		for i, value := range values {
+			values[i] = strconv.Itoa(len(value))
+		}
+	case "chunk":
+		err = ctx.Stream([]byte(strings.Repeat("x", number)))
+	}
+	return values, err
 }
 
 func (r stepRunner[Out]) draw(word string) ([]string, error) {

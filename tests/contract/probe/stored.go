@@ -28,8 +28,9 @@ type storedState struct {
 type storedProbe struct {
 	limpet.Stored[storedState]
 
-	Lines limpet.StoredList[string] `json:"lines"`
-	Notes limpet.StoredList[string] `json:"notes"`
+	Lines   limpet.StoredList[string]      `json:"lines"`
+	Notes   limpet.StoredList[string]      `json:"notes"`
+	Checked limpet.StoredList[checkedText] `json:"checked"`
 
 	client   *limpet.Client
 	version  *int

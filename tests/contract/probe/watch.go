@@ -34,7 +34,7 @@ func (w watcher) nextUpdate() (map[string]any, error) {
 	u, err, _ := w.next()
 	return map[string]any{
 		"kind": u.Kind, "value": json.RawMessage(cmp.Or(u.JSON, "null")), "cursor": u.Cursor,
-		"run_id": u.RunID, "method": u.Method, "text": u.Text, "missing": u.Missing, "status": u.Status,
+		"run_id": u.RunID, "method": u.Method, "text": u.Text, "missing": u.Missing, "status": u.Status, "dropped": u.Dropped,
 	}, err
 }
 

@@ -29,6 +29,8 @@ type step struct {
 	Call  *request `json:"call,omitempty"`
 	Tags  any      `json:"tags,omitempty"`
 	Steps []step   `json:"steps,omitempty"`
+	// Body has the steps that the loop over a yielding step executes after an item.
+	Body map[string][]step `json:"body,omitempty"`
 }
 
 type result struct {

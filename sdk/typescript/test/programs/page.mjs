@@ -3,6 +3,7 @@ import { createInterface } from 'node:readline';
 import { connect } from 'limpet/browser';
 
 const statuses = [];
+let chunks;
 
 const operations = {
   async reverse(client, { argument }) {
@@ -19,6 +20,18 @@ const operations = {
       watcher = client.watch({ onEvent, onError, onStatus: (problem) => statuses.push(problem?.code) });
       watcher.ready.then(() => client.call(method, argument)).catch(onError);
     }).finally(() => watcher.close());
+  },
+  /** Attaches to the latest attempt of the oldest call. Returns all calls, and the text of the first chunk. */
+  async reload(client) {
+    const calls = await client.calls();
+    chunks = (await client.attach(calls[0].runId, { latestAttempt: true }))[Symbol.asyncIterator]();
+    return { calls, text: (await chunks.next()).value.text };
+  },
+  /** Returns the remaining chunks after `reload`. */
+  async rest() {
+    const rest = [];
+    for await (const { text, dropped } of { [Symbol.asyncIterator]: () => chunks }) rest.push(dropped ? null : text);
+    return rest;
   },
   statuses: async () => statuses,
 };

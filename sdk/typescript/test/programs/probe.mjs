@@ -1,4 +1,5 @@
 // The probe of the TypeScript library. tests/contract/driver.py describes its modes and steps.
+import assert from 'node:assert';
 import { once } from 'node:events';
 import { appendFileSync, existsSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:http';
@@ -56,6 +57,7 @@ class GatewayError extends Error {
   response = new Reply();
 }
 
+const handles = new Map();
 const jobs = [];
 
 /** enqueue runs jobs one at a time. Like p-queue, it starts each job in the context of the job before it. */
@@ -84,10 +86,11 @@ function useQueue(key, name, executeInner) {
 }
 
 /** execute executes a step that all classes have for the scenarios of `limpet.step`, or else one of the class's `own`. */
-async function execute(instance, own, { do: action, text, call, steps = [] }, result) {
+async function execute(instance, own, { do: action, text, call, steps = [], body }, result) {
   const { key } = instance;
   const put = (values) => {
-    result.values = [...(result.values ?? []), ...values];
+    result.values ??= [];
+    for (const value of values) result.values.push(value);
   };
   const executeAll = async (all) => {
     const inner = { values: [] };
@@ -108,6 +111,30 @@ async function execute(instance, own, { do: action, text, call, steps = [] }, re
     case 'step':
     case 'step-once':
       return put((await limpet.step(text, () => executeAll(steps), { atMostOnce: action === 'step-once' })).values);
+    case 'handle':
+      return handles.set(key, limpet.currentCall());
+    case 'handle-step':
+      return put((await handles.get(key).step(text, () => executeAll(steps))).values);
+    case 'yielding':
+    case 'yielding-once': {
+      const generate = async function* () {
+        for (const one of steps) yield* one.do === 'nan' ? [Number.NaN] : (await executeAll([one])).values;
+      };
+      for await (const item of limpet.yieldingStep(text, generate, { atMostOnce: action === 'yielding-once' })) {
+        put([item]);
+        for (const one of body[item] ?? []) {
+          if (one.do === 'break') return;
+          await execute(instance, own, one, result);
+        }
+      }
+      return;
+    }
+    case 'numbers':
+      return put(Array.from({ length: Number(text) }, (_, number) => String(number)));
+    case 'sizes':
+      return put((await executeAll(steps)).values.map((value) => String(value.length)));
+    case 'chunk':
+      return instance.stream('x'.repeat(Number(text)));
     case 'draw': {
       note(key, text);
       const events = readFileSync(fileOf(key, 'events'), 'utf8').split('\n');
@@ -172,10 +199,22 @@ async function execute(instance, own, { do: action, text, call, steps = [] }, re
   }
 }
 
+function validateText(value) {
+  const fits = typeof value === 'string' && !has(value, 'unfit');
+  return fits ? { value } : { issues: [{ message: 'must be a current text' }] };
+}
+
+function describeItem(item) {
+  if (typeof item === 'string') return item;
+  assert(item instanceof limpet.JsonItem && item.error);
+  return `json ${item.position} ${JSON.stringify(item.value)}`;
+}
+
 /** useList executes the step "list". `put` appends to the values of the result. */
 async function useList(instance, description, put, executeInner) {
-  const [name, operation, ...words] = description.split(' ');
-  const [list, numbers] = [instance[name], words.map(Number)];
+  const [name, verb, ...words] = description.split(' ');
+  const [operation, numbers] = [verb.replace('json-', ''), words.map(Number)];
+  const list = verb === operation ? instance[name] : instance[name].orJson();
   put([]);
   switch (operation) {
     case 'append':
@@ -190,6 +229,10 @@ async function useList(instance, description, put, executeInner) {
       return;
     case 'clear':
       return list.clear();
+    case 'truncate':
+      return list.truncate(...numbers);
+    case 'pop':
+      return put([(await list.pop()) ?? 'empty']);
     case 'note':
       return note(instance.key, `length=${list.length}`);
     case 'length':
@@ -197,13 +240,13 @@ async function useList(instance, description, put, executeInner) {
     case 'each': {
       let count = 0;
       for await (const item of list) {
-        put([item]);
+        put([describeItem(item)]);
         if (++count === 1) await executeInner();
       }
       return;
     }
     default:
-      return put(await list[operation](...numbers));
+      return put((await list[operation](...numbers)).map(describeItem));
   }
 }
 
@@ -468,13 +511,15 @@ const classes = new Map();
 
 /** liveClass returns the class and the options with the methods peek and once. */
 function liveClass(Base, options) {
+  const hasLists = Base === StoredProbe && limpet.StoredList; // earlier releases lack them
   class Live extends Base {
     static isLive = true;
     constructor() {
       super();
-      if (Base !== StoredProbe || !limpet.StoredList) return; // the last release lacks it
+      if (!hasLists) return;
       this.lines = new limpet.StoredList();
       this.notes = new limpet.StoredList();
+      this.checked = new limpet.StoredList();
     }
     peek(steps) {
       return this.run(steps);
@@ -491,7 +536,8 @@ function liveClass(Base, options) {
   }
   const noEvict = options.name.includes('noevict') && { evict: false, maxKeys: 1 };
   const keeps = options.name.includes('keeps') && { onStop: 'keep_until_idle', idle: '3s' };
-  return [Live, { ...options, methods, version, maxKeys: 3, ...noEvict, ...keeps }];
+  const lists = hasLists && { lists: { checked: { '~standard': { validate: validateText } } } };
+  return [Live, { ...options, methods, version, maxKeys: 3, ...noEvict, ...keeps, ...lists }];
 }
 
 /** guardedClass returns the class and the options with the method ring. */
@@ -574,7 +620,15 @@ const operations = {
     return bytesOf(data).toString('hex');
   },
   state: async (request) => (await declare(request.class).readState(request.key)) ?? null,
-  list: ({ class: type, key, name, start, limit }) => declare(type).readList(key, name, { start, limit }),
+  async list({ class: type, key, name, start, limit, or_json: orJson }) {
+    const page = await declare(type).readList(key, name, { start, limit, ...(orJson && { orJson }) });
+    return { ...page, items: page.items.map(describeItem) };
+  },
+  async calls({ class: name, key }) {
+    return (await declare(name).listCalls(key)).map(({ runId, method, isRunning, user = '', argument, created }) => {
+      return { run_id: runId, method, is_running: isRunning, user, argument, created: created / 1000 };
+    });
+  },
   delete: (request) => declare(request.class).deleteKey(request.key),
   keys: ({ class: name, prefix, after, limit }) => declare(name).listKeys({ prefix, after, limit }),
   async watch({ id, class: name, key, after, with_calls: calls }) {
@@ -583,7 +637,8 @@ const operations = {
   },
   async next({ watcher }) {
     const { runId, ...update } = (await watchers.get(watcher).next()).value;
-    return { value: null, cursor: '', run_id: runId ?? '', method: '', text: '', missing: 0, status: '', ...update };
+    const defaults = { value: null, cursor: '', method: '', text: '', missing: 0, status: '', dropped: false };
+    return { ...defaults, run_id: runId ?? '', ...update };
   },
   unwatch: ({ watcher }) => watchers.get(watcher).close(),
   ticket({ class: name, key, user, methods, watch, ports, ttl, ...request }) {
@@ -593,7 +648,10 @@ const operations = {
   url: ({ class: name, key, port, user }) => declare(name).createUrl(key, port, { user }),
   nan: (request) => methodOf(request)({ ratio: Number.NaN }),
   start: async (request) => remember(await methodOf(request).start(request.argument), request.key),
-  attach: async (request) => remember(await methodOf(request).attach(request.run), request.key),
+  async attach(request) {
+    const options = request.latest_attempt ? [{ latestAttempt: true }] : []; // earlier releases lack it
+    return remember(await methodOf(request).attach(request.run, ...options), request.key);
+  },
   result: ({ run }) => calls.get(run).call.result(),
   async instance({ run }) {
     const instance = await calls.get(run).call.instance();
@@ -604,8 +662,9 @@ const operations = {
     const { call, key } = calls.get(run);
     const chunks = [];
     for await (const chunk of call) {
-      chunks.push(chunk.restart ? null : 'value' in chunk ? { value: chunk.value } : chunk.text);
-      writeFileSync(fileOf(key, 'read'), '');
+      if (chunks.length === 0) writeFileSync(fileOf(key, 'read'), '');
+      if (chunk.dropped) chunks.push({ dropped: true, text: chunk.text });
+      else chunks.push(chunk.restart ? null : 'value' in chunk ? { value: chunk.value } : chunk.text);
     }
     return chunks;
   },
