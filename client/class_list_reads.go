@@ -246,6 +246,7 @@ func decodeItem[T any](id listID, position int, text string) (T, error) {
 	return decodeItemWithAdvice[T](id, position, text, "; to get such items as JSON, read the list through OrJSON(), or with ReadList[json.RawMessage]")
 }
 
+//nolint:unparam // it is an itemDecoder
 func decodeOrKeepItem[T any](id listID, position int, text string) (ListItem[T], error) {
 	value, err := decodeItemWithAdvice[T](id, position, text, "")
 	return ListItem[T]{value, json.RawMessage(text), err}, nil

@@ -624,7 +624,8 @@ func TestItemsThatDoNotFitAreReadAsJSON(t *testing.T) {
 			wantText(t, fmt.Sprint(err), "item 1", "OrJSON")
 			last, lastErr := m.Numbers.OrJSON().Last(ctx, 1)
 			items, err := m.Numbers.OrJSON().Read(ctx, 0, 1)
-			for item := range m.Numbers.OrJSON().All(ctx) {
+			for item, err := range m.Numbers.OrJSON().All(ctx) {
+				wantNoError(t, err)
 				items = append(items, item)
 			}
 			for _, item := range append(items, last...) {

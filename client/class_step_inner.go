@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -57,12 +58,12 @@ func (k stepKey) title() string { return stepKey{k.name, 1}.String() }
 // String is like title, but also has the step's own count if its name is repeated.
 func (k stepKey) String() string {
 	outer, own := limpetv1.SplitStepName(k.name)
-	text := quoteStep(own, strconv.Itoa(int(k.count)))
-	for i := len(outer) - 1; i >= 0; i-- {
-		count, name, _ := strings.Cut(outer[i], ":")
-		text += " in " + quoteStep(name, count)
+	parts := []string{quoteStep(own, strconv.Itoa(int(k.count)))}
+	for _, countAndName := range slices.Backward(outer) {
+		count, name, _ := strings.Cut(countAndName, ":")
+		parts = append(parts, quoteStep(name, count))
 	}
-	return text
+	return strings.Join(parts, " in ")
 }
 
 func quoteStep(name, count string) string {

@@ -196,7 +196,7 @@ func TestLargeResultLeavesLessRoomForText(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newStepBed(t)
 		call := b.start(func(ctx limpet.Context, _ *stepper) error {
-			_, err := limpet.Step(ctx, "a", func(context.Context) (string, error) {
+			_, err := limpet.Step(ctx, "a", func(ctx context.Context) (string, error) {
 				b.runs.Add(1)
 				return strings.Repeat("x", limpetv1.MaxStepValueBytes-2), streamChunks(ctx, 3, 600_000)
 			})

@@ -47,7 +47,7 @@ func YieldingStep[T any](ctx context.Context, name string, fn func(ctx context.C
 		hasLeft := true
 		defer func() { // also after a panic in the loop's body
 			if <-y.done; hasLeft && y.err != nil && ctx.Err() == nil {
-				y.warnOfLostError()
+				y.warnOfLostError() //nolint:contextcheck // log lines use the context of the worker
 			}
 		}()
 		for items := y.await(); len(items) > 0; items = y.await() {
@@ -58,7 +58,7 @@ func YieldingStep[T any](ctx context.Context, name string, fn func(ctx context.C
 			}
 		}
 		if hasLeft = false; y.hasPanicked {
-			panic(y.err) //nolint:forbidigo // as from Step, a panic of fn reaches the caller
+			panic(y.err) // as from Step, a panic of fn reaches the caller
 		}
 		if y.err != nil {
 			var none T

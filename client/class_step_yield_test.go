@@ -63,27 +63,26 @@ func TestItemsArriveLiveAndAreRepeatedWithoutTheFunction(t *testing.T) {
 }
 
 func TestLeavingTheLoopWaitsForAllItems(t *testing.T) {
-	for want, failure := range map[string]error{"a, model 1 DONE #1, b, model 2 DONE #2, a, b": nil, "a, b, model 1 DONE #2, b": errInjected} {
+	for want, failure := range map[string]error{"a, model 1 DONE #1, b, model 2 DONE #2, a, b": nil, "a, b, model 1 DONE #2, b, b, model 2 DONE #3": errInjected} {
 		testkit.Within(t, time.Second, func(t *testing.T) {
 			got := new(journal)
 			b := newStepBed(t, got.writes())
 			wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
-				for item := range limpet.YieldingStep(ctx, "model", func(_ context.Context, yield func(string) error) error {
+				for item, err := range limpet.YieldingStep(ctx, "model", func(_ context.Context, yield func(string) error) error {
 					_ = yield("a")
 					time.Sleep(time.Second)
 					return errors.Join(yield("rest"), failure)
 				}) {
+					wantNoError(t, err)
 					got.add("%s", item)
 					break
 				}
-				if ctx.RetryCount() > 0 && failure != nil {
-					return nil
-				}
 				seen := make(chan struct{}, 1)
-				for item := range limpet.YieldingStep(ctx, "model", func(_ context.Context, yield func(string) error) error {
+				for item, err := range limpet.YieldingStep(ctx, "model", func(_ context.Context, yield func(string) error) error {
 					defer func() { <-seen }()
 					return yield("b")
 				}) {
+					wantNoError(t, err)
 					got.add("%s", item)
 					seen <- struct{}{}
 				}
@@ -185,8 +184,8 @@ func TestPanicOfAYieldingStepFailsItsMethod(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newStepBed(t)
 		wantCode(t, b.call(func(ctx limpet.Context, _ *stepper) error {
-			for range limpet.YieldingStep(ctx, "model", func(context.Context, func(int) error) error { panic("boom") }) {
-				t.Error("the loop has got an element")
+			for _, err := range limpet.YieldingStep(ctx, "model", func(context.Context, func(int) error) error { panic("boom") }) {
+				t.Errorf("the loop has got an element with the error %v", err)
 			}
 			return nil
 		}), limpet.CodeCrash, "panic: boom")
