@@ -225,10 +225,6 @@ func TestCutAtEachPositionKeepsExactlyTheFirstItems(t *testing.T) {
 	for kept := 1; kept < len(items); kept++ {
 		p := newStoredPlayer(t, storedClass+"import c/1 items:l="+strings.Join(items, ",")+"\ntrigger r c.a sticky=c/1")
 		old, _ := p.m.Peek().StoredKey(testKeyID("c/1"))
-		rows := &countedRows{parkedRows: p.rows}
-		if _, err := old.List("l").PlanCut(rows, old.ID, int64(kept)); err != nil || rows.reads != 1+min(kept/3, 10-kept/3) {
-			t.Errorf("keeping %d items reads %d rows, with the error %v; want the split row and the shorter side", kept, rows.reads, err)
-		}
 		p.playText(fmt.Sprintf("commit r.a version=v2 cut:l/%d", kept))
 		k, _ := p.m.Peek().StoredKey(old.ID)
 		var sum uint64
@@ -237,6 +233,32 @@ func TestCutAtEachPositionKeepsExactlyTheFirstItems(t *testing.T) {
 		}
 		if l := k.List("l"); p.describeLists(k) != "l="+strings.Join(items[:kept], ",") || l.Sum != sum || l.Generation != "v2" {
 			t.Errorf("keeping %d items leaves %+v, and rows with the checksum %d: %.40s", kept, l, sum, p.describeLists(k))
+		}
+	}
+}
+
+func TestCutReadsNoLongSideOfAList(t *testing.T) {
+	large := strings.Join(slices.Repeat([]string{jsonText(100 << 10)}, 20), ",") // a row for each
+	small := strings.Join(slices.Repeat([]string{jsonText(5000)}, 30), ",")      // three in each row
+	for name, c := range map[string]struct {
+		items       string
+		kept, reads int
+	}{
+		"the last item goes":                 {large, 19, 1},
+		"two items stay":                     {large, 2, 2 + 4},
+		"many small items follow large ones": {large + "," + small, 20, 10},
+	} {
+		p := newStoredPlayer(t, storedClass+"import c/1 items:l="+c.items+"\ntrigger r c.a sticky=c/1")
+		k, _ := p.m.Peek().StoredKey(testKeyID("c/1"))
+		rows := &countedRows{parkedRows: p.rows}
+		cut, err := k.List("l").PlanCut(rows, k.ID, int64(c.kept))
+		p.playText(fmt.Sprintf("commit r.a cut:l/%d", c.kept))
+		var sum uint64
+		for row, value := range p.rows {
+			sum += state.RowSum(row, value)
+		}
+		if err != nil || rows.reads != c.reads || cut.GetSum() != sum || cut.GetBytes() != int64(c.kept*(100<<10+8)) {
+			t.Errorf("%s: got %v and %v from %d rows, want the checksum %d from %d rows", name, cut, err, rows.reads, sum, c.reads)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"math"
 	"slices"
 
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -9,7 +10,7 @@ import (
 // The text that a call streams is provisional: only its result counts. So text never fails a call. A model's answer also has very
 // many short chunks, so they are stored in batches, which [state.View.Chunks] takes apart again for readers.
 //
-// If a chunk has no room, the text of earlier attempts makes way. If that isn't enough, a mark takes the chunk's place, and all later
+// If a chunk has no room, the text of earlier attempts is deleted. If that isn't enough, a mark takes the chunk's place, and all later
 // chunks of the attempt are dropped, even small ones. So a reader always has the beginning of the text, and knows if the rest is
 // missing. A worker that lacks some text can set the mark itself.
 
@@ -18,6 +19,9 @@ func (m *Machine) addChunkOfCall(t *state.TaskRun, x *state.Chunk) {
 	s := m.st
 	if x.Index < 0 {
 		x.Index = s.NextChunk(t)
+	}
+	if x.Index < 0 || x.Index == math.MaxInt64 { // the index after the chunk would overflow, and a repetition would be counted twice
+		return
 	}
 	before := s.ChunkUpTo(t.ID, x.Attempt, x.Index)
 	if before != nil && (before.IsDropped || x.Index < before.End()) {

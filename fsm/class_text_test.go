@@ -2,9 +2,11 @@ package fsm_test
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -58,6 +60,7 @@ func TestReadersGetTheChunksOfBatchesUnchanged(t *testing.T) {
 		"a repeated request":     {func(p *scenarioPlayer) { p.stream(0, 0, "a", "b"); p.stream(0, 1, "B", "c") }, "0/0:a 0/1:b 0/2:c"},
 		"a gap that is filled":   {func(p *scenarioPlayer) { p.stream(0, 2, "c", "d"); p.stream(0, 0, "a", "b", "C", "D", "e") }, "0/0:a 0/1:b 0/2:c 0/3:d 0/4:e"},
 		"chunks without indexes": {func(p *scenarioPlayer) { p.stream(0, 0, "a", "b"); p.stream(0, -1, "c") }, "0/0:a 0/1:b 0/2:c"},
+		"the highest index":      {func(p *scenarioPlayer) { p.stream(0, math.MaxInt64-1, "a", "b"); p.stream(0, math.MaxInt64, "b") }, fmt.Sprintf("0/%d:a", math.MaxInt64-1)},
 		"a late chunk": {func(p *scenarioPlayer) {
 			p.stream(0, 0, "a")
 			p.playText(otherWorker)
@@ -86,6 +89,20 @@ func TestReadersGetTheChunksOfBatchesUnchanged(t *testing.T) {
 			p.expectText(c.want)
 			verifyReplay(t, p.testCluster)
 		})
+	}
+}
+
+func TestChunkKeepsItsTimeToASecond(t *testing.T) {
+	p := newStoredPlayer(t, streamingCall)
+	for i, at := range []time.Duration{0, time.Second, time.Second + 1} {
+		p.apply(putChunks(&limpetv1.Chunk{TaskRunId: p.id("r"), Index: int64(i), Wall: int64(at)}))
+	}
+	var got []time.Duration
+	for x := range p.m.View().Chunks(p.task("r.a").ID, 0, 0) {
+		got = append(got, time.Duration(x.Wall))
+	}
+	if want := []time.Duration{0, 0, time.Second + 1}; !slices.Equal(got, want) {
+		t.Errorf("the times are %v, want %v", got, want)
 	}
 }
 

@@ -3,11 +3,16 @@ package output
 import (
 	"encoding/binary"
 	"slices"
+	"time"
 )
 
-// maxBatchBytes limits the cost of a batch. Each further chunk copies its batch, because views share the old one. The limit is
-// part of the log's meaning.
-const maxBatchBytes = 2 << 10
+// These limits are part of the log's meaning.
+const (
+	// maxBatchBytes limits the cost of a batch. Each further chunk copies its batch, because views share the old one.
+	maxBatchBytes = 2 << 10
+	// maxBatchTime limits the error in the time of a chunk, which is the time of its batch.
+	maxBatchTime = time.Second
+)
 
 // End returns the index after a chunk or a batch.
 func (x *Chunk) End() int64 { return x.Index + max(x.Count, 1) }
@@ -15,7 +20,7 @@ func (x *Chunk) End() int64 { return x.Index + max(x.Count, 1) }
 // BatchWith returns a batch of x, which can be a batch, and the single chunk next. It returns nil if next doesn't directly follow x,
 // or doesn't fit.
 func (x *Chunk) BatchWith(next *Chunk) *Chunk {
-	if next.Index != x.End() || next.IsDropped || x.Cost()+len(next.Message) > maxBatchBytes {
+	if next.Index != x.End() || next.IsDropped || x.Cost()+len(next.Message) > maxBatchBytes || next.Wall-x.Wall > int64(maxBatchTime) {
 		return nil
 	}
 	batch := *x

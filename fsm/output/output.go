@@ -53,8 +53,8 @@ type Chunk struct {
 
 	// The following fields are only for calls of methods.
 
-	// Count is the number of chunks in a batch, which has their messages one after the other, and the index of the first. It is 0
-	// for a single chunk. Sizes has a varint for each of them: twice its length, plus 1 if it is JSON.
+	// Count is the number of chunks in a batch, or 0 for a single chunk. In a batch, Index and Wall belong to the first chunk, and
+	// Message has all messages one after the other. Sizes has a varint for each message: twice its length, plus 1 if it is JSON.
 	Count int64
 	Sizes []byte
 	// IsDropped marks the place at which the rest of a stream was dropped. Such a chunk has no message, and is the last one.

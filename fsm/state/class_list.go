@@ -11,7 +11,7 @@ import (
 )
 
 // The items of stored lists are only on the disks. fsm/class_list.go explains the rules. An append writes new rows, and never
-// changes an earlier one. A cut deletes the last rows, and writes the rest of the first of them again. The rows are part of the log's meaning, and of the format of backups:
+// changes an earlier one. A cut deletes the last rows. If it falls inside a row, it writes a shorter row instead. The rows are part of the log's meaning, and of the format of backups:
 //
 //	key    "u" KEY NAME FIRSTGENERATION END
 //	value  CHECKSUM ITEMS
@@ -138,7 +138,7 @@ func (s *State) deleteEndedLists(old, next *StoredKey) {
 	}
 }
 
-// keptItemsOf returns how many of the items of old l begins with. l can be nil.
+// keptItemsOf returns the number of items that l has kept from old, the same list in the previous state. l can be nil.
 func (l *StoredList) keptItemsOf(old *StoredList) int64 {
 	switch {
 	case l == nil || l.generationOfRows() != old.generationOfRows():

@@ -87,7 +87,7 @@ type ValueReader interface {
 	Load(k *state.StoredKey) (*state.StoredKey, error)
 	// ReadItems returns items of a list of a key of View.
 	ReadItems(id state.KeyID, l *state.StoredList, page state.ItemRange) ([]string, error)
-	// PlanCut returns what a commit needs in order to keep only the first items of such a list.
+	// PlanCut returns the size and the checksum of the first kept items of such a list.
 	PlanCut(id state.KeyID, l *state.StoredList, kept int64) (*limpetv1.ListCut, error)
 	Close()
 }

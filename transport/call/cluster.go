@@ -153,7 +153,7 @@ func (v Values) ReadItems(id state.KeyID, l *state.StoredList, start int64, limi
 	return items, nil
 }
 
-// PlanCut returns what a commit needs in order to keep only the first items of a list of the key id.
+// PlanCut returns the size and the checksum of the first kept items of a list of the key id.
 func (v Values) PlanCut(id state.KeyID, l *state.StoredList, kept int64) (*limpetv1.ListCut, error) {
 	cut, err := v.reader.PlanCut(id, l, kept)
 	if err != nil {

@@ -244,7 +244,7 @@ func (s nameSet) add(field, name string) error {
 func checkFieldChange(c *limpetv1.FieldChange) (err error) {
 	field := "state." + c.GetName()
 	if len(c.GetItems()) > 0 || c.GetKeptItems() != 0 || c.GetCut() != nil {
-		return input.Invalid(field+".operation", c.GetOperation().String(), "must be APPEND_ITEMS, REPLACE_ITEMS or CUT_ITEMS, because the change has items", "")
+		return input.Invalid(field+".operation", c.GetOperation().String(), "must be APPEND_ITEMS, REPLACE_ITEMS or CUT_ITEMS, because the change has items, kept_items or cut", "")
 	}
 	switch c.GetOperation() {
 	case limpetv1.FieldChange_REMOVE:

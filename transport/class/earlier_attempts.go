@@ -99,7 +99,7 @@ func (s *Service) ReportUnusedSteps(ctx context.Context, r *limpetv1.ReportUnuse
 func describeUnusedSteps(steps []*limpetv1.StepName) string {
 	var names []string
 	for _, x := range steps[:min(len(steps), maxStepsInWarning)] {
-		name := strconv.Quote(x.GetName())
+		name := strconv.Quote(limpetv1.StepTitle(x.GetName()))
 		if x.GetCount() > 1 {
 			name += " #" + strconv.Itoa(int(x.GetCount()))
 		}

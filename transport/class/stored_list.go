@@ -129,7 +129,7 @@ func readFullPageFromEnd(values call.Values, id state.KeyID, l *state.StoredList
 	return items, nil
 }
 
-// planCuts adds to each cut in the commit of a task run what the state machine must know about the list's rows. If the commit is
+// planCuts adds the size and the checksum of the kept rows to each cut in the commit of a task run. If the commit is
 // outdated, it adds nothing, and the state machine ignores the commit or starts the call again. An [input.Error] means that a
 // cut doesn't fit its list.
 func (s *Service) planCuts(ctx context.Context, tenant state.TenantID, task state.TaskRunID, c *limpetv1.Commit) error {

@@ -24,8 +24,8 @@ func (s *Service) ListCalls(ctx context.Context, r *limpetv1.ListCallsRequest) (
 	return ListCalls(ctx, s.Cluster, r, func(state.View, *state.Run) bool { return true })
 }
 
-// ListCalls returns a page of the unfinished calls of a key of the caller's tenant, as far as isVisible accepts them. It includes
-// all calls that were started before.
+// ListCalls returns a page of the unfinished calls of a key of the caller's tenant, as far as isVisible accepts them. It reflects
+// all earlier starts and ends.
 func ListCalls(
 	ctx context.Context, d *call.Cluster, r *limpetv1.ListCallsRequest, isVisible func(state.View, *state.Run) bool,
 ) (*limpetv1.ListCallsResponse, error) {

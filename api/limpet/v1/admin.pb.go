@@ -7877,7 +7877,7 @@ func (*ImportStoredKeysResponse) Descriptor() ([]byte, []int) {
 
 type UploadListPartRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its items have up to 1 MiB together.
+	// Its items have up to 3 MiB together, or 1 MiB below level 10.
 	Part *ListPart `protobuf:"bytes,1,opt,name=part,proto3" json:"part,omitempty"`
 	// If false, the first part is refused if the key has stored data.
 	Replace       bool `protobuf:"varint,2,opt,name=replace,proto3" json:"replace,omitempty"`

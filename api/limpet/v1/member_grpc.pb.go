@@ -89,7 +89,7 @@ type MemberClient interface {
 	StartCall(ctx context.Context, in *StartCallRequest, opts ...grpc.CallOption) (*StartCallResponse, error)
 	// Returns the workflow, the key, the status, the error and the instance of a run. It doesn't wait.
 	GetCall(ctx context.Context, in *GetCallRequest, opts ...grpc.CallOption) (*GetCallResponse, error)
-	// Returns one page of the calls of a key that run or wait, the oldest first. It includes all calls that were started before.
+	// Returns one page of the calls of a key that run or wait, the oldest first. It reflects all earlier starts and ends.
 	ListCalls(ctx context.Context, in *ListCallsRequest, opts ...grpc.CallOption) (*ListCallsResponse, error)
 	// Adds chunks to the text of an attempt. It does nothing if a later attempt has begun. From level 10 on, a call's text that
 	// has no room is dropped, and not refused.
@@ -528,7 +528,7 @@ type MemberServer interface {
 	StartCall(context.Context, *StartCallRequest) (*StartCallResponse, error)
 	// Returns the workflow, the key, the status, the error and the instance of a run. It doesn't wait.
 	GetCall(context.Context, *GetCallRequest) (*GetCallResponse, error)
-	// Returns one page of the calls of a key that run or wait, the oldest first. It includes all calls that were started before.
+	// Returns one page of the calls of a key that run or wait, the oldest first. It reflects all earlier starts and ends.
 	ListCalls(context.Context, *ListCallsRequest) (*ListCallsResponse, error)
 	// Adds chunks to the text of an attempt. It does nothing if a later attempt has begun. From level 10 on, a call's text that
 	// has no room is dropped, and not refused.

@@ -914,7 +914,7 @@ func (x *FieldChange) GetCut() *ListCut {
 	return nil
 }
 
-// ListCut contains what the state machine must know about the rows of a list in order to cut it; see fsm/class_list.go.
+// ListCut describes the rows that a cut keeps, because the state machine can't read them; see fsm/class_list.go.
 type ListCut struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The checksum of the whole list that the node has read.

@@ -1,6 +1,6 @@
 import { call, may } from '../lib/api';
 import { duration, errorText, num, plural, pretty, shortId, stamp } from '../lib/format';
-import { now, useLive } from '../lib/live';
+import { now, useLarge } from '../lib/live';
 import { href } from '../lib/route';
 import type { RunInfo, StepInfo, TaskRunInfo } from '../lib/types';
 import { ask } from '../ui/dialog';
@@ -10,7 +10,7 @@ import { Status } from '../ui/status';
 
 /** The steps of a call, or of a durable task: what it waits for, its child runs, and the values that it remembers. */
 export function DurableSteps({ run, t }: { run: RunInfo; t: TaskRunInfo }) {
-  const { data, error } = useLive('ListSteps', { id: run.id, task: t.id, limit: 500 });
+  const { data, error } = useLarge('ListSteps', { id: run.id, task: t.id, limit: 500 });
   if (!data) return <Pending error={error} />;
   const current = data.steps.filter((s) => !s.replaced).sort((a, b) => num(a.number) - num(b.number));
   const replaced = data.steps.filter((s) => s.replaced);

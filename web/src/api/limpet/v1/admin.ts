@@ -1402,7 +1402,7 @@ export interface ImportStoredKeysResponse {
 }
 
 export interface UploadListPartRequest {
-  /** Its items have up to 1 MiB together. */
+  /** Its items have up to 3 MiB together, or 1 MiB below level 10. */
   part?:
     | ListPart
     | undefined;

@@ -721,7 +721,7 @@ export interface Member {
   StartCall(request: StartCallRequest): Promise<StartCallResponse>;
   /** Returns the workflow, the key, the status, the error and the instance of a run. It doesn't wait. */
   GetCall(request: GetCallRequest): Promise<GetCallResponse>;
-  /** Returns one page of the calls of a key that run or wait, the oldest first. It includes all calls that were started before. */
+  /** Returns one page of the calls of a key that run or wait, the oldest first. It reflects all earlier starts and ends. */
   ListCalls(request: ListCallsRequest): Promise<ListCallsResponse>;
   /**
    * Adds chunks to the text of an attempt. It does nothing if a later attempt has begun. From level 10 on, a call's text that

@@ -187,7 +187,7 @@ export namespace FieldChange_Operation {
   export type CUT_ITEMS = typeof FieldChange_Operation.CUT_ITEMS;
 }
 
-/** ListCut contains what the state machine must know about the rows of a list in order to cut it; see fsm/class_list.go. */
+/** ListCut describes the rows that a cut keeps, because the state machine can't read them; see fsm/class_list.go. */
 export interface ListCut {
   /** The checksum of the whole list that the node has read. */
   listSum: string;
