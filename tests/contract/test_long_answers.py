@@ -1,5 +1,6 @@
 """Scenarios for calls that stream many chunks, or more text than the cluster keeps."""
 
+import contextlib
 import itertools
 
 import pytest
@@ -75,6 +76,8 @@ def test_chunk_that_is_too_large_for_a_message_ends_the_text(one_caller, key):
     assert result_values(one_caller, run) == ["end1"]
 
 
+@slow
+@slow_with_fakes
 def test_next_attempt_has_room_for_its_own_text(one_caller, key):
     _, chunks = read_both_attempts(one_caller, key, flood(9))
     assert after_restart(chunks) == ["first", *["MiB"] * 7, DROPPED]
@@ -93,6 +96,8 @@ def test_first_attempt_streams_more_than_its_step_records(one_caller, key):
     assert shorten(one_caller.ask("stream", run=run)) == [*["MiB"] * 3, ">", "after"]
 
 
+@slow
+@slow_with_fakes
 def test_large_value_leaves_less_room_for_the_text_of_its_step(one_caller, key):
     size = 3 * MIB - 100
     chunks = [step("chunk", "600000")] * 3
@@ -126,3 +131,14 @@ def test_reader_over_http_is_told_of_dropped_text(bed, key):
     events = bed.post_for_events(key, "run", [flood(9), stream("late")])
     assert [name for name, _ in events] == ["run", *["chunk"] * 7, "dropped", "result"]
     assert (events[-2][1], events[-1][1]["status"]) == ({"task": events[1][1]["task"]}, "COMPLETED")
+
+
+@needs_nodes
+def test_watcher_over_http_is_told_of_dropped_text(bed, language, one_caller):
+    key = shared_key(bed, language, "storedlive")
+    run = one_caller.ask("start", key.request("run", stream("first"), step("chunk", str(9 * MIB)), *hold()))
+    key.wait_for("in")
+    with contextlib.closing(bed.open_events(f"watch/{key.cls}/{key.key}?text=true")) as events:
+        *_, (_, chunk), dropped = itertools.islice(events, 4)
+    key.file("go").touch()
+    assert (chunk["text"], dropped) == ("first", ("dropped", {"run_id": run, "method": "run"}))

@@ -96,6 +96,8 @@ def test_class_that_is_not_stored_lists_its_calls_but_not_its_hooks(bed, languag
     assert calls == []
 
 
+@slow
+@pytest.mark.slow_with_fakes
 def test_list_follows_pages_of_large_arguments(bed, one_caller, key):
     arguments = [list(hold()), *([step("mark", "x") | {"tags": str(number) * 600_000}] for number in range(4))]
     runs = [one_caller.ask("start", key.request("run", *steps)) for steps in arguments]
