@@ -42,6 +42,23 @@ test('a step records the text that fits, and its replay drops the rest of the at
   assert.equal(await describeAll(await carts.key('k').run.start(action)), 'abc<restart>a<dropped>');
 });
 
+test("the steps of a call keep 8 MiB of text, which doesn't count for the 16 MiB of their values", async () => {
+  const { cluster, carts, register, run } = scripted({});
+  cluster.killWorkerAfterStep('e');
+  const withText = (self: Loose, name: string, valueBytes: number) =>
+    step(name, () => self.stream(name.repeat((2 << 20) - 10)).then(() => 'v'.repeat(valueBytes)));
+  // Each line break takes two bytes in a step, but only one in the stream.
+  const action = register(async (self) => {
+    for (const name of 'abcde') await step(name, () => self.stream(name + '\n'.repeat(1_000_000)));
+  });
+  assert.equal(await describeAll(await carts.key('k').run.start(action)), 'abcde<restart>abcd<dropped>');
+  await run('k', async (self) => {
+    for (const name of 'abcd') await withText(self, name, 1 << 20);
+    for (const name of 'efgh') await step(name, () => 'v'.repeat(2_900_000));
+    await assert.rejects(withText(self, 'i', 1 << 20), { code: 'limpet.state_limit' });
+  });
+});
+
 /** playedAssignment has a node that refuses the second batch of text. */
 function playedAssignment(refusal: Error) {
   const [requests, warnings]: [unknown[], string[]] = [[], []];

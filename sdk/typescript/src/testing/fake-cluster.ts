@@ -272,7 +272,8 @@ export class FakeCluster {
   /**
    * Kills the worker once, when the outcome of a step has been stored, and before `step` returns. With `stored: false`, it
    * dies after the step's function, and the outcome is lost. `count: 2` chooses the second step with this name in a call.
-   * An inner step goes by its own name. Without a name, it is the next step whose function runs. The call then starts again, as after `killWorker`.
+   * An inner step goes by its own name. Without a name, it is the next step whose function runs. The call then starts again,
+   * as after `killWorker`.
    */
   killWorkerAfterStep(name?: string, options: { count?: number | undefined; stored?: boolean | undefined } = {}): void {
     const where = 'killWorkerAfterStep';

@@ -6,6 +6,7 @@ import { type StepStore, stepStatuses } from '../scope.js';
 import { maxStepErrorBytes, maxStepErrors } from '../state/limits.js';
 import type { MethodStep } from '../wire/generated.js';
 import { type FakeCall, maxMessage } from './fake-call.js';
+import { maxTextBytes } from './fake-text.js';
 
 const maxCallBytes = 16 << 20;
 const overheadBytes = 200;
@@ -19,7 +20,9 @@ export interface PlannedKill {
 
 interface CallSteps {
   readonly steps: Map<string, MethodStep>;
+  /** The size of the steps without their streamed text, which has a limit of its own. */
   bytes: number;
+  textBytes: number;
   /** The errors of ordinary steps, which have limits of their own. */
   errors: MethodStep[];
 }
@@ -100,7 +103,7 @@ export class FakeSteps {
   }
 
   #put({ callId }: FakeCall, step: MethodStep): void {
-    const call: CallSteps = this.#calls.get(callId) ?? { steps: new Map(), bytes: 0, errors: [] };
+    const call: CallSteps = this.#calls.get(callId) ?? { steps: new Map(), bytes: 0, textBytes: 0, errors: [] };
     this.#calls.set(callId, call);
     const refuse = (problem: string) =>
       new StateError(`can't store the step ${showStep(step.name)}: ${problem}`, codes.stateLimit);
@@ -112,18 +115,19 @@ export class FakeSteps {
       call.errors.push(step);
       return;
     }
-    const others = call.bytes - sizeOf(call.steps.get(keyOf(step)));
-    const fitted = step.streamed && others + sizeOf(step) > maxCallBytes ? { ...step, streamed: '[null]' } : step;
-    const bytes = others + sizeOf(fitted);
+    const bytes = call.bytes - sizeOf(call.steps.get(keyOf(step))) + sizeOf(step);
     if (bytes > maxCallBytes) {
       const problem = `the steps of the call would have ${bytes} bytes, but the limit is ${maxCallBytes}`;
       throw refuse(`${problem}; store large data elsewhere, and return a reference`);
     }
-    call.steps.set(keyOf(step), fitted);
+    const hasRoom = !step.streamed || call.textBytes + Buffer.byteLength(step.streamed) <= maxTextBytes;
+    const streamed = hasRoom ? step.streamed : '[null]';
+    call.steps.set(keyOf(step), { ...step, streamed });
     call.bytes = bytes;
+    call.textBytes += Buffer.byteLength(streamed);
   }
 }
 
 function sizeOf(step: MethodStep | undefined): number {
-  return step ? overheadBytes + Buffer.byteLength(step.name + step.value + step.error + step.streamed) : 0;
+  return step ? overheadBytes + Buffer.byteLength(step.name + step.value + step.error) : 0;
 }

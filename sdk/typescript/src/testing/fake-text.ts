@@ -3,7 +3,8 @@ import { describeDrop } from '../wire/assignment.js';
 import { type FakeCall, maxMessage } from './fake-call.js';
 import type { FakeEvents } from './fake-events.js';
 
-const maxTextBytes = 8 << 20;
+/** maxTextBytes limits the streamed text of a call, and separately the text that its steps record. */
+export const maxTextBytes = 8 << 20;
 
 /** textSinkFor passes the text of one attempt to its readers and watchers, and drops it at the limits of a real cluster. */
 export function textSinkFor(
