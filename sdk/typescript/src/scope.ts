@@ -318,15 +318,18 @@ export class StepScope implements ChildCounter {
 /** A string names a user's code that is neither a method nor a hook. A second storage would slow down each promise. */
 const storage = new AsyncLocalStorage<Scope | StepScope | string>();
 
-/** currentPlace returns the method, hook or step that has started the calling code, also if it has ended. */
+/**
+ * currentPlace returns the step, method or hook that the calling code belongs to. It skips steps that have ended, because
+ * timers, listeners and queues keep their context, and also run the method's own work in it.
+ */
 export function currentPlace(): Scope | StepScope | undefined {
-  const origin = storage.getStore();
-  return typeof origin === 'string' ? undefined : origin;
+  return currentStep() ?? currentScope();
 }
 
 export function currentScope(): Scope | undefined {
-  const place = currentPlace();
-  return place instanceof StepScope ? place.scope : place;
+  const origin = storage.getStore();
+  if (origin instanceof StepScope) return origin.scope;
+  return typeof origin === 'string' ? undefined : origin;
 }
 
 /** currentStep returns the innermost step whose unfinished function the calling code is part of. */
@@ -353,7 +356,7 @@ export function currentCallId(): string {
 
 /** withOrigin calls a user's code, and names it for currentOrigin. A current scope stays in effect. */
 export function withOrigin<T>(name: string, fn: () => T): T {
-  return storage.run(currentStep() ?? currentScope() ?? name, fn);
+  return storage.run(currentPlace() ?? name, fn);
 }
 
 /** currentOrigin names the key or schema whose code has started the calling code, if there is one. */

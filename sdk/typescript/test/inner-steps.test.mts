@@ -51,9 +51,10 @@ test('an inner step that outlives its outer function fails with one warning', as
     const gate = new Gate();
     const late: Promise<unknown>[] = [];
     await step('tool', async () => {
+      const call = currentCall();
       late.push(
         step('running', () => gate.opened),
-        gate.opened.then(() => step('later', fail)),
+        gate.opened.then(() => call.step('later', fail)),
       );
       await settle();
     });
@@ -64,6 +65,64 @@ test('an inner step that outlives its outer function fails with one warning', as
     warnings.map((line) => /'(\w+)' in 'tool' has outlived/.exec(line)?.[1]),
     ['running', 'later'],
   );
+});
+
+test('work that has outlived a step takes the steps of the nearest running step, or of the method', async (t) => {
+  const warnings = captureWarnings(t);
+  const takers = [
+    () => step('pay', stepId),
+    () => currentCall().step('pay', stepId),
+    async () => (await collect(yieldingStep('pay', () => [stepId()])))[0],
+  ];
+  for (const pay of takers) {
+    for (const around of [(fn: Loose) => fn(), (fn: Loose) => step('tool', fn)]) {
+      const { cluster, run } = scripted({});
+      const ids: unknown[] = [];
+      // The first attempt pays in the context of 'listen'. The second one skips that function, and pays directly.
+      cluster.killWorkerAfterStep('end');
+      const body = async () => {
+        const gate = new Gate();
+        let late: Promise<unknown> | undefined;
+        await step('listen', () => {
+          late = gate.opened.then(pay);
+        });
+        gate.open();
+        ids.push(await (late ?? pay()));
+        await step('end', () => {});
+      };
+      await run('k', () => around(body));
+      assert.deepEqual([ids, warnings], [[ids[0], ids[0]], []]);
+    }
+  }
+});
+
+test('the next step of a branch is refused if its outer function has failed, so that a retry pays once', async () => {
+  let [tries, payments] = [0, 0];
+  const branch = async () => {
+    await step('reserve', settle);
+    for (let i = 0; i < 20; i++) await null; // the layers of a library
+    return step('pay', () => ++payments);
+  };
+  const tool = () => Promise.all([branch(), step('crm', () => ++tries > 1 || fail())]);
+  await scripted({}).run('k', () => step('tool', tool).catch(() => step('tool', tool)));
+  assert.equal(payments, 1);
+});
+
+test('a step in work that has outlived a failed step runs with a warning', async (t) => {
+  const warnings = captureWarnings(t);
+  const paid = await scripted({}).run('k', async () => {
+    const gate = new Gate();
+    let late: Promise<unknown> | undefined;
+    const tool = () => {
+      late = gate.opened.then(() => step('pay', () => 1));
+      fail();
+    };
+    await assert.rejects(step('tool', tool));
+    gate.open();
+    return late;
+  });
+  assert.equal(paid, 1);
+  assert.match(warnings.join(), /'tool' has failed, but work .* takes a step/);
 });
 
 test('a failing outer function, or a failing method, lets running steps and their inner steps finish', async () => {

@@ -1,5 +1,5 @@
 import { NonRetryableError } from '../errors.js';
-import { currentPlace, currentStep, type Scope, StepScope, type Task } from '../scope.js';
+import { currentPlace, currentScope, currentStep, type Scope, StepScope, type Task } from '../scope.js';
 import { type RunningStep, type StepOptions, type StepResult, takeStep } from './step.js';
 import { titleOfStep } from './step-values.js';
 import { type ItemSource, takeYieldingStep } from './yielding-step.js';
@@ -60,8 +60,7 @@ type StorableCheck<T> = [T] extends [Storable<T>]
  * or rate limiter runs, where `step`, `stepId` and `currentUser` can find another call. It throws outside of a call.
  */
 export function currentCall(): CurrentCall {
-  const place = currentPlace();
-  const scope = place instanceof StepScope ? place.scope : place;
+  const [place, scope] = [currentPlace(), currentScope()];
   if (!place || !scope?.task || scope.hasEnded) {
     throw new Error('currentCall is available only during a call, load or save');
   }
@@ -105,9 +104,10 @@ function warnIfInStep(place: Scope | StepScope): void {
   const ambient = currentStep();
   if (!ambient || ambient === place || !(ambient.scope === place || ambient.chain.includes(place as StepScope))) return;
   const owner = place instanceof StepScope ? titleOfStep(place.name) : 'the method';
+  const handle = place instanceof StepScope ? `the handle of ${owner}` : "the method's handle";
   ambient.scope.warnOnce(
     'handle',
-    `${place instanceof StepScope ? `the handle of ${owner}` : "the method's handle"} is used inside ${titleOfStep(ambient.name)}, so this work belongs to ${owner}, although a ` +
+    `${handle} is used inside ${titleOfStep(ambient.name)}, so this work belongs to ${owner}, although a ` +
       "later attempt skips it. For inner steps and for run, call currentCall() inside the step's function",
   );
 }

@@ -2,7 +2,7 @@ import { types } from 'node:util';
 import { aBoolean, checkOptions, invalid, isText, show } from '../base/options.js';
 import { nextTurn } from '../base/waiting.js';
 import { NonRetryableError } from '../errors.js';
-import { currentPlace, currentStep, type Scope, StepScope, type Task } from '../scope.js';
+import { currentPlace, currentStep, outlivedStep, type Scope, StepScope, type Task } from '../scope.js';
 import { maxStepDepth } from '../state/limits.js';
 import { type StepFrame, warnOfSkippedStep } from './step-frame.js';
 import { outlivedAdvice, titleOfStep } from './step-values.js';
@@ -44,7 +44,20 @@ const tasksWithCancelledSteps = new WeakSet<Task>();
  * the state, set timers or publish.
  */
 export function step<T>(name: string, fn: () => T, options?: StepOptions): Promise<StepResult<Awaited<T>>> {
-  return takeStep(currentPlace(), name, fn, options, { passesId: false }) as Promise<StepResult<Awaited<T>>>;
+  return takeStep(placeOfFreeStep(), name, fn, options, { passesId: false }) as Promise<StepResult<Awaited<T>>>;
+}
+
+/** placeOfFreeStep returns the place of a step without a handle. It warns in the work of a step that has failed. */
+export function placeOfFreeStep(): Scope | StepScope | undefined {
+  const ended = outlivedStep();
+  if (ended?.hasFailed && !ended.scope.hasEnded) {
+    ended.scope.warnOnce(
+      `failed ${ended.name}`,
+      `${titleOfStep(ended.name)} has failed, but work that its function has started takes a step. That is no inner ` +
+        'step, so a retry of the function can repeat its effect. Take call = currentCall() in the function, and use call.step',
+    );
+  }
+  return currentPlace();
 }
 
 /** takeStep takes a step for the code of a place. With passesId, fn gets a RunningStep. A yielding step has items. */

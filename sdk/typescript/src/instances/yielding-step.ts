@@ -1,6 +1,13 @@
 import { reasonOf } from '../errors.js';
-import { currentPlace, type Scope, StepScope } from '../scope.js';
-import { type RunningStep, type StepOptions, type StepResult, storedNameAt, takeStep } from './step.js';
+import { type Scope, StepScope } from '../scope.js';
+import {
+  placeOfFreeStep,
+  type RunningStep,
+  type StepOptions,
+  type StepResult,
+  storedNameAt,
+  takeStep,
+} from './step.js';
 import { titleOfStep } from './step-values.js';
 import { YieldedItems } from './yielded-items.js';
 
@@ -21,7 +28,7 @@ export function yieldingStep<T>(
   fn: (step: RunningStep) => ItemSource<T> | PromiseLike<ItemSource<T>>,
   options?: StepOptions,
 ): AsyncIterableIterator<StepResult<T>> {
-  return takeYieldingStep(currentPlace(), name, fn, options) as AsyncIterableIterator<StepResult<T>>;
+  return takeYieldingStep(placeOfFreeStep(), name, fn, options) as AsyncIterableIterator<StepResult<T>>;
 }
 
 /** takeYieldingStep takes a yielding step for the code of a place. */
