@@ -11,7 +11,8 @@ import (
 
 // KeyEvents checks invariant I42: the stored events of a key are the events of its completed calls, once and in the order of
 // their completion. Each cursor counts exactly the events that led to the state which was seen with it. All cursors of a stream
-// have the same prefix, and no other stream has this prefix.
+// have the same prefix, and no other stream has this prefix. A watcher gets the events after its cursor, and a reset only if the key
+// has lost its events.
 //
 // The history must be too short for events to expire or to exceed the limits of their key.
 func KeyEvents(h history.History) []Violation {
@@ -28,6 +29,8 @@ func KeyEvents(h history.History) []Violation {
 			}
 		case history.EventsRead:
 			c.findVersion(e, k.between(e.Key, e.Since, e.Due))
+		case history.EventsWatched:
+			c.checkWatch(e, k.between(e.Key, e.Since, e.Due))
 		case history.CallCompleted:
 			began, change, old := k.began[attemptOf(e)], k.changes[attemptOf(e)], k.current(e.Key)
 			// After a deletion or an import during the call, its cursor leads to a reset.
@@ -84,6 +87,27 @@ func (c *cursorCheck) findVersion(e history.Event, possible []keyVersion) keyVer
 		c.checkPrefix(e, prefix, stream)
 	}
 	return fitting[0]
+}
+
+// checkWatch checks the events of a watcher. versions contains the versions that the key has had during the watch.
+func (c *cursorCheck) checkWatch(e history.Event, versions []keyVersion) {
+	_, index := splitCursor(e.Data.Cursor)
+	for i, first := range versions {
+		var published []string
+		mayReset := false
+		for _, v := range versions[i+1:] {
+			published, mayReset = append(published, v.published...), mayReset || v.isDestroyed || v.stream != first.stream
+		}
+		areNext := slices.Equal(e.Data.Events, published[:min(len(published), len(e.Data.Events))])
+		if first.lastEvent != index || !areNext {
+			continue
+		}
+		if e.Status == history.WatchReset && !mayReset {
+			c.add(e, "a watcher of key %s has got a reset after the cursor %s, but the key has kept its events", e.Key, e.Data.Cursor)
+		}
+		return
+	}
+	c.add(e, "a watcher of key %s has got the events %v, which don't follow its cursor %s", e.Key, e.Data.Events, e.Data.Cursor)
 }
 
 func (c *cursorCheck) checkPrefix(e history.Event, prefix string, number int) {

@@ -17,6 +17,9 @@ const MaxStepCheckAge = 500 * time.Millisecond
 //   - No later attempt runs the function of a step that has returned.
 //   - The function of an at-most-once step begins at most once.
 //   - An attempt that is over stores nothing, and stops at its next step.
+//   - Each execution of a function gets the same ID, which no other step has.
+//
+// The same rules apply to inner steps, and to yielding steps, whose outcome is all items of one execution.
 //
 // An attempt is over when the log has ended it, or when a later attempt has called a step. So the records of the workers are
 // enough.
@@ -24,6 +27,7 @@ func MethodSteps(h history.History) []Violation {
 	c := methodStepCheck{
 		violationList: violationList{invariant: "I43"},
 		steps:         map[methodStepID]*methodStep{}, firstCalls: map[attempt]int{}, ends: map[attempt]time.Duration{},
+		owners: map[string]*methodStep{},
 	}
 	for i, e := range h {
 		switch e.Kind {
@@ -49,12 +53,14 @@ type methodStepCheck struct {
 	steps      map[methodStepID]*methodStep
 	firstCalls map[attempt]int // position in the history
 	ends       map[attempt]time.Duration
+	owners     map[string]*methodStep // by the ID that a function has got
 }
 
 type methodStepID struct{ call, name string }
 
 // methodStep contains the events of one step in all attempts.
 type methodStep struct {
+	id      string
 	calls   map[attempt]stepCall // the latest call of each attempt
 	begins  []attempt
 	results map[string]stepResult // by output
@@ -112,7 +118,13 @@ func (c *methodStepCheck) checkFunction(e history.Event) {
 	case call.isOver && (isOnce || call.overFor > MaxStepCheckAge):
 		c.add(e, "attempt %d of run %s had been over for %v, and has not stopped at step %s", e.Attempt, e.Run, call.overFor, e.Task)
 	}
-	s.begins = append(s.begins, a)
+	switch owner := c.owners[e.Detail]; {
+	case len(s.begins) > 0 && s.id != e.Detail:
+		c.add(e, "step %s of call %s has the ID %q, and had %q before", e.Task, e.Call, e.Detail, s.id)
+	case e.Detail != "" && owner != nil && owner != s:
+		c.add(e, "step %s of call %s has the ID %q of another step", e.Task, e.Call, e.Detail)
+	}
+	s.id, s.begins, c.owners[e.Detail] = e.Detail, append(s.begins, a), s
 }
 
 func (c *methodStepCheck) checkOutcome(position int, e history.Event) {

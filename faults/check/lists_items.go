@@ -11,7 +11,7 @@ import (
 const (
 	// WrongItems means that a stored list differs from the state that the same calls have written, or from its own length.
 	WrongItems = "wrong items"
-	// WrongGeneration means that a stored list that only grows has lost or changed its generation.
+	// WrongGeneration means that a stored list that only grows has lost or changed its generation, or that a cut has kept it.
 	WrongGeneration = "wrong generation"
 )
 
@@ -26,6 +26,7 @@ func ListItems(calls []history.ListCall) (out []Violation) {
 			}
 			generation = k.checkPages(c, generation)
 		}
+		k.checkEditedAtNodes()
 		out = append(out, k.violations[:min(1, len(k.violations))]...)
 	}
 	return out
@@ -48,6 +49,60 @@ func (k *keyLists) checkItemsOfMethod(c history.ListCall) {
 	compare(`the end of the list "recent"`, c.Stored.Last, count-history.LastCount)
 	if c.Stored.Length != count {
 		k.add(WrongItems, c, "%s has got the length %d for %d items", c.Process, c.Stored.Length, count)
+	}
+	if got := c.Stored.Edited; got != nil {
+		want, _ := editList(c.List)
+		if c.Value == 0 { // the method has only read
+			want.Popped = 0
+		}
+		if !slices.Equal(got.Items, want.Items) || got.Popped != want.Popped {
+			k.add(WrongItems, c, `%s has popped %d and read %v in the list "edited", but its state requires %d and %v`, c.Process, got.Popped, got.Items, want.Popped, want.Items)
+		}
+	}
+}
+
+// editList returns the list "edited" after the values, with the item that the last value's call has popped. It also counts the cuts.
+func editList(values []int) (list history.EditedList, cuts int) {
+	for i, value := range values {
+		removed := history.EditedRemoved(i + 1)
+		if list.Popped = 0; removed == 1 {
+			list.Popped = list.Items[len(list.Items)-1]
+		}
+		list.Items, cuts = append(list.Items[:len(list.Items)-removed], value, -value), cuts+min(removed, 1)
+	}
+	return list, cuts
+}
+
+// checkEditedAtNodes checks that each read of the list "edited" has seen one version, which includes all earlier calls. Two reads
+// must have the same generation unless a cut lies between their versions.
+func (k *keyLists) checkEditedAtNodes() {
+	generations, cutsBefore := map[int]string{}, map[string]int{}
+	for _, c := range k.completed {
+		got, count := c.EditedAtNode, 0
+		if got == nil {
+			continue
+		}
+		if len(got.Items) > 0 { // the last item names the version
+			count = slices.Index(c.List, -got.Items[len(got.Items)-1]) + 1
+		}
+		for _, earlier := range k.completed {
+			if earlier.Ended < c.Began {
+				count = max(count, min(len(earlier.List), len(c.List)))
+			}
+		}
+		want, cuts := editList(c.List[:count])
+		if !slices.Equal(got.Items, want.Items) {
+			k.add(WrongItems, c, `the list "edited" is %v, but the completed calls give %v`, got.Items, want.Items)
+		}
+		if count == 0 {
+			continue
+		}
+		if first, ok := generations[cuts]; ok && first != got.Generation {
+			k.add(WrongGeneration, c, `the list "edited" has the generations %q and %q after %d cuts`, first, got.Generation, cuts)
+		} else if other, ok := cutsBefore[got.Generation]; ok && other != cuts {
+			k.add(WrongGeneration, c, `the list "edited" has the generation %q after %d and after %d cuts`, got.Generation, other, cuts)
+		}
+		generations[cuts], cutsBefore[got.Generation] = got.Generation, cuts
 	}
 }
 

@@ -34,6 +34,14 @@ func TestWrongHistoriesOfStoredLists(t *testing.T) {
 	type ending struct{ node, method history.ListCall }
 	nodeHas := func(list ...int) func(*ending) { return func(e *ending) { e.node = atNode(100, list...) } }
 	nodeAlsoHas := func(value int) func(*ending) { return nodeHas(append(slices.Clone(values), value)...) }
+	edited := []int{1, -1, 2, 3, 7, -7, 8, 9, -9} // the values 3, 6 and 9 pop, and 7 truncates
+	earlier[3].EditedAtNode = &history.EditedList{Items: []int{1, -1, 2, -2}, Generation: "first"}
+	nodeHasEdited := func(generation string, items ...int) func(*ending) {
+		return func(e *ending) { e.node.EditedAtNode = &history.EditedList{Items: items, Generation: generation} }
+	}
+	methodHasEdited := func(popped int, items ...int) func(*ending) {
+		return func(e *ending) { e.method.Stored.Edited = &history.EditedList{Items: items, Popped: popped} }
+	}
 	for _, c := range []struct {
 		name, want string
 		change     func(*ending)
@@ -51,6 +59,14 @@ func TestWrongHistoriesOfStoredLists(t *testing.T) {
 		{"node counts too few", check.WrongItems, func(e *ending) { e.node.Pages[0].Length-- }},
 		{"generation changes", check.WrongGeneration, func(e *ending) { e.node.Pages[0].Generation = "h" }},
 		{"generation is missing", check.WrongGeneration, func(e *ending) { e.node.Pages[0].Generation = "" }},
+		{"node has cut", "", nodeHasEdited("third", edited...)},
+		{"node keeps a cut item", check.WrongItems, nodeHasEdited("third", 1, -1, 2, 3, 7, -7, 8, -8, 9, -9)},
+		{"node has the list before a cut", check.WrongItems, nodeHasEdited("second", 1, -1, 2, 3, 7, -7, 8, -8)},
+		{"node has lost a cut list", check.WrongItems, nodeHasEdited("")},
+		{"cut keeps the generation", check.WrongGeneration, nodeHasEdited("first", edited...)},
+		{"method sees the cuts", "", methodHasEdited(0, edited...)},
+		{"method lacks a kept item", check.WrongItems, methodHasEdited(0, edited[1:]...)},
+		{"method pops without a reason", check.WrongItems, methodHasEdited(-9, edited...)},
 		{"method reads nothing", check.WrongItems, func(e *ending) { e.method.Stored = nil }},
 		{"method lacks an item", check.WrongItems, func(e *ending) { e.method.Stored.Items = values[1:] }},
 		{"method sees an item of another version", check.WrongItems, func(e *ending) { e.method.Stored.Items = append(slices.Clone(values), unanswered) }},

@@ -28,6 +28,12 @@ func plantedMethodStepHistories() []plantedHistory {
 		a, b, paid        = runs(first, "a"), runs(second, "b"), runs(once, "a")
 		ends              = one(ev{Kind: history.Ended, TaskRun: "t"})
 	)
+	inner, innerAgain, innerOfOther := first, second, first
+	inner.Task, innerAgain.Task, innerOfOther.Task = "1:tool/pay", "1:tool/pay", "2:tool/pay"
+	withID := func(base ev, id string) []ev {
+		base.Detail = id
+		return runs(base, "")[:2]
+	}
 	// soonAfterEnd moves the end of the attempt to the time of the next event.
 	soonAfterEnd := func(events []ev) history.History {
 		h := inOrder(ends, events)
@@ -45,6 +51,14 @@ func plantedMethodStepHistories() []plantedHistory {
 		{"a later attempt misses a stored step", "I43", "attempt 1 has run its function again", inOrder(a[:3], b[:2], a[3:])},
 		{"a value changes", "I43", `and COMPLETED "b"`, inOrder(a, skips(second, "b"))},
 		{"a new timer gets an old step", "I43", "no function of this step", inOrder(a, skips(newTimer, "a"))},
+
+		{"an outer function runs again", "I43", "", inOrder(a[:2], runs(inner, "i"), b[:2], skips(innerAgain, "i"), b[2:])},
+		{"an inner function runs again", "I43", "runs its function again", inOrder(a[:2], runs(inner, "i"), b[:2], runs(innerAgain, "j"))},
+		{"an inner step has the value of another outer step", "I43", "no function of this step", inOrder(runs(inner, "i"), skips(innerOfOther, "i"))},
+		{"an ID changes", "I43", `had "x" before`, inOrder(withID(inner, "x"), withID(innerAgain, "y"))},
+		{"two steps share an ID", "I43", "of another step", inOrder(withID(inner, "x"), withID(innerOfOther, "x"))},
+		{"an ID stays", "I43", "", inOrder(withID(inner, "x"), withID(innerOfOther, "y"), withID(innerAgain, "x"))},
+		{"a part of the items counts as the outcome", "I43", "no function of this step", inOrder(runs(first, "a b")[:3], skips(second, "a"))},
 
 		{"an ended attempt stores", "I43", "when it was over", inOrder(a[:2], ends, a[2:])},
 		{"an overtaken attempt stores", "I43", "when it was over", inOrder(a[:2], b[:1], a[2:])},

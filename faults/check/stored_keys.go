@@ -28,6 +28,9 @@ type keyVersion struct {
 	// ended all earlier cursors.
 	events            []string
 	lastEvent, stream int
+	// published contains the events of the change, and isDestroyed is true if the change has first removed all earlier events.
+	published   []string
+	isDestroyed bool
 }
 
 // hasPosition reports whether the key has a stream, whose end invalidates the cursors of this version.
@@ -77,7 +80,7 @@ func (k *storedKeys) apply(e history.Event, change *history.KeyData, call string
 	if change == nil {
 		return
 	}
-	next := keyVersion{change: e, list: change.List, timers: map[string]string{}, keep: change.Keep}
+	next := keyVersion{change: e, list: change.List, timers: map[string]string{}, keep: change.Keep, published: change.Events, isDestroyed: change.Destroys}
 	old := k.current(e.Key)
 	next.events, next.lastEvent, next.stream = change.Events, old.lastEvent+len(change.Events), old.stream
 	switch {

@@ -158,7 +158,16 @@ func plantedEventHistories() []plantedHistory {
 	stores := func(id, cursor string) []ev {
 		return inOrder(storedCall(id, nil, keyData{List: []string{"x"}}), read(keyData{List: []string{"x"}, Cursor: cursor}))
 	}
+	watches := func(status string, events ...string) []ev {
+		return one(ev{Kind: history.EventsWatched, Status: status, Since: -time.Hour, Data: &keyData{Cursor: "s.2", Events: events}})
+	}
 	return []plantedHistory{
+		{"a watcher gets the next events", "I42", "", inOrder(a, b, publishes("c", "s.3", "4"), watches("", "3"))},
+		{"a watcher misses an event", "I42", "the events [4]", inOrder(a, b, publishes("c", "s.3", "4"), watches("", "4"))},
+		{"a watcher gets an event again", "I42", "the events [2 3]", inOrder(a, b, watches("", "2", "3"))},
+		{"a watcher gets the event of a failed call", "I42", "the events [3]", inOrder(a, b[:3], watches("", "3"))},
+		{"an import resets a watcher", "I42", "", inOrder(a, b, imports, watches(history.WatchReset, "3"))},
+		{"a commit resets a watcher", "I42", "has kept its events", inOrder(a, b, watches(history.WatchReset))},
 		{"each state without events has a stream", "I42", "", inOrder(stores("a", "s.0"), replacement(keyData{}), stores("b", "t.0"))},
 		{"a cursor without events outlives its state", "I42", "an earlier stream", inOrder(stores("a", "s.0"), replacement(keyData{}), stores("b", "s.0"))},
 		{"two calls publish", "I42", "", inOrder(reads("none.0"), a, b, reads("s.3", "1", "2", "3"))},

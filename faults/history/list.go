@@ -31,6 +31,8 @@ type ListCall struct {
 	MustAppear    bool `json:"must_appear,omitempty"`
 	// Pages is set if the client has read List from a stored list at a node, without a method.
 	Pages []ItemPage `json:"pages,omitempty"`
+	// EditedAtNode is the list "edited", which the client has read at the same node before the pages. It can be nil.
+	EditedAtNode *EditedList `json:"edited_at_node,omitempty"`
 
 	InstanceEvidence
 }

@@ -6,9 +6,13 @@ const (
 	// MethodStepCalled records that Attempt of TaskRun is about to take a step.
 	MethodStepCalled Kind = "worker.method-step-called"
 	// StepFunctionBegan and StepFunctionEnded enclose the function of a step. In StepFunctionEnded, Output is the result or
-	// the error. No other execution of a function has the same Output.
+	// the error. No other execution of a function has the same Output. In StepFunctionBegan, Detail is the step's ID,
+	// or empty if the worker has none.
 	StepFunctionBegan Kind = "worker.step-function-began"
 	StepFunctionEnded Kind = "worker.step-function-ended"
+	// StepYielded records that the method has got the first item of a yielding step, whose function goes on. In the other events of
+	// such a step, Output consists of all items.
+	StepYielded Kind = "worker.step-yielded"
 	// MethodStepReturned records that the method has received an outcome. Status is Completed, Failed or StepInterrupted,
 	// and Output is empty for StepInterrupted.
 	MethodStepReturned Kind = "worker.method-step-returned"
@@ -18,6 +22,9 @@ const (
 	// because the function of a step may ignore its cancellation.
 	CancelledDuringSteps Kind = "worker.cancelled-during-steps"
 )
+
+// InnerStepSeparator follows each outer step in the Task of an inner step.
+const InnerStepSeparator = "/"
 
 // AtMostOnceStep is the Mode of the events about a step whose function may begin only once.
 const AtMostOnceStep = "at-most-once step"

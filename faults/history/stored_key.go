@@ -17,6 +17,9 @@ const (
 	StateRead Kind = "client.state-read"
 	// EventsRead is like StateRead for the list, the cursor and the stored events.
 	EventsRead Kind = "client.events-read"
+	// EventsWatched records that a client has watched Key from Since until Due. Data has its first cursor, and the events that it has
+	// got. Status is WatchReset if the watch has ended with a reset.
+	EventsWatched Kind = "client.events-watched"
 
 	// CallCompleted records that the report of Attempt has completed Run. KeyReplaced records that the import or deletion Call
 	// has succeeded; its Invoke event has the change in Data. KeyExpired records that Key was deleted without a request;
@@ -59,6 +62,17 @@ const (
 	ItemsReadBy   = "of a list read by " // followed by the reader
 	ItemsStale    = "of a list refused for a stale attempt"
 	ItemsImported = "of a list imported from an upload"
+
+	// The events with these kinds of cuts also have a Key.
+	CutInRow         = "of a list cut within a row"
+	CutBetweenRows   = "of a list cut between two rows"
+	CutAcrossRows    = "of several rows cut"
+	CutOfMany        = "of many items cut"
+	CutWithAppend    = "of a list cut with an append"
+	CutWithoutAppend = "of a list cut without an append"
+
+	CutItemsReadBy   = "of a cut list read by " // followed by the reader
+	CutItemsImported = "of a cut list exported and imported"
 )
 
 // Operations on stored keys.
@@ -66,11 +80,15 @@ const (
 	OpImportKey   = "import-key"
 	OpUploadItems = "upload-items"
 	OpDeleteKey   = "delete-key"
+	OpExportKey   = "export-key"
 	OpReadState   = "read-state"
 	OpParkKeys    = "park-keys"
 	OpLoadKeys    = "load-keys"
 	OpLimitState  = "limit-state" // set or remove the tenant's limit for stored keys
 )
+
+// WatchReset is the Status of an EventsWatched event whose cursor has become invalid.
+const WatchReset = "RESET"
 
 // Timer is the Mode of a MethodBegan event if a timer has made the call.
 const Timer = "timer"

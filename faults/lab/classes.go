@@ -25,7 +25,8 @@ import (
 // name of the language, which keeps a list for each key (see [listClass]). The scenario has four phases:
 //
 //  1. Clients begin to call the classes over HTTP. If the class has a store, each fault of [writeFaults] hits a key of
-//     its own. So the controls fail in every run, however short it is. Then faults hit the steps of the class in Go.
+//     its own. So the controls fail in every run, however short it is. Then faults hit the steps of the class in Go,
+//     and the nodes while it cuts its lists.
 //     A stored class also gets the clients of classes_parking.go and classes_races.go.
 //  2. Random faults hit the nodes, the workers, the network and the writes.
 //  3. The faults end, and the clients get their last answers.
@@ -121,6 +122,9 @@ func callClassesUnderFaults(ctx context.Context, l *Lab, _ *client) (string, err
 		r.languages = Languages()
 	}
 	r.clients.hasLists = r.clients.isStored() && l.nodesHaveLists(ctx)
+	if r.clients.hasLevel10, err = l.nodesHaveLevel10(ctx); err != nil {
+		return "", err
+	}
 	storeURL := ""
 	if kind.hasStore {
 		r.store = newListStore(kind.ignoresFence)
@@ -153,6 +157,7 @@ func (r *classRun) play(ctx context.Context) error {
 	}
 	if slices.Contains(r.languages, goClassName) {
 		err = errors.Join(err, r.aimStepFaults(ctx))
+		r.aimNodeFaults(ctx)
 	}
 	faults, cancel := context.WithTimeout(ctx, cmp.Or(l.cfg.Duration, classesDuration))
 	defer cancel()
@@ -208,6 +213,9 @@ func (r *classRun) startWorkers(ctx context.Context, storeURL string) error {
 			w.env = append(w.env, "LIMPET_BIN="+l.cfg.Bin) // for the companion
 			if !r.clients.hasLists {
 				w.env = append(w.env, withoutListsVariable+"=1")
+			}
+			if r.clients.hasLevel10 {
+				w.env = append(w.env, level10Variable+"=1")
 			}
 			for _, file := range needed {
 				if _, err := os.Stat(file); err != nil {

@@ -45,6 +45,7 @@ type listClients struct {
 	lastNumber atomic.Int64
 	races      operatorRaces
 	hasLists   bool // true if the classes use stored lists
+	hasLevel10 bool // see [level10Variable]
 
 	mu       sync.Mutex
 	calls    []history.ListCall

@@ -5,12 +5,14 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
+	"github.com/limpet-dev/limpet/fsm/feature"
 )
 
 // A stored class also appends its values to stored lists, and each method returns their items; see [history.ItemEvidence]. This
@@ -19,9 +21,13 @@ import (
 const (
 	// withoutListsVariable is set in the environment of the workers if the nodes have no stored lists.
 	withoutListsVariable = "LAB_WITHOUT_LISTS"
-	itemsList            = "items"
+	// level10Variable is set if the nodes can cut lists, and store inner steps.
+	level10Variable       = "LAB_LEVEL_10"
+	itemsList, editedList = "items", "edited"
 	// maxItemsPerPage is so small that most reads need several pages.
 	maxItemsPerPage = 40
+	// aimedNodeOutage is so long that the other nodes complete calls meanwhile.
+	aimedNodeOutage = 3 * time.Second
 )
 
 // nodesHaveLists returns false for the nodes of a release without stored lists.
@@ -34,6 +40,37 @@ func (l *Lab) nodesHaveLists(ctx context.Context) bool {
 		return false
 	}
 	return true
+}
+
+// nodesHaveLevel10 returns false for the nodes of a release that can't cut lists, or store inner steps.
+func (l *Lab) nodesHaveLevel10(ctx context.Context) (hasLevel bool, _ error) {
+	err := l.callAnyNode(ctx, answerPatience, func(ctx context.Context, c limpetv1.AdminClient) error {
+		cluster, err := c.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{WithoutHashes: true})
+		hasLevel = int(cluster.GetLevel()) >= feature.ListCuts.Level()
+		return err
+	})
+	if err == nil && !hasLevel {
+		l.logf("cuts of lists, inner steps and yielding steps aren't tested, because %s has an older level", l.cfg.Bin)
+	}
+	return hasLevel, err
+}
+
+// aimNodeFaults kills the leader while the class in Go cuts its lists, and then replaces a node with an empty one. The final reads
+// also go to this node.
+func (r *classRun) aimNodeFaults(ctx context.Context) {
+	l, chance := r.lab, r.clients.newClient(goClassName, 0).rand
+	if !r.clients.cutsLists(goClassName) || r.isShort() {
+		return
+	}
+	for _, f := range []faultKind{{name: leaderKill, begin: l.killNode(true)}, {name: diskForgotten, begin: l.forgetRandomDisk}} {
+		end := l.inject(ctx, f.name, func() (string, func(), error) { return f.begin(ctx, chance) })
+		_ = sleep(ctx, aimedNodeOutage)
+		end()
+	}
+}
+
+func (g *listClients) cutsLists(class string) bool {
+	return g.hasLists && g.hasLevel10 && class == goClassName
 }
 
 // readItemsAtRandomNode records one read of a key's stored list, if the class has stored lists.
@@ -63,6 +100,13 @@ func (c *listClient) readItems(ctx context.Context, key string, n *node) error {
 	ctx, cancel := context.WithTimeout(c.lab.asAdmin(ctx), requestTimeout)
 	defer cancel()
 	call := history.ListCall{Class: c.class, Key: key, Method: "ReadList at " + n.name, Began: c.now()}
+	if c.cutsLists(c.class) { // the list fits into one page, because a key gets only callsPerKey calls
+		page, err := limpetv1.NewMemberClient(n.conn).ReadList(ctx, &limpetv1.ReadListRequest{Space: c.class, Key: key, List: editedList, Limit: limpetv1.MaxPageItems})
+		if err != nil {
+			return err
+		}
+		call.EditedAtNode = &history.EditedList{Items: parseItems(page), Generation: page.GetGeneration()}
+	}
 	for !call.OK {
 		page, err := limpetv1.NewMemberClient(n.conn).ReadList(ctx, &limpetv1.ReadListRequest{
 			Space: c.class, Key: key, List: itemsList, Start: int64(len(call.List)), Limit: 1 + c.rand.Int32N(maxItemsPerPage),
@@ -70,16 +114,21 @@ func (c *listClient) readItems(ctx context.Context, key string, n *node) error {
 		if err != nil {
 			return err
 		}
-		for _, item := range page.GetItems() {
-			value, _ := strconv.Atoi(item) // the judges refuse 0, because no call sends it
-			call.List = append(call.List, value)
-		}
+		call.List = append(call.List, parseItems(page)...)
 		call.Pages = append(call.Pages, history.ItemPage{Length: int(page.GetLength()), Generation: page.GetGeneration()})
 		call.OK = len(page.GetItems()) == 0 || len(call.List) >= int(page.GetLength())
 	}
 	call.Ended = c.now()
 	c.record(call)
 	return nil
+}
+
+func parseItems(page *limpetv1.ReadListResponse) (values []int) {
+	for _, item := range page.GetItems() {
+		value, _ := strconv.Atoi(item) // the judges refuse 0, because no call sends it
+		values = append(values, value)
+	}
+	return values
 }
 
 // ItemCounts shows how much the stored lists of a class were used.
@@ -91,12 +140,19 @@ type ItemCounts struct {
 	// them has asked a node. SharedAfterMove counts the shared methods among them.
 	ReadsAfterMove  int `json:"reads_after_move"`
 	SharedAfterMove int `json:"shared_after_move"`
+	// Pops and Truncates count the completed cuts of the list "edited".
+	Pops      int `json:"pops,omitempty"`
+	Truncates int `json:"truncates,omitempty"`
 }
 
 // String returns the counts as a part of a sentence.
 func (c *ItemCounts) String() string {
-	return fmt.Sprintf("%d items in stored lists, read %d times at nodes and %d times in methods after a move (%d shared)",
-		c.Items, c.NodeReads, c.ReadsAfterMove, c.SharedAfterMove)
+	cuts := ""
+	if c.Pops > 0 {
+		cuts = fmt.Sprintf(", cut by %d pops and %d truncates", c.Pops, c.Truncates)
+	}
+	return fmt.Sprintf("%d items in stored lists%s, read %d times at nodes and %d times in methods after a move (%d shared)",
+		c.Items, cuts, c.NodeReads, c.ReadsAfterMove, c.SharedAfterMove)
 }
 
 func countItems(calls []history.ListCall) *ItemCounts {
@@ -105,6 +161,14 @@ func countItems(calls []history.ListCall) *ItemCounts {
 		length := 0
 		for _, call := range ofKey {
 			hadItemsEarlier := func(c history.ListCall) bool { return c.Stored != nil && c.Stored.Length > 0 && c.Fence < call.Fence }
+			if call.Value != 0 && call.Stored != nil && call.Stored.Edited != nil {
+				switch removed := history.EditedRemoved(len(call.List)); {
+				case removed == 1:
+					counts.Pops++
+				case removed > 1:
+					counts.Truncates++
+				}
+			}
 			if len(call.Pages) > 0 {
 				counts.NodeReads++
 				length = max(length, len(call.List))

@@ -66,6 +66,9 @@ func (c *ClassResult) String() string {
 	}
 	if s := c.Steps; s != nil {
 		details += fmt.Sprintf(" %d steps, %d of them from an earlier attempt and %d interrupted; %d attempts stopped at a step;", s.Returned, s.FromEarlierAttempt, s.Interrupted, s.Stopped)
+		if s.Inner.Returned > 0 {
+			details += fmt.Sprintf(" inner steps: %v; yielding steps: %v;", s.Inner, s.Yielding)
+		}
 	}
 	return fmt.Sprintf("%s (%s): %d calls of %d keys, %d of them failed or unanswered; %d timers;%s %d faults; anomalies: %s; longest wait %.1f s (key %s, from %.1f s).",
 		c.Language, c.Kind, c.Calls, c.Keys, c.Uncertain, c.Timers, details, c.Faults, cmp.Or(strings.Join(anomalies, ", "), "none"),

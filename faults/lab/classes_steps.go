@@ -16,8 +16,8 @@ import (
 // This file aims faults at the steps of methodPay, and judges the steps by the records of the workers.
 
 const (
-	// minDurationForStepFaults keeps the aimed faults out of short runs, because most of them last as long as a lease.
-	minDurationForStepFaults = 10 * time.Second
+	// minDurationForAimedFaults keeps the aimed faults out of short runs, because most of them last as long as a lease.
+	minDurationForAimedFaults = 10 * time.Second
 	// cutAfterTrap is how long a worker that has left its trap still suffers its fault.
 	cutAfterTrap = time.Second
 	maxStepSleep = 60 * time.Millisecond
@@ -31,7 +31,12 @@ type stepFault struct {
 	begin func(*workerProcess) (end func())
 }
 
-func (l *Lab) stepFaults() []stepFault {
+func (r *classRun) isShort() bool {
+	return r.lab.cfg.Duration != 0 && r.lab.cfg.Duration < minDurationForAimedFaults
+}
+
+func (r *classRun) stepFaults() []stepFault {
+	l := r.lab
 	kill := func(w *workerProcess) func() {
 		l.stopWorkerProcess(w, syscall.SIGKILL)
 		return func() { l.reviveWorkerProcess(w) }
@@ -39,6 +44,9 @@ func (l *Lab) stepFaults() []stepFault {
 	faults := []stepFault{
 		{workersKill, stepTrap{step: stepPay}, kill},
 		{workersFreeze, stepTrap{step: stepConfirm}, l.freezeWorkerProcess},
+	}
+	if r.clients.hasLevel10 {
+		faults = append(faults, stepFault{workersKill, stepTrap{step: stepToolPay}, kill}, stepFault{workersKill, stepTrap{step: stepModel}, kill})
 	}
 	if l.links == nil {
 		return faults
@@ -50,17 +58,16 @@ func (l *Lab) stepFaults() []stepFault {
 }
 
 // aimStepFaults makes sure that later attempts find steps: a call fails after its steps. In a longer run with a second worker, each
-// fault of [Lab.stepFaults] then hits a call of a new key.
+// fault of [classRun.stepFaults] then hits a call of a new key.
 func (r *classRun) aimStepFaults(ctx context.Context) error {
 	l, c := r.lab, r.clients.newClient(goClassName, 0)
 	limited, cancel := context.WithTimeout(ctx, answerPatience)
 	defer cancel()
 	c.call(limited, "steps", methodPay, listArgument{Value: c.newNumber(), Fails: true})
-	isShort := l.cfg.Duration != 0 && l.cfg.Duration < minDurationForStepFaults
-	if isShort || len(l.workerProcesses) < 2*len(r.languages) {
+	if r.isShort() || len(l.workerProcesses) < 2*len(r.languages) {
 		return nil
 	}
-	for i, f := range l.stepFaults() {
+	for i, f := range r.stepFaults() {
 		if err := r.aimStepFault(ctx, c, fmt.Sprint("steps-", i+1), f); err != nil {
 			return fmt.Errorf("the fault %q at step %s: %w", f.name, f.trap.step, err)
 		}
@@ -121,6 +128,22 @@ type StepCounts struct {
 	FromEarlierAttempt int `json:"from_earlier_attempt"`
 	Interrupted        int `json:"interrupted"`
 	Stopped            int `json:"stopped"`
+	// Inner and Yielding describe these two kinds of steps, which the numbers above include.
+	Inner    StepKindCounts `json:"inner"`
+	Yielding StepKindCounts `json:"yielding"`
+}
+
+// StepKindCounts describes the steps of one kind.
+type StepKindCounts struct {
+	Returned           int `json:"returned"`
+	FromEarlierAttempt int `json:"from_earlier_attempt"`
+	// Unfinished counts the functions that have begun and never ended, mostly because their worker was killed.
+	Unfinished int `json:"unfinished"`
+}
+
+// String returns the counts as a part of a sentence.
+func (c StepKindCounts) String() string {
+	return fmt.Sprintf("%d returned, %d from an earlier attempt, %d functions unfinished", c.Returned, c.FromEarlierAttempt, c.Unfinished)
 }
 
 // judgeSteps returns the counts and the anomalies of all steps. It returns an error if no attempt has found an earlier step.
@@ -137,16 +160,29 @@ func (r *classRun) judgeSteps() (*StepCounts, []check.Violation, error) {
 	}
 	counts, hasRun := &StepCounts{}, map[execution]bool{}
 	for _, e := range h {
+		kind := &StepKindCounts{}
+		switch e.Task {
+		case stepToolPlan, stepToolPay:
+			kind = &counts.Inner
+		case stepModel:
+			kind = &counts.Yielding
+		}
 		switch x := (execution{e.TaskRun, e.Task, e.Attempt}); e.Kind {
 		case history.StepFunctionBegan:
 			hasRun[x] = true
+			kind.Unfinished++
+		case history.StepFunctionEnded:
+			kind.Unfinished--
 		case history.MethodStepStopped:
 			counts.Stopped++
 		case history.MethodStepReturned:
-			if counts.Returned++; e.Status == history.StepInterrupted {
+			counts.Returned++
+			kind.Returned++
+			if e.Status == history.StepInterrupted {
 				counts.Interrupted++
 			} else if !hasRun[x] {
 				counts.FromEarlierAttempt++
+				kind.FromEarlierAttempt++
 			}
 		}
 	}

@@ -36,6 +36,7 @@ type storedListClass struct {
 
 	Items  limpet.StoredList[int] `json:"items"`
 	Recent limpet.StoredList[int] `json:"recent"`
+	Edited limpet.StoredList[int] `json:"edited"`
 
 	appends          *limpet.Method[listArgument, listResult]
 	isOpen, isClosed atomic.Bool
@@ -80,8 +81,26 @@ func (c *storedListClass) appendItem(ctx limpet.Context, value int) error {
 	return errors.Join(err, c.Recent.Append(ctx, value))
 }
 
+// editItems cuts the list "edited" and appends to it, unless value is 0; see [history.EditedRemoved]. It returns the popped item, or 0.
+// The state must not have the value yet.
+func (c *storedListClass) editItems(ctx limpet.Context, value int) (popped int, err error) {
+	if value == 0 || os.Getenv(level10Variable) == "" {
+		return 0, nil
+	}
+	switch removed := history.EditedRemoved(len(c.State.List) + 1); {
+	case removed == 1:
+		popped, _, err = c.Edited.Pop(ctx)
+	case removed > 1:
+		var length int
+		if length, err = c.Edited.Len(ctx); err == nil {
+			err = c.Edited.Truncate(ctx, length-removed)
+		}
+	}
+	return popped, errors.Join(err, c.Edited.Append(ctx, value, -value))
+}
+
 // readItems sets out.Stored.
-func (c *storedListClass) readItems(ctx limpet.Context, out *listResult) error {
+func (c *storedListClass) readItems(ctx limpet.Context, out *listResult, popped int) error {
 	if os.Getenv(withoutListsVariable) != "" {
 		return nil
 	}
@@ -95,7 +114,12 @@ func (c *storedListClass) readItems(ctx limpet.Context, out *listResult) error {
 		}
 		out.Stored.Items = append(out.Stored.Items, item)
 	}
-	return errors.Join(lengthErr, lastErr, recentErr)
+	var editedErr error
+	if os.Getenv(level10Variable) != "" {
+		out.Stored.Edited = &history.EditedList{Popped: popped}
+		out.Stored.Edited.Items, editedErr = c.Edited.Read(ctx, 0, 2*length)
+	}
+	return errors.Join(lengthErr, lastErr, recentErr, editedErr)
 }
 
 type storedListMethod = func(*storedListClass, limpet.Context, listArgument) (listResult, error)
@@ -106,12 +130,13 @@ func watched(method storedListMethod) storedListMethod {
 	return func(c *storedListClass, ctx limpet.Context, in listArgument) (listResult, error) {
 		c.running.Store(int64(in.Value))
 		defer c.running.Store(0)
-		if err := c.appendItem(ctx, in.Value); err != nil {
+		popped, err := c.editItems(ctx, in.Value)
+		if err := errors.Join(err, c.appendItem(ctx, in.Value)); err != nil {
 			return listResult{}, err
 		}
 		out, err := method(c, ctx, in)
 		out.InstanceEvidence = c.evidence()
-		return out, errors.Join(err, c.readItems(ctx, &out))
+		return out, errors.Join(err, c.readItems(ctx, &out, popped))
 	}
 }
 
@@ -146,7 +171,7 @@ func (c *storedListClass) peek(ctx limpet.Context, in listArgument) (listResult,
 	out.List, out.Running = state.List, int(c.running.Load())
 	time.Sleep(time.Duration(in.SleepMs) * time.Millisecond)
 	out.Phases = append(out.Phases, c.phase())
-	return out, c.readItems(ctx, &out)
+	return out, c.readItems(ctx, &out, 0)
 }
 
 func declareStoredList(c *limpet.Client, appends *limpet.Method[listArgument, listResult], steps *stepRecorder) limpet.AnyClass {

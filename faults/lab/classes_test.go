@@ -96,6 +96,12 @@ func expectNoAnomalies(t *testing.T, report *lab.Report, verdicts map[string]key
 		if class.Kind == "stored" && (class.Lists == nil || class.Lists.Items == 0 || class.Lists.SharedAfterMove == 0) {
 			t.Errorf("%s: got %v, want items in stored lists that shared calls have read after a move", class.Language, class.Lists)
 		}
+		if l := class.Lists; class.Language == "go" && l != nil && min(l.Pops, l.Truncates) == 0 {
+			t.Errorf("go: got %v, want pops and truncates", l)
+		}
+		if s := class.Steps; s != nil && (s.Inner.Returned == 0 || s.Yielding.FromEarlierAttempt == 0) {
+			t.Errorf("%s: got the inner steps %q and the yielding steps %q, want both, and items from an earlier attempt", class.Language, s.Inner, s.Yielding)
+		}
 		if class.Kind == "stored" && class.Overlapping == 0 {
 			t.Errorf("%s: none of %d shared calls ran beside an ordinary method", class.Language, class.Shared)
 		}

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"bytes"
 	"context"
 	"io"
 	"os"
@@ -138,4 +139,41 @@ func (w *world) checkRestoredKey(restored state.View, b *state.Binding) {
 		w.fail("after the restore of a backup, key %s has the fence %d, and task run %s had %d", name, t.Fence, h[i].TaskRun, h[i].Fence)
 	}
 	w.recorder.Add(history.Event{Kind: history.KeyRestored, Key: name})
+}
+
+// restoreBackup saves a backup, and replaces the state of the cluster with it after the given time. The nodes must have no faults.
+func (w *world) restoreBackup(after time.Duration) {
+	dir, err := os.MkdirTemp("", "limpet-sim-")
+	if err != nil {
+		w.fail("%v", err)
+		return
+	}
+	defer func() { _ = os.RemoveAll(dir) }()
+	path, requested := filepath.Join(dir, "backup"), w.recorder.Since(time.Now())
+	saved, err := backup.Create(path, func(out io.Writer) (clusterapi.Snapshot, error) {
+		return w.runningProcess("n1").node.SaveSnapshot(w.ctx, out)
+	})
+	if err == nil {
+		w.observer.expectRestore(saved.Seq, requested)
+		err = sleep(w.ctx, after)
+	}
+	if err == nil {
+		err = w.call(w.ctx, "c1", w.leader(), func(ctx context.Context, p *nodeProcess) error {
+			file, err := os.ReadFile(path)
+			if err == nil {
+				_, err = p.node.ReceiveSnapshot(bytes.NewReader(file))
+			}
+			if err != nil {
+				return err
+			}
+			return p.node.RestoreSnapshot(ctx, clusterapi.Restore{Sum: saved.Sum, Replace: true, Actor: "sim"})
+		})
+	}
+	if err != nil {
+		w.fail("restore a backup: %v", err)
+	}
+}
+
+func (p *Plan) restoresBackup() bool {
+	return slices.ContainsFunc(p.Steps, func(s Step) bool { return s.Operation == Restore })
 }

@@ -169,6 +169,9 @@ func (b *execution) report(op, node string) {
 		ctx, cancel := context.WithTimeout(b.workerProcess.ctx, 4*time.Second)
 		status := ""
 		err := b.world.call(ctx, b.host, node, func(ctx context.Context, p *nodeProcess) error {
+			if op == history.OpCompleted && listChangeOf(b.commit).IsCut() { // the node must add the rows that it reads from its disk
+				return b.commitAt(ctx, p, e.Output)
+			}
 			cmd := &limpetv1.Command{Kind: cmd.GetKind()}
 			if remember {
 				cmd.RequestId, cmd.Remember = []byte(id), true
@@ -241,4 +244,15 @@ func (b *execution) command(op, output string) *limpetv1.Command {
 			TenantId: b.tenant, TaskRunId: task, Attempt: attempt, Output: []byte(output), Commit: b.commit,
 		}}}
 	}
+}
+
+// crashAndRestart ends the process, and starts the worker again within a second.
+func (b *execution) crashAndRestart() {
+	w := b.world
+	b.endProcess()
+	w.background.Go(func() {
+		if sleep(w.ctx, w.drawDurationBetween(0, time.Second)) == nil {
+			b.start()
+		}
+	})
 }

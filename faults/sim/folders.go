@@ -1,18 +1,12 @@
 package sim
 
 import (
-	"bytes"
-	"context"
-	"io"
-	"os"
 	"slices"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // This file adds a folder to the stored class of storedclass.go, with the calls of clients and operators. folderworker.go has
@@ -218,35 +212,4 @@ func (w *world) probeLostDisk(host string, length time.Duration) {
 			w.fail("key %s has not left its lost disk within %s after a call", keys[disk][i], limit)
 		}
 	}
-}
-
-// restoreBackup saves a backup, and replaces the state of the cluster with it after the given time. The nodes must have no faults.
-func (w *world) restoreBackup(after time.Duration) {
-	path, requested := w.volumes.path("backup"), w.recorder.Since(time.Now())
-	saved, err := backup.Create(path, func(out io.Writer) (clusterapi.Snapshot, error) {
-		return w.runningProcess("n1").node.SaveSnapshot(w.ctx, out)
-	})
-	if err == nil {
-		w.observer.expectRestore(saved.Seq, requested)
-		err = sleep(w.ctx, after)
-	}
-	if err == nil {
-		err = w.call(w.ctx, "c1", w.leader(), func(ctx context.Context, p *nodeProcess) error {
-			file, err := os.ReadFile(path)
-			if err == nil {
-				_, err = p.node.ReceiveSnapshot(bytes.NewReader(file))
-			}
-			if err != nil {
-				return err
-			}
-			return p.node.RestoreSnapshot(ctx, clusterapi.Restore{Sum: saved.Sum, Replace: true, Actor: "sim"})
-		})
-	}
-	if err != nil {
-		w.fail("restore a backup: %v", err)
-	}
-}
-
-func (p *Plan) restoresBackup() bool {
-	return slices.ContainsFunc(p.Steps, func(s Step) bool { return s.Operation == Restore })
 }

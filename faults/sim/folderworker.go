@@ -245,12 +245,7 @@ func (b *execution) loadFolder(x *folderInstance) error {
 		return err
 	}
 	if w.killsDuringLoad.Load() && w.chance(0.4) {
-		b.endProcess()
-		w.background.Go(func() {
-			if sleep(w.ctx, w.drawDurationBetween(0, time.Second)) == nil {
-				b.start()
-			}
-		})
+		b.crashAndRestart()
 	}
 	if sleep(b.ctx, w.drawDurationBetween(0, 200*time.Millisecond)) != nil || !b.waitThawed() || (!w.faultsEnded.Load() && w.chance(0.08)) {
 		return errLoadFailed

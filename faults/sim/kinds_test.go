@@ -134,7 +134,7 @@ func planWithAllOperations(seed uint64) *sim.Plan {
 	if seed%4 == 1 { // the class has the same keys as the other workflows
 		p.Steps = slices.DeleteFunc(p.Steps, func(x sim.Step) bool { return x.Operation == sim.UseStickyKeys })
 		p.Steps = append(p.Steps, sim.Step{At: s, For: 16 * s, Operation: sim.UseStoredClass}, sim.Step{At: 13 * s, Operation: sim.WorkerHandOver, Targets: []string{"w2"}})
-		p.Steps = append(p.Steps, sim.Step{For: 16 * s, Operation: sim.TakeMethodSteps}, sim.Step{At: s, For: 16 * s, Operation: sim.ParkOften}, sim.Step{Operation: sim.UseStoredLists})
+		p.Steps = append(p.Steps, sim.Step{For: 16 * s, Operation: sim.TakeMethodSteps}, sim.Step{At: s, For: 16 * s, Operation: sim.ParkOften}, sim.Step{For: 16 * s, Operation: sim.UseStoredLists})
 		if p.StoreClass(); seed%8 == 5 {
 			p.DeclareFolder(history.Soft)
 			p.Steps = append(p.Steps, sim.Step{At: s, For: 16 * s, Operation: sim.UseFolders}, sim.Step{At: s, For: 16 * s, Operation: sim.UsePorts})

@@ -234,7 +234,7 @@ func (b *execution) callSharedMethod() (e history.Event) {
 	if sleep(b.ctx, took) == nil && b.waitThawed() {
 		b.runClassCode(f)
 	}
-	if !b.readLastItems("a shared method", seen) || !b.waitThawed() || b.ctx.Err() != nil {
+	if !b.readSomeItems("a shared method", seen.stored) || !b.waitThawed() || b.ctx.Err() != nil {
 		return e
 	}
 	if fails := !isCalm && w.chance(s.failureRate); fails {

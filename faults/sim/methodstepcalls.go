@@ -42,7 +42,7 @@ func (t *stepTaker) loadSteps(onlyChecks bool) error {
 	if err != nil || onlyChecks {
 		return err
 	}
-	t.stored = map[methodStepID]*limpetv1.MethodStep{}
+	t.stored, t.allowsInnerSteps = map[methodStepID]*limpetv1.MethodStep{}, answer.GetStoresErrors()
 	for _, x := range answer.GetSteps() {
 		t.stored[methodStepID{x.GetName(), x.GetCount()}] = x
 	}
@@ -103,13 +103,21 @@ func sendAttemptRequest[Request, Answer any](
 		return overGRPC(limpetv1.NewMemberClient(t.sdk.channel()), ctx, r)
 	}
 	err = w.call(ctx, t.host, w.anyNode(), func(ctx context.Context, p *nodeProcess) (err error) {
-		cluster := &call.Cluster{Backend: sdkBackend{p.node, w.observer}, Logger: hclog.NewNullLogger()}
-		service := &class.Service{Cluster: cluster, Reporter: &call.Reporter{Cluster: cluster, Attempts: auth.NewAttemptProver(p.node.View, nil), Metrics: w.metrics}}
-		answer, err = atNode(service, auth.WithClaims(ctx, &auth.Claims{Tenant: state.TenantID(t.tenant)}), r)
+		answer, err = atNode(w.classServiceAt(p), withTenant(ctx, t.tenant), r)
 		return apierror.Status(err)
 	})
 	if err != nil {
 		return nil, err
 	}
 	return answer, nil
+}
+
+// classServiceAt returns the code with which a node serves the libraries of classes. Its methods need a context from withTenant.
+func (w *world) classServiceAt(p *nodeProcess) *class.Service {
+	cluster := &call.Cluster{Backend: sdkBackend{p.node, w.observer}, Logger: hclog.NewNullLogger()}
+	return &class.Service{Cluster: cluster, Reporter: &call.Reporter{Cluster: cluster, Attempts: auth.NewAttemptProver(p.node.View, nil), Metrics: w.metrics, MaxMessage: sdkMaxMessage}}
+}
+
+func withTenant(ctx context.Context, id string) context.Context {
+	return auth.WithClaims(ctx, &auth.Claims{Tenant: state.TenantID(id)})
 }

@@ -29,7 +29,7 @@ func (t *stepTaker) storeCaughtError() bool {
 // reportUnusedSteps reports the stored steps beyond the counts of the names that this attempt has used.
 func (t *stepTaker) reportUnusedSteps(counts map[string]int32) {
 	r := &limpetv1.ReportUnusedStepsRequest{TaskRunId: t.key.task, Attempt: t.key.number, Proof: t.assignment.GetJobRunId()}
-	for _, id := range []methodStepID{{"pay", 1}, {"plan", 2}} {
+	for _, id := range []methodStepID{{payStep, 1}, {planStep, 2}, {toolStep, 2}} {
 		if t.stored[id] != nil && counts[id.name] < id.count {
 			r.Steps = append(r.Steps, &limpetv1.StepName{Name: id.name, Count: id.count})
 		}

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,16 +18,37 @@ import (
 // the requests. Unlike a library, the worker often sends a request although its attempt is cancelled, as if the cancellation
 // had not arrived yet. So the nodes must often refuse a stale attempt.
 
+// The names of the steps.
+const (
+	planStep  = "plan"
+	payStep   = "pay"   // runs at most once
+	toolStep  = "tool"  // its function takes inner steps
+	modelStep = "model" // yields items
+	speakStep = "speak" // yields items, and runs at most once
+)
+
+// methodStepNames returns the steps from which the calls of a key choose. They depend only on the key, so that a timer could
+// mistake the steps of its predecessor for its own.
+func methodStepNames(key string) []string {
+	if strings.ContainsAny(key, "0246") {
+		return []string{toolStep, toolStep, modelStep}
+	}
+	return []string{planStep, planStep, payStep}
+}
+
 // firstSeedWithSteps is higher than the random seeds in testdata/bug-seeds.txt, whose scripts must not change.
 const firstSeedWithSteps = 60
 
-// addMethodSteps makes the methods take steps in half of the scenarios with a class.
+// addMethodSteps makes the methods take steps in half of the scenarios with a class. Half of these kill workers in steps.
 func (d randomizer) addMethodSteps(p *Plan) {
 	hasClass := slices.ContainsFunc(p.Steps, func(s Step) bool {
 		return s.Operation == UseClasses || s.Operation == UseStoredClass || s.Operation == UseLiveClass
 	})
 	if hasClass && p.Seed >= firstSeedWithSteps && d.chance(0.5) {
 		p.Steps = append(p.Steps, Step{For: p.Length, Operation: TakeMethodSteps})
+		if d.chance(0.5) {
+			p.Steps = append(p.Steps, Step{At: p.Length / 4, For: p.Length / 2, Operation: KillDuringSteps})
+		}
 	}
 }
 
@@ -81,12 +103,31 @@ type methodStepID struct {
 	count int32
 }
 
+// String returns the Task of the step's events, such as "1:tool/pay 1".
+func (id methodStepID) String() string {
+	outer, own := limpetv1.SplitStepName(id.name)
+	return strings.Join(append(outer, own), history.InnerStepSeparator) + " " + strconv.Itoa(int(id.count))
+}
+
+// is reports whether the step's own name is one of the names.
+func (id methodStepID) is(names ...string) bool {
+	_, own := limpetv1.SplitStepName(id.name)
+	return slices.Contains(names, own)
+}
+
+func (id methodStepID) isInner() bool {
+	outer, _ := limpetv1.SplitStepName(id.name)
+	return len(outer) > 0
+}
+
 // stepTaker takes the steps of one attempt.
 type stepTaker struct {
 	*execution
 
 	call   string
-	stored map[methodStepID]*limpetv1.MethodStep // nil until the first step has loaded them
+	stored map[methodStepID]*limpetv1.MethodStep // nil until the first step has loaded them; also has this attempt's outcomes
+	// allowsInnerSteps is false if the cluster's level was too low when the steps were loaded.
+	allowsInnerSteps bool
 	// checkedAt is the time at which the worker has sent the latest request that found the attempt current.
 	checkedAt time.Time
 }
@@ -101,7 +142,7 @@ func (b *execution) takeMethodSteps(call string) {
 	stopRecording := context.AfterFunc(b.ctx, func() { w.recorder.Add(b.event(history.CancelledDuringSteps)) })
 	defer stopRecording()
 	// The steps are found by name, so their order can differ between attempts.
-	t, names := &stepTaker{execution: b, call: call}, []string{"plan", "plan", "pay"}
+	t, names := &stepTaker{execution: b, call: call}, methodStepNames(b.metadata()[limpetv1.MetadataPinKey])
 	w.shuffle(names)
 	counts := map[string]int32{}
 	if !t.storeCaughtError() {
@@ -112,17 +153,33 @@ func (b *execution) takeMethodSteps(call string) {
 			_ = sleep(b.workerProcess.ctx, w.drawDurationBetween(0, 2*time.Second))
 		}
 		counts[name]++
-		if !t.takeStep(methodStepID{name, counts[name]}, name == "pay") {
+		if !t.takeStep(methodStepID{name, counts[name]}) {
 			return
 		}
 	}
 	t.reportUnusedSteps(counts)
 }
 
+// takeInnerSteps takes steps in the function of the step outer, up to three levels deep. All outer steps use the same names. It
+// returns false if a step has returned no outcome. An interrupted step is caught.
+func (t *stepTaker) takeInnerSteps(outer methodStepID) bool {
+	names := []string{payStep, speakStep, modelStep}
+	if !outer.isInner() {
+		names = append(names, toolStep)
+	}
+	t.world.shuffle(names)
+	for _, name := range names[:2] {
+		if !t.takeStep(methodStepID{limpetv1.InnerStepName(&limpetv1.StepName{Name: outer.name, Count: outer.count}, name), 1}) {
+			return false
+		}
+	}
+	return true
+}
+
 // takeStep returns false if the step has returned no outcome.
-func (t *stepTaker) takeStep(id methodStepID, isOnce bool) bool {
+func (t *stepTaker) takeStep(id methodStepID) bool {
 	e := t.event(history.MethodStepCalled)
-	if e.Call, e.Task = t.call, id.name+" "+strconv.Itoa(int(id.count)); isOnce {
+	if e.Call, e.Task = t.call, id.String(); id.is(payStep, speakStep) {
 		e.Mode = history.AtMostOnceStep
 	}
 	if !t.waitThawed() {
@@ -141,6 +198,7 @@ func (t *stepTaker) takeStep(id methodStepID, isOnce bool) bool {
 		}
 		return false
 	}
+	t.stored[id] = outcome // for an outer function that runs again
 	e.Kind, e.Output = history.MethodStepReturned, strings.Trim(outcome.GetValue(), `"`)
 	e.Status = map[limpetv1.MethodStep_Status]string{
 		limpetv1.MethodStep_STARTED: history.StepInterrupted, limpetv1.MethodStep_DONE: history.Completed, limpetv1.MethodStep_FAILED: history.Failed,
@@ -194,20 +252,39 @@ func (t *stepTaker) findOutcome(e history.Event, id methodStepID) (*limpetv1.Met
 	}
 }
 
-// runFunction runs the function of a step, which ignores its cancellation. It returns nil if the process ends meanwhile.
+// runFunction runs the function of a step, which ignores its cancellation. The value of a yielding step is the array of its items.
+// runFunction returns nil if the process ends meanwhile, or if an inner step has returned no outcome.
 func (t *stepTaker) runFunction(e history.Event, id methodStepID) *limpetv1.MethodStep {
-	w, took := t.world, t.world.drawDurationBetween(0, 100*time.Millisecond)
+	w, began := t.world, time.Now()
+	e.Kind = history.StepFunctionBegan
+	w.recorder.Add(e)
+	var value string
+	switch {
+	case id.is(toolStep):
+		if t.allowsInnerSteps && !t.takeInnerSteps(id) {
+			return nil
+		}
+		value = strconv.Quote(w.uuid())
+	case id.is(modelStep, speakStep):
+		e.Kind, e.Output = history.StepYielded, w.uuid()
+		w.recorder.Add(e)
+		value = fmt.Sprintf("[%q,%q]", e.Output, w.uuid())
+	default:
+		value = strconv.Quote(w.uuid())
+	}
+	took := w.drawDurationBetween(0, 100*time.Millisecond)
 	if !w.faultsEnded.Load() && w.chance(0.12) { // faults must often hit a function
 		took *= 20
 	}
-	e.Kind = history.StepFunctionBegan
-	w.recorder.Add(e)
+	if w.killsDuringSteps.Load() && (id.isInner() || id.is(modelStep)) && w.chance(0.15) {
+		t.crashAndRestart()
+	}
 	if sleep(t.workerProcess.ctx, took) != nil || !t.waitThawed() {
 		return nil
 	}
-	e.Kind, e.Output = history.StepFunctionEnded, w.uuid()
+	e.Kind, e.Output = history.StepFunctionEnded, strings.Trim(value, `"`)
 	w.recorder.Add(e)
-	outcome := &limpetv1.MethodStep{Name: id.name, Count: id.count, Status: limpetv1.MethodStep_DONE, Value: strconv.Quote(e.Output), DurationUs: took.Microseconds()}
+	outcome := &limpetv1.MethodStep{Name: id.name, Count: id.count, Status: limpetv1.MethodStep_DONE, Value: value, DurationUs: time.Since(began).Microseconds()}
 	if e.Mode == history.AtMostOnceStep && w.chance(0.3) {
 		outcome.Status, outcome.Error = limpetv1.MethodStep_FAILED, "it failed by chance"
 	}

@@ -1,6 +1,7 @@
 package sim_test
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -32,6 +33,13 @@ func TestMethodStepsReachAllCases_Release(t *testing.T) {
 	})
 }
 
+func TestKillsInStepsReachAllCases_Release(t *testing.T) {
+	playUntilReached(t, plansOf(t, "kills-in-inner-and-yielding-steps"), methodStepCases, []string{
+		"killed inner step runs again", "killed inner step is interrupted", "killed yielding step runs again", "killed yielding step is interrupted",
+		"later attempt gets an inner step", "later attempt gets the items", "outer function runs again in its attempt",
+	})
+}
+
 // methodStepCases counts the cases that the steps of methods have reached in a history.
 func methodStepCases(h history.History) map[string]int {
 	counts := map[string]int{}
@@ -42,15 +50,26 @@ func methodStepCases(h history.History) map[string]int {
 	}
 	first, ended := map[string]history.Event{}, map[string]history.Event{} // by call and step: its first beginning, and its latest end
 	retriedAt := map[string]time.Duration{}                                // by run
+	yields := map[string]bool{}                                            // by call and step
 	for _, e := range h {
-		id := e.Call + " " + e.Task
+		id, isInner := e.Call+" "+e.Task, strings.Contains(e.Task, history.InnerStepSeparator)
 		began, hasBegun := first[id]
 		hasJustRun := ended[id].TaskRun == e.TaskRun && ended[id].Attempt == e.Attempt
+		// Only the end of its process keeps a function without inner steps from ending.
+		countKill := func(outcome string) {
+			wasKilled := hasBegun && ended[id].Kind == "" && began.Incarnation != e.Incarnation && !strings.Contains(e.Task, "tool ")
+			count("killed inner step "+outcome, wasKilled && isInner)
+			count("killed yielding step "+outcome, wasKilled && yields[id])
+		}
 		switch e.Kind {
+		case history.StepYielded:
+			yields[id] = true
 		case history.Replayed:
 			retriedAt[e.Run] = e.At
 		case history.StepFunctionBegan:
 			count("function runs again in its attempt", hasJustRun)
+			count("outer function runs again in its attempt", hasJustRun && strings.HasPrefix(e.Task, "tool "))
+			countKill("runs again")
 			if !hasBegun {
 				first[id] = e
 			}
@@ -58,7 +77,12 @@ func methodStepCases(h history.History) map[string]int {
 			ended[id] = e
 		case history.MethodStepReturned:
 			count("earlier outcome wins", hasJustRun && e.Status == history.Completed && ended[id].Output != e.Output)
+			if e.Status == history.StepInterrupted {
+				countKill("is interrupted")
+			}
 			if hasBegun && !hasJustRun {
+				count("later attempt gets an inner step", isInner && e.Status == history.Completed)
+				count("later attempt gets the items", yields[id] && e.Status == history.Completed)
 				count("later attempt gets "+e.Status, began.Run == e.Run)
 				count("next try gets "+e.Status, began.Run != e.Run)
 				count("next try gets an at-most-once step", began.Run != e.Run && e.Mode == history.AtMostOnceStep)

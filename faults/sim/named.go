@@ -24,6 +24,7 @@ func NamedPlans() []Named {
 		{At: 6 * s, For: s, Operation: WorkerHandOver, Targets: []string{"w1"}},
 		{At: 9 * s, For: 2 * s, Operation: CrashLeader},
 	}
+	kills := []Step{{For: 20 * s, Operation: TakeMethodSteps}, {At: s, For: 20 * s, Operation: UseStoredClass}, {At: s, For: 20 * s, Operation: KillDuringSteps}}
 	for i, worker := range slices.Repeat([]string{"w2", "w3", "w1"}, 3) {
 		deploys = append(deploys, Step{At: time.Duration(3+2*i) * s, For: 100 * time.Millisecond, Operation: WorkerCrash, Targets: []string{worker}})
 	}
@@ -131,12 +132,24 @@ func NamedPlans() []Named {
 			{At: 17 * s, For: 500 * time.Millisecond, Operation: CrashAll},
 		}},
 		{"stored-lists-during-faults", []Step{
-			{Operation: UseStoredLists},
+			{For: 17 * s, Operation: UseStoredLists},
 			{At: s, For: 16 * s, Operation: UseStoredClass},
 			{At: s, For: 16 * s, Operation: ParkOften},
 			{At: 5 * s, For: 2 * s, Operation: CrashLeader},
 			{At: 8 * s, For: 4 * s, Operation: Split, Targets: []string{"n3"}},
 			{At: 14 * s, For: 500 * time.Millisecond, Operation: CrashAll},
+		}},
+		{"cut-lists-reach-a-replaced-node", []Step{
+			{For: 21 * s, Operation: UseStoredLists, Keep: true},
+			{At: s, For: 20 * s, Operation: UseStoredClass},
+			{At: s, For: 12 * s, Operation: EraseOften}, // the rounds erase the log that the empty node needs
+			{At: 11 * s, For: 500 * time.Millisecond, Operation: ForgetDisk, Targets: []string{"n3"}},
+			{At: 17 * s, For: 3 * s, Operation: Crash, Targets: []string{"n1"}},
+		}},
+		{"cut-lists-after-a-restore", []Step{
+			{For: 19 * s, Operation: UseStoredLists, Keep: true},
+			{At: s, For: 18 * s, Operation: UseStoredClass},
+			{At: 8 * s, For: 4 * s, Operation: Restore},
 		}},
 		{"damaged-values", []Step{
 			{Operation: UseStoredLists},
@@ -175,6 +188,7 @@ func NamedPlans() []Named {
 			{At: 6 * s, For: 8 * s, Operation: WorkerReplaced, Targets: []string{"w2"}},
 			{At: 11 * s, For: 3 * s, Operation: IsolateLeader},
 		}},
+		{"kills-in-inner-and-yielding-steps", kills},
 		{"live-class-during-deploys", deploys},
 		{"live-class-during-drains", []Step{
 			{At: s, For: 16 * s, Operation: UseLiveClass},
@@ -323,7 +337,7 @@ func diskPlans() []Named {
 // there are three workers with identities and a free workflow. If methods take steps, there are no other calls.
 // The same applies with folders, whose strategy is the step's target, in an overload, and if nodes are upgraded; they then begin at the last level with values in memory.
 // If a step UseLiveClass has an Amount, it is the idle time of all keys, and the workers have no other limit for keys.
-// A step ProbeResources selects the workers, and there are no other calls.
+// A step ProbeResources, or a step UseStoredLists with Keep, selects the workers, and there are no other calls.
 func (n Named) Plan(seed uint64) *Plan {
 	p := newPlanWithoutClasses(seed)
 	p.Nodes = 3
@@ -344,6 +358,12 @@ func (n Named) Plan(seed uint64) *Plan {
 			p.Workers[0].SDK = "python"
 			for i := range p.Workers {
 				p.Workers[i].Keys, p.Workers[i].Slots = "", 8 // so that calls start at once, and many take steps
+			}
+		}
+		if s.Operation == UseStoredLists && s.Keep { // it comes first
+			p.Steps, p.Length, p.SDKClients = slices.Clone(n.Steps), s.For+time.Second, nil
+			for i := range p.Workers {
+				p.Workers[i].Keys, p.Workers[i].Slots = "", 8 // so that calls start at once, and many cut a list
 			}
 		}
 		if s.Operation == Overload { // it comes first

@@ -52,7 +52,7 @@ func (w *world) operatorCalls(host string) map[Operation]func(Step) {
 		UseStoredClass:  func(s Step) { w.useStoredClass(host, s.For) },
 		UseLiveClass:    func(s Step) { w.useLiveClass(host, s.For) },
 		TakeMethodSteps: func(s Step) { w.useMethodSteps(host, s.For) },
-		UseStoredLists:  func(Step) { w.usesStoredLists.Store(true) },
+		UseStoredLists:  func(s Step) { w.useStoredLists(host, s.For) },
 		Overload:        func(s Step) { w.overload(host, s.Targets[0], s.For) },
 		ParkOften:       func(s Step) { w.parkOften(host, s.For) },
 		EraseOften:      func(s Step) { w.eraseOften(host, s.For) },

@@ -91,8 +91,8 @@ func (w *world) takeAllSlots(host string, end time.Time) {
 	w.isClassStored.Store(true)
 	const warmUp = 4 * time.Second
 	parked, withTimer := quietKey(0), quietKey(2)
-	w.importKey(host, parked, &history.KeyData{Destroys: true, List: []string{w.uuid()}})
-	w.importKey(host, withTimer, &history.KeyData{Destroys: true, List: []string{w.uuid()}, Timers: []history.KeyTimer{{Name: "0", ID: w.uuid(), Delay: warmUp}}})
+	w.importKey(host, parked, &history.KeyData{Destroys: true, List: []string{w.uuid()}}, w.drawItems())
+	w.importKey(host, withTimer, &history.KeyData{Destroys: true, List: []string{w.uuid()}, Timers: []history.KeyTimer{{Name: "0", ID: w.uuid(), Delay: warmUp}}}, w.drawItems())
 	for i := range 12 {
 		w.background.Go(func() { w.keepKeyBusy(host, fmt.Sprint("busy-", i), 1, end) })
 	}

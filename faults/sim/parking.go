@@ -16,7 +16,7 @@ import (
 const (
 	// firstSeedWithQuietKeys is higher than all seeds of random scenarios in testdata/bug-seeds.txt, whose scripts must not change.
 	firstSeedWithQuietKeys = 60
-	// quietKeyCount is the number of keys that only the operation ParkOften uses. The other keys are rarely without a worker.
+	// quietKeyCount is the number of keys that only the operations ParkOften and UseStoredLists use. The other keys are rarely without a worker.
 	quietKeyCount = 4
 )
 
@@ -93,7 +93,7 @@ func (w *world) useQuietKey(host, key string) {
 		if w.chance(0.4) {
 			w.changeRandomTimer(change)
 		}
-		w.importKey(host, key, change)
+		w.importKey(host, key, change, w.drawItems())
 		w.callAtExpiry(host, key)
 	case n < 7:
 		w.deleteKey(host, key)

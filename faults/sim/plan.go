@@ -143,7 +143,7 @@ const (
 	UseStoredClass  Operation = "use-stored-class"  // like UseClasses, for the workers of StoreClass
 	UseLiveClass    Operation = "use-live-class"    // like UseStoredClass, with shared methods; the workers need a Class
 	TakeMethodSteps Operation = "take-method-steps" // from now on, methods take steps; for the time For, calls are cancelled and retried
-	UseStoredLists  Operation = "stored-lists"      // from now on, the stored class also has a stored list
+	UseStoredLists  Operation = "stored-lists"      // from now on, the stored class also has a stored list; for the time For, keys are watched and exported
 	Overload        Operation = "overload"          // busy keys use up the resource Targets[0] for the time For; the workers need limitWorkers
 	ParkOften       Operation = "park-often"        // use further stored keys now and then, and park and load keys, for the time For
 	EraseOften      Operation = "erase-often"       // the setting erase-within is short for the time For
@@ -154,7 +154,7 @@ const (
 	UseResources    Operation = "use-resources"     // call keys of many sizes for the time For; the workers need a Resource
 	ProbeResources  Operation = "probe-resources"   // register both classes with a resource; all tasks are short, so waits have a limit
 	KeepBusy        Operation = "keep-busy"         // the keys in Targets, such as model/a@2, have calls for the time For; needs ProbeResources
-	Restore         Operation = "restore"           // create a backup, and restore it after the time For; only folders are checked afterwards
+	Restore         Operation = "restore"           // create a backup, and restore it after the time For; only folders and lists are checked afterwards
 	Backup          Operation = "backup"            // create a backup and read it
 )
 
@@ -193,6 +193,7 @@ const (
 	WorkerReplaced      Operation = "worker-replaced"       // freeze Targets[0] and start a second process with the same identity
 	WorkerCut           Operation = "worker-cut"            // cut Targets[0] from the nodes in Targets[1:]
 	WorkerLosesMessages Operation = "worker-loses-messages" // lose the messages to Targets[0], and then break its connection
+	KillDuringSteps     Operation = "kill-during-steps"     // crash workers in the functions of inner and yielding steps, and start them again
 
 	KillDuringLoad Operation = "kill-during-load" // crash workers while they load a folder, and start them again
 	RollBackVolume Operation = "roll-back-volume" // copy the volume of Targets[0], and restart its workers with the copy after the time For

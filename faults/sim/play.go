@@ -213,6 +213,8 @@ func (w *world) fault(s Step) (begin, end func()) {
 		return func() { w.damageTable(s) }, nil
 	case KillDuringLoad, RollBackVolume, CloneVolume, LoseVolume:
 		return w.volumeFault(s)
+	case KillDuringSteps:
+		return func() { w.killsDuringSteps.Store(true) }, func() { w.killsDuringSteps.Store(false) }
 	case Restore:
 		return func() { w.restoreBackup(s.For) }, nil
 	case Restart:

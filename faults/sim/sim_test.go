@@ -230,6 +230,12 @@ func (c *eventCounts) count(out *sim.Outcome) {
 	for what, n := range storedCases(out.History) {
 		c.counts["stored class: "+what] += n
 	}
+	for what, n := range cutCases(out.History) {
+		c.counts["cut lists: "+what] += n
+	}
+	for what, n := range methodStepCases(out.History) {
+		c.counts["steps of methods: "+what] += n
+	}
 	for what, n := range liveCases(out.History) {
 		c.counts["live class: "+what] += n
 	}

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
 	"google.golang.org/protobuf/proto"
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
@@ -15,7 +14,6 @@ import (
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/class"
 )
 
@@ -170,7 +168,7 @@ func (w *world) disturbStoredKeys(host string) {
 	case n < 3:
 		change := &history.KeyData{Destroys: true, List: []string{w.uuid(), w.uuid()}, Keep: keepOf(key)}
 		w.changeRandomTimer(change)
-		w.importKey(host, key, change)
+		w.importKey(host, key, change, w.drawItems())
 	case n < 5:
 		w.deleteKey(host, key)
 	case n < 7:
@@ -191,16 +189,19 @@ func (w *world) disturbStoredKeys(host string) {
 	}
 }
 
-func (w *world) importKey(host, key string, change *history.KeyData) {
+// importKey imports a key whose stored list has the items, and reports whether that has succeeded.
+func (w *world) importKey(host, key string, change *history.KeyData, items []string) bool {
 	e := history.Event{Op: history.OpImportKey, Call: w.clients.nextCallID(), Data: change}
 	imported, replaces := &limpetv1.ImportedKey{Space: keySpace, Key: key, Commit: w.newCommit(stateCopy{}, change)}, w.chance(0.8)
 	imported.Commit.Destroy = false
+	w.addImportedItems(imported.GetCommit(), items)
 	w.uploadItems(host, imported)
-	w.clients.propose(w.ctx, host, e, func() *limpetv1.Command {
+	_, ok := w.clients.propose(w.ctx, host, e, func() *limpetv1.Command {
 		return &limpetv1.Command{Kind: &limpetv1.Command_ImportStoredKeys{ImportStoredKeys: &limpetv1.ImportStoredKeys{
 			TenantId: tenant, Keys: []*limpetv1.ImportedKey{imported}, Replace: replaces, Actor: "sim", Operation: e.Call,
 		}}}
 	})
+	return ok
 }
 
 func (w *world) deleteKey(host, key string) {
@@ -236,8 +237,7 @@ type keyRead struct {
 // the key again, together with the node's state.
 func (w *world) getState(ctx context.Context, host, key string) (info *limpetv1.StoredKeyInfo, again keyRead, err error) {
 	err = w.call(ctx, host, w.anyNode(), func(ctx context.Context, p *nodeProcess) (err error) {
-		cluster := &call.Cluster{Backend: sdkBackend{p.node, w.observer}, Logger: hclog.NewNullLogger()}
-		if info, _, err = class.StoredKey(ctx, cluster, tenant, keySpace, key); err != nil {
+		if info, _, err = class.StoredKey(ctx, w.classServiceAt(p).Cluster, tenant, keySpace, key); err != nil {
 			return err
 		}
 		r, err := p.node.ReadValues(ctx)
@@ -322,7 +322,7 @@ func (w *world) recordRead(e history.Event, key string, info *limpetv1.StoredKey
 // decodeList returns the list in the fields of a state, without the padding of its items.
 func (w *world) decodeList(fields []*limpetv1.StateField) (list []string) {
 	var last, wantLast string
-	values := map[string]any{listField: &list, lastField: &last, lengthField: new(int)}
+	values := map[string]any{listField: &list, lastField: &last, listCopyField: new(listCopy)}
 	for _, f := range fields {
 		if err := json.Unmarshal([]byte(f.GetValue()), values[f.GetName()]); err != nil {
 			w.fail("the stored field %s is %q: %v", f.GetName(), f.GetValue(), err)

@@ -3,7 +3,9 @@ package sim_test
 import (
 	"maps"
 	"slices"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/faults/sim"
@@ -49,7 +51,70 @@ func TestStoredListsReachAllCases_Long(t *testing.T) {
 
 func listCases() []string {
 	const readBy = "values " + history.ItemsReadBy
-	return []string{readBy + "a method", readBy + history.OpReadState, readBy + history.OpBackup, "values " + history.ItemsStale, "values " + history.ItemsImported}
+	return []string{
+		readBy + "a method", readBy + history.OpReadState, readBy + history.OpBackup, "values " + history.ItemsStale, "values " + history.ItemsImported,
+		"values " + history.CutInRow, "values " + history.CutBetweenRows, "values " + history.CutAcrossRows,
+		"values " + history.CutOfMany, "values " + history.CutWithAppend, "values " + history.CutWithoutAppend,
+	}
+}
+
+func TestCutListsReachAllCases_Release(t *testing.T) {
+	playUntilReached(t, plansOf(t, "cut-lists-reach-a-replaced-node"), cutCases, []string{
+		"read by a method", "read by " + history.OpReadState, "read by " + history.OpExportKey, "read by " + history.OpBackup,
+		history.LoadedForCall, "cut after a load", "watcher gets the event of a cut", "values " + history.ValuesReceived, "export is imported",
+	})
+}
+
+func TestCutListsSurviveARestore_Release(t *testing.T) {
+	playUntilReached(t, plansOf(t, "cut-lists-after-a-restore"), cutCases, []string{"restore undoes a cut", "cut after a restore", "read after a restore"})
+}
+
+// cutCases counts what has happened to lists after their cuts in a history.
+func cutCases(h history.History) map[string]int {
+	counts := map[string]int{}
+	count := func(name string, isReached bool) {
+		if isReached {
+			counts[name]++
+		}
+	}
+	returned, isEventOfCut := map[string]*history.KeyData{}, map[string]bool{} // by run, and by event
+	changes, wasLoaded := map[string]*history.KeyData{}, map[string]bool{}     // by key: its latest commit, and whether a load came before it
+	cutAt, isLoaded := map[string]time.Duration{}, map[string]bool{}           // by key, since its latest change
+	isRestored := false
+	for _, e := range h {
+		switch reader, isRead := strings.CutPrefix(e.Cause, history.CutItemsReadBy); {
+		case e.Kind == history.MethodReturned:
+			returned[e.Run] = e.Data
+		case e.Kind == history.CallCompleted, e.Kind == history.KeyReplaced, e.Kind == history.KeyExpired:
+			changes[e.Key], wasLoaded[e.Key], isLoaded[e.Key] = returned[e.Run], isLoaded[e.Key], false
+			delete(cutAt, e.Key)
+		case e.Cause == history.CutInRow, e.Cause == history.CutBetweenRows:
+			cutAt[e.Key] = e.At
+			count("cut after a load", wasLoaded[e.Key])
+			count("cut after a restore", isRestored)
+			for _, event := range changes[e.Key].Events {
+				isEventOfCut[event] = true
+			}
+		case isRead:
+			counts["read by "+reader]++
+			count("read after a restore", isRestored)
+		case e.Cause == history.CutItemsImported:
+			counts["export is imported"]++
+		case e.Kind == history.ParkingHandled:
+			isLoaded[e.Key] = isLoaded[e.Key] || e.Cause == history.LoadedForCall
+			count(e.Cause, cutAt[e.Key] != 0)
+		case e.Cause == history.ValuesReceived:
+			count("values "+e.Cause, len(cutAt) > 0)
+		case e.Kind == history.EventsWatched:
+			count("watcher gets the event of a cut", slices.ContainsFunc(e.Data.Events, func(event string) bool { return isEventOfCut[event] }))
+		case e.Kind == history.ClusterRestored:
+			isRestored = true
+			for _, at := range cutAt {
+				count("restore undoes a cut", at > e.Since+time.Second)
+			}
+		}
+	}
+	return counts
 }
 
 func parkingCases() []string {

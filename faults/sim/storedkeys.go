@@ -70,6 +70,8 @@ func (d *entryDiff) recordCompletedCall(before state.View, report *limpetv1.Repo
 	}
 	r := d.view.MustRun(d.view.MustTaskRun(id).Run)
 	d.recordStored(history.Event{Kind: history.CallCompleted, Key: r.Sticky.ID.Name(), Run: string(r.ID), TaskRun: string(id), Attempt: report.GetAttempt()})
+	k, _ := before.StoredKey(r.Sticky.ID)
+	d.recordCut(k, listChangeOf(report.GetCommit()))
 }
 
 // recordReplacedKey records the first success of an import or a deletion. A repeated request gets the same result.

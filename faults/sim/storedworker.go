@@ -237,7 +237,7 @@ func (b *execution) callStoredMethod(reported <-chan struct{}) (e history.Event)
 	if sleep(b.ctx, took) == nil && b.waitThawed() {
 		b.runClassCode(f)
 	}
-	if !b.readLastItems("a method", *x.committed) || !b.waitThawed() || b.ctx.Err() != nil {
+	if !b.readSomeItems("a method", x.committed.stored) || !b.waitThawed() || b.ctx.Err() != nil {
 		return e
 	}
 	if !isCalm && w.chance(w.failureRateOf(s)) {
@@ -246,6 +246,7 @@ func (b *execution) callStoredMethod(reported <-chan struct{}) (e history.Event)
 		return e
 	}
 	b.commit = w.newCommit(*x.committed, e.Data)
+	w.addListChange(b.commit, x.committed.stored)
 	switch stored := x.committed.stored.after(b.commit); {
 	case e.Data.Destroys:
 		x.pending, x.isDestroyed = &stateCopy{b.commit.GetVersion(), e.Data.List, stored}, true
@@ -354,7 +355,6 @@ func (w *world) newCommit(base stateCopy, change *history.KeyData) *limpetv1.Com
 	} else if list.GetOperation() == limpetv1.FieldChange_APPEND {
 		c.Changes = append(c.Changes, &limpetv1.FieldChange{Name: lastField, Operation: limpetv1.FieldChange_REMOVE})
 	}
-	w.addListChange(c, base.stored, items)
 	return c
 }
 

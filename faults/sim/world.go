@@ -51,10 +51,11 @@ type world struct {
 	faultsEnded      atomic.Bool // from now on, the methods of the stored class succeed and set no timers
 	takesMethodSteps atomic.Bool
 	// usesStoredLists is true after the operation UseStoredLists.
-	usesStoredLists atomic.Bool
-	isClassStored   atomic.Bool // all methods of the stored class are registered
-	killsDuringLoad atomic.Bool
-	hasModels       atomic.Bool // the second class is registered
+	usesStoredLists  atomic.Bool
+	isClassStored    atomic.Bool // all methods of the stored class are registered
+	killsDuringLoad  atomic.Bool
+	killsDuringSteps atomic.Bool
+	hasModels        atomic.Bool // the second class is registered
 
 	volumes *volumes // nil unless the class has a folder
 
