@@ -8,7 +8,8 @@ from typing import Any
 import limpet
 import pytest
 from limpet._base._step_name import inner_prefix, outer_steps, quote_name
-from limpet._task import current_scope
+from limpet._task import StepRecord, StepStatus, current_scope
+from limpet.testing._fake_steps import FakeSteps
 from scripted import keys_of
 from virtual_time import in_virtual_time, now
 
@@ -216,3 +217,13 @@ async def test_large_value_leaves_less_room_for_text() -> None:
         await keys.run(method)
         _, run, _ = next(iter(keys.cluster._runs.values()))
     assert run.steps.load()[0].streamed.endswith('a",null]')
+
+
+def test_fake_counts_values_and_text_apart() -> None:
+    steps, text = FakeSteps(), "t" * (2 << 20)
+    for number in range(1, 6):
+        steps.put(StepRecord("a", number, StepStatus.DONE, value="v" * (3 << 20), streamed=text))
+    steps.put(StepRecord("b", 1, StepStatus.DONE))
+    assert [len(record.streamed) for record in steps.load()] == [len(text)] * 4 + [len("[null]"), 0]
+    with pytest.raises(limpet.StateError, match="the steps of the call would have"):
+        steps.put(StepRecord("c", 1, StepStatus.DONE, value="v" * (1 << 20)))

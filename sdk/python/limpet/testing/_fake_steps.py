@@ -7,7 +7,8 @@ from limpet._errors import STATE_LIMIT, StateError
 from limpet._instances._kept_errors import MAX_ERROR_BYTES, MAX_ERRORS
 from limpet._task import StepRecord, StepStatus
 
-_MAX_CALL_BYTES = 16 << 20
+_MAX_CALL_BYTES = 16 << 20  # without errors and streamed text
+_MAX_TEXT_BYTES = 8 << 20
 _OVERHEAD_BYTES = 200  # of each step
 
 
@@ -16,7 +17,7 @@ class FakeSteps:
         self.records: dict[tuple[str, int], StepRecord] = {}
         self.errors: dict[tuple[str, int, int], StepRecord] = {}  # of ordinary steps, by name, count and order
         self.has_at_most_once = False  # true once such a step has begun
-        self._bytes = 0
+        self._bytes = self._text_bytes = 0
 
     def put(self, record: StepRecord) -> StepRecord | None:
         """Stores a step, unless it has an outcome already. Then it returns that outcome."""
@@ -31,11 +32,12 @@ class FakeSteps:
             self.errors = errors
             return None
         size = self._bytes + _size_of(record) - (_size_of(earlier) if earlier else 0)
-        if size > _MAX_CALL_BYTES and record.streamed not in ("", "[null]"):  # a step never fails because of its text
-            return self.put(record._replace(streamed="[null]"))
         if size > _MAX_CALL_BYTES:
             problem = f"the steps of the call would have {size} bytes, but the limit is {_MAX_CALL_BYTES}"
             raise StateError(f"the cluster has refused the step {quote_name(record.name)}: {problem}", STATE_LIMIT)
+        if record.streamed and self._text_bytes + len(record.streamed.encode()) > _MAX_TEXT_BYTES:
+            record = record._replace(streamed="[null]")
+        self._text_bytes += len(record.streamed.encode())
         self.records[record.name, record.number], self._bytes = record, size
         self.has_at_most_once |= record.status == StepStatus.STARTED
         return None
@@ -49,9 +51,7 @@ class FakeSteps:
 
 
 def _size_of(record: StepRecord) -> int:
-    return _OVERHEAD_BYTES + sum(
-        len(text.encode()) for text in (record.name, record.value, record.error, record.streamed)
-    )
+    return _OVERHEAD_BYTES + sum(len(text.encode()) for text in (record.name, record.value, record.error))
 
 
 class PlannedKill(NamedTuple):
