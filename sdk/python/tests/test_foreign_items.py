@@ -34,6 +34,7 @@ class AssistantMessage(TypedDict):
 
 
 Message = UserMessage | AssistantMessage
+ARGUMENT = Codec(Message, "input")  # its iterators work only while it exists
 
 
 class Turn(BaseModel):
@@ -69,8 +70,25 @@ async def test_iterables_are_read_as_lists(message: Any) -> None:
         assert await keys.run(read) == [message] * 3
         await keys.reload()
         assert await keys.run(read) == [message] * 3
-    assert Codec(Message, "input").decode(message, {}) == message  # as an argument
+        await keys.run(lambda self: self.items.append(ARGUMENT.decode(message, {})))  # an argument
+        assert await keys.run(lambda self: self.items.last(1)) == [message]
     assert Memory.__pydantic_complete__
+
+
+@pytest.mark.parametrize("root", ["input", "output"])
+def test_arguments_and_results_keep_their_iterators(root: str) -> None:
+    assert next(Codec(Iterable[int] | None, root).decode([1, "unread"], {})) == 1
+    codec, part = Codec(Turn, root), {"type": "text", "text": "a"}
+    parts, text = (codec.decode({"message": {"role": "user", "content": one}}, {}) for one in ([part], "hi"))
+    assert (next(parts.message["content"]), text.message["content"]) == (part, "hi")
+
+
+async def test_storing_a_used_iterator_warns(caplog: pytest.LogCaptureFixture) -> None:
+    message = ARGUMENT.decode({"role": "user", "content": [{"type": "text", "text": "a"}]}, {})
+    list(message["content"])
+    async with keys_of(dict, items=limpet.StoredList(Message)) as keys:
+        await keys.run(lambda self: self.items.append(message))
+    assert ["already read" in line for line in caplog.messages] == [True]
 
 
 @pytest.mark.parametrize("verb", ["append", "return", "yield"])

@@ -85,7 +85,7 @@ class Codec:
 
     @functools.cached_property
     def validator(self) -> Any:
-        return build_validator(self._adapter, self.facts)
+        return build_validator(self._adapter, self.facts, builds_lists=self._root == "state")
 
     def encode(self, value: Any, *, must_be_valid: bool, warn: Warn | None = None) -> Encoded:
         """Raises `ChangedValueError`, or `ValidationError` if the value must be valid and isn't.
