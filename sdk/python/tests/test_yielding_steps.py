@@ -88,6 +88,15 @@ async def test_plain_step_names_the_yielding_form(function: Any) -> None:
     assert "limpet.yielding_step" in (await failure_of(lambda _: limpet.step("a", function))).reason
 
 
+async def test_plain_step_stores_a_model_that_is_an_async_iterable() -> None:
+    @dataclass
+    class Page(Word):
+        def __aiter__(self) -> AsyncIterator[Word]:
+            return generate()
+
+    assert await in_two_attempts(lambda: limpet.step("a", Page, "text")) == [Page("text")] * 2
+
+
 async def test_single_value_is_refused() -> None:
     assert "use limpet.step" in (await failure_of(lambda _: collect(limpet.yielding_step("a", lambda: "ab")))).reason
 
@@ -165,6 +174,38 @@ async def test_leaving_waits_for_the_function(way: str, fails: bool, caplog: pyt
             await keys.run(method)
         assert now() == 3 and (fails or stored_steps(keys)[0][0].endswith("a"))
     assert ["nobody gets the error" in line for line in caplog.messages] == [True] * fails
+
+
+@in_virtual_time
+async def test_calls_wait_for_a_left_step_in_their_order() -> None:
+    calls = []
+
+    async def call(name: str) -> None:
+        await keys.run(lambda _: calls.append((name, now())), "bank")
+
+    async def method(_: Any) -> None:
+        handle, has_ended = limpet.current_call(), asyncio.Event()
+
+        async def generator() -> AsyncIterator[int]:
+            async for number in count_slowly():
+                yield number
+            await call("function")
+            await handle.run(call, "handle")
+            has_ended.set()
+
+        async def call_later(iterations: int) -> None:
+            await has_ended.wait()
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+            await call(str(iterations))
+
+        async for _ in limpet.yielding_step("a", generator):
+            break
+        await asyncio.gather(call("first"), *map(call_later, range(8)))
+
+    async with keys_of(dict) as keys:
+        await keys.run(method)
+    assert calls == [(name, 3) for name in ("function", "handle", "first", *"01234567")]
 
 
 @pytest.mark.parametrize("body_seconds", [0, 10])

@@ -8,7 +8,7 @@ import math
 import time
 import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Hashable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, TypeVar
 
@@ -28,7 +28,7 @@ from limpet._errors import (
     guess_error,
     read_marked_error,
 )
-from limpet._instances._steps import store_errors_before_call
+from limpet._instances._steps import prepare_call
 from limpet._task import Chunk, InstanceInfo, current_scope
 from limpet._wire import thread
 from limpet._wire.addresses import Addresses
@@ -178,8 +178,9 @@ class ClusterTransport:
 
     async def _prepare(self, request: Request) -> _Trigger:
         trigger = self._trigger(request)  # first, so that the call stays a child if its method ends meanwhile
-        if storing := store_errors_before_call():
-            await storing
+        if preparing := prepare_call():
+            await preparing  # a yielding step can take longer than the deadline
+            return replace(trigger, deadline=time.monotonic() + _CHILD_START_SECONDS)
         return trigger
 
     def _trigger(self, request: Request) -> _Trigger:

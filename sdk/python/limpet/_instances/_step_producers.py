@@ -1,13 +1,14 @@
 """The asyncio tasks in which the yielding steps of an attempt run.
 
 Leaving a loop doesn't stop its step, and Python's `break` can't wait. So later code waits in its place: the next use
-of the step's name, each other step once the loop is known to be left, and the end of the method or outer function.
+of the step's name, each other step or call once the loop is known to be left, and the end of the method or outer
+function.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from limpet._base._step_name import quote_name
@@ -27,6 +28,7 @@ class Producer:
     task: asyncio.Task[Any]
     consumer: asyncio.Task[Any] | None = None  # the task that has last asked for an item
     is_left: bool = False  # true once the iterator is closed or dropped
+    call_line: asyncio.Lock = field(default_factory=asyncio.Lock)  # keeps the order of the calls that wait for it
 
     def cancel(self) -> None:
         if not self.task.cancelling():
@@ -37,6 +39,7 @@ class Producers:
     def __init__(self, task: Task) -> None:
         self._task = task
         self._open: dict[Producer, None] = {}  # until the loop has seen the end, or other code has waited for it
+        self._awaited_by_calls: list[Producer] = []  # has one entry for each call that waits
 
     def start(self, parent: Scope, name: str, take: Callable[[], Awaitable[object]]) -> Producer:
         async def produce() -> None:
@@ -73,6 +76,22 @@ class Producers:
 
         if awaited := [one.task for one in running if precedes(one)]:
             await asyncio.wait(awaited)
+
+    def find_before_call(self, parent: Scope) -> list[Producer]:
+        """Returns the steps that a call must wait for. An ended step counts while earlier calls still wait for it."""
+        candidates = [one for one in list(self._open) if not one.task.done()] + self._awaited_by_calls
+        own = [one for one in dict.fromkeys(candidates) if one.parent is parent]
+        return [] if any(one.task in enclosing_producers.get() for one in own) else [one for one in own if one.is_left]
+
+    async def wait_in_line(self, producers: list[Producer]) -> None:
+        for producer in producers:
+            self._awaited_by_calls.append(producer)
+            try:
+                async with producer.call_line:
+                    if not producer.task.done():
+                        await asyncio.wait([producer.task])
+            finally:
+                self._awaited_by_calls.remove(producer)
 
     async def finish(self, parent: Scope) -> None:
         """Waits for the steps of a method or function that has ended. After a cancellation, call `cancel`."""

@@ -52,11 +52,14 @@ def add_item(title: str, item: Any, items: StepItems) -> bool:
 def _encode(subject: str, value: Any, value_type: StepType, option: str) -> tuple[str, Any]:
     # pydantic reads an iterator, such as an HTTP response, to its end. Only a type with its own code can store one.
     if not value_type.can_convert:
-        _refuse_iterator(subject, value)
+        _refuse_iterator(subject, find_iterator(value, "value"))
     try:
         return value_type.encode(value)
     except StateError as error:
-        _refuse_iterator(subject, value)  # the error would quote the content
+        # The error would quote the content. An async iterable isn't refused earlier, because a model can be one.
+        _refuse_iterator(
+            subject, ("value", value) if isinstance(value, AsyncIterable) else find_iterator(value, "value")
+        )
         problem = str(error)
         if value_type.is_any:
             problem = (
@@ -67,8 +70,8 @@ def _encode(subject: str, value: Any, value_type: StepType, option: str) -> tupl
         raise StateError(f"{subject} can't be stored exactly: {problem}{advice}") from None
 
 
-def _refuse_iterator(subject: str, value: Any) -> None:
-    if found := ("value", value) if isinstance(value, AsyncIterable) else find_iterator(value, "value"):
+def _refuse_iterator(subject: str, found: tuple[str, Any] | None) -> None:
+    if found:
         raise StateError(
             f"{subject} can't be stored: {found[0]} has the type {type(found[1]).__name__}, "
             f"which is a stream or an iterator. {_PLAIN_ADVICE}, with the parts that the method needs, "

@@ -12,9 +12,9 @@ The function runs in a `StepScope`, which gives it a copy of the state, records 
 from the method's calls. Only the current attempt can load or store; an older attempt is cancelled when it tries.
 `_step_order` explains the turns, and `_kept_errors` the errors of ordinary steps.
 
-An inner step takes the same way under a longer name; see `_step_name`. Its *parent* is one execution of the outer
+An inner step follows the same path under a longer name; see `_step_name`. Its *parent* is one execution of the outer
 function instead of the method. Each execution counts from 1, so the attempt keeps inner outcomes like stored ones,
-until their outer step has an outcome. A yielding step takes the same way in a task of its own; see `_step_producers`.
+until their outer step has an outcome. A yielding step follows it in a task of its own; see `_step_producers`.
 
 A function that has returned has taken effect, so its result is never thrown away:
 
@@ -115,11 +115,11 @@ def _warn_of_refusal(name: str, parent: Scope) -> None:
     task.warn(f"the step {quote_name(name)} didn't run, because {reason}")
 
 
-def store_errors_before_call() -> Awaitable[None] | None:
+def prepare_call() -> Awaitable[None] | None:
     """Returns the work that the current code must await before it sends a call to another key, if there is any."""
     if not (scope := current_scope()) or not scope.is_open or not isinstance(steps := method_of(scope).steps, Steps):
         return None
-    return steps.store_errors_before_call(scope.prefix if isinstance(scope, StepScope) else "")
+    return steps.prepare_call(scope)
 
 
 @dataclass
@@ -170,6 +170,7 @@ class Steps:
         self._call_id = uuid.UUID(self._task.call_id)
         self._requested: dict[str, int] = {}  # the highest count that the method has asked for, by name
         self._running: dict[str, _RunningStep] = {}
+        self._running_by_parent: dict[int, dict[str, _RunningStep]] = {}  # by the `id` of the scope
         self._order = StepOrder()
         self._kept_errors = KeptErrors(self._task)
         # What earlier attempts have stored, and this attempt hasn't used. Each record has its number in the order.
@@ -202,7 +203,8 @@ class Steps:
                 f"such as {split_name(name)[1] + ':ID'!r}. To retry a step, wait until it has ended, "
                 "because another name gets another ID"
             )
-        self._running[name] = step
+        siblings = self._running_by_parent.setdefault(id(parent), {})
+        self._running[name] = siblings[name] = step
         count = parent.step_counts.get(name, 0) + 1
         self._requested[name] = max(count, self._requested.get(name, 0))
         identity = name, count
@@ -221,18 +223,27 @@ class Steps:
         finally:
             if step.place:
                 self._order.leave(step.place)
+            del siblings[name]
+            if not siblings:
+                del self._running_by_parent[id(parent)]
             self._running.pop(name).ended.set_result(None)
 
-    def store_errors_before_call(self, prefix: str) -> Awaitable[None] | None:
-        """A call in a step goes on only from the step's inner steps. The step's start has stored the other errors."""
+    def prepare_call(self, parent: Scope) -> Awaitable[None] | None:
+        """Waits for the yielding steps whose loops were left, and stores the errors that the call goes on from.
+
+        In a step, these are only the errors of its inner steps. The step's start has stored the other errors.
+        """
+        prefix = parent.prefix if isinstance(parent, StepScope) else ""
+        producers = self.producers.find_before_call(parent)
 
         def is_passed(name: str) -> bool:
             return name.startswith(prefix)
 
-        if self._task.is_cancelled or not self._kept_errors.must_wait(is_passed):
+        if self._task.is_cancelled or not (producers or self._kept_errors.must_wait(is_passed)):
             return None
 
         async def store() -> None:
+            await self.producers.wait_in_line(producers)
             await self._kept_errors.store(is_passed)
             if self._task.is_cancelled:
                 raise asyncio.CancelledError
@@ -274,7 +285,7 @@ class Steps:
             )
 
     def _running_in(self, parent: Scope) -> list[_RunningStep]:
-        return [step for step in self._running.values() if step.parent is parent]
+        return list(self._running_by_parent.get(id(parent), {}).values())
 
     async def report_unused(self) -> None:
         """Reports the steps of earlier attempts that the method hasn't requested. A failure doesn't fail the call."""

@@ -74,8 +74,8 @@ class _Begun(NamedTuple):
 class YieldingStep(Generic[T]):
     """The items of `limpet.yielding_step`. The step begins with the first iteration.
 
-    `break` can't wait for the step, so the next step and the end of the method do. To wait at once, use `async with`
-    or `aclose`. A cancellation of the task that iterates cancels the function.
+    `break` can't wait for the step, so the next step or call and the end of the method do. To wait at once, use
+    `async with` or `aclose`. A cancellation of the task that iterates cancels the function.
     """
 
     _begun: _Begun | None = None

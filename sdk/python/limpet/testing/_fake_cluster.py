@@ -38,7 +38,7 @@ from limpet._errors import (
 from limpet._instances import _failure, _shared_calls
 from limpet._instances._instances import Instances
 from limpet._instances._leftovers import FREE_RETRIES
-from limpet._instances._steps import MAX_STEPS, store_errors_before_call
+from limpet._instances._steps import MAX_STEPS, prepare_call
 from limpet._state._key_state import Commit
 from limpet._state._lists import Lists, ListVersion
 from limpet._state._state_type import Fields
@@ -821,8 +821,8 @@ class _Transport:
         scope = current_scope()
         if scope and isinstance(scope.task, _Attempt) and scope.is_open and not scope.is_hook:
             children, child_key = scope.task.run.children, claim_key(scope, scope.next_child_index(), workflow, request)
-        if storing := store_errors_before_call():
-            await storing
+        if preparing := prepare_call():
+            await preparing
         run_id = children[workflow, child_key] = children.get((workflow, child_key)) or self._start(request)
         await asyncio.sleep(0)  # lets the run take its place in the queue of its key
         return run_id
