@@ -63,9 +63,9 @@ func AtMostOnce() StepOption { return func(o *stepOptions) { o.isAtMostOnce = tr
 // A result that fn still returns is stored for later attempts, unless one of them has begun at another worker. If the method fails or
 // is cancelled while steps run in other goroutines, the attempt waits up to 10 seconds for them.
 //
-// T follows the rules for the state of [Stored]; use struct{} for no result. A call can have 10,000 steps with 16 MiB together,
-// and a step 3 MiB for its result. Otherwise, Step returns a [*StateError]. If fn has run by then, later
-// attempts get this error without running it, until `limpet step forget` removes the error.
+// T follows the rules for the state of [Stored]; use struct{} for no result. A call can have 10,000 steps. Their results can have
+// 3 MiB each, and 16 MiB together. Beyond these limits, Step returns a [*StateError]. If fn has run by then, later attempts get
+// this error without running it, until `limpet step forget` removes the error.
 //
 // The context of fn is also a [Context]. Chunks that fn streams, for example with [StreamValue], are streamed again in later
 // attempts, up to 2 MiB; see [Chunk.Dropped]. Its calls of other keys belong to the step. Goroutines that fn starts must use its
@@ -256,8 +256,7 @@ func (s *methodSteps) resolve(ctx context.Context, step *methodStep, options ste
 //
 //nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func (s *methodSteps) begin(ctx context.Context, step *methodStep, options stepOptions) (earlier *limpetv1.MethodStep, err error) {
-	// A retry of the step or of an outer step is no decision that a later attempt must repeat.
-	err = s.storeKeptErrors(func(failed *methodStep) bool { return failed != step && !step.isInside(failed) })
+	err = s.storeKeptErrors(func(failed *methodStep) bool { return !step.retries(failed) || failed == step && step.hasInnerErrors })
 	if err == nil && !options.isAtMostOnce {
 		err = s.confirmAttempt()
 	}

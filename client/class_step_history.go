@@ -24,7 +24,9 @@ import (
 // one error for each use of the step, and then the outcome.
 //
 // A run of an outer function is to its inner steps what an attempt is to the steps of the method. When it ends, its inner errors
-// are obsolete: kept ones are dropped, and a later attempt that skips the run also skips the stored ones.
+// are obsolete: kept ones are dropped, and a later attempt that skips the run also skips the stored ones. So if a failed run has
+// stored inner errors, its own error is stored before the next run begins. Otherwise, a later attempt would get the card's error
+// from the first run, and pay with the wallet, although the second run has charged the card.
 
 const (
 	// maxUnusedReportTime limits how long the report of unused steps delays the completion of a call.
@@ -128,13 +130,14 @@ func (s *methodSteps) firstKeptError(isDue func(*methodStep) bool) (_ *methodSte
 }
 
 // storeErrorsBeforeCall stores the kept errors if ctx belongs to a method, because the fallback of a step can be a call. In a step,
-// it stores the errors of the inner steps. A cancelled attempt can store nothing, but it can still try to clean up with a call.
+// it leaves out the errors of that step and its outer steps. A cancelled attempt can store nothing, but it can still try to clean
+// up with a call.
 //
 //nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func storeErrorsBeforeCall(ctx context.Context) error {
 	if task := parentOf(ctx); task != nil && task.scope != nil {
 		if steps := task.scope.steps.Load(); steps != nil && steps.task.Err() == nil {
-			return steps.storeKeptErrors(func(failed *methodStep) bool { return task.step == nil || failed.isInside(task.step.methodStep) })
+			return steps.storeKeptErrors(func(failed *methodStep) bool { return task.step == nil || !task.step.retries(failed) })
 		}
 	}
 	return nil
@@ -158,12 +161,22 @@ func (s *methodSteps) storeError(step *methodStep, record *limpetv1.MethodStep) 
 		s.warnOfUnstoredError(step, "the cluster is too old; upgrade its nodes")
 		return false, nil
 	}
+	s.noteStoredError(step) // a request that fails can still have stored the error
 	_, err := s.sendStep(step, record)
 	if refusal, ok := errors.AsType[*StateError](err); ok {
 		s.warnOfUnstoredError(step, refusal.Message)
 		return false, nil
 	}
 	return err == nil, err
+}
+
+// noteStoredError sets hasInnerErrors in the outer steps of a step.
+func (s *methodSteps) noteStoredError(step *methodStep) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for outer := step.outer; outer != nil; outer = outer.outer {
+		outer.hasInnerErrors = true
+	}
 }
 
 func (s *methodSteps) warnOfUnstoredError(step *methodStep, problem string) {
@@ -192,6 +205,7 @@ func (s *methodSteps) takeStoredError(step *methodStep) (items string, _ error) 
 	}
 	stored := readStoredError(record)
 	s.markReplayed(step)
+	s.noteStoredError(step)
 	s.restoreCounters(step, stored.Go.Counters)
 	if record.GetStatus() == limpetv1.MethodStep_RAISED {
 		s.logStoredError(step)

@@ -78,6 +78,11 @@ func (step *methodStep) isInside(outer *methodStep) bool {
 	return step.outer != nil && (step.outer == outer || step.outer.isInside(outer))
 }
 
+// retries reports whether the work of the step is part of a retry of failed. A retry is no decision that a later attempt must repeat.
+func (step *methodStep) retries(failed *methodStep) bool {
+	return step == failed || step.isInside(failed)
+}
+
 // storedName returns the name under which the nodes store a step of the scope.
 func (scope *stepScope) storedName(name string) string {
 	if scope.owner == nil {

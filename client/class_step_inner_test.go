@@ -48,7 +48,7 @@ func TestStepBelongsToItsContextAndTextToTheRunningFunction(t *testing.T) {
 			return errors.Join(do(method, "outer", func(outer context.Context) error {
 				return errors.Join(do(outer, "inner", func(context.Context) error {
 					if id, _ := limpet.StepID(outer); id != stepID(method.RunID(), "1:1:outer\x00inner") {
-						t.Errorf("got the ID %s, want that of the inner step", id)
+						t.Errorf("got the ID %s, want the ID of the inner step", id)
 					}
 					_, first := stepWithResult(method, "a", 1)
 					_, second := stepWithResult(outer, "b", 1)
@@ -125,6 +125,52 @@ func TestInnerErrorIsStoredBeforeACallOfItsOuterFunction(t *testing.T) {
 	})
 }
 
+func TestLaterAttemptTakesNoFallbackOfAnEarlierRunOfTheOuterFunction(t *testing.T) {
+	for want, losesFirstRun := range map[string]bool{"card, wallet, card": false, "card, wallet, wallet, card": true} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			b, ran := newStepBed(t), new(journal)
+			if b.cluster.KillWorkerAfterStep("card"); losesFirstRun { // so the failed run gets the card's error from the store
+				b.cluster.KillWorkerAfterStep("wallet", limpettest.BeforeStoring())
+			}
+			wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+				pay := func(cardError error) error {
+					return do(ctx, "tool", func(tool context.Context) error {
+						if ran.step(tool, "card", cardError) == nil {
+							return nil
+						}
+						if losesFirstRun && ctx.RetryCount() == 0 {
+							return ran.step(tool, "wallet", nil)
+						}
+						return ran.step(tool, "wallet", errInjected)
+					})
+				}
+				if losesFirstRun && ctx.RetryCount() == 1 {
+					b.cluster.KillWorkerAfterStep("card")
+				}
+				_ = pay(errInjected)
+				return pay(nil)
+			}))
+			ran.want(t, want)
+		})
+	}
+}
+
+//nolint:contextcheck // the function uses the method's context on purpose
+func TestErrorOfAStepOfTheMethodIsStoredBeforeACallInAFunction(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b, ran := newStepBed(t), new(journal)
+		b.cluster.KillWorkerAfterStep("tool", limpettest.BeforeStoring())
+		wantNoError(t, b.call(func(method limpet.Context, _ *stepper) error {
+			return do(method, "tool", func(ctx context.Context) error {
+				_ = ran.step(method, "card", errInjected)
+				_, err := b.method.Call(ctx, "other", struct{}{})
+				return err
+			})
+		}))
+		ran.want(t, "card")
+	})
+}
+
 func TestMessagesNameTheOuterSteps(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newStepBed(t)
@@ -190,6 +236,25 @@ func TestOnlyAFailedOuterFunctionWaitsForItsInnerSteps(t *testing.T) {
 			b.wantWarnings(1, "has outlived")
 		})
 	}
+}
+
+func TestRunningStepOfAFailedMethodCanTakeInnerSteps(t *testing.T) {
+	testkit.Within(t, 2*time.Second, func(t *testing.T) {
+		writes := new(journal)
+		b := newStepBed(t, writes.writes())
+		wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+			go func() {
+				_ = do(ctx, "tool", func(ctx context.Context) error {
+					time.Sleep(time.Second)
+					_, err := limpet.Step(ctx, "pay", b.draw)
+					return err
+				})
+			}()
+			synctest.Wait()
+			return failFirstAttempt(ctx)
+		}))
+		writes.want(t, "1:tool\x00pay 1 DONE #1, tool 1 DONE #2")
+	})
 }
 
 func TestLargeResultLeavesLessRoomForText(t *testing.T) {

@@ -132,7 +132,7 @@ func (s *methodSteps) runFunction(ctx context.Context, run *runningStep, fn step
 	task.step, task.childCount, task.classCalls = run, &run.childCount, &run.calls
 	s.mu.Lock()
 	previous := s.byGoroutine[goroutine]
-	s.byGoroutine[goroutine] = task
+	s.byGoroutine[goroutine], run.hasInnerErrors = task, false
 	s.mu.Unlock()
 	hasResult := false
 	defer func() { // also after a panic

@@ -81,6 +81,8 @@ type methodStep struct {
 	scope *stepScope
 	// isNew is true while total counts the step although it isn't stored.
 	isNew bool
+	// hasInnerErrors is true if the latest run of the function has stored or repeated an error of an inner step.
+	hasInnerErrors bool
 	// inner contains the inner steps of all runs of the function. outcome is set once the count has advanced, for the next run of
 	// the outer function.
 	inner   map[stepKey]*methodStep
