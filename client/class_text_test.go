@@ -208,3 +208,32 @@ func TestOlderNodesFailNoCallForItsText(t *testing.T) {
 		})
 	}
 }
+
+func TestStepsOfACallStoreTheirTextUpToALimitOfItsOwn(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		var texts []int
+		b := newStepBed(t, intercept(func(request, reply any, send func() error) error {
+			if _, ok := request.(*limpetv1.PutTextRequest); ok {
+				return nil
+			}
+			err := send()
+			page, _ := reply.(*limpetv1.LoadStepsResponse)
+			for _, step := range page.GetSteps() {
+				texts = append(texts, len(step.GetStreamed()))
+			}
+			return err
+		}))
+		wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) (err error) {
+			for range 5 { // the values and the stored text exceed 16 MiB together
+				_, stepError := limpet.Step(ctx, "a", func(ctx context.Context) (string, error) {
+					return strings.Repeat("x", 2_000_000), streamChunks(ctx, 1, 2_000_000-len(`[""]`))
+				})
+				err = errors.Join(err, stepError)
+			}
+			return errors.Join(err, failFirstAttempt(ctx))
+		}))
+		if want := []int{2_000_000, 2_000_000, 2_000_000, 2_000_000, len("[null]")}; !slices.Equal(texts, want) {
+			t.Errorf("got stored texts of %v bytes, want %v", texts, want)
+		}
+	})
+}
