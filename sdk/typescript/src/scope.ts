@@ -258,6 +258,7 @@ export class StepScope implements ChildCounter {
   hasEnded = false;
   /** True if the function has ended with an error. */
   hasFailed = false;
+  hasInnerSteps = false;
   /** The JSON of the streamed chunks, and the size of a list with all of them. */
   readonly chunks: string[] = [];
   streamedBytes = 1;
@@ -322,8 +323,18 @@ const storage = new AsyncLocalStorage<Scope | StepScope | string>();
  * currentPlace returns the step, method or hook that the calling code belongs to. It skips steps that have ended, because
  * timers, listeners and queues keep their context, and also run the method's own work in it.
  */
-export function currentPlace(): Scope | StepScope | undefined {
+function currentPlace(): Scope | StepScope | undefined {
   return currentStep() ?? currentScope();
+}
+
+/**
+ * placeOfSteps is like currentPlace, but doesn't skip an ended step that has taken inner steps. A late step is refused there,
+ * because the function's next execution would take it again with another ID. Programs of release 0.3.0 have no such steps.
+ */
+export function placeOfSteps(): Scope | StepScope | undefined {
+  const origin = storage.getStore();
+  const owner = origin instanceof StepScope && origin.chain.find((step) => !step.hasEnded || step.hasInnerSteps);
+  return owner || currentScope();
 }
 
 export function currentScope(): Scope | undefined {

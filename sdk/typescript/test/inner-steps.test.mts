@@ -100,11 +100,17 @@ test('the next step of a branch is refused if its outer function has failed, so 
   let [tries, payments] = [0, 0];
   const branch = async () => {
     await step('reserve', settle);
-    for (let i = 0; i < 20; i++) await null; // the layers of a library
+    await settle();
     return step('pay', () => ++payments);
   };
   const tool = () => Promise.all([branch(), step('crm', () => ++tries > 1 || fail())]);
-  await scripted({}).run('k', () => step('tool', tool).catch(() => step('tool', tool)));
+  await scripted({}).run('k', () =>
+    step('tool', tool).catch(() =>
+      settle()
+        .then(settle)
+        .then(() => step('tool', tool)),
+    ),
+  );
   assert.equal(payments, 1);
 });
 

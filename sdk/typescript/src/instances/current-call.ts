@@ -1,5 +1,5 @@
 import { NonRetryableError } from '../errors.js';
-import { currentPlace, currentScope, currentStep, type Scope, StepScope, type Task } from '../scope.js';
+import { currentScope, currentStep, placeOfSteps, type Scope, StepScope, type Task } from '../scope.js';
 import { type RunningStep, type StepOptions, type StepResult, takeStep } from './step.js';
 import { titleOfStep } from './step-values.js';
 import { type ItemSource, takeYieldingStep } from './yielding-step.js';
@@ -60,7 +60,7 @@ type StorableCheck<T> = [T] extends [Storable<T>]
  * or rate limiter runs, where `step`, `stepId` and `currentUser` can find another call. It throws outside of a call.
  */
 export function currentCall(): CurrentCall {
-  const [place, scope] = [currentPlace(), currentScope()];
+  const [place, scope] = [placeOfSteps(), currentScope()];
   if (!place || !scope?.task || scope.hasEnded) {
     throw new Error('currentCall is available only during a call, load or save');
   }

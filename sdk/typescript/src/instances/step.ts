@@ -2,7 +2,7 @@ import { types } from 'node:util';
 import { aBoolean, checkOptions, invalid, isText, show } from '../base/options.js';
 import { nextTurn } from '../base/waiting.js';
 import { NonRetryableError } from '../errors.js';
-import { currentPlace, currentStep, outlivedStep, type Scope, StepScope, type Task } from '../scope.js';
+import { currentStep, outlivedStep, placeOfSteps, type Scope, StepScope, type Task } from '../scope.js';
 import { maxStepDepth } from '../state/limits.js';
 import { type StepFrame, warnOfSkippedStep } from './step-frame.js';
 import { outlivedAdvice, titleOfStep } from './step-values.js';
@@ -49,15 +49,15 @@ export function step<T>(name: string, fn: () => T, options?: StepOptions): Promi
 
 /** placeOfFreeStep returns the place of a step without a handle. It warns in the work of a step that has failed. */
 export function placeOfFreeStep(): Scope | StepScope | undefined {
-  const ended = outlivedStep();
-  if (ended?.hasFailed && !ended.scope.hasEnded) {
+  const [place, ended] = [placeOfSteps(), outlivedStep()];
+  if (ended?.hasFailed && ended !== place && !ended.scope.hasEnded) {
     ended.scope.warnOnce(
       `failed ${ended.name}`,
       `${titleOfStep(ended.name)} has failed, but work that its function has started takes a step. That is no inner ` +
         'step, so a retry of the function can repeat its effect. Take call = currentCall() in the function, and use call.step',
     );
   }
-  return currentPlace();
+  return place;
 }
 
 /** takeStep takes a step for the code of a place. With passesId, fn gets a RunningStep. A yielding step has items. */
@@ -89,6 +89,7 @@ export function takeStep(
     if (options !== undefined) checkOptions(titleOfStep(name), options, stepRules);
     steps = stepsAt(place, storedNameAt(place, name));
     frame = steps.frameAt(place as Scope | StepScope);
+    if (place instanceof StepScope) place.hasInnerSteps = true;
   } catch (error) {
     return Promise.reject(error);
   }

@@ -1,6 +1,6 @@
 import { createHash } from 'node:crypto';
 import { outerStepsOf, ownNameOf, prefixInside, showStep } from '../base/step-name.js';
-import { nextTurn, within } from '../base/waiting.js';
+import { within } from '../base/waiting.js';
 import { codes, messageOf, NonRetryableError, StateError, StepInterrupted } from '../errors.js';
 import { type Scope, StepScope, type StepStore, stepStatuses, type Task } from '../scope.js';
 import { itemsOf } from '../state/json.js';
@@ -337,9 +337,7 @@ export class Steps {
       ending = { error };
     }
     const waiting = (running.hasFailed || this.task.signal.aborted) && inner.waitForRunning();
-    // The code after an inner step gets one more turn, in which the frame refuses its next step. After the end of the
-    // function, that step would run outside of it, and then again in the function's next execution.
-    if (waiting) await waiting.then(() => nextTurn());
+    if (waiting) await waiting;
     const outliving = inner.unsettled;
     if (outliving !== undefined && !inner.isOver) inner.warnOfOutlived(outliving);
     this.#running.delete(running);
