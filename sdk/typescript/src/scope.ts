@@ -258,7 +258,10 @@ export class StepScope implements ChildCounter {
   hasEnded = false;
   /** True if the function has ended with an error. */
   hasFailed = false;
+  /** True if this execution or an earlier execution in the attempt has taken an inner step. */
   hasInnerSteps = false;
+  /** True if this execution has stored or replayed an error of an inner step, at any depth. */
+  hasInnerErrors = false;
   /** The JSON of the streamed chunks, and the size of a list with all of them. */
   readonly chunks: string[] = [];
   streamedBytes = 1;
@@ -276,7 +279,7 @@ export class StepScope implements ChildCounter {
 
   constructor(
     readonly scope: Scope,
-    outer: StepScope | undefined,
+    readonly outer: StepScope | undefined,
     step: StepName,
     readonly id: string,
     /** The same object in all executions of this step in one attempt, so that their calls are counted together. */
@@ -295,6 +298,10 @@ export class StepScope implements ChildCounter {
   run<T>(fn: () => T): T {
     const { task } = this.scope;
     return storage.run(this, () => (task?.enter ? task.enter(this, fn) : fn()));
+  }
+
+  noteInnerError(): void {
+    for (const step of this.chain) step.hasInnerErrors = true;
   }
 
   /** recordChunk adds a chunk to this step and to its outer steps. */

@@ -24,6 +24,39 @@ test('inner names belong to their outer step, and a retry of that step repeats n
   assert.deepEqual([results, new Set(ids).size], [[[1, 2, true], 3, [4, 5], 6], 6]);
 });
 
+test('a later attempt takes no fallback of an earlier run of the outer function', async () => {
+  const nestings = [(fn: Loose) => fn(), (fn: Loose) => step('checkout', fn)];
+  for (const [around, losesFirstRun] of nestings.flatMap((one) => [[one, false] as const, [one, true] as const])) {
+    const { cluster, run } = scripted({});
+    const ran: string[] = [];
+    const pay = (name: string, works: boolean) => step(name, () => (ran.push(name) && works) || fail());
+    let attempts = 0;
+    await run('k', async () => {
+      // If the first run is lost, the failed run gets the card's error from the store.
+      const isLost = ++attempts === 1 && losesFirstRun;
+      if (isLost) cluster.killWorkerAfterStep('wallet', { stored: false });
+      const tool = (cardWorks: boolean) =>
+        step('tool', () => around(() => pay('card', cardWorks).catch(() => pay('wallet', isLost))));
+      await tool(false).catch(() => {});
+      if (!isLost && attempts === (losesFirstRun ? 2 : 1)) cluster.killWorkerAfterStep('card');
+      await tool(true);
+    });
+    assert.equal(ran.join(), losesFirstRun ? 'card,wallet,wallet,card' : 'card,wallet,card');
+  }
+});
+
+test("a call in a step's function first stores the error of a step of the method", async (t) => {
+  captureWarnings(t);
+  const { cluster, run } = scripted({});
+  let charges = 0;
+  cluster.killWorkerAfterStep('tool', { stored: false });
+  await run('k', () => {
+    const call = currentCall();
+    return step('tool', () => call.step('card', () => ++charges > 1 || fail()).catch(() => run('wallet', () => {})));
+  });
+  assert.equal(charges, 1);
+});
+
 test('an interrupted inner step can be caught in its outer step, or fails the call', async () => {
   const { cluster, run } = scripted({});
   const pay = () => step('pay', () => 1, { atMostOnce });
@@ -112,6 +145,40 @@ test('the next step of a branch is refused if its outer function has failed, so 
     ),
   );
   assert.equal(payments, 1);
+});
+
+test('a late step is refused if only an earlier run of its function has taken inner steps', async () => {
+  let payments = 0;
+  await scripted({}).run('k', async () => {
+    const gate = new Gate();
+    let late = Promise.resolve(0);
+    await assert.rejects(step('tool', () => step('crm', fail)));
+    const failsEarly = () => {
+      late = gate.opened.then(() => step('pay', () => ++payments));
+      fail();
+    };
+    await assert.rejects(step('tool', failsEarly));
+    gate.open();
+    await late.catch(() => {});
+    await step('tool', () => step('pay', () => ++payments));
+  });
+  assert.equal(payments, 1);
+});
+
+test('a refused step in the work of a failed inner step has no warning that it can be repeated', async (t) => {
+  const warnings = captureWarnings(t);
+  await scripted({}).run('k', async () => {
+    const gate = new Gate();
+    let late = Promise.resolve(0);
+    const crm = () => {
+      late = gate.opened.then(() => step('pay', () => 1));
+      fail();
+    };
+    await assert.rejects(step('tool', () => step('crm', crm)));
+    gate.open();
+    await assert.rejects(late, /outlived the function of the step 'tool'/);
+  });
+  assert.doesNotMatch(warnings.join(), /can repeat/);
 });
 
 test('a step in work that has outlived a failed step runs with a warning', async (t) => {

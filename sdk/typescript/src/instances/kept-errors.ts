@@ -1,5 +1,5 @@
 import { messageOf } from '../errors.js';
-import type { Scope } from '../scope.js';
+import type { Scope, StepScope } from '../scope.js';
 import { maxStepErrors } from '../state/limits.js';
 import type { MethodStep } from '../wire/generated.js';
 import { titleOfStep } from './step-values.js';
@@ -7,6 +7,8 @@ import { titleOfStep } from './step-values.js';
 /** Kept has the unstored errors of the current step of one name. */
 interface Kept {
   readonly errors: MethodStep[];
+  /** The latest execution that has failed. */
+  failed: StepScope;
   /** Why one of the step's errors isn't among them. */
   problem?: string;
 }
@@ -18,6 +20,10 @@ interface Kept {
  * worker then dies, the next attempt must get the error again, or it would also charge the card. So the errors are stored
  * before the method begins anything else that lasts: a step of another name, or a call of another key. Storing each error
  * at once would cost a write in each round of a retry loop, and would protect nothing there.
+ *
+ * But if a failed execution has stored or replayed errors of inner steps, its own error is stored before the next execution.
+ * That makes a later attempt discard those inner errors. Otherwise, it would get the card's error from the first execution,
+ * and pay with the wallet, although the second execution has charged the card.
  *
  * An inexact copy could take the next attempt down a third path, so such an error causes a warning instead.
  */
@@ -32,8 +38,9 @@ export class KeptErrors {
   ) {}
 
   /** keep adds an error. `lacks` names the parts that its copy wouldn't have. */
-  keep(error: MethodStep, lacks: readonly string[]): void {
-    const kept = this.#byName.get(error.name) ?? { errors: [] };
+  keep(failed: StepScope, error: MethodStep, lacks: readonly string[]): void {
+    const kept = this.#byName.get(error.name) ?? { errors: [], failed };
+    kept.failed = failed;
     this.#byName.set(error.name, kept);
     if (lacks.length > 0) kept.problem ??= `its copy would lack ${lacks.join(', ')}`;
     else if (kept.errors.length >= maxStepErrors) kept.problem ??= `a call can store only ${maxStepErrors} errors`;
@@ -51,15 +58,16 @@ export class KeptErrors {
   }
 
   /**
-   * store stores the errors of the matching names. It returns undefined if there is nothing to wait for. The promise
+   * store stores the errors of the matching steps. It returns undefined if there is nothing to wait for. The promise
    * also covers the writes that other branches of the method have begun, and never rejects.
    */
-  store(matches: (name: string) => boolean): Promise<void> | undefined {
+  store(matches: (failed: StepScope) => boolean): Promise<void> | undefined {
     for (const [name, kept] of this.#byName) {
-      if (!matches(name)) continue;
+      if (!matches(kept.failed)) continue;
       this.#byName.delete(name);
       if (kept.problem) this.#warn(name, kept.problem);
       if (kept.errors.length === 0) continue;
+      kept.failed.outer?.noteInnerError();
       const storing: Promise<void> = this.#storeAfter(this.#storing, name, kept.errors).then(() => {
         if (this.#storing === storing) this.#storing = undefined;
       });

@@ -50,7 +50,7 @@ export function step<T>(name: string, fn: () => T, options?: StepOptions): Promi
 /** placeOfFreeStep returns the place of a step without a handle. It warns in the work of a step that has failed. */
 export function placeOfFreeStep(): Scope | StepScope | undefined {
   const [place, ended] = [placeOfSteps(), outlivedStep()];
-  if (ended?.hasFailed && ended !== place && !ended.scope.hasEnded) {
+  if (ended?.hasFailed && !place?.hasEnded) {
     ended.scope.warnOnce(
       `failed ${ended.name}`,
       `${titleOfStep(ended.name)} has failed, but work that its function has started takes a step. That is no inner ` +
@@ -89,7 +89,7 @@ export function takeStep(
     if (options !== undefined) checkOptions(titleOfStep(name), options, stepRules);
     steps = stepsAt(place, storedNameAt(place, name));
     frame = steps.frameAt(place as Scope | StepScope);
-    if (place instanceof StepScope) place.hasInnerSteps = true;
+    if (place instanceof StepScope && !place.hasEnded) place.hasInnerSteps = true;
   } catch (error) {
     return Promise.reject(error);
   }

@@ -171,11 +171,11 @@ export class Steps {
   }
 
   /**
-   * storeErrors must precede each call of another key. `caller` is the step whose function makes the call, which goes on
-   * only from the errors of its inner steps. See `KeptErrors.store`.
+   * storeErrors must precede each call of another key. `caller` is the step whose function makes the call. Its errors and
+   * the errors of its outer steps stay kept. See `KeptErrors.store`.
    */
   storeErrors(caller: StepScope | undefined): Promise<void> | undefined {
-    return this.#kept.store((name) => name.startsWith(caller?.innerPrefix ?? ''));
+    return this.#kept.store((failed) => !isRetriedBy(caller, failed));
   }
 
   /** waitForRunning must follow a failure or a cancellation of the method. See `StepFrame.waitForRunning`. */
@@ -260,6 +260,7 @@ export class Steps {
       const counts = decodeChildCounts(stored);
       if (counts) position.restoreCounts(counts);
       this.#earlier.discardInnerErrors(stored);
+      frame.outer?.noteInnerError();
     } else {
       await this.#streamAgain(stored, frame.outer);
       use.hasOutcome = true;
@@ -289,9 +290,9 @@ export class Steps {
     const { name, count } = position;
     const { atMostOnce, items } = body;
     if (position.isStarted) throw this.#interruptionOf(position);
-    // A loop that retries this step, or one of its outer steps, doesn't go on from their errors.
-    const retried = [name, ...(frame.outer?.chain ?? []).map((outer) => outer.name)];
-    const storing = this.#kept.store((other) => !retried.includes(other));
+    const storing = this.#kept.store((failed) =>
+      failed.name === name ? failed.hasInnerErrors : !isRetriedBy(frame.outer, failed),
+    );
     if (storing) await storing;
     if (!atMostOnce && performance.now() - this.#confirmedAt > confirmedMs) await this.#confirm();
     frame.throwIfRefusing(); // it can have failed while this step was waiting for a node
@@ -312,6 +313,7 @@ export class Steps {
       use.hasBegun = true;
       const guard = this.scope.state && new StepGuard(this.scope.state);
       const running = new StepScope(this.scope, frame.outer, position, this.#idOf(position), position.counts, guard);
+      running.hasInnerSteps = position.inner.size > 0;
       const began = performance.now();
       const fn = items ? () => items.collect(body.fn(), () => frame.throwIfOver()) : body.fn;
       const ending = await this.#execute(running, new StepFrame(running, position.inner), fn);
@@ -354,7 +356,7 @@ export class Steps {
       const error = findStateChange(running, ending) ?? ending.error;
       const encoded = encodeError(error, use.position.encodeCounts());
       const { lacks, ...fields } = items?.addTo(encoded, maxStepErrorBytes) ?? encoded;
-      this.#kept.keep({ ...ended, ...fields, status: stepStatuses.raised }, lacks);
+      this.#kept.keep(running, { ...ended, ...fields, status: stepStatuses.raised }, lacks);
       throw error;
     }
     try {
@@ -362,6 +364,7 @@ export class Steps {
     } catch (error) {
       if (use.hasOutcome || !(error instanceof StateError)) throw error;
       const { lacks: _, ...fields } = encodeError(error, use.position.encodeCounts());
+      running.outer?.noteInnerError();
       await this.#putError({ ...ended, ...fields, status: stepStatuses.unstorable }).catch((problem: unknown) => {
         if (use.frame.isOver) throw error;
         this.scope.warnOnce(
@@ -467,6 +470,11 @@ export class Steps {
     hash[8] = (hash.readUInt8(8) & 0x3f) | 0x80;
     return hash.toString('hex', 0, 16).replace(/^(.{8})(.{4})(.{4})(.{4})/, '$1-$2-$3-$4-');
   }
+}
+
+/** isRetriedBy reports whether the work of `running` is part of a retry of `failed`. A retry doesn't go on from the error. */
+function isRetriedBy(running: StepScope | undefined, failed: StepScope): boolean {
+  return !!running?.chain.some(({ name }) => name === failed.name);
 }
 
 /** findStateChange returns the error for a function that has changed the state. */
