@@ -1,12 +1,12 @@
 import { types } from 'node:util';
 import { aCount, aStoredName, invalid, show } from './base/options.js';
 import { type Definition, titleOf } from './definition.js';
-import { NonRetryableError } from './errors.js';
+import { NonRetryableError, StateError } from './errors.js';
 import { fixField } from './fixed-field.js';
 import { ListReader, outsideReadError } from './list-reader.js';
 import { sharedScopeOf } from './scope.js';
 import { ItemCodec } from './state/item-codec.js';
-import type { JsonItem } from './state/json-item.js';
+import { JsonItem } from './state/json-item.js';
 import type { KeyState } from './state/key-state.js';
 import { maxLists } from './state/limits.js';
 import type { ListChanges } from './state/list-changes.js';
@@ -83,8 +83,9 @@ export class StoredList<Item> implements AsyncIterable<Item> {
     let bytes = 0;
     for (const item of items) {
       const json = codec.encode(item, length + encoded.length);
-      bytes += Buffer.byteLength(json);
-      changes.checkRoom(codec.name, bytes); // the iterable can be endless
+      const itemBytes = Buffer.byteLength(json);
+      bytes += itemBytes;
+      changes.checkRoom(codec.name, bytes, itemBytes); // the iterable can be endless
       encoded.push(json);
     }
     this.#beginChange().add(codec.name, encoded, bytes); // a generator can have called destroy
@@ -176,16 +177,23 @@ export class StoredList<Item> implements AsyncIterable<Item> {
       const { kept, added, length } = this.#beginChange().view(codec.name);
       if (length === 0) return undefined;
       if (length > kept) {
-        const item = codec.decode(added[length - kept - 1] as string, length - 1) as Item;
+        const item = this.#checkPopped(codec.decode(added[length - kept - 1] as string, length - 1, true));
         this.truncate(length - 1);
         return item;
       }
-      const [item] = await this.#beginRead().read(kept - 1, 1);
+      const [last] = await this.#beginRead(true).read(kept - 1, 1);
       const changes = this.#beginChange();
       if (changes.view(codec.name).kept !== kept) continue; // the method has removed the item meanwhile
+      const item = this.#checkPopped(last);
       changes.removeLastStored(codec.name);
       return item;
     }
+  }
+
+  #checkPopped(item: unknown): Item {
+    if (!(item instanceof JsonItem)) return item as Item;
+    const advice = `To remove this item, call this.${this.#field.codec.name}.truncate(${item.position})`;
+    throw new StateError(`${item.error.message}. ${advice}`);
   }
 
   #beginChange(): ListChanges {

@@ -93,7 +93,8 @@ test('a value that would change is refused with its place, and extend adds nothi
     function* endless() {
       for (;;) yield 'x'.repeat(1000);
     }
-    assert.throws(() => list.extend(endless()), { code: 'limpet.state_limit' });
+    assert.throws(() => list.extend(endless()), { code: 'limpet.state_limit', message: /several calls/ });
+    assert.throws(() => list.append('x'.repeat(3 << 20)), { code: 'limpet.state_limit', message: /split the item/ });
   });
   assert.deepEqual(await stored(), ['kept']);
   assert.throws(() => new ItemCodec('ids', 'T', undefined).decode('9007199254740993', 4), /ids\.4 is 9007199254740993/);
@@ -132,7 +133,7 @@ test('a reader can get the items that do not fit as JSON, and pop leaves them', 
   const describe = (item: unknown) => (item instanceof JsonItem ? [item.value, item.position, item.error.code] : item);
   const want = ['a', [{ old: true }, 1, 'limpet.bad_state']];
   await run(async (list) => {
-    await assert.rejects(list.pop(), /lines\.orJson\(\)/);
+    await assert.rejects(list.pop(), /lines\.orJson\(\).*lines\.truncate\(1\)/);
     const view = list.orJson();
     for (const items of [view.last(5), view.read(0, 5), collect(view)])
       assert.deepEqual((await items).map(describe), want);

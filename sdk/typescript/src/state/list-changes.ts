@@ -45,9 +45,13 @@ export class ListChanges {
     return { stored: draft.stored, kept: draft.kept, added: draft.items, length: draft.kept + draft.count };
   }
 
-  /** checkRoom throws a StateError unless the call can add items with `bytes` bytes. */
-  checkRoom(name: string, bytes: number): void {
+  /** checkRoom throws a StateError unless the call can add items with `bytes` bytes. The last has `lastBytes` bytes. */
+  checkRoom(name: string, bytes: number, lastBytes = 0): void {
     if (this.#bytes + bytes <= maxCallItemBytes) return;
+    if (lastBytes > maxCallItemBytes) {
+      const problem = `an item has ${lastBytes} bytes, but the limit is ${maxCallItemBytes}`;
+      throw this.#limitError(name, `${problem}; split the item, or keep it in a store of your own`);
+    }
     const problem = `the call would add ${this.#bytes + bytes} bytes of items, but the limit is ${maxCallItemBytes}`;
     throw this.#limitError(name, `${problem}; add them in several calls, or keep large items in a store of your own`);
   }
