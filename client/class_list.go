@@ -99,7 +99,7 @@ func (l *StoredList[T]) Pop(ctx context.Context) (item T, ok bool, _ error) {
 		if err != nil || r.view.Len() == 0 {
 			return item, false, err
 		}
-		last, err := readItems(ctx, r, r.view.Len()-1, 1, decodeItem[T])
+		last, err := readItems(ctx, r, r.view.Len()-1, 1, decodePoppedItem[T])
 		if err != nil {
 			return item, false, err
 		}

@@ -242,8 +242,14 @@ func decodeItems[T any](id listID, start int, texts []string, decode itemDecoder
 	return items, nil
 }
 
+const adviceForUnfitItem = "; to get such items as JSON, read the list through OrJSON(), or with ReadList[json.RawMessage]"
+
 func decodeItem[T any](id listID, position int, text string) (T, error) {
-	return decodeItemWithAdvice[T](id, position, text, "; to get such items as JSON, read the list through OrJSON(), or with ReadList[json.RawMessage]")
+	return decodeItemWithAdvice[T](id, position, text, adviceForUnfitItem)
+}
+
+func decodePoppedItem[T any](id listID, position int, text string) (T, error) {
+	return decodeItemWithAdvice[T](id, position, text, fmt.Sprintf("%s; to remove this item, call Truncate(ctx, %d)", adviceForUnfitItem, position))
 }
 
 //nolint:unparam // it is an itemDecoder

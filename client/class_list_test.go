@@ -600,6 +600,17 @@ func TestRemovedItemsReturnTheirBytesToTheCall(t *testing.T) {
 	})
 }
 
+func TestAdviceAtTheLimitOfACallFitsTheSizeOfTheItem(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s, half := startDiary(t), strings.Repeat("x", limpetv1.MaxCallItemBytes/2)
+		wantNoError(t, s.run(func(ctx limpet.Context) error {
+			wantText(t, fmt.Sprint(s.diary.Lines.Append(ctx, half, half)), "several calls")
+			wantText(t, fmt.Sprint(s.diary.Lines.Append(ctx, "a", half+half)), "split the item")
+			return nil
+		}))
+	})
+}
+
 type mixedList struct {
 	limpet.Stored[struct{}]
 
@@ -621,7 +632,7 @@ func TestItemsThatDoNotFitAreReadAsJSON(t *testing.T) {
 				return 0, m.Numbers.Append(ctx, 1, 2)
 			}
 			_, _, err := m.Numbers.Pop(ctx)
-			wantText(t, fmt.Sprint(err), "item 1", "OrJSON")
+			wantText(t, fmt.Sprint(err), "item 1", "OrJSON", "Truncate(ctx, 1)")
 			last, lastErr := m.Numbers.OrJSON().Last(ctx, 1)
 			items, err := m.Numbers.OrJSON().Read(ctx, 0, 1)
 			for item, err := range m.Numbers.OrJSON().All(ctx) {

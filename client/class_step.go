@@ -339,7 +339,11 @@ func (s *methodSteps) storeFailure(run *runningStep, outcome *limpetv1.MethodSte
 func (s *methodSteps) useOutcome(step *methodStep, stored *limpetv1.MethodStep) (string, error) {
 	s.markReplayed(step)
 	if stored.GetStatus() == limpetv1.MethodStep_STARTED {
-		return "", &StepInterruptedError{Name: step.ownName(), ID: step.id.String()}
+		interrupted := &StepInterruptedError{Name: step.ownName(), ID: step.id.String()}
+		if step.outer != nil {
+			interrupted.title = step.title()
+		}
+		return "", interrupted
 	}
 	s.advance(step, stored)
 	if stored.GetStatus() == limpetv1.MethodStep_FAILED {

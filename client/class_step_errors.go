@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -39,11 +40,14 @@ var errStepAfterMethod = errors.New("limpet: the method has returned, so its ste
 type StepInterruptedError struct {
 	// Name is the name of the step, without its outer steps, and ID its [StepID].
 	Name, ID string
+	// title has the name and the outer steps of an inner step. It is "" for a step of the method.
+	title string
 }
 
-// Error names the step and its ID.
+// Error names the step, its outer steps and its ID.
 func (e *StepInterruptedError) Error() string {
-	return fmt.Sprintf("the step %q was interrupted, and must not run again; check whether it took effect (step ID %s)", e.Name, e.ID)
+	title := cmp.Or(e.title, strconv.Quote(e.Name))
+	return fmt.Sprintf("the step %s was interrupted, and must not run again; check whether it took effect (step ID %s)", title, e.ID)
 }
 
 // Is reports whether target is [ErrStepInterrupted].
@@ -80,6 +84,8 @@ type wrappedError struct {
 	Run         *RunError             `json:"run,omitempty"`
 	Interrupted *StepInterruptedError `json:"interrupted,omitempty"`
 	RetryAfter  *time.Duration        `json:"retry_after_ns,omitempty"`
+	// InterruptedTitle is the unexported title of Interrupted.
+	InterruptedTitle string `json:"interrupted_title,omitempty"`
 	// Is contains keys of sentinelErrors.
 	Is []string `json:"is,omitempty"`
 	// Chain contains the fingerprints of the error and of all errors that it wraps, if they have one.
@@ -187,7 +193,9 @@ func encodeStepError(err error, counters *childCounters) (text, value, lacks str
 	if delayed, ok := errors.AsType[delayedError](err); ok {
 		stored.Go.RetryAfter = &delayed.after
 	}
-	stored.Go.Interrupted, _ = errors.AsType[*StepInterruptedError](err)
+	if interrupted, ok := errors.AsType[*StepInterruptedError](err); ok {
+		stored.Go.Interrupted, stored.Go.InterruptedTitle = interrupted, interrupted.title
+	}
 	for name, sentinel := range sentinelErrors() {
 		if errors.Is(err, sentinel) {
 			stored.Go.Is = append(stored.Go.Is, name)
@@ -232,7 +240,9 @@ func (stored storedError) rebuild() error {
 	add(stored.Code != "", &AppError{Code: stored.Code, Message: stored.Message})
 	add(stored.Go.State != nil, stored.Go.State)
 	add(stored.Go.Run != nil, stored.Go.Run)
-	add(stored.Go.Interrupted != nil, stored.Go.Interrupted)
+	if e := stored.Go.Interrupted; e != nil {
+		add(true, &StepInterruptedError{Name: e.Name, ID: e.ID, title: stored.Go.InterruptedTitle})
+	}
 	for _, name := range stored.Go.Is {
 		sentinel, isKnown := sentinelErrors()[name]
 		add(isKnown, sentinel)

@@ -89,10 +89,36 @@ func TestInterruptedInnerStepCanBeCaught(t *testing.T) {
 			if b.wantRuns(1); isCaught {
 				wantNoError(t, err)
 			} else {
-				wantCode(t, err, limpet.CodeStepInterrupted, id)
+				wantCode(t, err, limpet.CodeStepInterrupted, id, `"pay" in "tool" was interrupted`)
 			}
 		})
 	}
+}
+
+func TestCopyOfAnInterruptionNamesTheOuterSteps(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newStepBed(t)
+		b.cluster.KillWorkerAfterStep("pay", limpettest.BeforeStoring())
+		var got []string
+		wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+			if ctx.RetryCount() == 1 {
+				b.cluster.KillWorkerAfterStep("next")
+			}
+			err := do(ctx, "tool", func(ctx context.Context) error {
+				_, err := limpet.Step(ctx, "pay", b.draw, limpet.AtMostOnce())
+				return err
+			})
+			if interrupted, ok := errors.AsType[*limpet.StepInterruptedError](err); ok {
+				got = append(got, interrupted.Error())
+			}
+			_, err = stepWithResult(ctx, "next", 1)
+			return err
+		}))
+		if len(got) != 2 || got[0] != got[1] {
+			t.Fatalf("got the messages %q, want the same message in two attempts", got)
+		}
+		wantText(t, got[1], `"pay" in "tool" was interrupted`)
+	})
 }
 
 func TestStoredErrorOfAnOuterStepDiscardsItsInnerErrors(t *testing.T) {

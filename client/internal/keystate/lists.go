@@ -157,6 +157,11 @@ func (c *ListChanges) Append(name string, items []string) error {
 	case len(items) == 0:
 		return nil
 	case bytes > limpetv1.MaxCallItemBytes:
+		for _, item := range items {
+			if len(item) > limpetv1.MaxCallItemBytes {
+				return fmt.Errorf("an item has %d bytes, but the limit is %d; split the item, or keep it in a store of your own", len(item), limpetv1.MaxCallItemBytes)
+			}
+		}
 		return fmt.Errorf("the call would add at least %d bytes to lists, but the limit is %d; use several calls, or smaller items", bytes, limpetv1.MaxCallItemBytes)
 	case view.Len() == 0 && lists >= limpetv1.MaxKeyLists:
 		return fmt.Errorf("the key would have %d lists, but the limit is %d; stored lists that the class doesn't declare count too", lists+1, limpetv1.MaxKeyLists)
