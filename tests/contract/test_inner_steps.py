@@ -259,6 +259,22 @@ def test_errors_inside_a_failed_execution_do_not_reach_the_next_execution(interr
     assert (reports(key), draws(key)) == ([["card2"]] * 2, ["card", "wallet", "refresh", "card"])
 
 
+def test_next_attempt_takes_no_fallback_of_an_execution_that_a_loop_has_retried(interruption):
+    """The card's error is stored, but the second execution has charged the card, so the wallet must not pay too."""
+    key = interruption.key
+    paying = tool(fallback(declined_once(key, "card"), declined_once(key, "wallet")), REPORT, *hold())
+    interruption.run(fallback(paying, paying), DONE)
+    assert (reports(key), draws(key)) == ([["card2"]] * 2, ["card", "wallet", "card"])
+
+
+def test_call_inside_a_step_stores_the_error_of_a_step_of_the_method(interruption, key):
+    wallet, key = key, interruption.key
+    key.set_steps("card", step("fail", "declined"))
+    card = step("handle-step", "card", steps=[draw("card"), step("include", "card")])
+    interruption.run(step("handle"), tool(fallback(card, ask(wallet, draw("charge"))), REPORT, *hold()), DONE)
+    assert (reports(key), draws(key), effects(wallet)) == ([["charge1"]] * 2, ["card"], ["charge"])
+
+
 def test_failed_outer_function_waits_for_its_running_steps(one_caller, key):
     mail = step("detach", "ended", steps=[durable("mail", mark("sent"), step("sleep", "100"), draw("mail"))])
     failing = caught(tool(mail, step("wait", "sent"), step("fail", "no")))

@@ -82,6 +82,36 @@ async def test_retried_outer_step_stores_no_errors_and_repeats_no_inner_outcome(
     assert len(ids) == 1
 
 
+@pytest.mark.parametrize("replays_card_error", [False, True])
+async def test_later_attempt_takes_no_fallback_of_a_retried_execution(replays_card_error: bool) -> None:
+    ran, attempts = [], []
+
+    async def pay(name: str, is_declined: bool) -> None:
+        ran.append(name)
+        if is_declined:
+            raise Declined
+
+    async def tool(is_card_declined: bool) -> None:
+        try:
+            await limpet.step("card", pay, "card", is_card_declined)
+        except Declined:
+            await limpet.step("wallet", pay, "wallet", not replays_card_error or len(attempts) > 1)
+
+    async def method(_: Any) -> None:
+        attempts.append(1)
+        if len(attempts) == 1 + replays_card_error:
+            keys.cluster.kill_worker_after_step("card")
+        elif len(attempts) == 1:
+            keys.cluster.kill_worker_after_step("wallet", stored=False)
+        with pytest.raises(Declined):
+            await limpet.step("tool", tool, True)
+        await limpet.step("tool", tool, False)
+
+    async with keys_of(dict) as keys:
+        await keys.run(method)
+    assert ran == ["card", *["wallet"] * (1 + replays_card_error), "card"]
+
+
 async def test_replayed_outer_error_consumes_the_inner_errors_and_calls_before_it() -> None:
     runs, seen = [], []
 

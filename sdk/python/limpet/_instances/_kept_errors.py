@@ -6,13 +6,17 @@ errors are stored before a step with another name begins, and before the method 
 
 A loop that only retries one step has made no such decision, so it stores nothing. For the same reason, an inner step
 doesn't store the errors of its outer steps. The errors of inner steps matter only until their outer function ends.
+
+There is one exception: if a failed execution has stored or replayed an inner error, its own error is stored before the
+function runs again. Otherwise, a later attempt would get the card's error from the first execution, and pay with the
+wallet, although the second execution has charged the card.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Callable
 
-from limpet._base._step_name import quote_name
+from limpet._base._step_name import outer_steps, quote_name
 from limpet._errors import StateError
 from limpet._task import StepRecord, Task
 
@@ -29,6 +33,7 @@ class KeptErrors:
         self._task = task
         self._records: dict[str, deque[StepRecord]] = {}  # by the name of the step
         self._problems: dict[str, str] = {}  # why an error of the step can't be stored
+        self._with_inner_errors: set[str] = set()  # steps whose latest execution has stored or replayed an inner error
         self._warned: set[str] = set()
         self._storing = asyncio.Lock()
         self._waiters = 0
@@ -55,6 +60,23 @@ class KeptErrors:
         """Forgets the errors of the inner steps of a function that has ended."""
         for name in [name for name in self._records if name.startswith(prefix)]:
             self.drop(name)
+
+    def begin_execution(self, name: str) -> None:
+        self._with_inner_errors.discard(name)
+
+    def note_stored(self, name: str) -> None:
+        """Notes a stored error for the step's outer steps. Call it before the request, which can store it and fail."""
+        self._with_inner_errors.update(outer for outer, _ in outer_steps(name))
+
+    def passed_by_step(self, name: str) -> IsPassed:
+        """Selects the errors that must be stored before the function of a step begins."""
+        retried = {outer for outer, _ in outer_steps(name)}
+        return lambda other: other in self._with_inner_errors if other == name else other not in retried
+
+    def passed_by_call(self, prefix: str) -> IsPassed:
+        """Selects the errors that must be stored before a call. `prefix` belongs to the calling step, or is empty."""
+        retried = {outer for outer, _ in outer_steps(prefix)}
+        return lambda other: other not in retried
 
     def must_wait(self, is_passed: IsPassed) -> bool:
         """Reports whether a step or a call needs `store`. Calls must not overtake waiting calls."""
@@ -84,6 +106,7 @@ class KeptErrors:
         for _ in range(len(records)):  # a parallel branch can add errors without end, or drop them
             if not records or self._task.is_cancelled:
                 return
+            self.note_stored(name)
             try:
                 await self._task.put_step(records[0])
             except StateError as refusal:

@@ -231,14 +231,10 @@ class Steps:
     def prepare_call(self, parent: Scope) -> Awaitable[None] | None:
         """Waits for the yielding steps whose loops were left, and stores the errors that the call goes on from.
 
-        In a step, these are only the errors of its inner steps. The step's start has stored the other errors.
+        In a step, these are all errors except those of that step and its outer steps, which the call may retry.
         """
-        prefix = parent.prefix if isinstance(parent, StepScope) else ""
+        is_passed = self._kept_errors.passed_by_call(parent.prefix if isinstance(parent, StepScope) else "")
         producers = self.producers.find_before_call(parent)
-
-        def is_passed(name: str) -> bool:
-            return name.startswith(prefix)
-
         if self._task.is_cancelled or not (producers or self._kept_errors.must_wait(is_passed)):
             return None
 
@@ -356,6 +352,7 @@ class Steps:
         self._replayed.add(identity)
         await self._wait_for_turn(step)
         errors.popleft()  # a step that has lost a race leaves the error to the next use of its name
+        self._kept_errors.note_stored(record.name)
         self._children |= read_children(record.value, identity)
         # The execution that has ended with this error has consumed the earlier errors of its inner steps.
         prefix = inner_prefix(identity)
@@ -368,11 +365,7 @@ class Steps:
 
     async def _execute(self, step: _RunningStep, identity: Identity, run: Callable[[], Awaitable[Any]]) -> Any:
         (name, count), is_once = identity, step.is_once
-        retried = {name, *(outer for outer, _ in outer_steps(name))}
-
-        def is_passed(other: str) -> bool:
-            return other not in retried
-
+        is_passed = self._kept_errors.passed_by_step(name)
         if self._kept_errors.must_wait(is_passed):
             await self._kept_errors.store(is_passed)
         if not is_once and time.monotonic() - (self._confirmed_at or 0) > _CONFIRMED_SECONDS:
@@ -418,6 +411,7 @@ class Steps:
         name, is_once, began = step.name, step.is_once, time.monotonic()
         result: Any
         cancellation = None
+        self._kept_errors.begin_execution(name)
         with self._open_scope(step, identity) as scope:
             find_change = self._watch_state(scope)
             try:
@@ -542,6 +536,7 @@ class Steps:
                 if record.status != StepStatus.UNSTORABLE:
                     ending.earlier = await self._put(record)
                 elif self._task.stores_errors:
+                    self._kept_errors.note_stored(record.name)
                     await self._put(record)
                     ending.has_stored_error = True
                 else:
