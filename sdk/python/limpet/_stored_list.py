@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar, cast, o
 from pydantic import BaseModel
 
 from limpet._base import _options
-from limpet._errors import StateError
-from limpet._state._lists import MAX_LISTS, CallLists, ListDraft, ListVersion
+from limpet._errors import STATE_LIMIT, StateError
+from limpet._state._lists import MAX_CALL_BYTES, MAX_LISTS, CallLists, ListDraft, ListVersion
+from limpet._state._read_back import DICT_ADVICE
 from limpet._state._step_type import StepType, advise_json_form
 from limpet._stored import Done, Stored, state_in_method
 from limpet._task import Scope, Task, current_scope
@@ -74,15 +75,26 @@ class StoredList(Generic[T]):
             raise TypeError(f"can't extend {self._title()} with a {type(items).__name__}: use append, or pass a list")
         texts, size = [], 0
         for position, item in enumerate(items, lists.draft(self._name).length):
-            try:
-                texts.append(text := self._type.encode(item)[0].encode())
-            except StateError as error:
-                problem = f"{error}{advise_json_form(item, 'append')}"
-                raise StateError(f"item {position} of {self._title()} can't be stored exactly: {problem}") from None
+            texts.append(text := self._encode(position, item))
             lists.check_room(self._name, size := size + len(text))
         # If this code runs in a thread, the method may have ended meanwhile.
         state_in_method(instance, action).lists_of_call().extend(self._name, texts)
         return Done()
+
+    def _encode(self, position: int, item: T) -> bytes:
+        try:
+            text = self._type.encode(item)[0].encode()
+        except StateError as error:
+            problem = str(error).replace(DICT_ADVICE, "declare the list as StoredList(dict)")
+            problem += advise_json_form(item, "append")
+            raise StateError(f"item {position} of {self._title()} can't be stored exactly: {problem}") from None
+        if len(text) > MAX_CALL_BYTES:
+            raise StateError(
+                f"item {position} of {self._title()} has {len(text)} bytes, but the limit is {MAX_CALL_BYTES}: "
+                "split the item over several calls, or store large data elsewhere and append a reference",
+                STATE_LIMIT,
+            )
+        return text
 
     def clear(self) -> Awaitable[None]:
         """Removes all items."""
@@ -107,7 +119,10 @@ class StoredList(Generic[T]):
                 lists = self._lists_to("pop from")
                 # If other code has changed the list during the load, another item may be the last one.
                 if lists.draft(self._name) is draft and (draft.kept, draft.length) == (kept, position + 1):
-                    item = decode_item(self._type, self._title(), position, text, False)
+                    try:
+                        item = decode_item(self._type, self._title(), position, text, False)
+                    except StateError as error:
+                        raise StateError(f"{error}; to remove this item, use truncate({position})") from None
                     lists.truncate(self._name, position)
                     return cast(T, item)
         raise IndexError(f"can't pop from {self._title()}, because it is empty")

@@ -104,11 +104,41 @@ async def test_error_about_an_object_names_its_json_form(verb: str) -> None:
             await keys.run(actions[verb])
 
 
+@pytest.mark.parametrize(
+    ("extra", "problem"),
+    [
+        ({"annotations": []}, "value has the key 'annotations', which its type lacks and would lose: remove the key"),
+        ({"a": "secret", "b": 1}, "value has the keys 'a', 'b', which its type lacks and would lose: remove the keys"),
+        ({"content": [{"type": "text", "text": "a", "index": 0}]}, "has the key 'index'"),
+    ],
+)
+async def test_error_names_the_keys_that_the_type_lacks(extra: dict[str, Any], problem: str) -> None:
+    async with keys_of(dict, items=limpet.StoredList(Message)) as keys:
+        with pytest.raises(limpet.CallError, match=rf"{problem}.*StoredList\(dict\)") as caught:
+            await keys.run(lambda self: self.items.append({"role": "assistant", "content": "hi", **extra}))
+    assert "JSON form" not in str(caught.value) and "secret" not in str(caught.value)
+
+
+@pytest.mark.parametrize("item", [{"a": "1"}, {"a": [None]}])
+async def test_error_about_plain_json_does_not_name_the_json_form(item: Any) -> None:
+    async with keys_of(dict, items=limpet.StoredList(dict[str, int])) as keys:
+        with pytest.raises(limpet.CallError, match="can't be stored exactly") as caught:
+            await keys.run(lambda self: self.items.append(item))
+    assert "JSON form" not in str(caught.value)
+
+
+async def test_shortened_value_ends_with_an_ellipsis() -> None:
+    turn = Turn(message={"role": "user", "content": "x" * 200})
+    async with keys_of(dict) as keys:
+        with pytest.raises(limpet.CallError, match=r"x\.\.\. Return plain data"):
+            await keys.run(lambda _: limpet.step("a", lambda: turn))
+
+
 async def test_item_that_does_not_fit_comes_as_json() -> None:
     async def read(self: Any) -> list[Any]:
         view = self.items.or_json()
-        for failing in self.items.last(2), self.items.pop():
-            with pytest.raises(limpet.StateError, match="or_json"):
+        for failing, advice in (self.items.last(2), "or_json"), (self.items.pop(), r"or_json.*truncate\(1\)"):
+            with pytest.raises(limpet.StateError, match=advice):
                 await failing
         return [await view.last(5), await view.read(0, 5), [item async for item in view]]
 

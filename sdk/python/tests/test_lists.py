@@ -262,6 +262,7 @@ async def test_only_the_method_and_its_threads_can_use_a_list() -> None:
         ("self.items.extend('ab')", "use append"),
         ("self.items.extend({'a': 1})", "use append"),
         ("self.items.extend(endless)", "limit is 3145728"),
+        ("self.items.append('x' * 3145727)", "item 0 .* has 3145729 bytes, but the limit is 3145728: split the item"),
         ("self.state['a'] = self.items", "await last"),
         ("self.publish(self.items)", "await last"),
         ("self.items == []", "await last"),

@@ -273,11 +273,31 @@ def decode_untyped(run_input: str) -> Any:
     return envelope.get("input")
 
 
+def quote_briefly(value: Any) -> str:
+    """Returns up to 100 characters of a value's repr, and an ellipsis if the repr is longer."""
+    text = repr(value)
+    return text if len(text) <= 100 else f"{text[:100]}..."
+
+
+def is_plain_json(value: Any) -> bool:
+    """Reports whether a value has only lists, dicts with string keys, and JSON's scalars. It may contain itself."""
+    members, seen = [value], set()
+    for member in members:
+        if type(member) in (list, dict) and id(member) not in seen:
+            seen.add(id(member))
+            if type(member) is dict and any(type(key) is not str for key in member):
+                return False
+            members += member.values() if type(member) is dict else member
+        elif type(member) not in (list, dict, str, int, float, bool, type(None)):
+            return False
+    return True
+
+
 def explain(root: str, error: ValidationError) -> str:
     problems = []
     for problem in error.errors()[:5]:
         path = ".".join([root, *map(str, problem["loc"])])
-        value = "missing" if problem["type"] == "missing" else f"{problem['input']!r:.100}"
+        value = "missing" if problem["type"] == "missing" else quote_briefly(problem["input"])
         problems.append(f"{path} is {value}: {problem['msg']}")
     return "; ".join(problems)
 

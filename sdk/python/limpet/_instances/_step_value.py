@@ -10,7 +10,7 @@ from limpet._base._values import find_iterator
 from limpet._errors import BAD_STATE, STATE_LIMIT, StateError
 from limpet._instances._step_error import read_code, read_items, rebuild_error
 from limpet._instances._step_items import StepItems
-from limpet._state._read_back import TYPE_ADVICE
+from limpet._state._read_back import without_type_advice
 from limpet._state._step_type import StepType, advise_json_form
 from limpet._task import Scope, StepRecord, StepStatus
 
@@ -63,8 +63,8 @@ def _encode(subject: str, value: Any, value_type: StepType, option: str) -> tupl
         problem = str(error)
         if value_type.is_any:
             problem = (
-                f"{problem.removesuffix(f': {TYPE_ADVICE}')}. {_PLAIN_ADVICE}. For a model, a dataclass, a date or "
-                f"another type that pydantic supports, annotate the function's result, or pass {option}="
+                f"{without_type_advice(problem).removesuffix('.')}. {_PLAIN_ADVICE}. For a model, a dataclass, a date "
+                f"or another type that pydantic supports, annotate the function's result, or pass {option}="
             )
         advice = advise_json_form(value, option.removesuffix("s"))
         raise StateError(f"{subject} can't be stored exactly: {problem}{advice}") from None

@@ -16,7 +16,7 @@ from limpet._errors import STATE_LIMIT, StateError
 MAX_LISTS = 16
 MAX_PAGE_ITEMS = 1000
 APPEND_ITEMS, REPLACE_ITEMS, CUT_ITEMS = 4, 5, 6
-_MAX_CALL_BYTES = 3 << 20
+MAX_CALL_BYTES = 3 << 20
 _CACHED_ITEMS, _CACHED_BYTES = 1000, 256 << 10
 
 # Accepts a generation, a start and a limit. Returns at least one committed item.
@@ -120,10 +120,10 @@ class CallLists:
 
     def check_room(self, name: str, size: int) -> None:
         """Raises `StateError` if the call can't add `size` further bytes."""
-        if (total := self._added_bytes + size) > _MAX_CALL_BYTES:
+        if (total := self._added_bytes + size) > MAX_CALL_BYTES:
             raise StateError(
                 f"with the new items for the list {name!r}, a call of {self._title} would add {total} bytes, "
-                f"but the limit is {_MAX_CALL_BYTES}: use smaller items, or add them in several calls",
+                f"but the limit is {MAX_CALL_BYTES}: use smaller items, or add them in several calls",
                 STATE_LIMIT,
             )
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Container, Iterable
 from datetime import datetime, time
 from typing import Any
 
-from limpet._base._values import is_equal
+from limpet._base._values import is_equal, is_plain_json, quote_briefly
 from limpet._errors import StateError
 from limpet._state._guesses._container_options import Containers
 from limpet._state._objects import (
@@ -29,10 +29,13 @@ from limpet._state._objects import (
     shape_of,
 )
 
-TYPE_ADVICE = "give the field this value's type, or store its JSON form"
+_TYPE_ADVICE = "give the field this value's type"
+_JSON_ADVICE = ", or store its JSON form"
+DICT_ADVICE = "use dict as the type"
 
 MayLink = Callable[[Place, Place], bool]  # reports whether an object may stay in two places
 _TIMES = (datetime, time)
+_MAX_NAMED_KEYS = 10
 
 
 class ReadBack:
@@ -141,6 +144,8 @@ class ReadBack:
         keys, read_keys = list(kept), list(read)
         if keys != read_keys or not _have_same_plain_types(keys, read_keys):
             _check_zones(place, keys)
+            if kept.keys() > read.keys() and all(type(key) is str for key in keys):
+                raise _describe_lost_keys(place, [key for key in keys if key not in read])
             if kept.keys() != read.keys():
                 raise _describe_loss(place, read)
             if keys != read_keys or list(map(type, keys)) != list(map(type, read_keys)):
@@ -191,6 +196,10 @@ class ReadBack:
             self._fixes.append((place, fix))
 
 
+def without_type_advice(problem: str) -> str:
+    return problem.removesuffix(_JSON_ADVICE).removesuffix(f": {_TYPE_ADVICE}")
+
+
 def _has_moved(earlier: Place, parent: Any, name: Any, shape: Shape) -> bool:
     if earlier[1] is None or earlier[1][0] is not parent:
         return True
@@ -227,6 +236,14 @@ def _error(place: Place, problem: str) -> StateError:
     return StateError(f"{name_of(path_of(place))} {problem}")
 
 
+def _describe_lost_keys(place: Place, keys: list[str]) -> StateError:
+    noun = "key" if len(keys) == 1 else "keys"
+    names = ", ".join(map(quote_briefly, keys[:_MAX_NAMED_KEYS]))
+    more = f" and {len(keys) - _MAX_NAMED_KEYS} more" if len(keys) > _MAX_NAMED_KEYS else ""
+    problem = f"has the {noun} {names}{more}, which its type lacks and would lose"
+    return _error(place, f"{problem}: remove the {noun}, or {DICT_ADVICE}")
+
+
 def _describe_loss(place: Place, read: Any) -> StateError:
     kept = place[0]
     members = kept if isinstance(kept, set | frozenset | dict) else [kept]
@@ -235,15 +252,15 @@ def _describe_loss(place: Place, read: Any) -> StateError:
     elif place[1] and place[2] in (getattr(place[1][0], "__pydantic_private__", None) or ()):
         advice = "a private attribute isn't stored, so make it a field, or an attribute of the instance"
     else:
-        advice = TYPE_ADVICE
+        advice = _TYPE_ADVICE if is_plain_json(kept) else _TYPE_ADVICE + _JSON_ADVICE
     # The caller gets this text, so it must not show a value that a serializer masks, or a field that the type omits.
     shown = repr(kept) if type(kept) is float and not math.isfinite(kept) else f"a {type(kept).__name__}"
-    outcome = f"as {read!r:.100}"
+    outcome = f"as {quote_briefly(read)}"
     is_long = len(repr(read)) > 100 and type(kept) is type(read)
     if is_long and isinstance(kept, str | bytes | list | tuple | deque | dict):
         differing = (index for index, pair in enumerate(zip(kept, read, strict=False)) if not is_equal(*pair))
         index = next(differing, min(len(kept), len(read)))
         rest = (read if isinstance(read, str | bytes) else list(read))[index:]
         shown += f" of length {len(kept)}"
-        outcome = f"with length {len(read)}, and from index {index} on as {rest!r:.100}"
+        outcome = f"with length {len(read)}, and from index {index} on as {quote_briefly(rest)}"
     return _error(place, f"is {shown}, but would be read {outcome}: {advice}")

@@ -8,6 +8,7 @@ from typing import Any
 
 from pydantic_core import to_json
 
+from limpet._base._values import is_plain_json
 from limpet._errors import StateError
 from limpet._state._guesses._container_options import describe_lost_option, settle_options
 from limpet._state._read_back import ReadBack
@@ -62,8 +63,8 @@ def _fits_json(scalar: str | int | None) -> bool:
 
 
 def advise_json_form(value: Any, verb: str) -> str:
-    """Returns a sentence for the error about a value that can't be stored, unless it is a scalar or a secret."""
-    if type(value) in (*_SCALARS, float) or hasattr(value, "get_secret_value"):
+    """Returns a sentence for the error about a value that can't be stored, unless it is plain JSON or a secret."""
+    if is_plain_json(value) or hasattr(value, "get_secret_value"):
         return ""
     return f'. For an object of a library, {verb} its JSON form, such as value.model_dump(mode="json")'
 
