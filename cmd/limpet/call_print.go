@@ -36,6 +36,7 @@ type chunkLine struct {
 	Value   json.RawMessage `json:"value,omitempty"`
 	Restart bool            `json:"restart,omitempty"`
 	Missing int64           `json:"missing,omitempty"`
+	Dropped bool            `json:"dropped,omitempty"`
 }
 
 // callPrinter prints the stream and the result of a call to standard output, and notes about it to standard error.
@@ -59,12 +60,14 @@ func newCallPrinter(c *client, runID string) *callPrinter {
 func (p *callPrinter) printChunk(chunk limpet.Chunk) error {
 	p.hasChunks.Store(true)
 	if p.client.output == output.JSONLines {
-		return p.client.printValue(chunkLine{chunk.Text, json.RawMessage(chunk.JSON), chunk.NewAttempt, chunk.Missing})
+		return p.client.printValue(chunkLine{chunk.Text, json.RawMessage(chunk.JSON), chunk.NewAttempt, chunk.Missing, chunk.Dropped})
 	}
 	if chunk.Missing > 0 {
 		p.printNote(fmt.Sprintf("%d chunk(s) of the stream were lost", chunk.Missing))
 	}
 	switch {
+	case chunk.Dropped:
+		p.printNote("the rest of the streamed text was dropped at a limit; the call goes on")
 	case p.client.isForPrograms():
 		p.collect(chunk)
 	case chunk.NewAttempt:

@@ -18,6 +18,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
@@ -320,6 +321,17 @@ func TestCallEscapesTextOnlyForTerminals(t *testing.T) {
 		err := cmp.Or(p.printChunk(limpet.Chunk{Text: "\x1b[2J\ta\nb"}), p.printChunk(limpet.Chunk{NewAttempt: true}), p.printResult(json.RawMessage(`"\u0007"`)))
 		if err != nil || out.String() != want || !strings.Contains(errs.String(), "again") {
 			t.Errorf("terminal %t: got %q, %q and %v; want %q and a note", isTerminal, &out, &errs, err, want)
+		}
+	}
+}
+
+func TestCallReportsDroppedText(t *testing.T) {
+	for _, format := range []string{output.Table, output.JSON, output.JSONLines} {
+		var out, errs strings.Builder
+		p := &callPrinter{client: &client{io: stdio{nil, &out, &errs}, output: format}}
+		err := p.printChunk(limpet.Chunk{Dropped: true})
+		if isInStream := format == output.JSONLines; err != nil || strings.Contains(out.String(), `"dropped":true`) != isInStream || strings.Contains(errs.String(), "dropped") == isInStream {
+			t.Errorf("format %q: got %q, %q and %v", format, &out, &errs, err)
 		}
 	}
 }

@@ -128,7 +128,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.CallStepErrorsTooMany: {"the call can store {1} errors of ordinary steps, with {2} MiB together", "catch the error inside the step's function, and return a value"},
 	cause.StepCallAfterTry:      {text: "the try of the timer has ended, so its step can't call other keys any more"},
 	cause.MethodTimerOnly:       {"only the timers of its key can call this method, because it has the option timer_only", "call a method that sets the timer"},
-	cause.ForgottenStepUnknown:  {"no step with this name and the count {1} is stored", "`limpet run steps` lists the steps of a call or of a timer's latest try"},
+	cause.ForgottenStepUnknown:  {"no step with this name and the count {1} is stored", "`limpet run steps` lists the steps of a call or of a timer's latest try; for the step `tool > pay`, write `pay --in 1:tool`"},
 	cause.ForgottenStepInUse:    {"can't be forgotten while an attempt is running", "try again after the attempt, or end it with `limpet run cancel {1}`"},
 	cause.ForgottenStepHasCall:  {"has an unfinished call of another key, which can still take effect", "wait for its end, or use `limpet run cancel {1}`"},
 	cause.ForgottenStepOfTry:    {"is a finished try of a timer, and the timer has its steps now", "use `limpet step forget NAME --key {2} --timer {1}`"},

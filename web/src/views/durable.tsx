@@ -1,5 +1,5 @@
 import { call, may } from '../lib/api';
-import { duration, errorText, num, plural, pretty, shortId, stamp } from '../lib/format';
+import { count, duration, errorText, num, plural, pretty, shortId, stamp } from '../lib/format';
 import { now, useLarge } from '../lib/live';
 import { href } from '../lib/route';
 import type { RunInfo, StepInfo, TaskRunInfo } from '../lib/types';
@@ -7,6 +7,7 @@ import { ask } from '../ui/dialog';
 import { Icon } from '../ui/icons';
 import { Card, Pending } from '../ui/parts';
 import { Status } from '../ui/status';
+import { LongText } from '../ui/text';
 
 /** The steps of a call, or of a durable task: what it waits for, its child runs, and the values that it remembers. */
 export function DurableSteps({ run, t }: { run: RunInfo; t: TaskRunInfo }) {
@@ -61,7 +62,8 @@ function Row({ run, s }: { run: RunInfo; s: StepInfo }) {
 }
 
 function Result({ text }: { text: string }) {
-  return text.length < 100 ? <code class="result">{text}</code> : <details><summary>Result</summary><pre tabIndex={0}>{pretty(text)}</pre></details>;
+  if (text.length < 100) return <code class="result">{text}</code>;
+  return <details><summary>Result, {count(text.length)} characters</summary><LongText text={pretty(text)} /></details>;
 }
 
 function branch(run: RunInfo, s: StepInfo): void {
