@@ -1,6 +1,7 @@
 package limpetv1
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -23,7 +24,7 @@ func SplitStepName(name string) (outer []string, own string) {
 
 // JoinStepName is the reverse of [SplitStepName].
 func JoinStepName(outer []string, own string) string {
-	return strings.Join(append(outer[:len(outer):len(outer)], own), outerStepEnd)
+	return strings.Join(append(slices.Clip(outer), own), outerStepEnd)
 }
 
 // IsInnerStep reports whether a [MethodStep.Name] has outer steps.
