@@ -1927,7 +1927,7 @@ components:
         start: {type: integer, description: "The position of the first item, from 0."}
         next: {type: integer, description: The start of the following page. Missing on the last page.}
         length: {type: integer, description: The length of the whole list.}
-        generation: {type: string, description: "Pages belong together if it is equal. Clearing, deleting, importing and restoring change it."}
+        generation: {type: string, description: "Pages belong together if it is equal. Clearing, cutting, deleting, importing and restoring change it."}
     KeyTimer:
       type: object
       required: [name, method, due, running, failures]

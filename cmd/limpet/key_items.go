@@ -126,7 +126,7 @@ func (r storedReader) findList(ctx context.Context, name, list string) (k *limpe
 	return nil, nil, &exitError{code: exitNotFound, err: err}
 }
 
-var errListReplaced = errors.New("was cleared, deleted or replaced while it was being read")
+var errListReplaced = errors.New("was cut, cleared, deleted or replaced while it was being read")
 
 // visitItems calls visit for each page of the list l of the key k, from the position start to before end.
 func (r storedReader) visitItems(
