@@ -103,7 +103,19 @@ var pythonPrograms = []pythonProgram{
 		for key in large small huge; do limpet call model/$key describe; done
 		limpet class get model
 		test "$(limpet key list --space model --no-headers | grep -o 'small\|large\|huge' | sort -u | xargs)" = "huge small"`},
-	{page: "docs/classes/steps.md", want: "paid ", use: `limpet call support/ann refund lamp`},
+	{page: "docs/classes/stored-lists.md", continuation: 2, want: `"text": "hello"`, use: `
+		limpet call chat/17 say hello
+		kill -9 $(cat worker.pid)
+		start_continuation
+		limpet call chat/17 history`},
+	{page: "docs/classes/steps.md", continuation: 1, want: "tool > pay", use: `
+		limpet call support/ann refund lamp | grep 'paid '
+		start_continuation
+		limpet call agent/ann refund 40 | grep 'paid 40'
+		limpet run steps $(await_run --workflow agent.refund)`},
+	{page: "docs/classes/steps.md", continuation: 2, want: "you have said hello", use: `
+		start_continuation
+		limpet call agent/ann say hello`},
 	{page: "docs/classes/live-sessions.md", want: "{'step': 1} stopped True", use: `
 		python -c 'if True:
 			from limpet.blocking import call, start
@@ -144,6 +156,12 @@ var pythonPrograms = []pythonProgram{
 const pythonShell = `set -a; . ./.limpet-dev/env; set +a
 await_run() { # FLAG...: prints the ID of the first run that the flags select
 	until limpet run list --no-headers "$@" | grep -o -m 1 '^[0-9a-f-]\{8,\}'; do sleep 0.1; done
+}
+start_continuation() { # starts a worker that has the continuation instead of the program's classes
+	(sed '/^@app.stateful/,$d' program.py; cat continuation.py; echo 'app.worker("continuation").start()') > continued.py
+	python continued.py > continued.log 2>&1 &
+	trap "kill $!" EXIT
+	until limpet worker list | grep 'continuation.*LIVE' > /dev/null; do kill -0 $! || { cat continued.log; exit 1; }; sleep 0.1; done
 }
 result() { # RUN: waits for the end of a run, and prints its outputs and errors
 	limpet run trace $1 --watch=1s > /dev/null

@@ -21,7 +21,7 @@ func (f Fields) Apply(c *limpetv1.FieldChange) {
 		f[c.GetName()] = old[:len(old)-1] + "," + c.GetValue()[1:]
 	case limpetv1.FieldChange_SET, limpetv1.FieldChange_OPERATION_UNSPECIFIED:
 		f[c.GetName()] = c.GetValue()
-	case limpetv1.FieldChange_APPEND_ITEMS, limpetv1.FieldChange_REPLACE_ITEMS: // stored lists aren't fields
+	case limpetv1.FieldChange_APPEND_ITEMS, limpetv1.FieldChange_REPLACE_ITEMS, limpetv1.FieldChange_CUT_ITEMS: // stored lists aren't fields
 	}
 }
 
