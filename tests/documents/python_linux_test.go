@@ -160,8 +160,8 @@ await_run() { # FLAG...: prints the ID of the first run that the flags select
 start_continuation() { # starts a worker that has the continuation instead of the program's classes
 	(sed '/^@app.stateful/,$d' program.py; cat continuation.py; echo 'app.worker("continuation").start()') > continued.py
 	python continued.py > continued.log 2>&1 &
-	trap "kill $!" EXIT
-	until limpet worker list | grep 'continuation.*LIVE' > /dev/null; do kill -0 $! || { cat continued.log; exit 1; }; sleep 0.1; done
+	trap "kill -9 $!" EXIT # a worker that is still draining could join the next test's cluster
+	until grep -qs 'waiting for tasks' continued.log; do kill -0 $! || { cat continued.log; exit 1; }; sleep 0.1; done
 }
 result() { # RUN: waits for the end of a run, and prints its outputs and errors
 	limpet run trace $1 --watch=1s > /dev/null
