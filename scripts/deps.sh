@@ -38,6 +38,10 @@ install() {
 		probes) # the workers and callers of tests/contract
 			install typescript
 			go build -o .cache/probe ./tests/contract/probe ;;
+		agent-libraries) # Pydantic AI and the other agent libraries for Python, in .cache/venv-agents
+			install_venv .cache/venv-agents tests/agents/requirements.txt ;;
+		node-22) # Node.js 22 for the AI SDK; needs micromamba, unless node is new enough
+			install_node_22 ;;
 		typescript-tools) # the SDK, compiler and linter of the TypeScript library
 			install_npm sdk/typescript .limpet-stamp --include dev ;;
 		web-tools) # the libraries of the dashboard
@@ -73,7 +77,7 @@ install() {
 		peers) # the servers and SDKs of make peer-bench
 			install_tool restate-server 1.8.1 restate_from_npm
 			install_tool nats-server v2.15.3 from_go github.com/nats-io/nats-server/v2
-			install_python_for_restate
+			install_venv .cache/venv-restate bench/measure/workers/restate-sdk/requirements.txt
 			install typescript python ip=iproute2 unshare=util-linux
 			scripts/install-sdks.sh bench/measure/workers/restate-sdk ;;
 		*=*) install_debian "$name" ;;
@@ -122,13 +126,20 @@ build_typescript() {
 	touch $stamp
 }
 
-install_python_for_restate() {
-	local venv=.cache/venv-restate requirements=bench/measure/workers/restate-sdk/requirements.txt
-	if [ -e $venv/.limpet-stamp ] && [ ! $requirements -nt $venv/.limpet-stamp ]; then return; fi
+# install_venv DIRECTORY REQUIREMENTS
+install_venv() {
+	local stamp=$1/.limpet-stamp
+	if [ -e "$stamp" ] && [ ! "$2" -nt "$stamp" ]; then return; fi
 	install uv
-	python3 -m venv --clear --without-pip $venv
-	"$tools/uv/bin/uv" pip install --quiet --python $venv --requirement $requirements
-	touch $venv/.limpet-stamp
+	python3 -m venv --clear --without-pip "$1"
+	"$tools/uv/bin/uv" pip install --quiet --python "$1" --requirement "$2"
+	touch "$stamp"
+}
+
+# Scripts that need this version put .tools/node-22/bin first in their PATH.
+install_node_22() {
+	install node
+	node -e 'process.exit(parseInt(process.versions.node) >= 22 ? 0 : 1)' || install_tool node-22 22.22.3 node_from_conda
 }
 
 # install_tool TOOL VERSION FUNCTION [ARGUMENT]: calls one of the functions below, which read $tool and $version. The
@@ -176,6 +187,8 @@ kubernetes_from_conda() {
 }
 
 minio_from_conda() { from_conda minio-server="$version"; }
+
+node_from_conda() { from_conda nodejs="$version"; }
 
 llama_from_conda() { from_conda "llama.cpp=$version=cpu*"; }
 
