@@ -384,7 +384,18 @@ func runShop(t *testing.T, seed uint64, method part, killAfter int) (hasKilled b
 }
 
 func TestGeneratedMethodsPayOnce(t *testing.T) {
+	checkGeneratedMethods(t, func(seed uint64) bool { return seed%4 == 0 })
+}
+
+func TestOtherGeneratedMethodsPayOnce_Release(t *testing.T) {
+	checkGeneratedMethods(t, func(seed uint64) bool { return seed%4 != 0 })
+}
+
+func checkGeneratedMethods(t *testing.T, isSelected func(seed uint64) bool) {
 	for seed := range uint64(generatedMethods) {
+		if !isSelected(seed) {
+			continue
+		}
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 0))
 			method := generatePart(r, "p", 2)

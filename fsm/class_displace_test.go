@@ -219,7 +219,7 @@ func TestDisplacedKeyKeepsTheOrderOfItsCalls(t *testing.T) {
 }
 
 // Only 1,000 calls of a key look for a worker at once. The others follow when these have ended.
-func TestDisplacedKeyKeepsTheOrderOfALongLine_Long(t *testing.T) {
+func TestDisplacedKeyKeepsTheOrderOfALongLine_Release(t *testing.T) {
 	checkOrderAfterDisplacement(t, 999)
 }
 

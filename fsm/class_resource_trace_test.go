@@ -10,7 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-var traceCount = flag.Int("traces", 1, "number of traces that TestFewUnitsAreLoaded_Long plays")
+var traceCount = flag.Int("traces", 1, "number of traces that TestFewUnitsAreLoaded_Release plays")
 
 const (
 	traceCalls, traceModels, traceLargestModel = 10_000, 40, 20
@@ -18,7 +18,7 @@ const (
 )
 
 // A single cache of the same size is the fair measure: it has no rest on each worker that is too small for a model.
-func TestFewUnitsAreLoaded_Long(t *testing.T) {
+func TestFewUnitsAreLoaded_Release(t *testing.T) {
 	for seed := range uint64(*traceCount) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		sizes, calls := makeTrace(random)

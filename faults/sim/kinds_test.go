@@ -16,7 +16,7 @@ const (
 	// minScenariosForAllKinds is a number of random scenarios. If a test runs this many, their logs together must contain
 	// every kind of command. The rarest kind occurs in about one of 50 scenarios, so a few hundred could miss it by chance.
 	minScenariosForAllKinds = 2000
-	// maxPlansWithAllOperations limits the scenarios of TestScenariosContainEveryCommand_Long, which ends as soon as it has seen
+	// maxPlansWithAllOperations limits the scenarios of TestScenariosContainEveryCommand_Release, which ends as soon as it has seen
 	// everything. Some commands depend on the order of goroutines, and occur in only half of these scenarios.
 	maxPlansWithAllOperations = 64
 )
@@ -41,7 +41,7 @@ func checkAllKinds(t *testing.T, had map[string]int) {
 
 // The plans contain every operation. Each operation must succeed at least once, because a command that is always
 // refused tests nothing.
-func TestScenariosContainEveryCommand_Long(t *testing.T) {
+func TestScenariosContainEveryCommand_Release(t *testing.T) {
 	testkit.SkipSlow(t)
 	had, granted := map[string]int{}, map[string]int{}
 	for seed := uint64(1); seed <= maxPlansWithAllOperations && !t.Failed() && !hasAllKinds(had, granted); seed++ {
