@@ -1,0 +1,9 @@
+"""Durable agents with Pydantic AI: the capability `Durability`, a stored `History`, and a `Chat` for pages."""
+
+# This import raises a clear error if Pydantic AI is missing or too old, so it must come first.
+from limpet.pydantic_ai import _requirements as _requirements
+
+# isort: split
+from limpet.pydantic_ai._durability import Durability
+
+__all__ = ["Durability"]

@@ -1,0 +1,150 @@
+"""Takes a step for each operation that Pydantic AI declares: tool calls, lists of tools, and those of capabilities."""
+
+import copy
+import dataclasses
+import json
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Literal
+
+from pydantic_ai import RunContext, ToolDefinition
+from pydantic_ai.durable_exec import (
+    JSON_CODEC,
+    CapabilityOperationId,
+    DurableOperation,
+    DurableOperationBackend,
+    JournalOperationNamer,
+    ToolsetCallToolId,
+    ToolsetGetInstructionsId,
+    ToolsetGetToolsId,
+    ToolsetValidateToolArgumentsId,
+    durable_unit_scope,
+    record_durable_unit,
+)
+from pydantic_ai.exceptions import UserError
+from pydantic_ai.toolsets import ToolsetTool
+from pydantic_ai.usage import RunUsage
+
+from limpet._base import _log
+from limpet._errors import StepInterrupted
+from limpet.pydantic_ai._failures import AgentStepError, Json, dump_error, load_error
+from limpet.pydantic_ai._run import Run, begun_in_current_step
+
+Options = Mapping[str, bool]
+Operation = DurableOperation[Any, Any, Any]
+FindRun = Callable[[RunContext[Any]], Run | None]
+
+
+def read_options(tool: ToolDefinition) -> Options | Literal[False]:
+    """Returns the tool's metadata for Limpet. False means that the tool takes no step."""
+    match (tool.metadata or {}).get("limpet", {}):
+        case False:
+            return False
+        case {"at_most_once": bool(is_once), **others} if not others:
+            return {"at_most_once": is_once}
+        case {**others} if not others:
+            return {}
+        case options:
+            raise UserError(
+                f'the metadata "limpet" of the tool {tool.name!r} is {options!r}: '
+                'must be {"at_most_once": True}, or False for a tool without a step'
+            )
+
+
+class StepBackend(DurableOperationBackend[Options]):
+    """The base for callbacks would hide an operation's parameters, which have the ID of the tool call."""
+
+    def __init__(self, find_run: FindRun) -> None:
+        self._find_run = find_run
+
+    def bind(self, operation: Operation) -> "_BoundOperation":
+        return _BoundOperation(operation, self._find_run)
+
+    def config_for_tool(self, operation: Operation, *, tool: object | None, tool_name: str) -> Options | Literal[False]:
+        return read_options(tool.tool_def) if isinstance(tool, ToolsetTool) else {}
+
+    def registrations(self) -> Sequence[Callable[..., object]]:
+        return ()
+
+
+@dataclasses.dataclass
+class _BoundOperation:
+    operation: Operation
+    find_run: FindRun
+
+    async def __call__(self, params: Any, *, config: object | None = None) -> Any:
+        operation = self.operation
+        ctx: RunContext[Any] = params.ctx if hasattr(params, "ctx") else params.run_context
+        if (run := self.find_run(ctx)) is None:
+            return await operation.handler(params)
+        is_tool = isinstance(operation.operation_id, ToolsetCallToolId)
+        is_once = is_tool and isinstance(config, Mapping) and bool(config.get("at_most_once"))
+        name = run.name_step(self._describe(params, ctx))
+        original: Exception | None = None
+        has_run = False
+
+        async def execute() -> Any:
+            nonlocal original, has_run
+            has_run, outcome, own_params = True, {}, params
+            if is_tool:  # with a copy, the usage of a sub-agent can be told from the usage of parallel tools
+                before, usage = copy.copy(ctx.usage), copy.copy(ctx.usage)
+                own_params = dataclasses.replace(params, ctx=dataclasses.replace(ctx, usage=usage))
+            try:
+                with durable_unit_scope():
+                    outcome["value"] = operation.result_codec.dump(await operation.handler(own_params))
+            except Exception as error:
+                original, outcome["error"] = error, dump_error(error)
+            if begun := begun_in_current_step():
+                outcome["begun"] = list(begun)
+            if is_tool and usage != before:
+                outcome["usage"] = JSON_CODEC.dump(RunUsage, usage - before)
+            if "error" in outcome and not is_once:
+                raise AgentStepError(outcome["error"]["reason"], outcome) from original
+            return outcome
+
+        await run.settle(run.failed_requests)  # a hook has answered in the place of the model
+        if is_once:
+            run.note_begun([params.name])
+        outcome: Json
+        try:
+            outcome = await run.call.step(name, execute, at_most_once=is_once)
+        except AgentStepError as failure:
+            outcome = run.failed_operations[name] = json.loads(failure.outcome)
+        except StepInterrupted as interruption:
+            outcome = {"value": {"kind": "tool_return", "result": _report_unknown(run, params.name, interruption)}}
+        record_durable_unit(executed=has_run)
+        run.note_begun(outcome.get("begun", []))
+        if "usage" in outcome:
+            ctx.usage.incr(JSON_CODEC.load(RunUsage, outcome["usage"]))
+        if "error" in outcome:
+            raise original or load_error(outcome["error"])
+        if is_once and outcome["value"]["kind"] == "approval_required":
+            run.forget_begun(params.name)
+        return operation.result_codec.load(outcome["value"])
+
+    def _describe(self, params: Any, ctx: RunContext[Any]) -> str:
+        match self.operation.operation_id:
+            case ToolsetCallToolId():
+                subject = f"tool {params.name}"
+            case ToolsetValidateToolArgumentsId():
+                subject = f"validate {params.name}"
+            case ToolsetGetToolsId(toolset_id=toolset):
+                subject = f"list tools of {toolset}"
+            case ToolsetGetInstructionsId(toolset_id=toolset):
+                subject = f"get instructions of {toolset}"
+            case CapabilityOperationId(capability_id=capability, operation=method):
+                subject = f"{capability}.{method}"
+            case other:
+                subject = JournalOperationNamer("").operation_name(other).lstrip("_")
+        return f"{subject} {ctx.tool_call_id}" if ctx.tool_call_id else subject
+
+
+def _report_unknown(run: Run, tool: str, interruption: StepInterrupted) -> str:
+    """Logs an interrupted tool, and returns the result for the model."""
+    _log.warning(
+        f"the tool {tool!r} was interrupted, in call {run.call.id}, and doesn't run again: "
+        f"check whether its step with the ID {interruption.step_id} took effect"
+    )
+    return (
+        "The outcome is unknown: this tool call was interrupted, and may or may not have taken effect. "
+        f"Do not repeat the call. Tell the user that it must be checked, with the step ID {interruption.step_id}."
+    )

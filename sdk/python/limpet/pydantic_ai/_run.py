@@ -1,0 +1,174 @@
+"""One run of an agent in a call: its handle, the names of its steps, and its failed steps.
+
+An ordinary step that fails has no outcome, so that a retry of the call runs its function again. But if a hook or a
+fallback handles the error and the run goes on, all later attempts must take the same path. So the run then takes the
+failed step again, with a function that returns the error as a value. The code calls that *settling* the step.
+"""
+
+import asyncio
+import hashlib
+import uuid
+import weakref
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+from pydantic_ai.capabilities import AbstractCapability
+from pydantic_ai.exceptions import UserError
+
+from limpet._errors import NonRetryableError
+from limpet._instances._current_call import current_call
+from limpet._instances._steps import method_of
+from limpet._task import Scope, StepScope, current_scope
+
+_MAX_NAME_BYTES = 256
+
+
+@dataclass(eq=False)
+class RunControl(AbstractCapability[Any]):
+    """Stops the run that has it in `capabilities=`, and lists the run's at-most-once tools that have begun."""
+
+    begun: list[str] = field(default_factory=list)
+    stopped: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def stop(self) -> None:
+        """Ends the current request to the model, or else the next one. The run then raises `RunCancelled`."""
+        self.stopped.set()
+
+
+@dataclass
+class _ScopeRuns:
+    """The runs of one execution of a method or of a step's function."""
+
+    ids: Counter[str] = field(default_factory=Counter)  # by the name of the agent
+    labels: Counter[str] = field(default_factory=Counter)
+    active: list["Run"] = field(default_factory=list)
+    begun: list[str] = field(default_factory=list)
+
+
+_scopes: weakref.WeakKeyDictionary[Scope, _ScopeRuns] = weakref.WeakKeyDictionary()
+
+
+def find_scope() -> Scope | None:
+    """Returns the method or step in which the current code runs, or None if the code can't take steps."""
+    scope = current_scope()
+    return scope if scope and scope.is_open and scope.task and not scope.is_hook and not scope.is_shared else None
+
+
+def _runs_of(scope: Scope) -> _ScopeRuns:
+    return _scopes.setdefault(scope, _ScopeRuns())
+
+
+def next_run_id(scope: Scope, agent: str) -> str:
+    """Returns an ID that the same run gets in each attempt."""
+    assert scope.task
+    ids = _runs_of(scope).ids
+    ids[agent] += 1
+    prefix = scope.prefix if isinstance(scope, StepScope) else ""
+    return str(uuid.uuid5(uuid.UUID(scope.task.call_id), f"run {prefix}{ids[agent]}:{agent}"))
+
+
+def begun_in_current_step() -> list[str]:
+    """Returns the at-most-once tools that the sub-agents of the current step have begun."""
+    scope = current_scope()
+    assert scope
+    return _runs_of(scope).begun
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()[:16]
+
+
+class Run:
+    def __init__(self, scope: Scope, agent: str, prompt: object, control: RunControl) -> None:
+        owner = method_of(scope).owner
+        if owner and owner.get_loop() is not asyncio.get_running_loop():
+            raise UserError(
+                f"the agent {agent!r} runs in a thread of a method, where it can't take steps: "
+                "use `await agent.run(...)` in an async function instead of run_sync or run_stream_sync"
+            )
+        self.call, self.control, self._scope = current_call(), control, scope
+        self._agent, self._siblings = agent, _runs_of(scope)
+        self._siblings.labels[agent] += 1
+        number = self._siblings.labels[agent]
+        self._label = agent if number == 1 else f"{agent} #{number}"
+        texts = prompt if isinstance(prompt, list | tuple) else [prompt]
+        self._prompt = _digest(repr([text for text in texts if isinstance(text, str)]))
+        self._is_parallel = False  # true once another run of the agent has overlapped with this run
+        self._counts: Counter[str] = Counter()
+        self._answers = 0
+        # The values that settle failed steps, by the name of the step.
+        self.failed_requests: dict[str, Any] = {}
+        self.failed_operations: dict[str, Any] = {}
+
+    def __enter__(self) -> None:
+        for other in self._siblings.active:
+            if other._agent == self._agent:
+                other._is_parallel = self._is_parallel = True
+        self._siblings.active.append(self)
+
+    def __exit__(self, *_: object) -> None:
+        self._siblings.active.remove(self)
+
+    @property
+    def is_active(self) -> bool:
+        return self._scope.is_open and self in self._siblings.active
+
+    @property
+    def is_attempt_over(self) -> bool:
+        return not self._scope.is_open or bool(self._scope.task and self._scope.task.is_cancelled)
+
+    def name_step(self, subject: str) -> str:
+        """Returns a new name. Limpet's own count would skip failed steps, and refuse parallel ones."""
+        self._counts[subject] += 1
+        count = self._counts[subject]
+        name = f"{self._label}: {subject}" + (f" ({count})" if count > 1 else "")
+        if name.isprintable() and len(name.encode()) <= _MAX_NAME_BYTES:
+            return name
+        # A model chooses the ID of a tool call.
+        return f"{ascii(name)[1:-1][:200]} {_digest(name)}"
+
+    def name_request(self) -> str:
+        """Returns the name of a request to the model. The tries for one answer share its number."""
+        return self.name_step(f"model {self._answers + 1}")
+
+    async def note_answer(self) -> None:
+        """Settles the failed requests only now, so that a retry of the call asks all models again if all have failed."""
+        self._answers += 1
+        await self.settle(self.failed_requests)
+
+    async def settle(self, failed: dict[str, Any]) -> None:
+        async def identity(value: Any) -> Any:
+            return value
+
+        for name in list(failed):
+            if name in failed:  # a parallel tool may have settled the step
+                await self.call.step(name, identity, failed.pop(name))
+
+    def note_begun(self, tools: list[str]) -> None:
+        for begun in self._begun_lists():
+            begun.extend(tools)
+
+    def forget_begun(self, tool: str) -> None:
+        for begun in self._begun_lists():
+            begun.remove(tool)
+
+    def _begun_lists(self) -> Iterator[list[str]]:
+        """Yields the list of this run, and the list of the step in which it is a sub-agent."""
+        yield self.control.begun
+        if isinstance(self._scope, StepScope):
+            yield self._siblings.begun
+
+    def describe(self) -> list[Any]:
+        """Returns the data with which `check_same` recognizes this run in a later attempt."""
+        return [self._prompt, self._is_parallel]
+
+    def check_same(self, described: list[Any]) -> None:
+        """Refuses the stored answer of another run. Runs are numbered as they start, and parallel runs can swap."""
+        prompt, was_parallel = described
+        if prompt != self._prompt and (was_parallel or self._is_parallel):
+            raise NonRetryableError(
+                f"the run {self._label!r} had another prompt in an earlier attempt, so it could get the stored answers "
+                f"of a parallel run of the agent {self._agent!r}: start each parallel run in a step with its own name"
+            )
