@@ -22,6 +22,22 @@ var examples = []struct {
 	{"docs/workflows/wait-for-approval.md", "agent", []string{"python", "typescript"}, []string{"examples/python/agent.py"}, ""},
 }
 
+// agentRecipes maps the recipes for agent libraries to their programs. They exist only in Python, and need libraries that
+// the environment of these tests lacks, so tests/agents runs them.
+var agentRecipes = map[string]string{
+	"docs/classes/recipes/openai-agents.md": "examples/agent-recipes/openai_agents.py",
+	"docs/classes/recipes/langgraph.md":     "examples/agent-recipes/langgraph_agent.py",
+	"docs/classes/recipes/mcp-server.md":    "examples/agent-recipes/mcp_server.py",
+}
+
+func TestAgentRecipesShowTheirPrograms(t *testing.T) {
+	for page, file := range agentRecipes {
+		if !slices.Equal(programBlocks(readPage(t, page), "python"), []string{readPage(t, file)}) {
+			t.Errorf("%s differs from %s: copy the file into the page", page, file)
+		}
+	}
+}
+
 // programBlock matches the blocks of a document that contain a program or its output.
 var programBlock = regexp.MustCompile("(?ms)^```(python|typescript|go|text)\n(.*?)^```")
 

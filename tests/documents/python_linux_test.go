@@ -179,6 +179,9 @@ func TestEveryPythonBlockIsTested(t *testing.T) {
 	for _, e := range examples {
 		hasExample[e.page] = true // TestPagesShowTheExamples compares all blocks of the page with the files
 	}
+	for page := range agentRecipes {
+		hasExample[page] = true // tests/agents runs its program
+	}
 	for _, page := range userDocuments(t) {
 		for i := range programBlocks(readPage(t, page), "python") {
 			isListed := slices.ContainsFunc(pythonPrograms, func(p pythonProgram) bool {

@@ -13,7 +13,10 @@ import (
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
-func isRecipe(page string) bool { return path.Dir(page) == "docs/classes/recipes" }
+// isRecipe reports whether TestRecipes runs the page's commands.
+func isRecipe(page string) bool {
+	return path.Dir(page) == "docs/classes/recipes" && agentRecipes[page] == ""
+}
 
 func recipePages(t *testing.T) []string {
 	t.Helper()
