@@ -1,4 +1,5 @@
 import logging
+from dataclasses import dataclass
 from typing import Annotated, Any
 
 import limpet
@@ -11,7 +12,12 @@ MESSAGES = TypeAdapter(list[AnyMessage])
 AT_MOST_ONCE = {"refund"}
 
 
-class Steps(AgentMiddleware[Any, limpet.CurrentCall]):
+@dataclass
+class Context:
+    call: limpet.CurrentCall
+
+
+class Steps(AgentMiddleware[Any, Context]):
     async def awrap_model_call(self, request: Any, handler: Any) -> ModelResponse:
         async def ask() -> Any:
             try:
@@ -21,10 +27,10 @@ class Steps(AgentMiddleware[Any, limpet.CurrentCall]):
                 messages = [AIMessage("Sorry, I couldn't finish my answer.")]
             return MESSAGES.dump_python(messages, mode="json")
 
-        return ModelResponse([*MESSAGES.validate_python(await request.runtime.context.step("model", ask))])
+        return ModelResponse([*MESSAGES.validate_python(await request.runtime.context.call.step("model", ask))])
 
     async def awrap_tool_call(self, request: Any, handler: Any) -> ToolMessage:
-        call: limpet.CurrentCall = request.runtime.context
+        call: limpet.CurrentCall = request.runtime.context.call
         name, call_id = request.tool_call["name"], request.tool_call["id"]
 
         def report_failure() -> ToolMessage:
@@ -56,7 +62,7 @@ async def refund(dollars: Annotated[int, Field(strict=True, gt=0, le=1000)]) -> 
 
 app = limpet.App()
 middleware: list[Any] = [Steps(), ModelCallLimitMiddleware(run_limit=10)]
-agent = create_agent("openai:gpt-4o", [refund], middleware=middleware, context_schema=limpet.CurrentCall)
+agent = create_agent("openai:gpt-4o", [refund], middleware=middleware, context_schema=Context)
 
 
 @app.stateful()
@@ -65,8 +71,9 @@ class Support(limpet.Stored[dict[str, str]]):
 
     @limpet.method(timeout="10m")
     async def say(self, text: Annotated[str, Field(min_length=1, max_length=10_000)]) -> str:
+        context = Context(limpet.current_call())
         recent = MESSAGES.validate_python([message for turn in await self.turns.last(20) for message in turn])
-        result = await agent.ainvoke({"messages": [*recent, HumanMessage(text)]}, context=limpet.current_call())
+        result = await agent.ainvoke({"messages": [*recent, HumanMessage(text)]}, context=context)
         self.turns.append(MESSAGES.dump_python(result["messages"][len(recent) :], mode="json"))
         return str(result["messages"][-1].text)
 
