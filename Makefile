@@ -93,6 +93,7 @@ long-test: build ## run the other tests that every change must pass
 	start_background in_background
 	part make sdk-test ARGS=--long
 	part make suite NAME=typescript
+	part make suite NAME=agents
 	part make go-test ARGS="--long --only real-time"
 	part make suite NAME=dashboard-tour
 	part make upgrade

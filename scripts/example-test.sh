@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
-# Tests the examples chat, browser, interpreter, postgres, conversation and models. suite.sh and trial.sh install the
-# tools for this script.
+# Tests the examples, and the adapters and recipes for Python's agent libraries. suite.sh and trial.sh install the tools
+# for this script.
 #
 #	scripts/example-test.sh [ARGUMENT ...]                 the tests that need no language model; the arguments go to pytest
 #	scripts/example-test.sh --model [ARGUMENT ...]         the tests with the model, which installs 6 GB
 #	scripts/example-test.sh --tabs [ARGUMENT ...]          the test of three tabs under faults
 #	scripts/example-test.sh --conversation [ARGUMENT ...]  the test of examples/conversation, with its agent libraries
+#	scripts/example-test.sh --agents [ARGUMENT ...]        the tests in tests/agents that use a fake cluster
+#	scripts/example-test.sh --agents-cluster [ARGUMENT ...]  the other tests in tests/agents
 #	scripts/example-test.sh --trial FLAG ...               the trial with the model; --help lists the flags
-#	scripts/example-test.sh --conversation-trial FLAG ...  the trial of examples/conversation
+#	scripts/example-test.sh --agents-trial FLAG ...        the trial of the adapters, with killed workers
 #	scripts/example-test.sh --models-trial                 the trial of examples/models, which needs llama.cpp on the PATH
 #
 # The numbers of passed, failed and skipped tests are written to .cache/counts, and logs to .cache/examples.
@@ -16,11 +18,12 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 logs=.cache/examples counts=${TEST_RESULTS:-.cache}/counts
 versions=tests/examples/requirements.txt
-part=examples selection="not (model or tabs or conversation)" requirements=(pyproject.toml examples/{browser,interpreter,postgres}/requirements.txt)
+part=examples tests=(tests/examples) selection="not (model or tabs or conversation)" requirements=(pyproject.toml examples/{browser,interpreter,postgres}/requirements.txt)
 if [ "${1:-}" = --model ] || [ "${1:-}" = --trial ]; then
 	part=examples-model selection=model requirements+=(examples/chat/requirements.txt)
-elif [ "${1:-}" = --conversation ] || [ "${1:-}" = --conversation-trial ]; then
-	part=conversation selection=conversation requirements+=(examples/conversation/requirements.txt)
+elif [[ ${1:-} =~ ^--(conversation|agents) ]]; then
+	part=agents requirements=() # scripts/deps.sh installs this environment
+	PATH=$PWD/.tools/node-22/bin:$PATH
 elif [ "${1:-}" = --models-trial ]; then
 	part=models requirements=(pyproject.toml examples/models/requirements.txt)
 fi
@@ -42,19 +45,22 @@ install() {
 	echo "$stamp" >"$venv/.limpet-stamp"
 }
 
-install
+if [ ${#requirements[@]} -gt 0 ]; then install; fi
 case ${1:-} in
 --trial) exec "$venv/bin/python" tests/examples/trial.py "${@:2}" ;;
---conversation-trial) exec "$venv/bin/python" tests/examples/conversation_trial.py "${@:2}" ;;
+--agents-trial) exec "$venv/bin/python" tests/agents/kill_trial.py "${@:2}" ;;
 --models-trial) exec "$venv/bin/python" tests/examples/models_trial.py "${@:2}" ;;
---model | --conversation) shift ;;
+--model) shift ;;
+--conversation) part=conversation tests=(tests/examples/test_{conversation,support}.py) selection=conversation && shift ;;
+--agents) tests=(tests/agents) selection="not cluster" && shift ;;
+--agents-cluster) part=agents-cluster tests=(tests/agents) selection=cluster && shift ;;
 --tabs) part=tabs selection=tabs && shift ;;
 esac
 
 mkdir -p "$logs" "$counts"
 rm -f "$counts/$part" "$logs/$part.xml"
 status=0
-"$venv/bin/python" -m pytest -q -rs -p no:cacheprovider --strict-markers -m "$selection" --basetemp "$logs/$part" --junit-xml "$logs/$part.xml" tests/examples "$@" || status=1
+"$venv/bin/python" -m pytest -q -rs -p no:cacheprovider --strict-markers -m "$selection" --basetemp "$logs/$part" --junit-xml "$logs/$part.xml" "${tests[@]}" "$@" || status=1
 python3 - "$logs/$part.xml" >"$counts/$part" <<'PY'
 import sys, xml.etree.ElementTree as xml
 suite = xml.parse(sys.argv[1]).find("testsuite")

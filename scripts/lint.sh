@@ -18,6 +18,12 @@ lint_typescript_files() {
 	$node_tools/biome ci --error-on-warnings --indent-style space --line-width 120 --javascript-formatter-quote-style single "$@"
 }
 
+# check_python_types ENVIRONMENT FILE...: runs mypy with the libraries of an environment in .cache.
+check_python_types() {
+	.tools/mypy/bin/mypy --strict --cache-dir "${XDG_CACHE_HOME:-$HOME/.cache}/limpet/mypy-$1" \
+		--python-executable "$PWD/.cache/$1/bin/python" --follow-imports silent "${@:2}"
+}
+
 # lint_part NAME: runs a part, and prints its output in one piece when it has ended.
 lint_part() {
 	local output result=passed
@@ -44,16 +50,18 @@ go) # golangci-lint, and the module file
 	lint_go_module
 	;;
 python) # ruff and mypy, on the files that pyproject.toml selects
-	need python-linters
+	need python-linters agent-libraries
 	ruff=.tools/ruff/bin/ruff
 	$ruff check
 	$ruff format --diff --quiet
 	# mypy checks the files of ruff that are not tests, with the types of the SDK 2. All checkouts share its cache.
 	sources=$($ruff check --show-files | sed "s|^$(pwd -P)/||" | awk '/\.py$/ && !/^tests\/|(^|\/)test_/')
 	scripts/install-sdks.sh
-	# shellcheck disable=SC2086 # a list of paths
-	MYPYPATH=$PWD/.cache/pytest .tools/mypy/bin/mypy --strict --cache-dir "${XDG_CACHE_HOME:-$HOME/.cache}/limpet/mypy" \
-		--python-executable "$PWD/.cache/venv/bin/python" --follow-imports silent $sources
+	for_agents='^(sdk/python/limpet/pydantic_ai|examples/(agent-recipes|conversation))/'
+	# shellcheck disable=SC2046 # lists of paths
+	MYPYPATH=$PWD/.cache/pytest check_python_types venv $(grep -vE "$for_agents" <<<"$sources")
+	# shellcheck disable=SC2046
+	MYPYPATH=$PWD/sdk/python check_python_types venv-agents $(grep -E "$for_agents" <<<"$sources")
 	;;
 typescript) # Biome and tsc, on the library and its tests
 	need typescript-tools
@@ -61,7 +69,7 @@ typescript) # Biome and tsc, on the library and its tests
 	rm -rf $stamp sdk/typescript/dist
 	npm run --prefix sdk/typescript --silent lint
 	touch $stamp # the type checker has also built the library
-	lint_typescript_files examples/conversation/*.mts
+	lint_typescript_files examples/conversation/*.{mts,tsx} tests/agents/*.mts
 	;;
 web) # the types of the dashboard, and that web/dist is current
 	need web-tools

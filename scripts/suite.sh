@@ -45,10 +45,24 @@ tabs) # three tabs under faults; ARGS=-s prints their pauses
 	need limpet uv chromium
 	scripts/example-test.sh --tabs "$@"
 	;;
-conversation) # the types of examples/conversation, and its use in two tabs
-	need limpet typescript uv chromium
+agents) # the adapters and recipes for agent libraries, in fake clusters; ARGS go to pytest
+	need typescript agent-libraries node-22
+	status=0
+	scripts/example-test.sh --agents "$@" || status=1
+	cd sdk/typescript
+	PATH=$PWD/../../.tools/node-22/bin:$PATH ../../scripts/node-test.sh agents-typescript --import tsx --test-timeout 240000 test/ai/*.test.mts
+	exit $status
+	;;
+agents-cluster) # the recipes for agents, and Pydantic AI's adapter for Hatchet, with real nodes
+	need limpet agent-libraries
+	scripts/example-test.sh --agents-cluster "$@"
+	;;
+conversation) # the types of examples/conversation, and its page in two tabs
+	need limpet typescript agent-libraries node-22 chromium
+	PATH=$PWD/.tools/node-22/bin:$PATH
 	scripts/install-sdks.sh examples/conversation
 	examples/conversation/node_modules/.bin/tsc -p examples/conversation
+	npm run --prefix examples/conversation --silent build
 	scripts/example-test.sh --conversation "$@"
 	;;
 deploy) # the files in deploy, and the chart; needs micromamba

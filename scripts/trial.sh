@@ -66,10 +66,9 @@ chat) # 500 messages to examples/chat under faults
 	need limpet uv curl=curl
 	scripts/example-test.sh --trial "$@"
 	;;
-conversation) # examples/conversation with 200 killed workers and 20 leaders
-	need limpet typescript uv chromium
-	scripts/install-sdks.sh examples/conversation
-	scripts/example-test.sh --conversation-trial "$@"
+agents) # an adapter for agents with 100 killed workers: ARGS="--language typescript"
+	need limpet typescript agent-libraries node-22
+	scripts/example-test.sh --agents-trial "$@"
 	;;
 models) # examples/models with llama.cpp and OpenAI's client (2 min)
 	need limpet uv

@@ -4,18 +4,18 @@ import { createServer } from 'node:http';
 import { conversations } from './conversation.mjs';
 
 const page = readFileSync(new URL('index.html', import.meta.url));
-const client = readFileSync(new URL(import.meta.resolve('limpet/browser')));
+const script = readFileSync(new URL('dist/page.js', import.meta.url));
 
 createServer((request, response) => {
   if (request.method === 'POST' && request.url === '/ticket') {
     const user = 'ada'; // Take this from your login. It is also the key of the conversation.
-    conversations.createTicket(user, { user, methods: ['say', 'decide', 'stop', 'show'], watch: true }).then(
+    conversations.createTicket(user, { user, methods: ['chat', 'messages', 'stop'], watch: true }).then(
       (ticket) => response.end(ticket),
       (error) => {
         console.error(error);
         response.writeHead(503).end();
       },
     );
-  } else if (request.url === '/limpet.mjs') response.setHeader('Content-Type', 'text/javascript').end(client);
+  } else if (request.url === '/page.js') response.setHeader('Content-Type', 'text/javascript').end(script);
   else response.setHeader('Content-Type', 'text/html').end(page);
 }).listen(Number(process.argv[2] ?? 8000), '127.0.0.1');

@@ -8,7 +8,7 @@ from aiohttp import web
 from conversation import Conversation
 
 HERE = Path(__file__).resolve().parent
-FILES = {"/": HERE / "index.html", "/limpet.mjs": HERE / "../../sdk/typescript/browser/limpet.mjs"}
+FILES = {"/": HERE / "index.html", "/page.js": HERE / "dist/page.js"}
 
 
 async def file(request: web.Request) -> web.FileResponse:
@@ -17,7 +17,7 @@ async def file(request: web.Request) -> web.FileResponse:
 
 async def ticket(request: web.Request) -> web.Response:
     user = "ada"  # Take this from your login. It is also the key of the conversation.
-    methods = ["say", "decide", "stop", "show"]
+    methods = ["chat", "messages", "stop"]
     return web.Response(text=await limpet.create_ticket(Conversation, user, user=user, methods=methods, watch=True))
 
 

@@ -1,28 +1,65 @@
-"""Tests the manual's agent, examples/conversation/support.*, with its real libraries and a fake model and bank."""
+"""Tests the manual's agents, examples/conversation/support*, with their real libraries and a fake model and bank."""
 
 import json
 import signal
 import sys
 
 import pytest
-from processes import until
+from processes import end, until
 from test_conversation import NODE, PATIENCE, Example
 
 pytestmark = pytest.mark.conversation
 
-WORKERS = {"python": [sys.executable, "support.py"], "typescript": [*NODE, "support-worker.mts"]}
 
+@pytest.fixture(params=["python", "typescript"])
+def start_agent(request, bed):
+    def start(program):
+        example = Example(bed, request.param)
+        is_python = request.param == "python"
+        worker = [sys.executable, f"{program}.py"] if is_python else [*NODE, "worker.mts", program]
+        example.commands = {"worker": worker}
+        example.start("worker")
+        example.start_model(silence=0)
+        until("the worker", PATIENCE, lambda: bed.cluster.live_workers(), 0.3)
+        return example
 
-@pytest.fixture(params=WORKERS)
-def example(request, bed):
-    example = Example(bed, request.param)
-    example.commands = {"worker": WORKERS[request.param]}
-    example.start("worker")
-    example.start_model(silence=0)
-    until("the worker", PATIENCE, lambda: "support" in bed.cluster.live_workers(), 0.3)
-    yield example
+    yield start
     bed.stop()
     bed.cluster.ask_text("key", "delete", "--all", "support", "--yes")  # The languages store different messages.
+
+
+def start_call(bed, method, argument):
+    return bed.cluster.call(f"call/support/ada/{method}?wait=0s", argument)["run_id"]
+
+
+def result_of(bed, run_id):
+    return json.loads(bed.curl(1, f"/api/v1/calls/{run_id}?wait=2m").stdout)["output"]
+
+
+def code_of(bed, method, argument):
+    return json.loads(bed.curl(1, f"/api/v1/call/support/ada/{method}", "--json", json.dumps(argument)).stdout)["code"]
+
+
+def test_agent_streams_remembers_and_pays(start_agent):
+    example = start_agent("support")
+    example.start_bank(delay=0)
+    flags = ["-H", "Accept: text/event-stream", "--json", '"refund"']
+    events = example.bed.curl(1, "/api/v1/call/support/ada/say", *flags).stdout.decode().splitlines()
+    texts = [json.loads(line.removeprefix("data:")).get("text", "") for line in events if line.startswith("data:")]
+    (payment,) = example.payments()
+    assert "".join(texts).split() == f"I can offer ${payment['dollars']}. Refunded ${payment['dollars']}.".split()
+    assert "message number 2" in example.bed.call("support/ada/say", "hello")
+
+
+def test_kill_during_the_payment_does_not_pay_again(start_agent):
+    example = start_agent("support")
+    example.start_bank(delay=3600)
+    run_id = start_call(example.bed, "say", "refund")
+    payment = until("the payment", PATIENCE, lambda: example.payments()[0], 0.1)
+    example.replace_worker()
+    answer = result_of(example.bed, run_id)
+    assert "unknown" in answer and payment["reference"] in answer
+    assert example.payments() == [payment]
 
 
 def ask_for_refund(bed):
@@ -30,68 +67,33 @@ def ask_for_refund(bed):
     return question, arguments["dollars"]
 
 
-def code_of(bed, method, argument):
-    return json.loads(bed.curl(1, f"/api/v1/call/support/ada/{method}", "--json", json.dumps(argument)).stdout)["code"]
-
-
-def await_turn(bed, number):
-    """Returns the JSON of a turn when it is stored. The first turn has the number 1."""
-
-    def read_turns():
-        return json.loads(bed.curl(1, "/api/v1/state/support/ada?list=turns").stdout).get("items", [])
-
-    until(f"turn {number}", PATIENCE, lambda: len(read_turns()) >= number, 0.2)
-    return json.dumps(read_turns()[number - 1])
-
-
-def test_decisions_survive_the_worker_and_count_once(example):
+def test_decisions_survive_the_worker_and_count_once(start_agent):
+    example = start_agent("approval")
     bed = example.bed
     example.start_bank(delay=0)
     question, dollars = ask_for_refund(bed)
-    assert code_of(bed, "say", "hello") == "waiting"
-    assert code_of(bed, "say", "x" * 10_001) == "limpet.bad_argument"
     for wrong in "yes", 1, None:
-        assert code_of(bed, "decide", {"id": question, "approved": wrong}) == "limpet.bad_argument"
+        assert code_of(bed, "decide", {question: wrong}) == "limpet.bad_argument"
     example.replace_worker()
     assert example.payments() == []
-    for _ in range(2):
-        bed.call("support/ada/decide", {"id": question, "approved": True})
-    assert f"Refunded ${dollars}." in await_turn(bed, 1)
+    assert f"Refunded ${dollars}." in bed.call("support/ada/decide", {question: True})["text"]
+    assert code_of(bed, "decide", {question: True}) == "not_waiting"
 
     second_question, _ = ask_for_refund(bed)
-    bed.call("support/ada/decide", {"id": question, "approved": True})  # a late click on the first question
-    bed.call("support/ada/decide", {"id": second_question, "approved": False})
-    await_turn(bed, 2)
-    assert "message number 3" in bed.call("support/ada/say", "hello")["text"]
+    assert code_of(bed, "decide", {question: True}) == "not_waiting"  # a late click on the first question
+    bed.call("support/ada/decide", {second_question: False})
+    third_question, _ = ask_for_refund(bed)
+    assert "message number 4" in bed.call("support/ada/say", "hello")["text"]  # A new message declines the question.
+    assert code_of(bed, "decide", {third_question: True}) == "not_waiting"
     assert [payment["dollars"] for payment in example.payments()] == [dollars]
 
 
-def test_model_that_fails_after_the_payment_does_not_pay_again(example):
+def test_model_that_fails_after_the_payment_uses_up_the_approval(start_agent):
+    example = start_agent("approval")
     example.start_bank(delay=0)
     question, dollars = ask_for_refund(example.bed)
-    example.signal("model", signal.SIGKILL)
-    example.bed.call("support/ada/decide", {"id": question, "approved": True})
-    until("a failed try", PATIENCE, lambda: "support.resume has failed" in example.bed.log("worker").lower(), 0.2)
-    assert b"only the timers" in example.bed.curl(1, "/api/v1/call/support/ada/resume", "--json", "null").stdout
+    end(example.bed.processes["model"], signal.SIGKILL)
+    assert "error" in example.bed.call("support/ada/decide", {question: True})
     example.start_model(silence=0)
-    assert f"Refunded ${dollars}." in await_turn(example.bed, 1)
-    assert [payment["dollars"] for payment in example.payments()] == [dollars]
-
-
-def test_abandoned_turn_never_pays(example):
-    example.start_bank(delay=0)
-    question, _ = ask_for_refund(example.bed)
-    example.bed.call("support/ada/abandon")
-    example.bed.call("support/ada/decide", {"id": question, "approved": True})
-    assert "message number 1" in example.bed.call("support/ada/say", "hello")["text"]
-    assert example.payments() == []
-
-
-def test_kill_during_the_payment_does_not_pay_again(example):
-    example.start_bank(delay=3600)
-    question, dollars = ask_for_refund(example.bed)
-    example.bed.call("support/ada/decide", {"id": question, "approved": True})
-    until("the payment", PATIENCE, lambda: bool(example.payments()), 0.1)
-    example.replace_worker()
-    assert "The outcome is unknown" in await_turn(example.bed, 1)
+    assert code_of(example.bed, "decide", {question: True}) == "not_waiting"
     assert [payment["dollars"] for payment in example.payments()] == [dollars]

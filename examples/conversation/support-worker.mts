@@ -1,3 +1,0 @@
-import { app } from './support.mjs';
-
-await app.worker('support').start();
