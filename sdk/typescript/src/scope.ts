@@ -210,6 +210,8 @@ export class Scope implements ChildCounter {
   storedVersion: string | undefined;
   takeChildIndex: () => number;
   onEnd: () => void = () => {};
+  /** Runs after the method has returned, while steps can still be stored. It must not reject. */
+  afterReturn: (() => Promise<void>) | undefined;
   #warned: Set<string> | undefined;
 
   constructor(
@@ -276,6 +278,8 @@ export class StepScope implements ChildCounter {
   readonly #firstChildIndex: number;
   takeChildIndex: () => number;
   onEnd: () => void = () => {};
+  /** Runs after the function has returned, while inner steps can still be stored. It must not reject. */
+  afterReturn: (() => Promise<void>) | undefined;
 
   constructor(
     readonly scope: Scope,

@@ -233,6 +233,11 @@ function refuseArrayMember(name: string | symbol): string | symbol {
   throw new TypeError(`a StoredList has no index [${name}]; await last(n) or read(start, limit), or use append`);
 }
 
+/** instanceOfList returns the instance that has a list in a field, if there is one. */
+export function instanceOfList(list: StoredList<unknown>): Stateful | undefined {
+  return fields.get(list)?.instance;
+}
+
 /** bindLists names the lists of a new instance after their fields, and makes these fields read-only. */
 export function bindLists(definition: Definition, instance: Stateful): void {
   const { title, stateType, listSchemas } = definition;

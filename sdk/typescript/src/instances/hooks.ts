@@ -285,7 +285,7 @@ export class Hooks {
       const result = await new Promise<Awaited<T>>((resolve, giveUp) => {
         entry.running = { patienceSeconds: isHook ? stalledHookSeconds : code.timeoutSeconds, giveUp };
         const running = Promise.resolve(scope.run(fn));
-        running.then(resolve, giveUp);
+        running.then((value) => resolve(scope.afterReturn ? scope.afterReturn().then(() => value) : value), giveUp);
         entry.folder?.keepFor(running);
       });
       scope.hasReturned = true;

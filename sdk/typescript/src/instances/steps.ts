@@ -334,6 +334,7 @@ export class Steps {
     let ending: Ending;
     try {
       ending = { value: await running.run(guard ? () => guard.call(fn) : fn) };
+      if (running.afterReturn) await running.afterReturn();
     } catch (error) {
       running.hasFailed = true;
       ending = { error };

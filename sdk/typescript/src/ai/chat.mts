@@ -1,0 +1,168 @@
+import type { UIMessage, UIMessageChunk } from 'ai';
+import { aCount, anObject, isText, show } from '../base/options.js';
+import { AppError, isError, NonRetryableError, reasonOf } from '../errors.js';
+import { log } from '../scope.js';
+import { Stored } from '../stored.js';
+import { Answer } from './answer.mjs';
+import { applyAnswers, type ChatRequest, check, checkRequest, optional, toUserMessage } from './chat-request.mjs';
+import { type AgentSettings, checkSettings } from './durable.mjs';
+import { type Draft, History, ownerOf, storeTurn } from './history.mjs';
+import { type Owner, Run } from './owner.mjs';
+import { declineTurn, newTurn, showTurn, type Turn, unpackTurn } from './turn.mjs';
+
+/** ChatPage is the result of `Chat.messages`. */
+export interface ChatPage {
+  /** The oldest turn is first. `call` is the run ID of the call that has last written the turn. */
+  turns: { position: number; call: string; messages: UIMessage[] }[];
+  /** A watcher that begins after this cursor gets exactly the later turns. */
+  cursor: string;
+}
+
+/** chatMethods has the options of a Chat's methods, for the option `methods` of `App.stateful`. */
+export const chatMethods: { chat: { timeout: string }; messages: { shared: true }; stop: { shared: true } } = {
+  chat: { timeout: '1h' },
+  messages: { shared: true },
+  stop: { shared: true },
+};
+
+const maxPageTurns = 50;
+const maxPageBytes = 1 << 20;
+/** A turn can have 3 MiB, so searches read only this many at a time. */
+const batchTurns = 10;
+const maxEarlyStops = 32;
+
+/**
+ * Chat is a stored class that serves useChat through LimpetTransport. A subclass sets `agent`, and is declared with the
+ * option `methods: chatMethods`.
+ */
+export abstract class Chat<State extends object = object> extends Stored<State> {
+  /** The settings of the agent. It can be a getter, which each call of `chat` reads once. */
+  abstract readonly agent: AgentSettings;
+
+  history: History = new History();
+
+  #running: { readonly runId: string; readonly stop: AbortController } | undefined;
+  /** The IDs of calls that were stopped while they didn't run. */
+  readonly #earlyStops = new Set<string>();
+
+  /**
+   * Answers a message, or continues the last turn, and streams the chunks for useChat. The call completes even if the model
+   * fails, because a failed call would forget a payment. It returns the ID of the newest stored message.
+   */
+  async chat(request: ChatRequest): Promise<{ last: string }> {
+    const { agent, history, runId } = this;
+    const owner = ownerOf(this);
+    this.#checkDeclaration(owner);
+    checkSettings(`${this.constructor.name}.agent`, agent);
+    const stop = new AbortController();
+    if (this.#earlyStops.has(runId)) stop.abort();
+    this.#running = { runId, stop };
+    try {
+      const draft = await this.#beginTurn(owner, checkRequest(request), agent);
+      const { position } = draft;
+      const earlier = await history._messagesBefore(position);
+      void this.stream({ type: 'turn', position, messages: showTurn(draft.turn) });
+      const run = new Run(owner, agent.abortSignal ? AbortSignal.any([stop.signal, agent.abortSignal]) : stop.signal);
+      const { turn, failure, finish } = await new Answer(run, agent, draft.turn, this.#createSender()).generate(
+        earlier,
+      );
+      if (failure) {
+        const { error } = failure;
+        log.error(
+          `the answer of ${owner.scope.definition.name}/${this.key} has failed: ${(isError(error) && error.stack) || reasonOf(error)}`,
+        );
+      }
+      storeTurn(history, owner, { ...draft, turn });
+      this.publish({ type: 'turn', position });
+      const errorText = failure?.error instanceof AppError ? failure.error.message : 'The answer has failed.';
+      void this.stream(failure ? { type: 'error', errorText } : finish);
+      return { last: (showTurn(turn).at(-1) as UIMessage).id };
+    } finally {
+      this.#running = undefined;
+    }
+  }
+
+  /** Returns the latest turns before the position `before`: at most 50, and fewer if they exceed 1 MiB. */
+  async messages(range?: { before?: number }): Promise<ChatPage> {
+    check('the argument', range ?? undefined, optional(anObject));
+    check('before', range?.before, optional(aCount));
+    const { length } = this.history;
+    const turns: ChatPage['turns'] = [];
+    let bytes = 0;
+    for await (const [position, turn] of this.#readBackwards(range?.before ?? length)) {
+      const messages = showTurn(position < length - 1 ? declineTurn(turn) : turn);
+      bytes += Buffer.byteLength(JSON.stringify(messages));
+      if (turns.length > 0 && bytes > maxPageBytes) break;
+      if (turns.unshift({ position, call: turn.call, messages }) === maxPageTurns) break;
+    }
+    return { turns, cursor: this.cursor };
+  }
+
+  /** Stops the answer of a call of `chat`, which can also begin later. The text so far is kept, and running tools finish. */
+  stop(runId: string): void {
+    check('the argument', runId, { allowed: 'the run ID of a call of chat', accepts: (value) => isText(value, 256) });
+    if (this.#running?.runId === runId) this.#running.stop.abort();
+    this.#earlyStops.add(runId);
+    for (const oldest of [...this.#earlyStops].slice(0, -maxEarlyStops)) this.#earlyStops.delete(oldest);
+  }
+
+  /** checkDeclaration reports a missing option at once. Otherwise, a stop would silently wait for the end of its answer. */
+  #checkDeclaration({ scope: { definition } }: Owner): void {
+    if (definition.methods.every(({ name, shared }) => shared || (name !== 'stop' && name !== 'messages'))) return;
+    throw new NonRetryableError(`${definition.title} is a Chat; declare it with the option methods: chatMethods`);
+  }
+
+  async #beginTurn(owner: Owner, request: ChatRequest, agent: AgentSettings): Promise<Draft> {
+    const { history } = this;
+    const { message } = request;
+    if (!message) {
+      const [last] = await history.last(1);
+      const turn = await applyAnswers(last && unpackTurn(last), request, agent);
+      return { turn, position: history.length - 1, continues: true };
+    }
+    if (request.replace) await this.#cut(message.id, request.last);
+    const user = { id: message.id, ...(message.metadata !== undefined && { metadata: message.metadata }) };
+    const turn = { ...newTurn(owner), user, messages: [toUserMessage(message.parts)] };
+    return { turn, position: history.length, continues: false };
+  }
+
+  /** cut removes the turns from the one with this user's message on, if there is one. */
+  async #cut(id: string, last: string | undefined): Promise<void> {
+    let newest: string | undefined;
+    let begunTool: string | undefined;
+    for await (const [position, turn] of this.#readBackwards(this.history.length)) {
+      newest ??= showTurn(turn).at(-1)?.id;
+      begunTool ??= turn.atMostOnce[0];
+      if (turn.user.id !== id) continue;
+      if (last !== undefined && last !== newest) {
+        throw new AppError(
+          'stale',
+          `the newest message is ${show(newest)}, and not ${show(last)}; load the conversation again`,
+        );
+      }
+      if (begunTool !== undefined) {
+        const problem = `this would remove an answer in which the tool ${begunTool} has begun, which can't be undone`;
+        throw new AppError('cannot_undo', `${problem}; send a new message instead`);
+      }
+      return this.history.truncate(position);
+    }
+  }
+
+  async *#readBackwards(before: number): AsyncGenerator<[position: number, turn: Turn]> {
+    for (let end = Math.min(before, this.history.length); end > 0; end -= batchTurns) {
+      const start = Math.max(0, end - batchTurns);
+      const turns = await this.history.read(start, end - start);
+      for (let index = turns.length - 1; index >= 0; index--) yield [start + index, unpackTurn(turns[index] as Turn)];
+    }
+  }
+
+  /** createSender returns a function that streams a chunk. Most deltas go as plain text, which needs less space. */
+  #createSender(): (chunk: UIMessageChunk) => void {
+    let textId: string | undefined;
+    return (chunk) => {
+      if (chunk.type === 'text-start') textId = chunk.id;
+      const isPlain = chunk.type === 'text-delta' && chunk.id === textId && !chunk.providerMetadata;
+      void this.stream(isPlain ? chunk.delta : chunk);
+    };
+  }
+}

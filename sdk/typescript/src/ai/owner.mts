@@ -1,0 +1,130 @@
+import { type CurrentCall, currentCall } from '../instances/current-call.js';
+import { placeOfSteps, type Scope, StepScope, type Task } from '../scope.js';
+
+const owners = new WeakMap<Scope | StepScope, Owner>();
+
+/** Owner is one execution of a method, or of a step's function, in which agents take their steps. */
+export class Owner {
+  readonly call: CurrentCall;
+  readonly scope: Scope;
+  /** Aborts at the end of the attempt. */
+  readonly signal: AbortSignal;
+  /** By the ID of a tool call, the at-most-once tools that have begun in it, also in sub-agents. */
+  readonly begunOnce = new Map<string, string[]>();
+  /** The number of turns that have begun. */
+  turns = 0;
+  readonly #runs: Run[] = [];
+  #hasReturned = false;
+
+  /** ambient returns the owner of the calling code, or undefined if that code can't take steps. */
+  static ambient(): Owner | undefined {
+    const place = placeOfSteps();
+    const scope = place instanceof StepScope ? place.scope : place;
+    return place && scope?.task && !scope.isHook && !scope.shared && !scope.hasEnded ? Owner.of(place) : undefined;
+  }
+
+  static of(place: Scope | StepScope): Owner {
+    const owner = owners.get(place) ?? new Owner(place);
+    owners.set(place, owner);
+    return owner;
+  }
+
+  private constructor(readonly place: Scope | StepScope) {
+    this.call = place.run(currentCall);
+    this.scope = place instanceof StepScope ? place.scope : place;
+    this.signal = (this.scope.task as Task).signal;
+    // A reader can leave the AI SDK's stream, or abort it, while a step runs. Nothing else would wait for that step.
+    place.afterReturn = () => this.endRuns();
+  }
+
+  /** addRun returns the number of a new run, from 1. A later attempt finds the steps of a run by this number. */
+  addRun(run: Run): number {
+    if (this.#hasReturned) void run.end();
+    return this.#runs.push(run);
+  }
+
+  async endRuns(): Promise<void> {
+    this.#hasReturned = true;
+    await Promise.all(this.#runs.map((run) => run.end()));
+  }
+
+  /** noteBegunOnce also informs the outer steps, so that the step of a tool can store what its sub-agents have begun. */
+  noteBegunOnce(toolCallId: string, names: readonly string[]): void {
+    if (names.length === 0) return;
+    const outer = this.place instanceof StepScope ? this.place.chain.slice(1).map(Owner.of) : [];
+    for (const { begunOnce } of [this, ...outer]) {
+      begunOnce.set(toolCallId, [...new Set([...(begunOnce.get(toolCallId) ?? []), ...names])]);
+    }
+  }
+}
+
+/** ToolOutcome is the end of a tool call. */
+export type ToolOutcome = { output: unknown } | { error: unknown };
+
+/** Run is one loop of an agent, such as one call of streamText. */
+export class Run {
+  /** An error of Limpet in a tool's step. The AI SDK would pass it to the model, so the next request throws it instead. */
+  failure: { error: unknown } | undefined;
+  /** The tool calls that have ended since the latest request began, by ID. */
+  readonly outcomes = new Map<string, ToolOutcome>();
+  hasBegun = false;
+  hasRequested = false;
+  /** True if the latest request has failed, so that the next one is its retry. */
+  awaitsRetry = false;
+  /** Makes a broken stream end with an error part, after which the AI SDK keeps the answer so far. */
+  keepsBrokenAnswer = false;
+  readonly number: number;
+  readonly #end = new AbortController();
+  readonly #running = new Set<Promise<unknown>>();
+
+  constructor(
+    readonly owner: Owner,
+    /** The user's signal, which stops the answer. */
+    readonly stop: AbortSignal | undefined,
+  ) {
+    this.number = owner.addRun(this);
+  }
+
+  /** Aborts when nothing reads the answer any more. */
+  get ended(): AbortSignal {
+    return this.#end.signal;
+  }
+
+  /** end stops the request, refuses further requests and tool calls, and waits until the running steps are stored. */
+  async end(): Promise<void> {
+    this.#end.abort();
+    while (this.#running.size > 0) await Promise.allSettled(this.#running);
+  }
+
+  /** track makes `end` wait for work that takes a step. */
+  track<T>(work: Promise<T>): Promise<T> {
+    const forget = () => this.#running.delete(work);
+    this.#running.add(work);
+    work.then(forget, forget);
+    return work;
+  }
+
+  /** nameStep returns a name that differs from the names of other runs, which can be parallel. */
+  nameStep(name: string): string {
+    const clipped = Buffer.from(name.replaceAll('\0', '')).toString('utf8', 0, 230);
+    return this.number === 1 ? clipped : `${clipped} (run ${this.number})`;
+  }
+}
+
+/** isTimeout reports whether the AI SDK's option `timeout` has aborted a signal. Any other abort is a stop. */
+export function isTimeout(signal: AbortSignal | undefined): boolean {
+  return !!signal?.aborted && signal.reason?.name === 'TimeoutError';
+}
+
+/** follow calls onAbort for each signal that is aborted, now or later. The caller must call the result when it is done. */
+export function follow(signals: (AbortSignal | undefined)[], onAbort: (signal: AbortSignal) => void): () => void {
+  // A derived signal adds no listener to the original, so many parallel tools cause no warning about a leak.
+  const derived = signals.flatMap((signal) => (signal ? [AbortSignal.any([signal])] : []));
+  for (const signal of derived) {
+    if (signal.aborted) onAbort(signal);
+    else signal.onabort = () => onAbort(signal);
+  }
+  return () => {
+    for (const signal of derived) signal.onabort = null;
+  };
+}

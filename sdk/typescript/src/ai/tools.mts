@@ -1,0 +1,187 @@
+import type { Tool, ToolExecutionOptions } from 'ai';
+import { invalid, isObject, show } from '../base/options.js';
+import { AppError, isError, reasonOf, StateError, StepInterrupted } from '../errors.js';
+import { currentStep, type StepScope } from '../scope.js';
+import { Channel } from './channel.mjs';
+import { follow, isTimeout, Owner, type Run, type ToolOutcome } from './owner.mjs';
+import { decodeError, encodeError, pack, unpack } from './packing.mjs';
+
+type Mode = 'atMostOnce' | 'withoutStep';
+type Options = ToolExecutionOptions<unknown>;
+type Execute = (input: unknown, options: Options) => unknown;
+
+/** The mode is a member of the tool, so that it survives `{ ...tool, description }`. */
+const modeKey = Symbol('limpet.mode');
+
+/**
+ * atMostOnce returns a copy of a tool that never runs twice for one tool call. If its worker dies before the result is
+ * stored, the model is told that the outcome is unknown. A Chat refuses to regenerate a turn in which the tool has begun.
+ */
+export function atMostOnce<T extends object>(tool: T): T {
+  return mark(tool, 'atMostOnce');
+}
+
+/**
+ * withoutStep returns a copy of a tool that runs in the method itself, and so again in each attempt. It can change the
+ * state, set timers and take steps.
+ */
+export function withoutStep<T extends object>(tool: T): T {
+  return mark(tool, 'withoutStep');
+}
+
+function mark<T extends object>(tool: T, mode: Mode): T {
+  if (!isObject(tool) || typeof tool.execute !== 'function') {
+    throw invalid(mode, 'the argument', tool, 'a tool with the function execute');
+  }
+  if ((modeOf(tool) ?? mode) !== mode) {
+    throw new TypeError(`${mode}: the tool already has ${modeOf(tool)}; use only one of the two`);
+  }
+  return copyWith(tool, { [modeKey]: mode });
+}
+
+function modeOf(tool: object): Mode | undefined {
+  return Reflect.get(tool, modeKey);
+}
+
+/** copyWith also keeps the prototype and the hidden members of a tool. */
+function copyWith<T extends object>(tool: T, members: object): T {
+  const descriptors = { ...Object.getOwnPropertyDescriptors(tool), ...Object.getOwnPropertyDescriptors(members) };
+  return Object.create(Object.getPrototypeOf(tool), descriptors);
+}
+
+/** wrapTool returns a tool whose calls belong to the run that findRun returns. Without a run, the tool is unchanged. */
+export function wrapTool(name: string, tool: Tool, findRun: (options: Options) => Run | undefined): Tool {
+  if (typeof tool?.execute !== 'function') return tool;
+  const original = (tool.execute as Execute).bind(tool);
+  // The AI SDK must know at once whether results are preliminary, also if a stored result replaces the function.
+  const isGenerator = Object.prototype.toString.call(tool.execute) === '[object AsyncGeneratorFunction]';
+  const execute: Execute = (input, options) => {
+    const run = findRun(options);
+    if (!run) return original(input, options);
+    const results = isGenerator ? new Channel<unknown>() : undefined;
+    const call = new ToolCall(run, name, options, (own) => original(input, own), results);
+    const calling = run.track(call.execute(modeOf(tool)));
+    return results ? results.read(calling) : calling;
+  };
+  return copyWith(tool, { execute });
+}
+
+/** StoredOutcome is the value of a tool's step. `once` names the at-most-once tools that its sub-agents have begun. */
+type StoredOutcome = ({ output: unknown } | { error: string }) & { once?: string[] };
+
+class ToolCall {
+  #hasYielded = false;
+  #stack: string | undefined;
+
+  constructor(
+    private readonly run: Run,
+    private readonly name: string,
+    private readonly options: Options,
+    private readonly fn: (options: Options) => unknown,
+    /** Gets the preliminary results. Only the last result is stored, because each one usually repeats the earlier ones. */
+    private readonly results: Channel<unknown> | undefined,
+  ) {}
+
+  async execute(mode: Mode | undefined): Promise<unknown> {
+    const { owner, outcomes } = this.run;
+    if (this.run.ended.aborted) throw new Error("the tool hasn't run, because its run has ended");
+    let outcome: ToolOutcome;
+    try {
+      outcome = mode === 'withoutStep' ? await this.#executeDirectly() : await this.#executeStep(mode === 'atMostOnce');
+    } catch (error) {
+      this.run.failure ??= { error };
+      if (!owner.signal.aborted) owner.scope.warn(`the run ends at the tool ${show(this.name)}: ${reasonOf(error)}`);
+      throw error;
+    }
+    outcomes.set(this.options.toolCallId, outcome);
+    if ('error' in outcome) throw outcome.error;
+    if (!this.#hasYielded) this.results?.push(outcome.output);
+    return outcome.output;
+  }
+
+  async #executeDirectly(): Promise<ToolOutcome> {
+    try {
+      return { output: await this.run.owner.call.run(() => this.#call((result) => result)) };
+    } catch (error) {
+      return { error: this.#toToolError(error) };
+    }
+  }
+
+  async #executeStep(atMostOnce: boolean): Promise<ToolOutcome> {
+    const { owner } = this.run;
+    const { toolCallId } = this.options;
+    if (atMostOnce) owner.noteBegunOnce(toolCallId, [this.name]);
+    let stored: StoredOutcome;
+    try {
+      const name = this.run.nameStep(`tool ${this.name} ${toolCallId}`);
+      stored = (await owner.call.step(name, (): Promise<unknown> => this.#callInStep(), {
+        atMostOnce,
+      })) as StoredOutcome;
+    } catch (error) {
+      if (error instanceof StepInterrupted) return { error: this.#toToolError(error) };
+      throw error;
+    }
+    owner.noteBegunOnce(toolCallId, stored.once ?? []);
+    if (!('error' in stored)) return { output: unpack(stored.output) };
+    const error = decodeError(stored.error);
+    if (this.#stack && isError(error)) error.stack = this.#stack;
+    return { error };
+  }
+
+  async #callInStep(): Promise<StoredOutcome> {
+    const inner = Owner.of(currentStep() as StepScope);
+    let outcome: StoredOutcome;
+    try {
+      outcome = { output: packOrKeep(await this.#call((result) => unpack(pack(result)))) };
+    } catch (thrown) {
+      const error = this.#toToolError(thrown);
+      if (isError(error)) this.#stack = error.stack;
+      outcome = { error: encodeError(error) };
+    }
+    await inner.endRuns();
+    const once = [...new Set([...inner.begunOnce.values()].flat())];
+    this.run.owner.noteBegunOnce(this.options.toolCallId, once);
+    return once.length > 0 ? { ...outcome, once } : outcome;
+  }
+
+  /** call runs the function. Its signal aborts at a timeout and at the end of the attempt, but not at a stop. */
+  async #call(copy: (result: unknown) => unknown): Promise<unknown> {
+    const abort = new AbortController();
+    const unfollow = follow([this.options.abortSignal], (signal) => isTimeout(signal) && abort.abort(signal.reason));
+    try {
+      const result = this.fn({ ...this.options, abortSignal: AbortSignal.any([abort.signal, this.run.owner.signal]) });
+      if (!(Symbol.asyncIterator in Object(result))) return await result;
+      let last: unknown;
+      for await (last of result as AsyncIterable<unknown>) {
+        this.results?.push(copy(last));
+        this.#hasYielded = true;
+      }
+      return last;
+    } finally {
+      unfollow();
+    }
+  }
+
+  /** toToolError returns the error for the model. It throws the end of the attempt, and mistakes in the use of Limpet. */
+  #toToolError(error: unknown): unknown {
+    const { owner } = this.run;
+    owner.signal.throwIfAborted();
+    if (error instanceof StateError) throw error;
+    if (!(error instanceof StepInterrupted)) return error;
+    owner.scope.warn(`the outcome of the tool ${show(this.name)} is unknown: ${error.message}`);
+    return new AppError(
+      'outcome_unknown',
+      'The tool was interrupted, so its outcome is unknown: it may have taken effect. Do not repeat this call. ' +
+        `The ID of its step is ${error.stepId}.`,
+    );
+  }
+}
+
+/** packOrKeep leaves a value that contains itself to the step, which then stores that the function has returned. */
+function packOrKeep(value: unknown): unknown {
+  try {
+    return pack(value);
+  } catch {
+    return value;
+  }
+}
