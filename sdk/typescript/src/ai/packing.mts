@@ -47,7 +47,7 @@ export function unpack<T>(packed: unknown): T {
   if (typeof packed !== 'object' || packed === null || types.isUint8Array(packed)) return packed as T;
   if (Array.isArray(packed)) return packed.map(unpack) as T;
   const object = Object.fromEntries(Object.entries(packed).map(([name, member]) => [name, unpack(member)]));
-  const unpacker = unpackers[object[kindKey] as string];
+  const unpacker = kindKey in object && unpackers[object[kindKey] as string];
   return (unpacker ? unpacker(object.value as never) : object) as T;
 }
 
