@@ -60,11 +60,7 @@ class Durability(BaseDurabilityCapability[Any]):
         own = copy.copy(self)
         own._is_for_run = True
         if scope := find_scope():
-            capabilities: list[AbstractCapability[Any]] = []
-            if ctx.root_capability:
-                ctx.root_capability.apply(capabilities.append)
-            control = next((one for one in capabilities if isinstance(one, RunControl)), None)
-            own._run = Run(scope, self.name, ctx.prompt, control or RunControl())
+            own._run = Run(scope, self.name, ctx.prompt)
         return own
 
     @property
@@ -82,7 +78,7 @@ class Durability(BaseDurabilityCapability[Any]):
         if durability and durability._is_for_run:
             return durability._run
         scope = find_scope()  # a capability uses a workspace while the run is being prepared
-        return Run(scope, f"{self.name} setup", None, RunControl()) if scope else None
+        return Run(scope, f"{self.name} setup", None) if scope else None
 
     def get_default_run_id(self) -> str | None:
         return next_run_id(scope, self.name) if (scope := find_scope()) else None
@@ -93,6 +89,10 @@ class Durability(BaseDurabilityCapability[Any]):
     async def wrap_run(self, ctx: RunContext[Any], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
         if (run := self._run) is None:
             return await handler()
+        capabilities: list[AbstractCapability[Any]] = []
+        if ctx.root_capability:  # during for_run, it lacks the capabilities of the run
+            ctx.root_capability.apply(capabilities.append)
+        run.control = next((one for one in capabilities if isinstance(one, RunControl)), run.control)
         token = _current_run.set(run)
         try:
             with run, replay_scope():

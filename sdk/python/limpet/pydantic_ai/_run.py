@@ -81,14 +81,14 @@ def _digest(text: str) -> str:
 
 
 class Run:
-    def __init__(self, scope: Scope, agent: str, prompt: object, control: RunControl) -> None:
+    def __init__(self, scope: Scope, agent: str, prompt: object) -> None:
         owner = method_of(scope).owner
         if owner and owner.get_loop() is not asyncio.get_running_loop():
             raise UserError(
                 f"the agent {agent!r} runs in a thread of a method, where it can't take steps: "
                 "use `await agent.run(...)` in an async function instead of run_sync or run_stream_sync"
             )
-        self.call, self.control, self._scope = current_call(), control, scope
+        self.call, self.control, self._scope = current_call(), RunControl(), scope
         self._agent, self._siblings = agent, _runs_of(scope)
         self._siblings.labels[agent] += 1
         number = self._siblings.labels[agent]
@@ -134,7 +134,7 @@ class Run:
         return self.name_step(f"model {self._answers + 1}")
 
     async def note_answer(self) -> None:
-        """Settles the failed requests only now, so that a retry of the call asks all models again if all have failed."""
+        """Settles the failed requests. If all models fail instead, a retry of the call asks each of them again."""
         self._answers += 1
         await self.settle(self.failed_requests)
 
