@@ -15,6 +15,7 @@ would wait for them.
 
 import asyncio
 import contextlib
+import contextvars
 import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any, NoReturn, TypeVar
@@ -224,6 +225,8 @@ class Hooks:
         try:
             with task.times.method, UserCode(self._class, task.key, task, is_hook=False, state=entry.state) as scope:
                 scope.is_stopping = lambda: self.is_stopping
+                if scope.state:
+                    scope.state.method_context = contextvars.copy_context()
                 try:
                     output = method.encode_result(await invoke(entry.instance))
                     if scope.steps and task.is_cancelled:  # the method has swallowed the cancellation
@@ -235,6 +238,8 @@ class Hooks:
                         await steps_of(scope).end_with_failure(scope, error)
                     raise
                 finally:
+                    if scope.state:
+                        scope.state.method_context = None
                     steps = steps_of(scope) if scope.steps or task.has_steps else None
                 if steps:
                     steps.warn_if_running(scope)

@@ -21,6 +21,7 @@ import itertools
 import math
 import os
 from collections.abc import Awaitable, Callable, Sequence, Sized
+from contextvars import Context
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
@@ -190,6 +191,7 @@ class KeyState:
         self.events: list[str] = []
         self._event_bytes = 0
         self._call_lists: CallLists | None = None  # set while a call runs, if the class has lists
+        self.method_context: Context | None = None  # of the running method, for adapters that only know the instance
         self.wait_for_report: Callable[[], Awaitable[object]] | None = None
         if problem := describe_lost_text(fields, self._committed.seen):
             self.warn_once("text", problem)

@@ -4,6 +4,9 @@
 from limpet.pydantic_ai import _requirements as _requirements
 
 # isort: split
+from limpet.pydantic_ai._chat import Chat
 from limpet.pydantic_ai._durability import Durability
+from limpet.pydantic_ai._history import History
+from limpet.pydantic_ai._turn import Turn
 
-__all__ = ["Durability"]
+__all__ = ["Chat", "Durability", "History", "Turn"]

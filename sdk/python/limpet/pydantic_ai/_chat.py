@@ -1,0 +1,290 @@
+"""`Chat`, the worker's side of the protocol that the page's transport for `useChat` speaks."""
+
+import asyncio
+import functools
+import json
+import traceback
+from collections import deque
+from collections.abc import AsyncIterator, Mapping
+from typing import Any, TypeVar
+
+from pydantic_ai import AgentRunResultEvent, DeferredToolRequests, DeferredToolResults, ToolDenied
+from pydantic_ai.agent import AbstractAgent
+from pydantic_ai.exceptions import RunCancelled, RunTimedOut, ToolFailed
+from pydantic_ai.messages import ToolReturn
+from pydantic_ai.ui import NativeEvent
+
+from limpet._base import _log
+from limpet._declare import method
+from limpet._errors import STATE_LIMIT, AppError, StateError
+from limpet._stored import Stored
+from limpet.pydantic_ai._chat_request import ChatRequest, Id, MessagesRequest, parse_request
+from limpet.pydantic_ai._history import History, TurnRun, refuse_results
+from limpet.pydantic_ai._page import Answer, ChunkStream, answer_of, encode_chunk, question_of, show_turn
+from limpet.pydantic_ai._run import RunControl
+from limpet.pydantic_ai._turn import Json, Turn
+
+S = TypeVar("S")
+
+_PAGE_TURNS = 50
+_PAGE_BYTES = 1 << 20
+_TURNS_PER_READ = 10  # a turn can have 3 MiB
+_REMEMBERED_STOPS = 100
+_ERROR_TEXT = "An error occurred."
+
+
+class Chat(Stored[S]):
+    """A stored class that serves a page with `useChat`: `class Conversation(Chat[Memory])`, with `agent = agent`."""
+
+    agent: AbstractAgent[Any, Any]
+    history = History()
+
+    @property
+    def run_options(self) -> Mapping[str, Any]:
+        """The keyword arguments of each run of the agent, such as `{"deps": self}`."""
+        return {}
+
+    @method(timeout="1h")
+    async def chat(self, request: Any) -> dict[str, str | None]:
+        """Answers a message, or continues the last turn with approvals and tool outputs. It streams the answer.
+
+        The call completes even if the model or a tool fails, because a failed call would forget a payment.
+        """
+        return await self.history._in_call(lambda: self._chat(parse_request(request)))
+
+    @method(shared=True)
+    async def messages(self, request: MessagesRequest | None = None) -> dict[str, Any]:
+        """Returns up to 50 turns before the position `before`, or else the latest turns, the oldest first."""
+        turns: list[Json] = []
+        size = 0
+        async for position, turn in self._turns_backwards(request.before if request else None):
+            shown = show_turn(turn, is_last=position == len(self.history) - 1)
+            size += len(json.dumps(shown))
+            if turns and size > _PAGE_BYTES:
+                break
+            turns.append({"position": position, "call": turn.call, "messages": shown})
+            if len(turns) == _PAGE_TURNS:
+                break
+        return {"turns": turns[::-1], "cursor": self.cursor}
+
+    @method(shared=True)
+    async def stop(self, run_id: Id) -> None:
+        """Stops the answer of a call of `chat`, which may not have begun yet. A running tool finishes first."""
+        self._stops.stop(run_id)
+
+    @functools.cached_property
+    def _stops(self) -> "_Stops":  # not in __init__, which a subclass may override
+        return _Stops()
+
+    async def _chat(self, request: ChatRequest) -> dict[str, str | None]:
+        if not hasattr(self, "agent"):
+            raise TypeError(f"{type(self).__name__} has no agent: write agent = Agent(...) in the class's body")
+        run, answer = await (self._begin_turn(request) if request.message else self._continue_turn(request))
+        question = question_of(run.turn)
+        shown = [message for message in (question, answer.message) if message["parts"]]
+        await self.stream({"type": "turn", "position": run.position, "messages": shown})
+
+        error = await self._stream_answer(run, answer, self._stops.begin(self.run_id))
+        if error:
+            _log.error(
+                f"the answer of {type(self).__name__} {self.key!r} has failed in the call {self.run_id}, and its turn "
+                f"is stored as far as it got:\n{''.join(traceback.format_exception(error)).rstrip()}"
+            )
+        run.turn.answer = answer.message
+        await _store(run)
+        if error:
+            await self.stream(
+                {"type": "error", "errorText": str(error) if isinstance(error, AppError) else _ERROR_TEXT}
+            )
+        self.publish({"type": "turn", "position": run.position})
+        return {"last": await self._find_last_id()}
+
+    async def _begin_turn(self, request: ChatRequest) -> tuple[TurnRun, Answer]:
+        assert request.message
+        if request.replace:
+            await self._cut(request.message.id, request.last)
+        run = await TurnRun.prepare(self.history, self.agent, request.message.to_prompt(), dict(self.run_options))
+        run.turn.question_id = request.message.id
+        run.turn.question = request.message.model_dump(by_alias=True, exclude_none=True)
+        return run, Answer({"id": run.turn.answer_id, "role": "assistant", "parts": []})
+
+    async def _cut(self, message_id: str, last: str | None) -> None:
+        """Removes the turn that has begun with a message, and all later turns."""
+        tools: set[str] = set()
+        async for position, turn in self._turns_backwards():
+            tools.update(turn.at_most_once_tools)
+            if turn.question_id != message_id:
+                continue
+            if last is not None and last != (newest := await self._find_last_id()):
+                raise AppError(
+                    "stale", f"the page's last message is {last!r}, but the newest is {newest!r}: reload the page"
+                )
+            if tools:
+                raise AppError(
+                    "cannot_undo",
+                    f"the answer can't be replaced, because the tool {', '.join(sorted(tools))} has already begun, "
+                    "and must not run again: send a new message instead",
+                )
+            self.history.truncate(position)
+            return
+
+    async def _continue_turn(self, request: ChatRequest) -> tuple[TurnRun, Answer]:
+        last = await self.history.last(1)
+        results = _match_results(request, last[0] if last else None)
+        options = {**self.run_options, "deferred_tool_results": results}
+        run = await TurnRun.prepare(self.history, self.agent, None, options)
+        answer = Answer(answer_of(run.turn))
+        for approval in request.approvals:
+            if part := answer.find_tool(approval.id):
+                part |= {"state": "approval-responded", "approval": approval.model_dump(exclude_none=True)}
+        for output in request.outputs:
+            if output.error_text is None:
+                answer.apply(
+                    {"type": "tool-output-available", "toolCallId": output.tool_call_id, "output": output.output}
+                )
+            else:
+                answer.apply(
+                    {"type": "tool-output-error", "toolCallId": output.tool_call_id, "errorText": output.error_text}
+                )
+        return run, answer
+
+    async def _stream_answer(self, run: TurnRun, answer: Answer, control: RunControl) -> Exception | None:
+        """Runs the agent and streams its chunks. It returns the error that has ended the answer, unless by a stop."""
+        queue = asyncio.Queue[NativeEvent | Exception | None]()
+        chunks = ChunkStream(sdk_version=7, server_message_id=run.turn.answer_id, answer=answer)
+
+        async def events() -> AsyncIterator[NativeEvent]:
+            while item := await queue.get():
+                if isinstance(item, Exception):
+                    raise item
+                yield item
+
+        async def send(chunk: Json) -> None:
+            answer.apply(chunk)
+            is_plain = chunk["type"] == "text-delta" and chunk["id"] == chunks.message_id
+            await self.stream(chunk["delta"] if is_plain else chunk)
+
+        async def forward() -> Json:
+            """Streams all chunks but the ending, and returns the chunk `finish`."""
+            # The library has no such chunk after a stop. With this reason, the page sends nothing by itself.
+            finish: Json = {"type": "finish", "finishReason": "interrupted"}
+            async for chunk in chunks.transform_stream(events()):
+                match (encoded := encode_chunk(chunk))["type"]:
+                    case "finish":
+                        finish = encoded
+                    case "start-step":
+                        await end_step()
+                        await send(encoded)
+                    case "finish-step" | "error" | "abort" | "done":
+                        pass
+                    case _:
+                        await send(encoded)
+            return finish
+
+        async def end_step() -> None:
+            if len(answer.parts) > earlier_parts:
+                await send({"type": "finish-step"})
+
+        earlier_parts = len(answer.parts)
+        error: Exception | None = None
+        forwarding = asyncio.create_task(forward())
+        try:
+            try:
+                queue.put_nowait(AgentRunResultEvent(await run.execute(control, queue.put, can_wait=True)))
+            except Exception as failure:
+                if run.is_attempt_over:
+                    raise
+                queue.put_nowait(failure)
+                if not isinstance(failure, RunCancelled) or isinstance(failure, RunTimedOut):
+                    error = failure
+            queue.put_nowait(None)
+            try:
+                finish = await forwarding
+            except Exception as failure:  # such as a custom event without a JSON form
+                error = error or failure
+        finally:
+            forwarding.cancel()
+
+        for chunk in answer.closing_chunks(is_waiting=run.turn.waiting_json is not None):
+            await send(chunk)
+        await end_step()
+        if not (error := error or chunks.error):
+            await send(finish)
+        return error
+
+    async def _find_last_id(self) -> str | None:
+        async for _, turn in self._turns_backwards(first_read=1):
+            if shown := show_turn(turn, is_last=True):
+                return str(shown[-1]["id"])
+        return None
+
+    async def _turns_backwards(
+        self, before: int | None = None, *, first_read: int = _TURNS_PER_READ
+    ) -> AsyncIterator[tuple[int, Turn]]:
+        end, count = len(self.history) if before is None else min(before, len(self.history)), first_read
+        while end > 0:
+            start = max(0, end - count)
+            for item in reversed(list(enumerate(await self.history.read(start, end - start), start))):
+                yield item
+            end, count = start, _TURNS_PER_READ
+
+
+class _Stops:
+    """Passes the requests to stop from the shared method to the running call of `chat`."""
+
+    def __init__(self) -> None:
+        self._run_ids = deque[str](maxlen=_REMEMBERED_STOPS)
+        self._latest_id, self._latest_control = "", RunControl()
+
+    def stop(self, run_id: str) -> None:
+        if run_id not in self._run_ids:
+            self._run_ids.append(run_id)
+        if run_id == self._latest_id:
+            self._latest_control.stop()
+
+    def begin(self, run_id: str) -> RunControl:
+        self._latest_id, self._latest_control = run_id, RunControl()
+        if run_id in self._run_ids:
+            self._latest_control.stop()
+        return self._latest_control
+
+
+def _match_results(request: ChatRequest, turn: Turn | None) -> DeferredToolResults:
+    """Returns the request's results, or raises `not_waiting` unless they answer each waiting call exactly once."""
+    waiting = turn.waiting if turn else DeferredToolRequests()
+    for kind, given, calls in (
+        ("approvals", [approval.id for approval in request.approvals], waiting.approvals),
+        ("outputs", [output.tool_call_id for output in request.outputs], waiting.calls),
+    ):
+        expected = [call.tool_call_id for call in calls]
+        if sorted(given) != sorted(expected):
+            raise refuse_results(kind, given, expected)
+    return waiting.build_results(
+        approvals={
+            approval.id: approval.approved or (ToolDenied(approval.reason) if approval.reason else False)
+            for approval in request.approvals
+        },
+        calls={
+            output.tool_call_id: ToolReturn(output.output)
+            if output.error_text is None
+            else ToolFailed(output.error_text)
+            for output in request.outputs
+        },
+    )
+
+
+async def _store(run: TurnRun) -> None:
+    """Stores the turn. If it is too large, it first drops the page's copies, which the messages can replace."""
+    turn = run.turn
+    for question, answer in ((turn.question, turn.answer), (None, turn.answer), (turn.question, None), (None, None)):
+        turn.question, turn.answer = question, answer
+        try:
+            return await run.store()
+        except StateError as error:
+            if error.code != STATE_LIMIT:
+                raise
+            problem = str(error).partition(": ")[0]
+    raise StateError(
+        f"the turn is too large to store: {problem}; let tools store large data elsewhere, and return a reference",
+        STATE_LIMIT,
+    )

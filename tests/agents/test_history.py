@@ -1,0 +1,252 @@
+"""Tests `limpet.pydantic_ai.History` in a fake cluster."""
+
+import asyncio
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import Any
+
+import limpet
+import pytest
+from limpet.pydantic_ai import History
+from limpet.testing import FakeCluster
+from pydantic_ai import Agent, BinaryContent, DeferredToolRequests, DeferredToolResults, ToolReturn, UserError
+from pydantic_ai.messages import ModelRequest, ModelResponse, TextPart, ThinkingPart, UserPromptPart
+from pydantic_ai.models.function import DeltaThinkingPart
+from scripted_agent import Shop, Use, describe, in_loop
+
+Work = Callable[[History], Awaitable[Any]]
+
+
+class Keys:
+    """Runs a test's functions as methods of a class with a history."""
+
+    def __init__(self, recent: int) -> None:
+        self.app = limpet.App()
+        self.streamed = ""
+        works: list[Work] = []
+        results: dict[int, Any] = {}
+
+        @self.app.stateful()
+        class Support(limpet.Stored[dict[str, int]]):
+            history = History(recent=recent)
+
+            async def do(self, number: int) -> None:
+                results[number] = await works[number](self.history)
+
+            @limpet.method(shared=True)
+            async def peek(self, number: int) -> None:
+                results[number] = await works[number](self.history)
+
+        self._works, self._results, self._class = works, results, Support
+
+    async def do(self, work: Work, key: str = "ann", method: str = "do") -> Any:
+        self._works.append(work)
+        number = len(self._works) - 1
+        call = await limpet.start(getattr(self._class.key(key), method), number)
+        async for chunk in call:
+            self.streamed = ("" if chunk.restart else self.streamed) + chunk.text
+        await call.result()
+        return self._results[number]
+
+    async def turns(self, key: str = "ann") -> list[list[str]]:
+        return [describe(turn.messages) for turn in await self.do(lambda history: history.last(100), key)]
+
+
+@asynccontextmanager
+async def serve(recent: int = 20) -> AsyncIterator[tuple[Keys, FakeCluster]]:
+    keys = Keys(recent)
+    async with FakeCluster(keys.app) as cluster:
+        yield keys, cluster
+
+
+@in_loop
+async def test_run_streams_the_text_and_stores_a_turn() -> None:
+    shop = Shop()
+    async with serve() as (keys, cluster):
+        assert (await keys.do(lambda history: history.run(shop.agent, "one"))).output == "Hello there"
+        assert keys.streamed == "Hello there"
+        await cluster.kill_worker()
+        await keys.do(lambda history: history.run(shop.agent, "two"))
+        assert shop.seen() == ["user: one", "text: Hello there", "user: two"]
+        assert len(await keys.turns()) == 2
+
+
+@in_loop
+async def test_regenerate_is_pop_and_run() -> None:
+    shop = Shop()
+
+    async def regenerate(history: History) -> None:
+        await history.run(shop.agent, (await history.pop()).prompt)
+
+    async with serve() as (keys, _):
+        await keys.do(lambda history: history.run(shop.agent, "one"))
+        shop.script(["Again"])
+        await keys.do(regenerate)
+        assert await keys.turns() == [["user: one", "text: Again"]]
+
+
+@pytest.mark.parametrize("has_greeting", [False, True])
+@in_loop
+async def test_the_system_prompt_outlives_the_first_turn(has_greeting: bool) -> None:
+    shop = Shop(system_prompt="Be kind", instructions="Be brief")
+    shop.script(["ok"])
+    async with serve(recent=1) as (keys, _):
+        if has_greeting:
+            await keys.do(lambda history: history.add([ModelResponse([TextPart("Welcome")])]))
+        for text in ("one", "two", "three"):
+            await keys.do(lambda history: history.run(shop.agent, text))  # noqa: B023
+            assert shop.seen().count("system: Be kind") == 1
+        assert shop.seen() == ["system: Be kind", "user: two", "text: ok", "user: three"]
+        assert getattr(shop.requests[-1][-1], "instructions", None) == "Be brief"
+        if not has_greeting:
+            messages = await keys.do(lambda history: history.messages(), method="peek")
+            assert describe(messages) == ["system: Be kind", "user: three", "text: ok"]
+
+
+@in_loop
+async def test_messages_are_stored_exactly() -> None:
+    shop = Shop()
+    image = BinaryContent.narrow_type(BinaryContent(bytes(range(256)), media_type="image/png"))
+
+    @shop.agent.tool_plain
+    def draw() -> ToolReturn:
+        return ToolReturn(["a picture", image], metadata={"cost": 1.5, "tags": [None]})
+
+    shop.script([{9: DeltaThinkingPart(content="hm", signature="c2ln")}, Use("draw")], ["done ☃"])
+    async with serve() as (keys, cluster):
+        result = await keys.do(lambda history: history.run(shop.agent, ["look", image]))
+        await cluster.kill_worker()
+        messages = await keys.do(lambda history: history.messages())
+    assert messages == result.all_messages()
+    assert isinstance(thinking := messages[1].parts[0], ThinkingPart) and thinking.signature == "c2ln"
+
+
+@in_loop
+async def test_an_approval_continues_the_turn_and_a_prompt_declines_it() -> None:
+    shop = Shop(output_type=[str, DeferredToolRequests])
+    shop.script([Use("look"), Use("refund", {"dollars": 5}, "r")], ["done"])
+    approval = DeferredToolResults(approvals={"r": True})
+    async with serve(recent=1) as (keys, _):
+        await keys.do(lambda history: history.run(shop.agent, "one"))
+        await keys.do(lambda history: history.run(shop.agent, "two"))
+        assert shop.seen()[-2:] == ["denied", "user: two"]
+        await keys.do(lambda history: history.run(shop.agent, deferred_tool_results=approval))
+        assert (await keys.turns())[1][-3:] == ["success: {'stock': 3}", "success: refunded 5", "text: done"]
+        with pytest.raises(limpet.CallError, match="waits for none"):
+            await keys.do(lambda history: history.run(shop.agent, deferred_tool_results=approval))
+    assert shop.paid == [-5]
+
+
+@in_loop
+async def test_a_caught_failure_keeps_the_payment_but_a_wrong_answer_changes_nothing() -> None:
+    shop = Shop(output_type=[str, DeferredToolRequests])
+    shop.script([Use("refund", {"dollars": 5}, "r")], [ConnectionError("down")])
+
+    async def approve(history: History) -> None:
+        for wrong in (DeferredToolResults(), DeferredToolResults(approvals={"r": True, "other": True})):
+            with pytest.raises(limpet.AppError) as caught:
+                await history.run(shop.agent, deferred_tool_results=wrong)
+            assert caught.value.code == "not_waiting"
+        with pytest.raises(UserError):
+            await history.run(shop.agent, deferred_tool_results=DeferredToolResults(approvals={"r": True}), run_id="")
+        with pytest.raises(ConnectionError):
+            await history.run(shop.agent, deferred_tool_results=DeferredToolResults(approvals={"r": True}))
+
+    async with serve() as (keys, _):
+        await keys.do(lambda history: history.run(shop.agent, "one"))
+        await keys.do(approve)
+        assert await keys.turns() == [["user: one", "call: refund", "success: refunded 5"]]
+
+
+@in_loop
+async def test_add_takes_the_other_ways_to_run() -> None:
+    shop = Shop(output_type=[str, DeferredToolRequests])
+    shop.script([Use("refund", {"dollars": 5}, "r")], ["done"])
+    imported = [
+        message for text in "ab" for message in (ModelRequest([UserPromptPart(text)]), ModelResponse([TextPart(text)]))
+    ]
+
+    async def by_hand(history: History) -> None:
+        await history.add(imported)
+        await history.add([])
+        async with shop.agent.run_stream("one", message_history=await history.messages()) as streamed:
+            await streamed.get_output()
+        await history.add(streamed)
+        approval = DeferredToolResults(approvals={"r": True})
+        async with shop.agent.run_stream(
+            message_history=await history.messages(), deferred_tool_results=approval
+        ) as rest:
+            await rest.get_output()
+        await history.add(rest.new_messages())
+
+    async with serve() as (keys, _):
+        await keys.do(by_hand)
+        assert await keys.turns() == [
+            ["user: a", "text: a"],
+            ["user: b", "text: b"],
+            ["user: one", "call: refund", "success: refunded 5", "text: done"],
+        ]
+
+
+@in_loop
+async def test_the_users_event_handler_still_gets_the_events() -> None:
+    shop, kinds = Shop(), []
+
+    async def handler(context: Any, events: AsyncIterable[Any]) -> None:
+        async for event in events:
+            kinds.append(event.event_kind)
+            return
+
+    async with serve() as (keys, _):
+        await keys.do(lambda history: history.run(shop.agent, "one", event_stream_handler=handler))
+        assert (keys.streamed, kinds) == ("Hello there", ["part_start"])
+
+
+@in_loop
+async def test_mistakes_are_refused_before_the_model_is_asked() -> None:
+    shop = Shop()
+    with pytest.raises(ValueError, match="recent is 0"):
+        History(recent=0)
+    async with serve() as (keys, _):
+        with pytest.raises(limpet.CallError, match=r"Durability\(\)"):
+            await keys.do(lambda history: history.run(Agent(shop.agent.model), "one"))
+        with pytest.raises(limpet.CallError, match="message_history can't be an option"):
+            await keys.do(lambda history: history.run(shop.agent, "one", message_history=[]))
+        with pytest.raises(limpet.CallError, match="a shared method"):
+            await keys.do(lambda history: history.run(shop.agent, "one"), method="peek")
+        with pytest.raises(limpet.CallError, match="pass the result of a run"):
+            await keys.do(lambda history: history.add("text"))  # type: ignore[list-item]
+    assert not shop.requests
+
+
+@in_loop
+async def test_two_keys_behind_a_shared_queue_keep_their_own_calls() -> None:
+    shop = Shop()
+    shop.script([Use("pay", {"dollars": 7}, "same")], ["done"])
+    jobs = asyncio.Queue[tuple[Callable[[], Awaitable[Any]], asyncio.Future[Any]]]()
+    consumers: list[asyncio.Task[None]] = []
+
+    async def consume() -> None:
+        while True:
+            job, future = await jobs.get()
+            try:
+                future.set_result(await job())
+            except Exception as error:
+                future.set_exception(error)
+
+    def queued(text: str) -> Work:
+        async def work(history: History) -> None:
+            if not consumers:  # the consumer inherits the context of the first call
+                consumers.append(asyncio.create_task(consume()))
+            jobs.put_nowait((lambda: history.run(shop.agent, text), future := asyncio.Future[Any]()))
+            await future
+
+        return work
+
+    async with serve() as (keys, _):
+        await asyncio.gather(keys.do(queued("ann"), "ann"), keys.do(queued("bob"), "bob"))
+        await keys.do(queued("again"), "ann")
+        consumers[0].cancel()
+        assert [turn[0] for turn in await keys.turns("ann")] == ["user: ann", "user: again"]
+        assert await keys.turns("bob") == [["user: bob", "call: pay", "success: paid 7", "text: done"]]
+    assert shop.paid == [7, 7, 7]
