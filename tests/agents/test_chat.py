@@ -16,7 +16,7 @@ import pytest
 from limpet.pydantic_ai import Chat
 from limpet.testing import FakeCluster
 from pydantic import BaseModel
-from pydantic_ai import DeferredToolRequests, ModelRetry, RunContext, ToolReturn
+from pydantic_ai import CustomEvent, DeferredToolRequests, ModelRetry, RunContext, ToolReturn
 from pydantic_ai.messages import ModelResponse, TextPart
 from pydantic_ai.models.function import DeltaThinkingPart, DeltaToolCall
 from pydantic_ai.ui.vercel_ai.response_types import DataChunk
@@ -34,7 +34,7 @@ for await (const line of createInterface(process.stdin)) {
   for (const chunk of chunks) if (!(await uiMessageChunkSchema().validate(chunk)).success) errors.push(chunk);
   const options = { message: message ?? undefined, stream: ReadableStream.from(chunks) };
   for await (message of readUIMessageStream({ ...options, onError: (error) => errors.push(error.message) }));
-  if (message.parts.length) await validateUIMessages({ messages: [message] }).catch((error) => errors.push(error.message));
+  if (message.parts.length) await validateUIMessages({ messages: [message] }).catch((e) => errors.push(e.message));
   console.log(JSON.stringify([message, errors]));
 }
 """
@@ -189,7 +189,7 @@ async def test_a_reload_shows_what_the_page_has_built(build: Build) -> None:
     ]
     assert [value for value in reply.values if isinstance(value, str)] == ["Let ", "me", "So", "ld"]
     assert "secret" not in json.dumps(reply.values)
-    assert getattr(shop.requests[0][0].parts[-1], "content", "")[1].data == b"\xfb\xff"  # type: ignore[attr-defined]
+    assert vars(shop.requests[0][0].parts[-1])["content"][1].data == b"\xfb\xff"
 
 
 @in_loop
@@ -309,6 +309,7 @@ async def test_approvals_and_outputs_continue_the_turn(build: Build) -> None:
         assert (await page.refusal(answers)).code == "not_waiting"
         asked = await page.say("one")
         assert asked.outline[1:4] == ["tool-refund approval-requested"] * 2 + ["tool-locate input-available"]
+        wrong: Json
         for wrong in (
             {"approvals": approvals[:1]},
             {"approvals": approvals * 2},
@@ -356,6 +357,24 @@ async def test_an_output_from_the_page_stays_plain_json(build: Build) -> None:
 
 
 @in_loop
+async def test_stop_does_not_take_back_an_approval_or_an_output(build: Build) -> None:
+    shop, gate = Shop(), Gate()
+    shop.script([gate, Use("locate", id="c"), Use("refund", {"dollars": 1}, "a")])
+    output = {"kind": "image-url", "url": "https://shop.invalid/a.png", "media_type": "image/png"}
+    async with open_page(shop, build) as page:
+        await page.start({"message": user("one")})
+        call = await page.start(
+            {"outputs": [{"toolCallId": "c", "output": output}], "approvals": [{"id": "a", "approved": True}]}
+        )
+        await gate.reached.wait()
+        await page.key.stop(call.run_id)
+        gate.opened.set()
+        assert (await page.read(call)).outline == ["|", "tool-locate output-available", "tool-refund output-available"]
+        await page.say("two")
+    assert {f"success: {output}", "success: refunded 1"} <= set(shop.seen()) and shop.paid == [-1]
+
+
+@in_loop
 async def test_a_new_message_declines_the_waiting_calls(build: Build) -> None:
     shop = Shop()
     async with open_page(shop, build) as page:
@@ -368,6 +387,87 @@ async def test_a_new_message_declines_the_waiting_calls(build: Build) -> None:
         assert (await page.refusal({"approvals": [{"id": "a", "approved": True}]})).code == "not_waiting"
         await page.send(message=user("one"), replace=True)
     assert not shop.paid
+
+
+@in_loop
+async def test_a_failing_payment_beside_a_running_payment(build: Build) -> None:
+    shop = Shop()
+
+    @shop.agent.tool_plain(metadata={"limpet": {"at_most_once": True}})
+    async def transfer() -> str:
+        await shop.gate.wait()
+        for _ in range(200):  # lets the library cancel this tool
+            await asyncio.sleep(0)
+        return "transferred"
+
+    @shop.agent.tool_plain(metadata={"limpet": {"at_most_once": True}})
+    async def charge() -> None:
+        await shop.gate.reached.wait()
+        shop.gate.opened.set()
+        raise TimeoutError
+
+    async with open_page(shop, build) as page:
+        shop.script([Use("charge"), Use("transfer")])
+        _, charged, transferred = (await page.say("one", "error")).messages[1]["parts"]
+        assert "unknown" in charged["output"] and transferred["output"] == "transferred"
+        shop.script(["ok"])
+        await page.say("two")
+    results = {part.tool_name: part.content for part in shop.requests[-1][-1].parts if part.part_kind == "tool-return"}
+    assert results == {"charge": charged["output"], "transfer": "transferred"}
+
+
+@in_loop
+async def test_a_model_can_go_back_to_an_earlier_part(build: Build) -> None:
+    shop = Shop()
+    thought = {9: DeltaThinkingPart(content="hm")}
+    shop.script(["a", thought, "b", "c", thought, Use("look"), "d"], ["e"])
+    async with open_page(shop, build) as page:
+        parts = (await page.say("one")).messages[1]["parts"]
+    for kind, text in (("text", "abcde"), ("reasoning", "hmhm")):
+        assert "".join(part["text"] for part in parts if part["type"] == kind) == text
+
+
+@dataclass(kw_only=True)
+class Progress(CustomEvent, name="progress"):
+    share: Any
+
+
+@pytest.mark.parametrize("share", [0.5, object()])
+@in_loop
+async def test_custom_events_are_data_parts(build: Build, share: Any) -> None:
+    shop = Shop()
+
+    @shop.agent.tool(metadata={"limpet": False})
+    async def report(context: RunContext[Any]) -> None:
+        await context.emit(Progress(share=share))
+
+    shop.script([Use("report")], ["ok"])
+    async with open_page(shop, build) as page:
+        if isinstance(share, float):
+            assert (await page.say("one")).outline == ["|", "tool-report output-available", "data-progress", "|", "ok"]
+        else:  # the stream fails, but a reload shows the whole answer
+            await page.key.chat({"message": user("one")})
+            assert (await page.outlines())[1] == ["|", "tool-report output-available", "|", "ok"]
+
+
+@in_loop
+async def test_hidden_tools_stay_hidden(build: Build) -> None:
+    shop = Shop()
+
+    def secret() -> str:
+        return "secret"
+
+    shop.agent.tool_plain(name="private", ui_visibility="private")(secret)
+    shop.agent.tool_plain(name="redacted", ui_visibility="redacted")(secret)
+    shop.agent.tool_plain(name="asks", ui_visibility="private", requires_approval=True)(secret)
+    shop.script([Use("private"), Use("redacted"), Use("asks", id="a")], ["ok"])
+    async with open_page(shop, build) as page:
+        first = await page.say("one")
+        second = await page.send(approvals=[{"id": "a", "approved": True}])
+        assert second.outline == ["|", "tool-redacted output-available", "tool-asks output-available", "|", "ok"]
+        shop.script([Use("private"), Use("redacted")], ["ok"])
+        await page.key.say("two")
+        assert "secret" not in json.dumps([first.values, second.values, await page.key.messages()])
 
 
 class Order(BaseModel):

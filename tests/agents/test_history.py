@@ -215,7 +215,7 @@ async def test_mistakes_are_refused_before_the_model_is_asked() -> None:
         with pytest.raises(limpet.CallError, match="a shared method"):
             await keys.do(lambda history: history.run(shop.agent, "one"), method="peek")
         with pytest.raises(limpet.CallError, match="pass the result of a run"):
-            await keys.do(lambda history: history.add("text"))  # type: ignore[list-item]
+            await keys.do(lambda history: history.add("text"))  # type: ignore[arg-type]
     assert not shop.requests
 
 

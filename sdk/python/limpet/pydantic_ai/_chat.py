@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from pydantic_ai import AgentRunResultEvent, DeferredToolRequests, DeferredToolResults, ToolDenied
 from pydantic_ai.agent import AbstractAgent
 from pydantic_ai.exceptions import RunCancelled, RunTimedOut, ToolFailed
-from pydantic_ai.messages import ToolReturn
+from pydantic_ai.messages import AgentStreamEvent, FunctionToolCallEvent, FunctionToolResultEvent, ToolReturn
 from pydantic_ai.ui import NativeEvent
 
 from limpet._base import _log
@@ -20,9 +20,9 @@ from limpet._errors import STATE_LIMIT, AppError, StateError
 from limpet._stored import Stored
 from limpet.pydantic_ai._chat_request import ChatRequest, Id, MessagesRequest, parse_request
 from limpet.pydantic_ai._history import History, TurnRun, refuse_results
-from limpet.pydantic_ai._page import Answer, ChunkStream, answer_of, encode_chunk, question_of, show_turn
+from limpet.pydantic_ai._page import Answer, AnswerWriter, answer_of, question_of, show_turn
 from limpet.pydantic_ai._run import RunControl
-from limpet.pydantic_ai._turn import Json, Turn
+from limpet.pydantic_ai._turn import UNKNOWN, Json, Turn, find_last_results
 
 S = TypeVar("S")
 
@@ -84,18 +84,15 @@ class Chat(Stored[S]):
         shown = [message for message in (question, answer.message) if message["parts"]]
         await self.stream({"type": "turn", "position": run.position, "messages": shown})
 
-        error = await self._stream_answer(run, answer, self._stops.begin(self.run_id))
-        if error:
+        writer = AnswerWriter(answer, self.stream)
+        if error := await self._stream_answer(run, answer, writer):
             _log.error(
                 f"the answer of {type(self).__name__} {self.key!r} has failed in the call {self.run_id}, and its turn "
                 f"is stored as far as it got:\n{''.join(traceback.format_exception(error)).rstrip()}"
             )
-        run.turn.answer = answer.message
         await _store(run)
-        if error:
-            await self.stream(
-                {"type": "error", "errorText": str(error) if isinstance(error, AppError) else _ERROR_TEXT}
-            )
+        text = str(error) if isinstance(error, AppError) else _ERROR_TEXT
+        await self.stream({"type": "error", "errorText": text} if error else writer.finish_chunk)
         self.publish({"type": "turn", "position": run.position})
         return {"last": await self._find_last_id()}
 
@@ -148,10 +145,10 @@ class Chat(Stored[S]):
                 )
         return run, answer
 
-    async def _stream_answer(self, run: TurnRun, answer: Answer, control: RunControl) -> Exception | None:
+    async def _stream_answer(self, run: TurnRun, answer: Answer, writer: AnswerWriter) -> Exception | None:
         """Runs the agent and streams its chunks. It returns the error that has ended the answer, unless by a stop."""
+        # The agent pushes its events, but the library's translator pulls them.
         queue = asyncio.Queue[NativeEvent | Exception | None]()
-        chunks = ChunkStream(sdk_version=7, server_message_id=run.turn.answer_id, answer=answer)
 
         async def events() -> AsyncIterator[NativeEvent]:
             while item := await queue.get():
@@ -159,58 +156,40 @@ class Chat(Stored[S]):
                     raise item
                 yield item
 
-        async def send(chunk: Json) -> None:
-            answer.apply(chunk)
-            is_plain = chunk["type"] == "text-delta" and chunk["id"] == chunks.message_id
-            await self.stream(chunk["delta"] if is_plain else chunk)
+        unreported: set[str] = set()  # the IDs of the tool calls whose results the page lacks
 
-        async def forward() -> Json:
-            """Streams all chunks but the ending, and returns the chunk `finish`."""
-            # The library has no such chunk after a stop. With this reason, the page sends nothing by itself.
-            finish: Json = {"type": "finish", "finishReason": "interrupted"}
-            async for chunk in chunks.transform_stream(events()):
-                match (encoded := encode_chunk(chunk))["type"]:
-                    case "finish":
-                        finish = encoded
-                    case "start-step":
-                        await end_step()
-                        await send(encoded)
-                    case "finish-step" | "error" | "abort" | "done":
-                        pass
-                    case _:
-                        await send(encoded)
-            return finish
+        async def on_event(event: AgentStreamEvent) -> None:
+            if isinstance(event, FunctionToolCallEvent):
+                unreported.add(event.tool_call_id)
+            elif isinstance(event, FunctionToolResultEvent):
+                unreported.discard(event.tool_call_id)
+            queue.put_nowait(event)
 
-        async def end_step() -> None:
-            if len(answer.parts) > earlier_parts:
-                await send({"type": "finish-step"})
-
-        earlier_parts = len(answer.parts)
         error: Exception | None = None
-        forwarding = asyncio.create_task(forward())
+        writing = asyncio.create_task(writer.write(events()))
         try:
             try:
-                queue.put_nowait(AgentRunResultEvent(await run.execute(control, queue.put, can_wait=True)))
+                result = await run.execute(self._stops.begin(self.run_id), on_event, can_wait=True)
+                queue.put_nowait(AgentRunResultEvent(result))
             except Exception as failure:
                 if run.is_attempt_over:
                     raise
-                queue.put_nowait(failure)
-                if not isinstance(failure, RunCancelled) or isinstance(failure, RunTimedOut):
-                    error = failure
+                # If a tool fails, a parallel payment finishes without an event. The page must not show it as failed.
+                for part in find_last_results(run.turn.messages):
+                    if part.tool_call_id in unreported and (part.outcome != "interrupted" or part.content == UNKNOWN):
+                        queue.put_nowait(FunctionToolResultEvent(part))
+                queue.put_nowait(error := failure)
             queue.put_nowait(None)
+            run.turn.answer = answer.message
             try:
-                finish = await forwarding
-            except Exception as failure:  # such as a custom event without a JSON form
-                error = error or failure
+                await writing
+            except Exception as failure:
+                if failure is not error:  # such as a custom event without a JSON form
+                    error, run.turn.answer = error or failure, None  # the page lacks the rest of the answer
         finally:
-            forwarding.cancel()
-
-        for chunk in answer.closing_chunks(is_waiting=run.turn.waiting_json is not None):
-            await send(chunk)
-        await end_step()
-        if not (error := error or chunks.error):
-            await send(finish)
-        return error
+            writing.cancel()
+        await writer.close(is_waiting=run.turn.waiting_json is not None)
+        return None if isinstance(error, RunCancelled) and not isinstance(error, RunTimedOut) else error
 
     async def _find_last_id(self) -> str | None:
         async for _, turn in self._turns_backwards(first_read=1):

@@ -41,14 +41,14 @@ from limpet._stored_list import StoredList
 from limpet._task import current_scope
 from limpet.pydantic_ai._durability import Durability
 from limpet.pydantic_ai._run import RunControl
-from limpet.pydantic_ai._turn import Turn, close_open_calls, decline, find_open_calls, interrupt
+from limpet.pydantic_ai._turn import UNKNOWN, Turn, close_open_calls, decline, find_open_calls, interrupt
 
 T = TypeVar("T")
 Prompt = str | Sequence[UserContent] | None
 
 
 class History(StoredList[Turn]):
-    """A stored list with the turns of a conversation: `history = History()`. The model gets the `recent` latest turns."""
+    """A stored list of a conversation's turns: `history = History()`. The model gets the `recent` latest turns."""
 
     def __init__(self, *, recent: int = 20) -> None:
         super().__init__(Turn)
@@ -122,7 +122,8 @@ class History(StoredList[Turn]):
             groups = _split_into_turns(source)
         else:
             raise TypeError(
-                f"add got {source!r:.100}: pass the result of a run, or messages such as [ModelResponse([TextPart(text)])]"
+                f"add got {source!r:.100}: pass the result of a run, "
+                "or a list of messages such as [ModelResponse([TextPart(text)])]"
             )
 
         position, turns = len(self), list[Turn]()
@@ -218,7 +219,8 @@ class TurnRun:
 
         With `can_wait`, the run can end with `DeferredToolRequests`, even if the agent's output types lack it.
         """
-        options = self._options | {"capabilities": [control, *(self._options.get("capabilities") or ())]}
+        options = dict(self._options)
+        options["capabilities"] = [control, *(options.get("capabilities") or ())]
         own_handler = options.get("event_stream_handler") or self._agent.event_stream_handler
 
         async def handle_events(context: RunContext[Any], events: AsyncIterable[AgentStreamEvent]) -> None:
@@ -238,21 +240,11 @@ class TurnRun:
         captured: list[ModelMessage] = []
         try:
             earlier = await self._load_earlier_messages()
-            options |= {"message_history": earlier, "event_stream_handler": handle_events}
+            options.update(message_history=earlier, event_stream_handler=handle_events)
             with capture_run_messages() as captured:
-                if can_wait:
-                    output_type = [options.get("output_type") or self._agent.output_type, DeferredToolRequests]
-                    try:
-                        result = await self._agent.run(self._prompt, **options | {"output_type": output_type})
-                    except UserError:
-                        # An agent with output validators refuses another output type, before the run begins.
-                        if captured or self.has_begun:
-                            raise
-                        can_wait = False
-                if not can_wait:
-                    result = await self._agent.run(self._prompt, **options)
+                result = await self._run_agent(options, captured, can_wait)
         except Exception:
-            self._keep_unfinished(earlier, captured)
+            self._keep_unfinished(earlier, captured, control.begun)
             raise
         else:
             self.turn.add_messages(result.new_messages())
@@ -260,6 +252,20 @@ class TurnRun:
             return result
         finally:
             self.turn.at_most_once_tools = sorted({*self.turn.at_most_once_tools, *control.begun})
+
+    async def _run_agent(
+        self, options: dict[str, Any], captured: list[ModelMessage], can_wait: bool
+    ) -> AgentRunResult[Any]:
+        if can_wait:
+            extended = dict(options)
+            extended["output_type"] = [options.get("output_type") or self._agent.output_type, DeferredToolRequests]
+            try:
+                return await self._agent.run(self._prompt, **extended)
+            except UserError:
+                # An agent with output validators refuses another output type, before the run begins.
+                if captured or self.has_begun:
+                    raise
+        return await self._agent.run(self._prompt, **options)
 
     async def _load_earlier_messages(self) -> list[ModelMessage]:
         messages = await self._history._load_messages()
@@ -272,7 +278,7 @@ class TurnRun:
             messages = _with_system_parts(messages, parts)
         return messages
 
-    def _keep_unfinished(self, earlier: list[ModelMessage], captured: list[ModelMessage]) -> None:
+    def _keep_unfinished(self, earlier: list[ModelMessage], captured: list[ModelMessage], begun: list[str]) -> None:
         # The library merges adjacent requests of the history, so their number can't tell where the new ones begin.
         known = {None, *(message.run_id for message in earlier)}
         start = next((index for index, message in enumerate(captured) if message.run_id not in known), len(captured))
@@ -281,12 +287,18 @@ class TurnRun:
         if not messages and self._prompt is not None and not self._is_continued:
             messages = [ModelRequest([UserPromptPart(self._prompt)])]
         has_response = any(isinstance(message, ModelResponse) for message in messages)
-        result_of = interrupt if has_response else self._result_without_run
+
+        def result_of(call: ToolCallPart) -> ToolReturnPart:
+            if not has_response and (given := self._find_given_result(call)):
+                return given
+            result = interrupt(call)
+            return dataclasses.replace(result, content=UNKNOWN) if call.tool_name in begun else result
+
         self.turn.add_messages(messages + close_open_calls(self.turn.messages + messages, result_of))
         self.turn.set_output(None)
 
-    def _result_without_run(self, call: ToolCallPart) -> ToolReturnPart:
-        """Keeps a denial or an outside result that the run didn't get to."""
+    def _find_given_result(self, call: ToolCallPart) -> ToolReturnPart | None:
+        """Returns a denial or an outside result that the run has got, but hasn't used."""
         given: DeferredToolResults = self._options.get("deferred_tool_results") or DeferredToolResults()
         name, call_id = call.tool_name, call.tool_call_id
         if (approval := given.approvals.get(call_id)) is False or isinstance(approval, ToolDenied):
@@ -296,7 +308,7 @@ class TurnRun:
                 return ToolReturnPart(name, value, call_id)
             case ToolFailed(message=message):
                 return ToolReturnPart(name, message, call_id, outcome="failed")
-        return interrupt(call)
+        return None
 
     async def store(self) -> None:
         """Stores the turn, or raises `StateError` if it is too large. A tool may have changed the list meanwhile."""

@@ -5,11 +5,12 @@ answers and the user's decisions. So `Chat` applies each chunk as the page does,
 """
 
 import copy
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
 
 from pydantic_ai.messages import ModelMessage, ModelRequest, ModelResponse, ToolReturnPart, UserPromptPart
+from pydantic_ai.ui import NativeEvent
 from pydantic_ai.ui.vercel_ai import VercelAIAdapter, VercelAIEventStream
 from pydantic_ai.ui.vercel_ai.response_types import BaseChunk
 
@@ -41,7 +42,7 @@ class Answer:
                 self.parts.append({"type": "step-start"})
             case "text-start" | "reasoning-start":
                 part = {"type": kind.removesuffix("-start"), "text": "", "state": "streaming"}
-                part |= _pick(chunk, "providerMetadata", *["id"] * (kind == "reasoning-start"))
+                part |= _pick(chunk, "providerMetadata") | ({"id": chunk["id"]} if kind == "reasoning-start" else {})
                 self.parts.append(part)
                 self._texts[chunk["id"]] = part, []
             case "text-delta" | "reasoning-delta":
@@ -86,21 +87,34 @@ class Answer:
                 break
         return None
 
-    def closing_chunks(self, *, is_waiting: bool) -> list[Json]:
-        """Returns the chunks that end unfinished parts. With `is_waiting`, tool calls stay open for the user."""
-        chunks: list[Json] = [{"type": f"{part['type']}-end", "id": key} for key, (part, _) in self._texts.items()]
+    def place_delta(self, chunk: Json) -> list[Json]:
+        """Returns the chunks for a delta. If a model goes back to a finished part, the page needs a new part."""
+        kind = chunk["type"].removesuffix("-delta")
+        for key, (part, _) in reversed(self._texts.items()):
+            if part["type"] == kind and (key == chunk["id"] or part is self.parts[-1]):
+                return [chunk | {"id": key}]
+        key = str(len(self.parts))
+        return [{"type": f"{kind}-start", "id": key}, chunk | {"id": key}]
+
+    def end_texts(self) -> list[Json]:
+        """Returns the chunks that end the unfinished text and reasoning."""
+        return [{"type": f"{part['type']}-end", "id": key} for key, (part, _) in self._texts.items()]
+
+    def end_tools(self, *, is_waiting: bool) -> list[Json]:
+        """Returns the chunks that end unfinished tool calls. With `is_waiting`, complete calls stay open."""
+        chunks: list[Json] = []
+        error = {"errorText": NOT_FINISHED}
         for part in self.parts:
             call = _pick(part, "toolCallId")
             if not call or part["state"] not in _OPEN_STATES:
                 continue
             if part["state"] == "input-streaming":
                 name = part["type"].removeprefix("tool-")
-                chunks.append({"type": "tool-input-error", **call, "toolName": name, "input": {}})
-                chunks[-1]["errorText"] = NOT_FINISHED
+                chunks.append({"type": "tool-input-error", **call, "toolName": name, "input": {}, **error})
             elif part.get("approval", {}).get("approved") is False:
                 chunks.append({"type": "tool-output-denied", **call})
             elif not is_waiting:
-                chunks.append({"type": "tool-output-error", **call, "errorText": NOT_FINISHED})
+                chunks.append({"type": "tool-output-error", **call, **error})
         return chunks
 
 
@@ -115,13 +129,12 @@ def _merge(old: Any, new: Any) -> Any:
 
 
 @dataclass
-class ChunkStream(VercelAIEventStream[Any, Any]):
-    """Makes the same chunks in each attempt, and leaves the end of a failed or stopped answer to `Chat`."""
-
+class _EventStream(VercelAIEventStream[Any, Any]):
     answer: Answer = field(kw_only=True)
     error: Exception | None = None
 
     def new_message_id(self) -> str:
+        """Returns the position of the next part, because a random ID would differ in each attempt."""
         self.message_id = str(len(self.answer.parts))
         return self.message_id
 
@@ -131,13 +144,56 @@ class ChunkStream(VercelAIEventStream[Any, Any]):
             yield chunk
 
 
-def encode_chunk(chunk: BaseChunk) -> Json:
-    encoded = chunk.model_dump(mode="json", by_alias=True, exclude_none=True)
-    if encoded["type"] in ("text-delta", "reasoning-delta"):
-        encoded.pop("providerMetadata", None)  # some models repeat it in each token, and the part's end has it too
-    elif encoded["type"] == "tool-output-available":
-        encoded.setdefault("output", None)
-    return encoded
+class AnswerWriter:
+    """Streams the events of a run as chunks, and applies the chunks to the answer."""
+
+    def __init__(self, answer: Answer, stream: Callable[[Any], Awaitable[None]]) -> None:
+        self._answer, self._stream = answer, stream
+        self._text_id = ""  # of the latest chunk text-start
+        self._is_in_step = False
+        # The library has no such chunk after a stop. With this reason, the page sends nothing by itself.
+        self.finish_chunk: Json = {"type": "finish", "finishReason": "interrupted"}
+
+    async def write(self, events: AsyncIterator[NativeEvent]) -> None:
+        """Streams all chunks except for the ending. It raises the error of `events`, unless that is `RunCancelled`."""
+        source = _EventStream(sdk_version=7, server_message_id=self._answer.message["id"], answer=self._answer)
+        async for item in source.transform_stream(events):
+            chunk = item.model_dump(mode="json", by_alias=True, exclude_none=True)
+            match chunk["type"]:
+                case "text-delta" | "reasoning-delta":
+                    chunk.pop("providerMetadata", None)  # some models repeat it in each token; the part's end has it
+                    await self._send(*self._answer.place_delta(chunk))
+                case "tool-output-available":
+                    await self._send({"output": None} | chunk)
+                case "start-step":
+                    await self._end_step()
+                    self._is_in_step = True
+                    await self._send(chunk)
+                case "finish":
+                    self.finish_chunk = chunk
+                case "finish-step" | "error" | "abort" | "done":
+                    pass
+                case _:
+                    await self._send(chunk)
+        if source.error:
+            raise source.error
+
+    async def close(self, *, is_waiting: bool) -> None:
+        """Ends the unfinished parts and the last step. With `is_waiting`, tool calls stay open for the user."""
+        await self._send(*self._answer.end_tools(is_waiting=is_waiting))
+        await self._end_step()
+
+    async def _end_step(self) -> None:
+        if self._is_in_step:
+            await self._send(*self._answer.end_texts(), {"type": "finish-step"})
+
+    async def _send(self, *chunks: Json) -> None:
+        for chunk in chunks:
+            self._answer.apply(chunk)
+            if chunk["type"] == "text-start":
+                self._text_id = chunk["id"]
+            is_plain = chunk["type"] == "text-delta" and chunk["id"] == self._text_id
+            await self._stream(chunk["delta"] if is_plain else chunk)
 
 
 def show_turn(turn: Turn, *, is_last: bool) -> list[Json]:
@@ -149,11 +205,8 @@ def show_turn(turn: Turn, *, is_last: bool) -> list[Json]:
                 part |= {"state": "output-denied", "approval": part["approval"] | {"approved": False}}
             elif part.get("state") == "input-available":
                 part |= {"state": "output-error", "errorText": DECLINED}
-    return [message for message in (question, answer) if any(map(_has_content, message["parts"]))]
-
-
-def _has_content(part: Json) -> bool:
-    return bool(part["type"] != "step-start")
+    has_content = any(part["type"] != "step-start" and part.get("text") != "" for part in answer["parts"])
+    return [message for message, is_shown in ((question, question["parts"]), (answer, has_content)) if is_shown]
 
 
 def question_of(turn: Turn) -> Json:

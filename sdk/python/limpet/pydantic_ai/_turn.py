@@ -1,5 +1,6 @@
 """`Turn`, the item of a `History`."""
 
+import itertools
 import json
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -23,7 +24,11 @@ Json = dict[str, Any]
 
 DECLINED = "The user has sent a new message instead of answering, so the tool call was not executed."
 NOT_FINISHED = "The tool call was interrupted before a result was produced."
-_REQUESTS: TypeAdapter[Any] = TypeAdapter(DeferredToolRequests)
+UNKNOWN = (
+    "The outcome is unknown: this tool call has ended without a result, and may or may not have taken effect. "
+    "Do not repeat the call. Tell the user that it must be checked."
+)
+_REQUESTS = TypeAdapter(DeferredToolRequests)
 
 
 class Turn(BaseModel):
@@ -63,8 +68,9 @@ class Turn(BaseModel):
         return _REQUESTS.validate_python(self.waiting_json)
 
     def set_output(self, output: object) -> None:
-        is_waiting = isinstance(output, DeferredToolRequests)
-        self.waiting_json = _REQUESTS.dump_python(output, mode="json", fallback=_describe) if is_waiting else None
+        self.waiting_json = None
+        if isinstance(output, DeferredToolRequests):
+            self.waiting_json = _REQUESTS.dump_python(output, mode="json", fallback=_describe)
 
     def add_messages(self, messages: Sequence[ModelMessage]) -> None:
         self.messages_json += json.loads(ModelMessagesTypeAdapter.dump_json(list(messages), fallback=_describe))
@@ -76,14 +82,17 @@ def _describe(value: object) -> str:
     return repr(value)
 
 
+def find_last_results(messages: Sequence[ModelMessage]) -> list[ToolReturnPart]:
+    """Returns the tool results that follow the last response."""
+    requests = list(itertools.takewhile(lambda message: isinstance(message, ModelRequest), reversed(messages)))
+    return [part for request in reversed(requests) for part in request.parts if isinstance(part, ToolReturnPart)]
+
+
 def find_open_calls(messages: Sequence[ModelMessage]) -> list[ToolCallPart]:
     """Returns the tool calls of the last response that have no result."""
-    answered: set[str] = set()
-    for message in reversed(messages):
-        if isinstance(message, ModelResponse):
-            return [call for call in message.tool_calls if call.tool_call_id not in answered]
-        answered.update(part.tool_call_id for part in message.parts if isinstance(part, ToolReturnPart))
-    return []
+    answered = {result.tool_call_id for result in find_last_results(messages)}
+    calls = next((message.tool_calls for message in reversed(messages) if isinstance(message, ModelResponse)), [])
+    return [call for call in calls if call.tool_call_id not in answered]
 
 
 def close_open_calls(
