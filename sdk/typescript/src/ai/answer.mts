@@ -3,7 +3,14 @@ import * as ai from 'ai';
 import { AppError, reasonOf } from '../errors.js';
 import { streamOf } from './channel.mjs';
 import { type AgentSettings, bindSettings } from './durable.mjs';
-import { awaitsApproval, findOpenCalls, type OpenCall, removeCalls, resultFor } from './open-calls.mjs';
+import {
+  awaitsApproval,
+  findOpenCalls,
+  type OpenCall,
+  removeCalls,
+  resultFor,
+  unknownOutcomeText,
+} from './open-calls.mjs';
 import type { Run } from './owner.mjs';
 import { asJson } from './packing.mjs';
 import { findToolPart, type Turn, toolErrorText, toolPartsOf } from './turn.mjs';
@@ -12,7 +19,6 @@ import { findToolPart, type Turn, toolErrorText, toolPartsOf } from './turn.mjs'
 if (!('toUIMessageChunk' in ai)) throw new Error('limpet/ai needs version 7 of the package ai; run npm install ai@7');
 
 const notRunText = "The tool hasn't run, because the answer has ended early.";
-const unknownText = 'The tool has no result, and may have taken effect. Do not repeat this call.';
 
 /** Ending is the outcome of an answer. The turn has all that was finished, also after an error. */
 export interface Ending {
@@ -32,6 +38,8 @@ export class Answer {
   readonly #missingEnds = new Map<string, UIMessageChunk>();
   readonly #invalidCalls = new Set<string>();
   #isInStep = false;
+  /** The steps that have begun, minus the steps for which the AI SDK has made messages. */
+  #stepsWithoutMessages = 0;
   #finish: UIMessageChunk = { type: 'finish' };
   #failure: { error: unknown } | undefined;
 
@@ -76,6 +84,7 @@ export class Answer {
         return bound.prepareStep?.(step);
       },
       onStepEnd: (step) => {
+        this.#stepsWithoutMessages--;
         this.#messages.push(...step.response.messages);
         return (bound.onStepEnd ?? bound.onStepFinish)?.(step);
       },
@@ -104,6 +113,7 @@ export class Answer {
 
   #handle(part: TextStreamPart<ToolSet>): void {
     if (part.type === 'start') return;
+    if (part.type === 'start-step') this.#stepsWithoutMessages++;
     if (part.type === 'error' || part.type === 'abort') {
       const error = part.type === 'error' ? part.error : new DOMException(part.reason, 'TimeoutError');
       this.#failure ??= { error };
@@ -119,7 +129,7 @@ export class Answer {
     const chunk = ai.toUIMessageChunk(part, {
       tools: this.settings.tools ?? {},
       sendSources: true,
-      onError: showError,
+      onError: (error) => (error === this.run.failure?.error ? unknownOutcomeText : showError(error)),
     });
     if (chunk?.type === 'finish') this.#finish = chunk;
     else if (chunk) this.#emit(chunk);
@@ -143,7 +153,7 @@ export class Answer {
     for (const end of [...this.#missingEnds.values()]) this.#emit(end);
     const { parts } = await this.#show();
     let messages = [...this.turn.messages, ...this.#messages];
-    if (this.#isInStep) messages.push(...(await messagesOfUnfinishedStep(parts)));
+    if (this.#stepsWithoutMessages > 0) messages.push(...(await messagesOfUnfinishedStep(parts)));
     const open = findOpenCalls(messages);
     const waiting = open.filter((call) => this.#waitsForUser(call));
     const ended = open.filter((call) => !waiting.includes(call));
@@ -191,7 +201,7 @@ export class Answer {
       }
     }
     const isError = outcome && 'error' in outcome;
-    const text = outcome || this.run.failure ? unknownText : notRunText;
+    const text = outcome || this.run.failure ? unknownOutcomeText : notRunText;
     const part = findToolPart((await this.#show()).parts, toolCallId);
     if (part && part.state !== 'output-error') {
       this.#emit({ type: 'tool-output-error', toolCallId, errorText: isError ? showError(outcome.error) : text });
@@ -220,7 +230,9 @@ export async function toModelOutput(
   output: unknown,
 ): Promise<ai.ToolResultPart['output']> {
   if (tool?.toModelOutput) return tool.toModelOutput({ toolCallId, input, output } as never);
-  return typeof output === 'string' ? { type: 'text', value: output } : { type: 'json', value: asJson(output ?? null) as ai.JSONValue };
+  return typeof output === 'string'
+    ? { type: 'text', value: output }
+    : { type: 'json', value: asJson(output ?? null) as ai.JSONValue };
 }
 
 function showError(error: unknown): string {

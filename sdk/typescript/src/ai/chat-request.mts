@@ -31,7 +31,10 @@ const anId: Rule = { allowed: 'a text of 1 to 256 bytes', accepts: (value) => is
 const aList: Rule = { allowed: 'an array', accepts: Array.isArray };
 const aDataUrl: Rule = {
   allowed: 'a data: URL with Base64',
-  accepts: (value) => typeof value === 'string' && /^data:[^,]*;base64,[A-Za-z0-9+/]*={0,2}$/.test(value),
+  accepts(value) {
+    const base64 = typeof value === 'string' && /^data:[^,]*;base64,([A-Za-z0-9+/]*={0,2})$/.exec(value)?.[1];
+    return typeof base64 === 'string' && base64.length % 4 === 0;
+  },
 };
 
 function exactly(...values: string[]): Rule {

@@ -118,12 +118,12 @@ export abstract class Chat<State extends object = object> extends Stored<State> 
     if (!message) {
       const [last] = await history.last(1);
       const turn = await applyAnswers(last && unpackTurn(last), request, agent);
-      return { turn, position: history.length - 1, continues: true };
+      return { turn, position: history.length - 1, previous: last };
     }
     if (request.replace) await this.#cut(message.id, request.last);
     const user = { id: message.id, ...(message.metadata !== undefined && { metadata: message.metadata }) };
     const turn = { ...newTurn(owner), user, messages: [toUserMessage(message.parts)] };
-    return { turn, position: history.length, continues: false };
+    return { turn, position: history.length };
   }
 
   /** cut removes the turns from the one with this user's message on, if there is one. */

@@ -2,7 +2,7 @@ import type { LanguageModel, ModelMessage, PrepareStepFunction, StopCondition, s
 import { invalid, isObject } from '../base/options.js';
 import { NonRetryableError } from '../errors.js';
 import { currentScope } from '../scope.js';
-import { stoppedReason, wrapModel } from './model.mjs';
+import { resolveModel, stoppedReason, wrapModel } from './model.mjs';
 import { declineAbandonedCalls } from './open-calls.mjs';
 import { Owner, Run } from './owner.mjs';
 import { wrapTool } from './tools.mjs';
@@ -37,7 +37,7 @@ const originals = new WeakMap<object, unknown>();
  * An `abortSignal` in these settings stops the answer: the run keeps the text so far, lets running tools finish, and ends
  * with the finish reason 'interrupted'.
  */
-export function durable<Given extends AgentSettings>(settings: Given): Given {
+export function durable<const Given extends AgentSettings>(settings: Given): Given {
   checkSettings('durable', settings);
   const owner = Owner.ambient();
   return (owner ? bindSettings(settings, new Run(owner, settings.abortSignal)) : guardSettings(settings)) as Given;
@@ -142,7 +142,8 @@ function wrapModelAndTools(
   runOfTool: Parameters<typeof wrapTool>[2],
 ): Settings {
   const wrapped: Settings = {};
-  if (model) wrapped.model = remember(wrapModel(originalOf(model), runOfModel), originalOf(model));
+  const resolved = model && (typeof model === 'string' ? resolveModel(model) : originalOf(model));
+  if (resolved) wrapped.model = remember(wrapModel(resolved, runOfModel), resolved);
   if (!tools) return wrapped;
   const entries = Object.entries(tools).map(([name, given]) => {
     const tool = originalOf(given);

@@ -65,9 +65,8 @@ export class History extends StoredList<Turn> {
       );
       if (open) {
         const { toolName, toolCallId } = open.call;
-        throw new NonRetryableError(
-          `history.run: the call ${toolCallId} of the tool ${toolName} has no answer; answer all waiting calls together`,
-        );
+        const problem = `the last turn also waits for the call ${show(toolCallId)} of the tool ${toolName}`;
+        throw new AppError('not_waiting', `${problem}; answer all waiting calls together`);
       }
       const answer = new Answer(run, settings, turn, (chunk) => {
         if (chunk.type === 'text-delta') void instance.stream(chunk.delta);
@@ -128,8 +127,8 @@ export class History extends StoredList<Turn> {
 export interface Draft {
   readonly turn: Turn;
   readonly position: number;
-  /** True if the turn replaces the stored turn at its position. */
-  readonly continues: boolean;
+  /** The stored item at this position, if the turn continues it. */
+  readonly previous?: Turn | undefined;
 }
 
 /** ownerOf returns the running method of an instance. It throws if the calling code may not change a list. */
@@ -142,23 +141,28 @@ export function ownerOf(instance: Stateful): Owner {
 }
 
 /** storeTurn appends a turn, or replaces the last one. It throws a StateError if the turn is too large. */
-export function storeTurn(history: History, owner: Owner, { turn, position, continues }: Draft): void {
+export function storeTurn(history: History, owner: Owner, { turn, position, previous }: Draft): void {
   const ids = turn.messages.flatMap(({ content }) =>
     typeof content === 'string' ? [] : content.flatMap((part) => (part.type === 'tool-call' ? part.toolCallId : [])),
   );
   const atMostOnce = [...new Set([...turn.atMostOnce, ...ids.flatMap((id) => owner.begunOnce.get(id) ?? [])])];
   const stored = packTurn({ ...turn, call: (owner.scope.task as Task).runId, atMostOnce });
-  if (continues && history.length !== position + 1) {
+  if (previous && history.length !== position + 1) {
     throw new NonRetryableError("the History has changed while its last turn was continued; don't do both in parallel");
   }
-  if (continues) history.truncate(position);
-  history.append(stored);
+  if (previous) history.truncate(position);
+  try {
+    history.append(stored);
+  } catch (error) {
+    if (previous) history.append(previous); // the method can catch the error
+    throw error;
+  }
 }
 
 async function beginTurn(history: History, owner: Owner, messages: readonly ModelMessage[]): Promise<Draft> {
   const { length } = history;
   if (messages[0]?.role !== 'tool') {
-    return { turn: newTurn(owner), position: length, continues: false };
+    return { turn: newTurn(owner), position: length };
   }
   const [last] = await history.last(1);
   const turn = last && unpackTurn(last);
@@ -173,8 +177,10 @@ async function beginTurn(history: History, owner: Owner, messages: readonly Mode
       `the last turn doesn't wait for the ${isApproval ? 'approval' : 'tool call'} ${show(id)}`,
     );
   }
-  if (!turn) throw new AppError('not_waiting', 'the history has no turn to continue');
-  return { turn, position: length - 1, continues: true };
+  if (!turn || messages[0].content.length === 0) {
+    throw new AppError('not_waiting', 'the tool message is empty; answer the calls that the last turn waits for');
+  }
+  return { turn, position: length - 1, previous: last };
 }
 
 /** joinTurns returns the messages of turns that no longer wait. */

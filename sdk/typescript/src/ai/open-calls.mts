@@ -11,6 +11,7 @@ export interface OpenCall {
 }
 
 export const declinedText = 'The user has sent a new message instead of answering.';
+export const unknownOutcomeText = 'The outcome is unknown: the tool may have taken effect. Do not repeat this call.';
 
 export function findOpenCalls(messages: readonly ModelMessage[]): OpenCall[] {
   const open = new Map<string, OpenCall>();

@@ -120,11 +120,12 @@ export function isTimeout(signal: AbortSignal | undefined): boolean {
 export function follow(signals: (AbortSignal | undefined)[], onAbort: (signal: AbortSignal) => void): () => void {
   // A derived signal adds no listener to the original, so many parallel tools cause no warning about a leak.
   const derived = signals.flatMap((signal) => (signal ? [AbortSignal.any([signal])] : []));
+  const listener = ({ target }: Event) => onAbort(target as AbortSignal);
   for (const signal of derived) {
     if (signal.aborted) onAbort(signal);
-    else signal.onabort = () => onAbort(signal);
+    else signal.addEventListener('abort', listener);
   }
   return () => {
-    for (const signal of derived) signal.onabort = null;
+    for (const signal of derived) signal.removeEventListener('abort', listener);
   };
 }

@@ -3,6 +3,7 @@ import { invalid, isObject, show } from '../base/options.js';
 import { AppError, isError, reasonOf, StateError, StepInterrupted } from '../errors.js';
 import { currentStep, type StepScope } from '../scope.js';
 import { Channel } from './channel.mjs';
+import { unknownOutcomeText } from './open-calls.mjs';
 import { follow, isTimeout, Owner, type Run, type ToolOutcome } from './owner.mjs';
 import { decodeError, encodeError, pack, unpack } from './packing.mjs';
 
@@ -147,9 +148,12 @@ class ToolCall {
   /** call runs the function. Its signal aborts at a timeout and at the end of the attempt, but not at a stop. */
   async #call(copy: (result: unknown) => unknown): Promise<unknown> {
     const abort = new AbortController();
-    const unfollow = follow([this.options.abortSignal], (signal) => isTimeout(signal) && abort.abort(signal.reason));
+    const { signal } = this.run.owner;
+    const unfollow = follow([this.options.abortSignal, signal], (aborted) => {
+      if (signal.aborted || isTimeout(aborted)) abort.abort(aborted.reason);
+    });
     try {
-      const result = this.fn({ ...this.options, abortSignal: AbortSignal.any([abort.signal, this.run.owner.signal]) });
+      const result = this.fn({ ...this.options, abortSignal: abort.signal });
       if (!(Symbol.asyncIterator in Object(result))) return await result;
       let last: unknown;
       for await (last of result as AsyncIterable<unknown>) {
@@ -169,11 +173,7 @@ class ToolCall {
     if (error instanceof StateError) throw error;
     if (!(error instanceof StepInterrupted)) return error;
     owner.scope.warn(`the outcome of the tool ${show(this.name)} is unknown: ${error.message}`);
-    return new AppError(
-      'outcome_unknown',
-      'The tool was interrupted, so its outcome is unknown: it may have taken effect. Do not repeat this call. ' +
-        `The ID of its step is ${error.stepId}.`,
-    );
+    return new AppError('outcome_unknown', `${unknownOutcomeText} The ID of its step is ${error.stepId}.`);
   }
 }
 

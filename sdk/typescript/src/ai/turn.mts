@@ -1,6 +1,6 @@
 import type { FilePart, ImagePart, ModelMessage, ToolResultPart, UIMessage } from 'ai';
 import { isObject } from '../base/options.js';
-import { decline, declinedText } from './open-calls.mjs';
+import { decline, declinedText, unknownOutcomeText } from './open-calls.mjs';
 import type { Owner } from './owner.mjs';
 import { asJson, pack, unpack } from './packing.mjs';
 
@@ -114,7 +114,10 @@ export const toolErrorText = 'The tool has failed.';
 function showOutput(output: ToolResultPart['output']): object {
   if (output.type === 'execution-denied') return { state: 'output-denied' };
   if (!output.type.startsWith('error-')) return { state: 'output-available', output: output.value };
-  return { state: 'output-error', errorText: output.value === declinedText ? declinedText : toolErrorText };
+  // A user who reads that an interrupted payment has failed would pay again.
+  const text = String(output.value);
+  const start = Math.max(text.indexOf(declinedText), text.indexOf(unknownOutcomeText));
+  return { state: 'output-error', errorText: start < 0 ? toolErrorText : text.slice(start) };
 }
 
 /** showFile returns no part for a file that only the provider has. */
