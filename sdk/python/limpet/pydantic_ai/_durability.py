@@ -1,5 +1,7 @@
 """The capability `Durability`. It decides whether a run takes steps, and puts the run's model and tools into them."""
 
+import asyncio
+import contextlib
 import copy
 from collections.abc import Mapping
 from contextvars import ContextVar
@@ -48,6 +50,7 @@ class Durability(BaseDurabilityCapability[Any]):
 
     def __init__(self, *, name: str | None = None, models: Mapping[str, Model] | None = None) -> None:
         super().__init__(name=name, models=models)
+        self._has_models = bool(models)
         self._is_for_run = False
         self._run: Run | None = None  # set in the copy for a run that takes steps
 
@@ -69,6 +72,11 @@ class Durability(BaseDurabilityCapability[Any]):
             return self._run is not None
         run = _current_run.get()
         return bool(run and run.is_active) or find_scope() is not None
+
+    @property
+    def has_resolve_model_id(self) -> bool:
+        """With the base's True, each run would build the model from its name again, with new connections."""
+        return self._has_models
 
     def get_durable_operation_backend(self) -> StepBackend:
         return StepBackend(self._find_run)
@@ -103,11 +111,25 @@ class Durability(BaseDurabilityCapability[Any]):
         finally:
             _current_run.reset(token)
 
+    async def durable_sleep(self, seconds: float) -> None:
+        """Waits before another try of a request, or until the run is stopped."""
+        assert self._run
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._run.control.stopped.wait(), seconds)
+
     async def prepare_tools(self, ctx: RunContext[Any], tool_defs: list[ToolDefinition]) -> list[ToolDefinition]:
         if self._run:
             for tool in tool_defs:
                 read_options(tool)  # refuses bad metadata before the model can call the tool
         return await super().prepare_tools(ctx, tool_defs)
+
+    async def wrap_tool_execute(self, ctx: RunContext[Any], **arguments: Any) -> Any:
+        try:
+            return await super().wrap_tool_execute(ctx, **arguments)
+        except Exception:
+            if self._run:  # an error that ends the run would keep the result of a parallel payment out of the messages
+                await self._run.wait_for_protected()
+            raise
 
     def get_wrapper_toolset(self, toolset: AbstractToolset[Any]) -> AbstractToolset[Any] | None:
         """Also wraps the toolsets of a run and those of other classes, whose tools the base leaves without steps."""

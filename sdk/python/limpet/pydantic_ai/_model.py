@@ -4,7 +4,7 @@ The model of Pydantic AI's base class passes a stream on only after its end, so 
 of a request are, in this order:
 
     {"run": ...}                                   see `Run.describe`
-    {"head": response, "output_mode": ...}         only in a stream, when it has opened
+    {"head": response, "output": ...}              only in a stream, when it has opened
     events                                         only in a stream; see `_events`
     {"value": ...}, {"stopped": response or null} or {"error": ...}
 """
@@ -45,6 +45,9 @@ from limpet.pydantic_ai._run import Run
 Emit = Callable[[Json | str], None]
 # Sends a request, passes the items of its stream to the argument, and returns the JSON of its result.
 Send = Callable[[Emit], Awaitable[Any]]
+
+# The model that answers sets these parameters, and they decide which part of a stream is the run's output.
+_OUTPUT_FIELDS = "output_mode", "allow_text_output", "allow_image_output"
 
 # The run whose request the current task sends. Wrappers of other capabilities can lie between two of its models.
 _sending: ContextVar[Run | None] = ContextVar("limpet_sending", default=None)
@@ -131,7 +134,8 @@ class StepModel(WrapperModel):
             nonlocal source
             async with self.wrapped.request_stream(*arguments) as source:
                 head = dump_response(dataclasses.replace(source.get(), parts=[]))
-                emit({"head": head, "output_mode": source.model_request_parameters.output_mode})
+                output = {name: getattr(source.model_request_parameters, name) for name in _OUTPUT_FIELDS}
+                emit({"head": head, "output": output})
                 async for event in source:
                     if (item := writer.write(event)) is not None:
                         emit(item)
@@ -145,11 +149,7 @@ class StepModel(WrapperModel):
                 if "stopped" in step.outcome:
                     await self.end_run()
                 raise RuntimeError("an earlier attempt has sent this request without streaming: run the agent alike")
-            # With a FallbackModel, only the model that has answered knows the output mode.
-            parameters = model_request_parameters
-            if parameters.output_mode == "auto" and head["output_mode"] in ("tool", "native", "prompted"):
-                parameters = parameters.with_default_output_mode(head["output_mode"])
-            parameters = self.prepare_request(model_settings, parameters)[1]
+            parameters = dataclasses.replace(model_request_parameters, **head["output"])
             yield _StepStream(parameters, self, step, load_response(head["head"]))
 
     async def end_run(self) -> NoReturn:
@@ -216,7 +216,7 @@ class _Request:
                     continue
                 self._read.append(item)
                 if isinstance(item, str) or "run" not in item:
-                    return item  # type: ignore[no-any-return]
+                    return item
                 self._run.check_same(item["run"])
         except AgentStepError as failure:
             outcome = json.loads(failure.outcome)

@@ -1,11 +1,14 @@
 """Takes a step for each operation that Pydantic AI declares: tool calls, lists of tools, and those of capabilities."""
 
+import asyncio
+import contextlib
 import copy
 import dataclasses
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Literal
 
+import anyio
 from pydantic_ai import RunContext, ToolDefinition
 from pydantic_ai.durable_exec import (
     JSON_CODEC,
@@ -84,7 +87,8 @@ class _BoundOperation:
 
         async def execute() -> Any:
             nonlocal original, has_run
-            has_run, outcome, own_params = True, {}, params
+            has_run, own_params = True, params
+            outcome: Json = {}
             if is_tool:  # with a copy, the usage of a sub-agent can be told from the usage of parallel tools
                 before, usage = copy.copy(ctx.usage), copy.copy(ctx.usage)
                 own_params = dataclasses.replace(params, ctx=dataclasses.replace(ctx, usage=usage))
@@ -106,7 +110,8 @@ class _BoundOperation:
             run.note_begun([params.name])
         outcome: Json
         try:
-            outcome = await run.call.step(name, execute, at_most_once=is_once)
+            step = run.call.step(name, execute, at_most_once=is_once)
+            outcome = await (_protect(run, step) if is_once else step)
         except AgentStepError as failure:
             outcome = run.failed_operations[name] = json.loads(failure.outcome)
         except StepInterrupted as interruption:
@@ -136,6 +141,26 @@ class _BoundOperation:
             case other:
                 subject = JournalOperationNamer("").operation_name(other).lstrip("_")
         return f"{subject} {ctx.tool_call_id}" if ctx.tool_call_id else subject
+
+
+async def _protect(run: Run, step: Coroutine[Any, Any, Json]) -> Json:
+    """Lets only the end of the attempt cancel a step. Pydantic AI cancels all tools of an answer if one tool fails."""
+    task = asyncio.create_task(step)
+    run.protected.add(task)
+    try:
+        return await asyncio.shield(task)
+    except asyncio.CancelledError:
+        with anyio.CancelScope(shield=True):
+            while not task.done():
+                if run.is_attempt_over:
+                    task.cancel()
+                with contextlib.suppress(asyncio.CancelledError):
+                    await asyncio.wait([task])
+        if not task.cancelled():
+            task.exception()  # otherwise, asyncio logs it
+        raise
+    finally:
+        run.protected.remove(task)
 
 
 def _report_unknown(run: Run, tool: str, interruption: StepInterrupted) -> str:

@@ -98,6 +98,7 @@ class Run:
         self._is_parallel = False  # true once another run of the agent has overlapped with this run
         self._counts: Counter[str] = Counter()
         self._answers = 0
+        self.protected: set[asyncio.Task[Any]] = set()  # the running steps of at-most-once tools
         # The values that settle failed steps, by the name of the step.
         self.failed_requests: dict[str, Any] = {}
         self.failed_operations: dict[str, Any] = {}
@@ -145,6 +146,12 @@ class Run:
         for name in list(failed):
             if name in failed:  # a parallel tool may have settled the step
                 await self.call.step(name, identity, failed.pop(name))
+
+    async def wait_for_protected(self) -> None:
+        """Returns after the running at-most-once tools have passed on their results. A tool never waits for itself."""
+        if self.protected and current_scope() is self._scope:
+            await asyncio.wait(self.protected)
+            await asyncio.sleep(0)
 
     def note_begun(self, tools: list[str]) -> None:
         for begun in self._begun_lists():
