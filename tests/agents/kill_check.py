@@ -46,7 +46,6 @@ class BankRequest:
 class Call:
     run_id: str
     streamed: str = ""  # by the last attempt
-    attempts: int = 1
     has_gap: bool = False  # whether the cluster has reported lost chunks of the last attempt
     text: str | None = None  # the final answer in the result, if the result has one
     error: str = ""
@@ -61,6 +60,7 @@ class Turn:
     way: str
     approves: bool
     calls: list[Call] = field(default_factory=list)
+    kills: int = 0  # of a worker that has sent a request for this turn, while a call was unfinished
 
 
 @dataclass
@@ -106,7 +106,7 @@ class Check:
         counter = 0
         for turn in conversation.turns:
             self.counts[f"turns with {turn.way}"] += 1
-            self.counts[f"restarts with {turn.way}"] += sum(call.attempts - 1 for call in turn.calls)
+            self.counts[f"turns with {turn.way} that lost a worker"] += turn.kills > 0
             own_requests = [request for request in requests if request.prompt == turn.prompt]
             answers = self.stored_answers(*turn.calls)
             self.check_requests(turn, own_requests, answers)
@@ -211,9 +211,11 @@ class Check:
             self.problems.append(f"page: {conversation.key} shows {texts!r}, and has stored {expected!r}")
         results = {role: text for role, text in transcript if role not in ("user", "assistant")}
         for id in sorted(results.keys() | outputs.keys()):
-            is_declined = outputs.get(id) == "output-denied" and "receipt" not in results.get(id, "receipt")
-            if outputs.get(id) != results.get(id) and not is_declined:
-                self.problems.append(f"page: {id} shows {outputs.get(id)!r}, and the model got {results.get(id)!r}")
+            shown, result = outputs.get(id, ""), results.get(id, "")
+            is_declined = shown == "output-denied" and result and "receipt" not in result
+            is_unknown = "unknown" in shown and shown in result  # The AI SDK wraps an error's text for the model.
+            if shown != result and not is_declined and not is_unknown:
+                self.problems.append(f"page: {id} shows {shown!r}, and the model got {result!r}")
 
 
 def first_difference(lines: list[Line], expected: list[Line]) -> str:

@@ -61,11 +61,13 @@ class TypeScriptWorkers:
         flags = ["--bundle", "--platform=node", "--format=esm", "--log-level=warning", f"--banner:js={require}"]
         flags += [f"--alias:limpet={library}/dist/index.js", f"--alias:limpet/ai={library}/dist/ai/index.mjs"]
         command = [library / "node_modules/.bin/esbuild", HERE / "kill_worker.mts", f"--outfile={self.program}", *flags]
-        folders = os.pathsep.join(filter(None, [str(library / "node_modules"), os.environ.get("NODE_PATH")]))
-        subprocess.run(command, env=os.environ | {"NODE_PATH": folders}, check=True)
+        subprocess.run(command, env=os.environ | {"NODE_PATH": str(library / "node_modules")}, check=True)
+        # Node.js writes its cache of compiled code at exit, which a killed worker never reaches.
+        self.cache = {"NODE_COMPILE_CACHE": str(directory / "compiled")}
+        subprocess.run(["node", self.program, "--only-load"], env=os.environ | self.cache, check=True)
 
     def start(self, log: Path, environment: dict[str, str]) -> int:
-        return start(log, environment, "node", str(self.program)).pid
+        return start(log, environment | self.cache, "node", str(self.program)).pid
 
 
 LANGUAGES = {"python": PythonWorkers, "typescript": TypeScriptWorkers}

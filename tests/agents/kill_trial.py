@@ -5,7 +5,9 @@ streams, histories and states must agree with the cluster's stored steps and wit
 """
 
 import argparse
+import dataclasses
 import itertools
+import json
 import os
 import random
 import shutil
@@ -23,7 +25,7 @@ import limpet.blocking
 from kill_check import Call, Check, Conversation, Records, Turn
 from kill_launchers import LANGUAGES, ROOT
 from kill_services import Services
-from processes import cleanup, install_exit_handlers, until
+from processes import cleanup, each, install_exit_handlers, until
 
 from cluster import Cluster
 
@@ -52,8 +54,7 @@ class Trial:
         self.services = Services(self.records, options.seed)
         os.environ.update(self.cluster.env(1))  # for the calls of this process
         self.workers: dict[str, int] = {}  # process IDs by name
-        self.running: set[str] = set()  # the prompts of the turns with an unfinished call
-        self.kills_of_turn: Counter[str] = Counter()
+        self.running: dict[str, Turn] = {}  # the turns with an unfinished call, by prompt
         self.leader_kills = 0
         self.is_killing = True
         self.errors: list[Exception] = []  # of the threads
@@ -97,15 +98,15 @@ class Trial:
             started = limpet.blocking.start(Support.key(key).chat, {"message": message})
         call, values = Call(started.run_id), []
         turn.calls.append(call)
-        self.running.add(turn.prompt)
+        self.running[turn.prompt] = turn
         for chunk in started:
             if chunk.restart:
-                call.streamed, call.has_gap, call.attempts, values = "", False, call.attempts + 1, []
+                call.streamed, call.has_gap, values = "", False, []
             call.has_gap |= chunk.missing > 0
             call.streamed += chunk.text
             if chunk.value is not None:
                 values.append(chunk.value)
-        self.running.discard(turn.prompt)
+        del self.running[turn.prompt]
         try:
             result = started.result()
         except limpet.CallError as error:
@@ -115,14 +116,15 @@ class Trial:
         call.error = "".join(value["errorText"] for value in values if value["type"] == "error")
         return result.get("approvals") or [v["approvalId"] for v in values if v["type"] == "tool-approval-request"]
 
-    def choose_victim(self) -> tuple[str, list[str]] | None:
-        """Returns a living worker that is in the middle of turns, and the prompts of these turns."""
-        worker_of = {r.prompt: r.worker for r in list(self.records.requests) if r.prompt in self.running}
+    def choose_victim(self) -> tuple[str, list[Turn]] | None:
+        """Returns a living worker that is in the middle of turns, and these turns."""
+        running = dict(self.running)
+        worker_of = {r.prompt: r.worker for r in list(self.records.requests) if r.prompt in running}
         victims = []
         for worker in sorted(set(worker_of.values()) - self.services.killed):
-            prompts = [prompt for prompt in worker_of if worker_of[prompt] == worker]
-            if all(self.kills_of_turn[prompt] < MAX_KILLS_OF_A_TURN for prompt in prompts):
-                victims.append((worker, prompts))
+            turns = [running[prompt] for prompt in worker_of if worker_of[prompt] == worker]
+            if all(turn.kills < MAX_KILLS_OF_A_TURN for turn in turns):
+                victims.append((worker, turns))
         return self.random.choice(victims) if victims else None
 
     def kill_workers(self) -> None:
@@ -131,9 +133,11 @@ class Trial:
             until("a running turn", PATIENCE, self.choose_victim, 0.02)
             time.sleep(self.random.uniform(0, 2 * self.options.pause))
             if victim := self.choose_victim():
-                os.kill(self.workers[victim[0]], signal.SIGKILL)
-                self.services.killed.add(victim[0])
-                self.kills_of_turn.update(victim[1])
+                worker, turns = victim
+                os.kill(self.workers[worker], signal.SIGKILL)
+                self.services.killed.add(worker)
+                for turn in turns:
+                    turn.kills += 1
                 self.start_worker()
                 if len(self.services.killed) % 20 == 0:
                     print(f"killed {len(self.services.killed)} workers and {self.leader_kills} leaders", flush=True)
@@ -189,8 +193,7 @@ class Trial:
         self.await_threads(killers, "the kills", PATIENCE * (self.options.kills + self.options.leader_kills))
         self.is_killing = False
         self.await_threads(people, "the last turns", PATIENCE)
-        for conversation in self.records.conversations:
-            self.read_stored_data(conversation)
+        each(self.read_stored_data, self.records.conversations)
         self.cluster.expect_equal_states()
 
 
@@ -201,7 +204,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--leader-kills", type=int, default=3, help="leaders to kill")
     parser.add_argument("--conversations", type=int, default=16, help="conversations at once")
     parser.add_argument("--workers", type=int, default=6, help="workers at once")
-    parser.add_argument("--pause", type=float, default=0.5, help="mean seconds between two kills of workers")
+    parser.add_argument("--pause", type=float, default=0.4, help="mean seconds between two kills of workers")
     parser.add_argument("--seed", type=int, default=1, help="seed of the pauses, victims and answers")
     parser.add_argument("--way", action="append", help="use only this way to run the agent; can be repeated")
     parser.add_argument(
@@ -232,7 +235,7 @@ def main() -> int:
         trial = Trial(options, directory)
         trial.run()
 
-    (directory / "records.txt").write_text(repr(trial.records))
+    (directory / "records.json").write_text(json.dumps(dataclasses.asdict(trial.records), indent=1))
     check = Check(trial.records)
     counts = {
         "seconds": round(time.monotonic() - began),

@@ -51,7 +51,8 @@ class Support extends Chat<{ counter: number }> {
       approved,
     }));
     const message: ModelMessage = prompt ? { role: 'user', content: prompt } : { role: 'tool', content: decisions };
-    const result = way === 'History.run' ? await this.history.run(this.agent, [message]) : await this.#run(way, message);
+    const result =
+      way === 'History.run' ? await this.history.run(this.agent, [message]) : await this.#run(way, message);
     const step = await result.finalStep;
     const ids = step.content.flatMap((part) => (part.type === 'tool-approval-request' ? [part.approvalId] : []));
     return ids.length > 0 ? { approvals: ids } : { text: step.text };
@@ -85,4 +86,4 @@ class Support extends Chat<{ counter: number }> {
 
 const app = new App();
 app.stateful(Support, { state: { counter: 0 }, methods: { ...chatMethods, say: { timeout: '10m' } } });
-await app.worker('support').start();
+if (!process.argv.includes('--only-load')) await app.worker('support').start();
