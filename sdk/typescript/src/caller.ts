@@ -133,8 +133,11 @@ export interface Call<Result> extends AsyncIterable<Chunk> {
   cancel(): Promise<void>;
 }
 
+type Json = string | number | boolean | null | undefined | readonly Json[] | { readonly [name: string]: Json };
+
 /** AsJson is the type that a value has after it was sent as JSON. For example, a Date becomes a string. */
-type AsJson<T> = T extends Uint8Array
+// Without the case Json, the compiler gives up on recursive types such as the AI SDK's UIMessage.
+type AsJson<T> = T extends Uint8Array | Json
   ? T
   : T extends { toJSON(): infer J }
     ? J
