@@ -203,7 +203,7 @@ export class Answer {
     const isError = outcome && 'error' in outcome;
     const text = outcome || this.run.failure ? unknownOutcomeText : notRunText;
     const part = findToolPart((await this.#show()).parts, toolCallId);
-    if (part && part.state !== 'output-error') {
+    if (part && (!part.state.startsWith('output-') || part.preliminary)) {
       this.#emit({ type: 'tool-output-error', toolCallId, errorText: isError ? showError(outcome.error) : text });
     }
     return resultFor(call, { type: 'error-text', value: isError ? reasonOf(outcome.error) : text });

@@ -12,7 +12,7 @@ import {
   type UIMessageChunk,
 } from 'ai';
 import { App, AppError, type Call, currentCall } from 'limpet';
-import { type AgentSettings, Chat, type ChatRequest, chatMethods, durable, History } from 'limpet/ai';
+import { type AgentSettings, Chat, type ChatPage, type ChatRequest, chatMethods, durable, History } from 'limpet/ai';
 import { z } from 'zod';
 import { Gate, settle, takeValues, textsOf } from '../support.mjs';
 import { callOf, FakeModel, forever, once, overloaded, raise, Shop, serve, startCluster, toolOf } from './support.mjs';
@@ -100,7 +100,8 @@ function serveChat(t: TestContext, agent: AgentSettings) {
     const { last } = await call.result();
     const attempts = await attemptsOf(call);
     const chunks = attempts.at(-1) as Streamed[];
-    const turn = (await key.messages()).turns.at(-1);
+    const page: ChatPage = await key.messages();
+    const turn = page.turns.at(-1);
     assert.ok(turn);
     assert.deepEqual(turn.messages, await buildTurn(chunks));
     assert.deepEqual([turn.call, last], [call.runId, turn.messages.at(-1)?.id]);
@@ -435,7 +436,7 @@ const failures = {
     script: () => ['so', callOf('pay', 'x', { amount: 9 }), () => raise(new Error('secret'))],
     text: ['so'],
   },
-  timeout: { script: () => ['so', forever], text: ['so'] },
+  timeout: { script: (t: TestContext) => ['so', settle, () => t.mock.timers.tick(100), forever], text: ['so'] },
 };
 
 for (const [failure, { script, text }] of Object.entries(failures)) {
@@ -443,7 +444,8 @@ for (const [failure, { script, text }] of Object.entries(failures)) {
     test(`a failed ${failure} keeps the ${isApproved ? 'approved ' : ''}payment before it`, async (t) => {
       const [shop, approving] = approvingShop();
       const paying = shop.model.script;
-      shop.model.script = (request) => (request.hasResults ? script() : request.n === 1 ? paying(request) : ['next']);
+      shop.model.script = (request) => (request.hasResults ? script(t) : request.n === 1 ? paying(request) : ['next']);
+      if (failure === 'timeout') t.mock.timers.enable({ apis: ['setTimeout'] });
       const timeout = failure === 'timeout' ? { chunkMs: 100 } : {};
       const { send, key, takeLog } = serveChat(t, { ...(isApproved ? approving : shop.agent), timeout });
       let sent = await send(say('u1'));
@@ -461,7 +463,8 @@ for (const [failure, { script, text }] of Object.entries(failures)) {
 
 test("the AI SDK's timeout during a payment keeps its result", async (t) => {
   const shop = new Shop();
-  shop.afterPayment = (signal) => new Promise((resolve) => signal?.addEventListener('abort', resolve)).then(settle);
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  shop.afterPayment = () => Promise.all([t.mock.timers.tick(200), settle()]);
   const { send, takeLog } = serveChat(t, { ...shop.agent, timeout: { stepMs: 200 } });
   assert.deepEqual((await send(say('u1'))).shown, ['u1', 'paying 1 ', 'c1 output-available']);
   takeLog(/timeout/);

@@ -18,7 +18,7 @@ import { currentCall, stepId } from 'limpet';
 import { atMostOnce, durable, withoutStep } from 'limpet/ai';
 import PQueue from 'p-queue';
 import { z } from 'zod';
-import { Gate, settle } from '../support.mjs';
+import { Gate, settle, waitFor } from '../support.mjs';
 import {
   callOf,
   FakeModel,
@@ -416,11 +416,12 @@ test("a model's error keeps its type, and a retry of the call asks again", async
 
 for (const failure of ['request', 'part', 'broken stream', 'timeout']) {
   test(`after a failed ${failure}, a later attempt takes the same fallback`, async (t) => {
+    if (failure === 'timeout') t.mock.timers.enable({ apis: ['setTimeout'] });
     const scripts = {
       request: () => raise(overloaded()),
       part: () => ['so', { type: 'error' as const, error: overloaded() }, callOf('pay', 'x', { amount: 9 })],
       'broken stream': () => ['so', () => raise(overloaded())],
-      timeout: () => [forever],
+      timeout: () => [() => t.mock.timers.tick(10), forever],
     };
     const model = new FakeModel(scripts[failure as keyof typeof scripts]);
     const shop = new Shop();
@@ -428,7 +429,7 @@ for (const failure of ['request', 'part', 'broken stream', 'timeout']) {
     const { cluster, run } = serve(t, async () => {
       const settings = { ...durable({ ...shop.agent, model, maxRetries: 0 }), prompt };
       try {
-        if (failure === 'timeout') await generateText({ ...settings, timeout: 10 });
+        if (failure === 'timeout') await generateText({ ...settings, timeout: { stepMs: 10 } });
         await collect(streamText({ ...settings, onError: ({ error }) => void errors.push(error) }).textStream);
       } catch (error) {
         errors.push(error);
@@ -462,12 +463,9 @@ test("the AI SDK's retries of a stream take the place of the failed request", as
 
 test("a tool's timeout is stored as its error", async (t) => {
   const shop = new Shop();
-  shop.afterPayment = (signal) =>
-    new Promise((_, reject) => signal?.addEventListener('abort', () => reject(signal.reason)));
+  shop.afterPayment = (signal) => waitFor('the timeout', () => signal?.throwIfAborted());
   const settings = { ...shop.agent, timeout: { toolMs: 20 } };
   const { cluster, run } = serve(t, async () => (await generateText({ ...durable(settings), prompt })).text);
-  const keepAlive = setInterval(() => {}, 1000); // AbortSignal.timeout doesn't keep the process alive
-  t.after(() => clearInterval(keepAlive));
   cluster.killWorkerAfterStep('tool pay c1');
   await run();
   assert.match(JSON.stringify(shop.model.results), /TimeoutError/);

@@ -173,7 +173,10 @@ export class Shop {
 /** startCluster returns a cluster that ends with the test. The test fails for each log line that it hasn't taken. */
 export function startCluster(t: TestContext, app: App) {
   const lines: string[] = [];
-  const collect = (...values: unknown[]) => lines.push(values.map(String).join(' '));
+  const collect = (...values: unknown[]) => {
+    const line = values.map(String).join(' ');
+    if (!line.includes('MockTimers')) lines.push(line);
+  };
   t.mock.method(console, 'error', collect);
   t.mock.method(console, 'warn', collect);
   t.mock.method(process, 'emitWarning', collect);
