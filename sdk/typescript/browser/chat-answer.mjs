@@ -1,41 +1,52 @@
-// Turns the text of a call of `chat`, with all its attempts, into chunks with which useChat shows one answer once.
+// Converts the stream of a call of `chat` into chunks for useChat. The answer appears once, even after several attempts.
 import { LimpetError } from './limpet.mjs';
 
 /** @typedef {import('ai').UIMessage} UIMessage */
 /** @typedef {import('ai').UIMessageChunk} UIMessageChunk */
+/** @typedef {{text: string, toolCallIds: Set<string>}} Step */
 
-/** useChat takes these chunks for the end of the answer. They are true only when the call has completed. */
+/** These chunks end an answer. They are held back until the call has completed, because the attempt can still be lost. */
 const endTypes = ['finish', 'abort', 'error'];
 
 /**
- * Answer follows one call. useChat can take back only the step that it shows last, where a step is one request to the
+ * Answer follows one call. useChat can discard only the last step, where a step is one request to the
  * model with its tools. That is enough: the worker has stored the earlier steps, so a later attempt repeats them, and
  * they are skipped.
  */
 export class Answer {
   /** @type {number | undefined} The position of the turn in the history. */
   position;
-  /** @type {Set<string>} The tool calls that have no outcome yet. */
-  openTools = new Set();
+  /** @type {string | undefined} The ID of the turn's user message. */
+  questionId;
+  /** @type {Map<string, 'approval' | 'output'>} The tool calls that have no outcome yet, with the reply that they need. */
+  openTools = new Map();
   #isReplay;
   #show;
-  /** @type {UIMessage | undefined} The answer's message before this call, if the call continues it after an approval. */
   #earlier;
   #hasStarted = false;
-  /** @type {string[]} The text and the tool calls of each step that the page shows. */
+  /** @type {Step[]} */
   #shownSteps = [];
+  /** The number of data parts, sources and files that approved tools have shown before the first step. */
+  #shownEarlyParts = 0;
   #attempt = newAttempt();
 
   /**
-   * @param {boolean} isReplay Whether useChat discards the earlier parts of the message, so that it needs them again.
+   * @param {object} options
+   * @param {boolean} [options.isReplay] Whether useChat discards the earlier parts of the message, and needs them again.
+   * @param {boolean} [options.isFollowed] Whether another tab has started the call. Only that tab runs the page's tools.
+   * @param {UIMessage | undefined} [options.earlier] The message that the call continues, such as after an approval.
    * @param {(chunk: UIMessageChunk) => void} show
    */
-  constructor(isReplay, show) {
+  constructor({ isReplay = false, isFollowed = false, earlier }, show) {
     this.#isReplay = isReplay;
-    this.#show = show;
+    this.#earlier = earlier;
+    this.#show = (/** @type {UIMessageChunk} */ chunk) => {
+      if (!isFollowed || chunk.type !== 'tool-input-available' || chunk.providerExecuted) return show(chunk);
+      for (const replacement of inputAsText(chunk)) show(replacement);
+    };
   }
 
-  /** Whether the latest attempt's text has arrived to its end, without a gap. */
+  /** Whether the latest attempt's whole stream has arrived. */
   get isWhole() {
     return !this.#attempt.hasGap && this.#attempt.end.length > 0;
   }
@@ -48,23 +59,29 @@ export class Answer {
     if (attempt.hasGap || (text === '' && value === undefined)) return;
     if (value?.type === 'turn') {
       this.position = value.position;
+      this.questionId = questionIdIn(value.messages);
       this.#earlier = answerIn(value.messages);
     } else if (typeof value?.type === 'string') {
       this.#pass(value);
     } else if (text && attempt.textId !== undefined) {
       this.#pass({ type: 'text-delta', id: attempt.textId, delta: text });
     } else {
-      console.warn("limpet: useChat can't show this, which the method has streamed beside its answer:", value ?? text);
+      console.warn(
+        "limpet: useChat can't show a value that the method has streamed outside its answer:",
+        value ?? text,
+      );
     }
   }
 
   /**
    * Takes the rest of the answer from its stored turn, after streamed text was lost.
-   * @param {UIMessage[] | undefined} messages
+   * @param {{position: number, messages: UIMessage[]} | undefined} turn
    */
-  completeFrom(messages) {
-    if (!messages || this.position === undefined) throw outdated();
-    const message = answerIn(messages);
+  completeFrom(turn) {
+    if (!turn) throw outdated();
+    this.position = turn.position;
+    this.questionId = questionIdIn(turn.messages);
+    const message = answerIn(turn.messages);
     if (!message) return;
     const known = this.#earlier?.parts.length ?? 0;
     this.#restart();
@@ -77,7 +94,7 @@ export class Answer {
   /** Ends the answer after its call has completed. It throws if the page shows a step that the stored answer lacks. */
   end() {
     const { steps, end } = this.#attempt;
-    const isContradicted = this.#shownSteps.some((shown, index) => shown !== (steps[index] ?? ''));
+    const isContradicted = this.#shownSteps.some((shown, index) => !isSameStep(shown, steps[index] ?? newStep()));
     if (isContradicted) throw outdated();
     for (const chunk of end) this.#show(chunk);
   }
@@ -87,7 +104,7 @@ export class Answer {
     this.openTools.clear();
     // Without a step of this call, useChat would remove the last step of the earlier call.
     if (this.#shownSteps.length === 0) return;
-    this.#shownSteps[this.#shownSteps.length - 1] = '';
+    this.#shownSteps[this.#shownSteps.length - 1] = newStep();
     this.#show({ type: 'reset-step' });
   }
 
@@ -103,13 +120,18 @@ export class Answer {
       this.#hasStarted = true;
       this.#show(chunk);
       if (this.#isReplay) for (const earlier of this.#earlier?.parts.flatMap(chunksOf) ?? []) this.#show(earlier);
+    } else if (step === 0 && !chunk.type.startsWith('tool-')) {
+      // reset-step can't remove these parts, and a repeated chunk would add another part.
+      if (++attempt.earlyParts <= this.#shownEarlyParts) return;
+      this.#shownEarlyParts++;
+      this.#show(chunk);
     } else if (step < this.#shownSteps.length) {
-      // A tool that is no step runs again, and can have another result. Its ID is unknown if the steps differ.
-      const isShown = step === 0 || this.#shownSteps[step - 1]?.startsWith(attempt.steps[step - 1] ?? '');
-      if (isOutcome(chunk) && isShown) this.#show(chunk);
+      // A tool without a step runs again, and can have another result. useChat fails at the result of an unknown call.
+      if (!isOutcome(chunk)) return;
+      if (step === 0 || this.#shownSteps[step - 1]?.toolCallIds.has(chunk.toolCallId)) this.#show(chunk);
     } else {
       const isBegun = chunk.type === 'start-step' && step === this.#shownSteps.length;
-      if (step > 0) this.#shownSteps[step - 1] = attempt.steps[step - 1] ?? '';
+      if (step > 0) this.#shownSteps[step - 1] = attempt.steps[step - 1] ?? newStep();
       if (!isBegun) this.#show(chunk);
     }
   }
@@ -117,26 +139,39 @@ export class Answer {
   /** @param {UIMessageChunk} chunk */
   #record(chunk) {
     const attempt = this.#attempt;
-    const last = attempt.steps.length - 1;
-    if (chunk.type === 'start-step') attempt.steps.push('');
+    if (chunk.type === 'start-step') attempt.steps.push(newStep());
     else if (chunk.type === 'text-start') attempt.textId = chunk.id;
     else if (chunk.type === 'text-end' && chunk.id === attempt.textId) attempt.textId = undefined;
     else if (isOutcome(chunk)) this.openTools.delete(chunk.toolCallId);
-    else if (chunk.type === 'tool-input-available') this.openTools.add(chunk.toolCallId);
-    if (last < 0) return;
-    if (chunk.type === 'reset-step') attempt.steps[last] = '';
-    else if (chunk.type === 'text-delta') attempt.steps[last] += chunk.delta;
-    else if (chunk.type === 'tool-input-start' || chunk.type === 'tool-input-available') {
-      const mark = `\0${chunk.toolCallId}\0`;
-      if (!attempt.steps[last]?.includes(mark)) attempt.steps[last] += mark;
-    }
+    else if (chunk.type === 'tool-input-available') this.openTools.set(chunk.toolCallId, 'output');
+    else if (chunk.type === 'tool-approval-request' && !chunk.isAutomatic)
+      this.openTools.set(chunk.toolCallId, 'approval');
+    const step = attempt.steps.at(-1);
+    if (!step) return;
+    if (chunk.type === 'reset-step') Object.assign(step, newStep());
+    else if (chunk.type === 'text-delta') step.text += chunk.delta;
+    else if ('toolName' in chunk) step.toolCallIds.add(chunk.toolCallId);
   }
+}
+
+/** @returns {Step} */
+function newStep() {
+  return { text: '', toolCallIds: new Set() };
+}
+
+/**
+ * @param {Step} first
+ * @param {Step} second
+ */
+function isSameStep(first, second) {
+  return first.text === second.text && [...first.toolCallIds].join('\0') === [...second.toolCallIds].join('\0');
 }
 
 function newAttempt() {
   return {
-    /** @type {string[]} The text and the tool calls of each step. */
+    /** @type {Step[]} */
     steps: [],
+    earlyParts: 0,
     /** @type {string | undefined} The text part to which plain text belongs. */
     textId: undefined,
     /** @type {UIMessageChunk[]} */
@@ -146,12 +181,29 @@ function newAttempt() {
 }
 
 function outdated() {
-  return new LimpetError('limpet.outdated', 'the stored answer differs from the one that is shown; reload the page');
+  return new LimpetError('limpet.outdated', 'the stored answer differs from the shown answer; reload the page');
 }
 
 /** @param {UIMessage[]} messages */
 function answerIn(messages) {
   return messages.find(({ role }) => role === 'assistant');
+}
+
+/** @param {UIMessage[]} messages */
+export function questionIdIn(messages) {
+  return messages.find(({ role }) => role === 'user')?.id;
+}
+
+/**
+ * Returns chunks that show a tool's input. Unlike tool-input-available, they don't make useChat call onToolCall.
+ * @param {Extract<UIMessageChunk, {type: 'tool-input-available'}>} chunk
+ * @returns {UIMessageChunk[]}
+ */
+function inputAsText({ input, ...call }) {
+  return [
+    { ...call, type: 'tool-input-start' },
+    { type: 'tool-input-delta', toolCallId: call.toolCallId, inputTextDelta: JSON.stringify(input) ?? '' },
+  ];
 }
 
 /**
@@ -188,16 +240,18 @@ function chunksOfTool(part) {
   const { toolCallId, input, state, approval, title, toolMetadata, providerExecuted } = part;
   const dynamic = part.type === 'dynamic-tool';
   const toolName = dynamic ? part.toolName : part.type.slice('tool-'.length);
-  const call = { toolCallId, toolName, dynamic, title, toolMetadata, providerExecuted };
-  // tool-input-available makes the page run its own tools, so a tool that has been answered gets its input as text.
-  const chunks = /** @type {object[]} */ (
-    state === 'input-available'
-      ? [{ type: 'tool-input-available', ...call, input }]
-      : [
-          { type: 'tool-input-start', ...call },
-          { type: 'tool-input-delta', toolCallId, inputTextDelta: JSON.stringify(input) ?? '' },
-        ]
-  );
+  const call = /** @type {Parameters<typeof inputAsText>[0]} */ ({
+    type: 'tool-input-available',
+    toolCallId,
+    toolName,
+    input,
+    dynamic,
+    title,
+    toolMetadata,
+    providerExecuted,
+  });
+  /** @type {object[]} */
+  const chunks = state === 'input-available' ? [call] : inputAsText(call);
   if (approval) {
     const { id: approvalId, approved, reason, requestReason, descriptor, isAutomatic } = approval;
     const details = { reason: requestReason, approvalDescriptor: descriptor, isAutomatic };

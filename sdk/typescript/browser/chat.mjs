@@ -1,6 +1,6 @@
 // The transport that connects the AI SDK's useChat to a key whose class extends Chat, in Python or TypeScript.
 // It imports only the files beside it, so a page can load copies of them. sdk/DESIGN.md describes the protocol.
-import { Answer } from './chat-answer.mjs';
+import { Answer, questionIdIn } from './chat-answer.mjs';
 import { connect, LimpetError } from './limpet.mjs';
 
 /** @typedef {import('ai').UIMessage} UIMessage */
@@ -8,9 +8,10 @@ import { connect, LimpetError } from './limpet.mjs';
 /** @typedef {import('./limpet.mjs').Client} Client */
 /** @typedef {import('./limpet.mjs').Call<{last?: string | null}>} Call */
 /** @typedef {{position: number, call: string, messages: UIMessage[]}} Turn */
+/** @typedef {{turns: Turn[], running?: Turn}} History */
 
 /**
- * FollowOptions has the members of useChat's result that `follow` needs.
+ * FollowOptions contains the members of useChat's result that `follow` needs.
  * @template {UIMessage} [Message=UIMessage]
  * @typedef {object} FollowOptions
  * @property {string} id
@@ -51,7 +52,7 @@ export class LimpetTransport {
   }
 
   /**
-   * Returns the turns before those that have been loaded, or an empty array at the beginning of the conversation.
+   * Returns the turns before the loaded turns, or an empty array at the beginning of the conversation.
    * @param {string} chatId
    */
   async olderMessages(chatId) {
@@ -109,29 +110,41 @@ export class LimpetTransport {
  * @typedef {object} Reader
  * @property {AbortSignal | undefined} pageSignal useChat aborts it to stop the answer.
  * @property {AbortController} reading Ends the reader, and leaves the call alone.
+ * @property {boolean} isReplay Whether the reader resumes a call.
+ * @property {boolean} isOpen Whether useChat still reads the chunks.
  * @property {boolean} isStopped
  * @property {Promise<void>} ended Resolves when the call has ended or the reader has given up.
  */
 
-/** Conversation is one chat's connection to its key, with what the page is known to show. */
+/** Conversation connects one chat to its key, and tracks which turns the page shows. */
 class Conversation {
   #client;
   /** The position of the oldest loaded turn. */
   start = 0;
   #isLoaded = false;
-  /** @type {Map<number, string>} For each turn that the page shows as it is stored, the call that has written it. */
-  #shownCalls = new Map();
+  /**
+   * The page's turns by position. `call` is the ID of the call that has written the turn. It is undefined if the page's
+   * copy may differ from the stored turn.
+   * @type {Map<number, {call: string | undefined, questionId: string | undefined}>}
+   */
+  #shownTurns = new Map();
   /** @type {string | undefined} The ID of the newest stored message that the page has. */
   #lastMessageId;
   /** @type {string | undefined} The call whose question the page shows, but not yet its whole answer. */
   #unfinishedRunId;
-  /** @type {Set<string>} The tool calls that have no outcome from the worker, so that the page may send one. */
-  #openTools = new Set();
+  /** @type {string | undefined} The latest call that this page has started, or has found while it loaded. */
+  #ownRunId;
+  /** @type {string | undefined} The latest call whose stream has ended with a permanent error. */
+  #failedRunId;
+  /** @type {Answer['openTools']} The tool calls of the last turn that the page may answer. */
+  #openTools = new Map();
   /** @type {Reader | undefined} */
   #reader;
   /** @type {Promise<UIMessage[]> | undefined} */
   #olderPage;
-  /** Tells `follow` that the page may differ from the history. */
+  /** @type {unknown} The method resumeStream of the chat object that shows the tracked turns. */
+  #follower;
+  /** Notifies `follow` that the page may differ from the history. */
   #onChange = () => {};
 
   /** @param {Client} client */
@@ -140,7 +153,9 @@ class Conversation {
   }
 
   async load() {
-    return this.#adopt(await this.#readHistory(Infinity));
+    const history = await this.#readHistory(Infinity);
+    this.#ownRunId = history.running?.call;
+    return this.#adopt(history);
   }
 
   /** A second request during the first gets no messages, so that a double click can't show a page twice. */
@@ -150,7 +165,7 @@ class Conversation {
     this.#olderPage = this.#readTurns(before).then((turns) => {
       if (this.start !== before) return []; // The page has loaded its history anew.
       this.start = turns[0]?.position ?? 0;
-      for (const { position, call } of turns) this.#shownCalls.set(position, call);
+      this.#markShown(turns);
       return turns.flatMap((turn) => turn.messages);
     });
     return this.#olderPage.finally(() => {
@@ -159,10 +174,10 @@ class Conversation {
   }
 
   /**
-   * Returns the turns from the position `start` on, or at least the latest page. If the user has an unfinished call,
-   * the last turn is that call's turn as its answer begins.
+   * Returns the stored turns from the position `start` on, or at least the latest page. If the user has an unfinished
+   * call, `running` is that call's turn before its answer.
    * @param {number} start
-   * @returns {Promise<{turns: Turn[], runId?: string}>}
+   * @returns {Promise<History>}
    */
   async #readHistory(start) {
     for (;;) {
@@ -175,25 +190,47 @@ class Conversation {
         turns.unshift(...older);
       }
       if (!runId) return { turns };
-      // Only if the call is still unfinished is it certain that the stored turns don't have its answer yet.
-      if (running && runId === (await this.#findUnfinishedCall())) {
-        return { turns: [...turns.filter(({ position }) => position < running.position), running], runId };
-      }
+      // If the call has ended meanwhile, the stored turns may or may not include its answer.
+      if (running && runId === (await this.#findUnfinishedCall())) return { turns, running };
     }
   }
 
-  /** @param {{turns: Turn[], runId?: string}} history */
-  #adopt({ turns, runId }) {
-    const messages = turns.flatMap((turn) => turn.messages);
-    const stored = runId ? turns.slice(0, -1) : turns;
+  /**
+   * Records that the page shows a history, and returns the history's messages.
+   * @param {History} history
+   */
+  #adopt({ turns, running }) {
+    const kept = turns.filter(({ position }) => position < (running?.position ?? Infinity));
+    const messages = [...kept.flatMap((turn) => turn.messages), ...(running?.messages ?? [])];
     this.#isLoaded = true;
-    this.start = turns[0]?.position ?? 0;
-    this.#shownCalls = new Map(stored.map(({ position, call }) => [position, call]));
-    this.#lastMessageId = messages.at(-1)?.id;
-    this.#unfinishedRunId = runId;
-    const tools = toolPartsOf(messages.at(-1));
-    this.#openTools = new Set(tools.filter((tool) => tool.state === 'input-available').map((tool) => tool.toolCallId));
+    this.start = (kept[0] ?? running)?.position ?? 0;
+    this.#shownTurns.clear();
+    this.#markShown(kept);
+    this.#lastMessageId = turns.flatMap((turn) => turn.messages).at(-1)?.id;
+    this.#unfinishedRunId = running?.call;
+    this.#openTools = new Map();
+    for (const { toolCallId, state } of toolPartsOf(messages.at(-1))) {
+      if (state === 'input-available' || (state === 'approval-responded' && !running))
+        this.#openTools.set(toolCallId, 'output');
+      if (state === 'approval-requested') this.#openTools.set(toolCallId, 'approval');
+    }
     return messages;
+  }
+
+  /** @param {Turn[]} turns */
+  #markShown(turns) {
+    for (const { position, call, messages } of turns) {
+      this.#shownTurns.set(position, { call, questionId: questionIdIn(messages) });
+    }
+  }
+
+  /**
+   * Makes `follow` load a turn again.
+   * @param {number} position
+   */
+  #markChanged(position) {
+    const turn = this.#shownTurns.get(position);
+    if (turn) turn.call = undefined;
   }
 
   async #findUnfinishedCall() {
@@ -231,77 +268,109 @@ class Conversation {
       throw new LimpetError('limpet.bad_request', "only an answer to a user's message can be regenerated");
     }
     const replace = trigger === 'regenerate-message' || (messageId !== undefined && messageId === message?.id);
+    const earlier = message?.role === 'user' ? undefined : (messages.find(({ id }) => id === messageId) ?? message);
     const previous = this.#reader?.ended;
-    return this.#read(abortSignal, false, async (signal) => {
+    return this.#read(abortSignal, { earlier }, async (signal) => {
       await previous; // A stopped answer is still being stored, and its result has the ID of the last message.
-      if (message?.role !== 'user') {
-        const answered = messages.find(({ id }) => id === messageId) ?? message;
-        return this.#client.start('chat', this.#answersIn(answered), { signal });
+      let request;
+      if (message?.role === 'user') {
+        const { id, role, parts, metadata } = message;
+        if (replace) this.#prepareCut(id, messageId === undefined);
+        request = { message: { id, role, parts, metadata }, ...(replace && { replace, last: this.#lastMessageId }) };
       }
-      const { id, role, parts, metadata } = message;
-      // useChat has already removed the later messages. If the key refuses the request, `follow` must bring them back.
-      if (replace) this.#shownCalls.delete(Math.max(...this.#shownCalls.keys()));
-      const cut = replace && { replace, last: this.#lastMessageId };
-      return this.#client.start('chat', { message: { id, role, parts, metadata }, ...cut }, { signal });
+      const call = await this.#client.start('chat', request ?? this.#answersIn(earlier), { signal });
+      this.#ownRunId = call.runId;
+      return call;
     });
   }
 
   /**
-   * Returns the decisions and results that the user and the page's tools have added to an answer.
+   * Throws if replacing a turn would also remove a turn that the page lacks. The key checks only the newest message.
+   * @param {string} questionId
+   * @param {boolean} isLast Whether the page shows no later turn. A remounted component can have old messages.
+   */
+  #prepareCut(questionId, isLast) {
+    const turns = [...this.#shownTurns];
+    const [position] = turns.find(([, turn]) => turn.questionId === questionId) ?? [];
+    if (position === undefined) return;
+    this.#markChanged(position); // useChat has already removed the answer, so `follow` must restore it after a refusal.
+    const later = turns.filter(([other]) => other > position);
+    const hasGap = later.some(([other]) => !this.#shownTurns.has(other - 1));
+    if (hasGap || (isLast && later.length > 0)) {
+      throw new LimpetError('stale', "the conversation has later messages that the page doesn't show; reload the page");
+    }
+  }
+
+  /**
+   * Returns the decisions and results that the user and the page's tools have added to an answer. It throws if there
+   * are none.
    * @param {UIMessage | undefined} message
    */
   #answersIn(message) {
     const [approvals, outputs] = /** @type {[object[], object[]]} */ ([[], []]);
     for (const part of toolPartsOf(message)) {
-      const { toolCallId } = part;
-      if (part.state === 'approval-responded') {
-        const { id, approved, reason } = part.approval;
-        approvals.push({ id, approved, reason });
-      } else if (part.state === 'output-available' && this.#openTools.has(toolCallId)) {
-        outputs.push({ toolCallId, output: part.output ?? null });
-      } else if (part.state === 'output-error' && this.#openTools.has(toolCallId)) {
-        outputs.push({ toolCallId, errorText: part.errorText });
+      const { toolCallId, state, approval } = part;
+      const awaited = this.#openTools.get(toolCallId);
+      // A page's tool can have its output before its approval was sent.
+      if (approval?.approved !== undefined && (state === 'approval-responded' || awaited === 'approval')) {
+        approvals.push({ id: approval.id, approved: approval.approved, reason: approval.reason });
       }
+      if (awaited && state === 'output-available') outputs.push({ toolCallId, output: part.output ?? null });
+      if (awaited && state === 'output-error') outputs.push({ toolCallId, errorText: part.errorText });
     }
-    return { approvals, outputs };
+    if (approvals.length + outputs.length > 0) return { approvals, outputs };
+    const advice = "if the agent has ended after a tool in the worker, allow more steps with the agent's stopWhen";
+    throw new LimpetError('not_waiting', `the page has no message, approval or tool output to send; ${advice}`);
   }
 
   /** @param {AbortSignal | undefined} pageSignal */
   async resume(pageSignal) {
-    const reader = this.#reader;
-    if (reader) {
-      // useChat aborts its resumed stream right before it resumes again. That is no stop.
-      if (!reader.pageSignal?.aborted || reader.isStopped) return null;
-      reader.reading.abort();
-    }
+    // useChat aborts its resumed stream right before it resumes again. That is no stop.
+    if (this.#reader && !this.#releaseAbortedReader()) return null;
     // After a load, a newer call is left out, because the page lacks its question.
-    const runId = this.#unfinishedRunId ?? (this.#isLoaded ? undefined : await this.#findUnfinishedCall());
+    let runId = this.#unfinishedRunId;
+    if (!runId && !this.#isLoaded) runId = this.#ownRunId = await this.#findUnfinishedCall();
     // React's strict mode aborts the first resume at once. That is no stop either.
     await Promise.resolve();
     if (!runId || pageSignal?.aborted) return null;
-    return this.#read(pageSignal, true, (signal) => this.#client.attach(runId, { latestAttempt: true, signal }));
+    const options = { isReplay: true, isFollowed: runId !== this.#ownRunId };
+    return this.#read(pageSignal, options, (signal) => this.#client.attach(runId, { latestAttempt: true, signal }));
+  }
+
+  /** If useChat has just aborted a resumed stream, this ends the reader without a stop, and returns true. */
+  #releaseAbortedReader() {
+    const reader = this.#reader;
+    if (!reader?.isReplay || !reader.pageSignal?.aborted || reader.isStopped) return false;
+    reader.reading.abort();
+    return true;
   }
 
   /**
    * Returns the chunks of a call for useChat. When the page stops the answer, the call is stopped too.
    * @param {AbortSignal | undefined} pageSignal
-   * @param {boolean} isReplay Whether useChat discards the earlier parts of the answer's message.
+   * @param {ConstructorParameters<typeof Answer>[0]} options
    * @param {(signal: AbortSignal) => Promise<Call>} getCall
    * @returns {ReadableStream<UIMessageChunk>}
    */
-  #read(pageSignal, isReplay, getCall) {
+  #read(pageSignal, options, getCall) {
     /** @type {Reader} */
-    const reader = { pageSignal, reading: new AbortController(), isStopped: false, ended: Promise.resolve() };
+    const reader = {
+      pageSignal,
+      reading: new AbortController(),
+      isReplay: options.isReplay ?? false,
+      isOpen: true,
+      isStopped: false,
+      ended: Promise.resolve(),
+    };
     this.#reader = reader;
-    let isOpen = true;
     return new ReadableStream({
       start: (controller) => {
-        const answer = new Answer(isReplay, (chunk) => isOpen && controller.enqueue(chunk));
+        const answer = new Answer(options, (chunk) => reader.isOpen && controller.enqueue(chunk));
         reader.ended = getCall(reader.reading.signal)
           .then((call) => this.#readCall(call, reader, answer))
           .then(
-            () => isOpen && controller.close(),
-            (error) => isOpen && controller.error(error),
+            () => reader.isOpen && controller.close(),
+            (error) => reader.isOpen && controller.error(error),
           )
           .then(() => {
             if (this.#reader === reader) this.#reader = undefined;
@@ -309,13 +378,13 @@ class Conversation {
           });
       },
       cancel() {
-        isOpen = false;
+        reader.isOpen = false;
       },
     });
   }
 
   /**
-   * Reads a call to its end, also after a stop. The worker has the stop only in its memory, so each attempt gets it.
+   * Reads a call to its end, also after a stop. The worker keeps a stop only in memory, so each attempt gets it again.
    * @param {Call} call
    * @param {Reader} reader
    * @param {Answer} answer
@@ -328,7 +397,7 @@ class Conversation {
       this.#unfinishedRunId = undefined;
       this.#client.call('stop', runId).catch((error) => console.error("limpet: the answer wasn't stopped:", error));
     };
-    const stopSoon = () => queueMicrotask(stop); // after `resume` has had its chance to take over
+    const stopSoon = () => queueMicrotask(stop); // so that #releaseAbortedReader can run first
     this.#unfinishedRunId = runId;
     if (reader.pageSignal?.aborted) stop();
     reader.pageSignal?.addEventListener('abort', stopSoon);
@@ -342,23 +411,38 @@ class Conversation {
       // After an outage the call may still run, and resumeStream() can return to it.
       const isOutage =
         error instanceof LimpetError && /^limpet\.(unavailable|rate_limited|no_ticket)$/.test(error.code);
-      if (!isOutage && !reader.reading.signal.aborted) this.#unfinishedRunId = undefined;
+      if (!isOutage && !reader.reading.signal.aborted) [this.#unfinishedRunId, this.#failedRunId] = [undefined, runId];
       throw error;
     } finally {
       reader.pageSignal?.removeEventListener('abort', stopSoon);
     }
     this.#unfinishedRunId = undefined;
-    if (!answer.isWhole && !reader.isStopped) {
+    if (!answer.isWhole) {
       const stored = await this.#readTurns(answer.position === undefined ? undefined : answer.position + 1);
-      answer.completeFrom(stored.find((turn) => turn.call === runId)?.messages);
+      answer.completeFrom(stored.find((turn) => turn.call === runId));
     }
-    this.#openTools = answer.openTools;
-    if (reader.isStopped) return; // The stored answer can be longer than the part that the page shows.
+    this.#endTurn(runId, reader, answer);
+  }
+
+  /**
+   * Records the turn of a completed call, and ends its answer.
+   * @param {string} runId
+   * @param {Reader} reader
+   * @param {Answer} answer
+   */
+  #endTurn(runId, reader, answer) {
+    const { position = 0, questionId, openTools } = answer;
+    const awaitsOutput = [...openTools.values()].includes('output');
+    // A new turn has declined the open calls before it. But loading now could discard the output of a page's tool.
+    if (this.#openTools.size > 0 && !this.#shownTurns.has(position) && !awaitsOutput) this.#markChanged(position - 1);
+    this.#openTools = openTools;
+    for (const later of this.#shownTurns.keys()) if (later > position) this.#shownTurns.delete(later);
+    this.#shownTurns.set(position, { call: undefined, questionId });
+    // After a stop or an exception in the page, the stored answer can be longer than the shown answer.
+    if (reader.isStopped || !reader.isOpen) return;
     answer.end();
-    for (const position of this.#shownCalls.keys()) {
-      if (position > (answer.position ?? Infinity)) this.#shownCalls.delete(position);
-    }
-    if (answer.position !== undefined) this.#shownCalls.set(answer.position, runId);
+    // In another tab's answer, the open calls still have the state input-streaming.
+    if (runId === this.#ownRunId || !awaitsOutput) this.#shownTurns.set(position, { call: runId, questionId });
   }
 
   /**
@@ -367,6 +451,18 @@ class Conversation {
    */
   follow(setMessages, resumeStream) {
     let [isFollowing, isBusy, hasChanged] = [true, false, false];
+    this.#follower ??= resumeStream;
+    const update = async () => {
+      const history = await this.#readHistory(this.#isLoaded ? this.start : Infinity);
+      if (!isFollowing || hasChanged || this.#reader) return;
+      // A remounted component has a new chat object, which can begin with old messages.
+      if (this.#follower === resumeStream && this.#shows(history)) return;
+      // Resuming that call would fail again, in a loop. The event of its stored turn causes the next update.
+      if (history.running && history.running.call === this.#failedRunId) return;
+      this.#follower = resumeStream;
+      setMessages(this.#adopt(history));
+      if (history.running) await resumeStream();
+    };
     const refresh = async () => {
       hasChanged = true;
       if (isBusy) return;
@@ -374,12 +470,7 @@ class Conversation {
       // While useChat shows an answer, its messages are left alone. The end of the answer calls this function again.
       while (isFollowing && hasChanged && !this.#reader) {
         hasChanged = false;
-        const history = await this.#readHistory(this.#isLoaded ? this.start : Infinity).catch((error) => {
-          console.error("limpet: the chat's messages couldn't be loaded:", error);
-        });
-        if (!history || !isFollowing || hasChanged || this.#reader || this.#shows(history)) continue;
-        setMessages(this.#adopt(history));
-        if (history.runId) await resumeStream();
+        await update().catch((error) => console.error("limpet: the chat's messages couldn't be updated:", error));
       }
       isBusy = false;
     };
@@ -399,20 +490,22 @@ class Conversation {
     return () => {
       isFollowing = false;
       watcher.close();
+      // useChat stops when its component is removed. That must not stop an answer that another tab may be showing.
+      if (this.#releaseAbortedReader()) this.#unfinishedRunId = undefined;
     };
   }
 
   /**
-   * Reports whether the page already shows a history. Setting its messages again would lose what only the page has, such
-   * as the first of two approvals.
-   * @param {{turns: Turn[], runId?: string}} history
+   * Reports whether the page already shows a history. Setting its messages again would lose unsent changes, such as the
+   * first of two approvals.
+   * @param {History} history
    */
-  #shows({ turns, runId }) {
-    if (runId || !this.#isLoaded) return false;
-    const isSameLength = (turns.at(-1)?.position ?? -1) === Math.max(-1, ...this.#shownCalls.keys());
+  #shows({ turns, running }) {
+    if (running || !this.#isLoaded) return false;
+    const isSameLength = (turns.at(-1)?.position ?? -1) === Math.max(-1, ...this.#shownTurns.keys());
     return (
       isSameLength &&
-      turns.every(({ position, call }) => position < this.start || this.#shownCalls.get(position) === call)
+      turns.every(({ position, call }) => position < this.start || this.#shownTurns.get(position)?.call === call)
     );
   }
 }

@@ -1,4 +1,4 @@
-// A node whose key plays the protocol of Chat as a test tells it to, and a page with the AI SDK's own chat logic.
+// A node whose key follows a test's script for the protocol of Chat, and a page with the AI SDK's own chat logic.
 import type { TestContext } from 'node:test';
 import { AbstractChat, type ChatInit, type ChatState, isToolUIPart, type UIMessage } from 'ai';
 import { LimpetTransport } from '../../dist/browser/chat.mjs';
@@ -6,7 +6,7 @@ import { settle } from '../support.mjs';
 
 const event = (name: string, data: unknown, id = '') => `event: ${name}\nid: ${id}\ndata: ${JSON.stringify(data)}\n\n`;
 
-/** Feed is a stream of events with any number of readers, who get it from a position on. */
+/** Feed is a stream of events that any number of readers can follow. */
 class Feed {
   readonly events: string[] = [];
   #readers: ReadableStreamDefaultController<Uint8Array>[] = [];
@@ -40,7 +40,7 @@ export class PlayedCall {
     this.state = { run_id: runId, status: 'RUNNING' };
   }
 
-  /** Streams strings as text, and other things as values. */
+  /** Streams strings as text, and objects as values. */
   async stream(...chunks: unknown[]) {
     for (const chunk of chunks) this.#add('chunk', typeof chunk === 'string' ? { text: chunk } : { value: chunk });
     await settle();
@@ -59,6 +59,11 @@ export class PlayedCall {
 
   drop() {
     this.#add('dropped', {});
+  }
+
+  /** Loses the streamed text, like a cluster that has restarted. */
+  loseText() {
+    this.feed.events.length = this.latestAttempt = 0;
   }
 
   /** Stores a turn, and cuts the history behind it. */
@@ -89,6 +94,7 @@ export class PlayedKey {
   readonly turns: { position: number; call: string; messages: UIMessage[] }[] = [];
   readonly watchers = new Feed();
   pageSize = 50;
+  requests = 0;
   /** Runs when `messages` is called, before it reads the turns. */
   beforeMessages: (() => unknown) | undefined;
 
@@ -105,6 +111,7 @@ export class PlayedKey {
   }
 
   async #answer(url: URL, { body, headers, signal }: RequestInit) {
+    this.requests++;
     const [route, first, , method] = url.pathname.replace('/api/v1/', '').split('/');
     const argument = body ? JSON.parse(String(body)) : undefined;
     const output = (output: unknown) => Response.json({ run_id: 'shared', status: 'COMPLETED', output });
@@ -131,12 +138,12 @@ export class PlayedKey {
 }
 
 export class Page extends AbstractChat<UIMessage> {
-  /** Loads the history and resumes its answer, like a page with `resume: true`. */
-  static async open(options: ChatInit<UIMessage> = {}) {
+  /** Loads the history, and resumes its answer like useChat's option `resume`. */
+  static async open(options: ChatInit<UIMessage> = {}, resume = true) {
     const claims = { url: 'http://127.0.0.1:9', class: 'chat', key: 'ada', user: 'ada', iat: 0, exp: 600 };
     const transport = new LimpetTransport(() => `e30.${Buffer.from(JSON.stringify(claims)).toString('base64url')}.x`);
     const page = new Page(transport, await transport.messages('ada'), options);
-    void page.resumeStream();
+    if (resume) void page.resumeStream();
     await settle();
     return page;
   }
@@ -163,12 +170,19 @@ export class Page extends AbstractChat<UIMessage> {
     await settle();
   }
 
+  /** Returns a function that removes the page's component, with the cleanups of its effects in React's order. */
   async follow(t: TestContext) {
     const setMessages = (messages: UIMessage[]) => {
       this.messages = messages;
     };
-    t.after(this.limpet.follow({ id: this.id, setMessages, resumeStream: this.resumeStream }));
+    const unfollow = this.limpet.follow({ id: this.id, setMessages, resumeStream: this.resumeStream });
+    t.after(unfollow);
     await settle();
+    return () => {
+      void this.stop();
+      unfollow();
+      return settle();
+    };
   }
 
   /** One line for each message. "|" begins a step, and a tool has its ID and its output or state. */

@@ -1,7 +1,11 @@
 // Tests the transport with a played key. tests/examples/test_conversation.py runs it in Chromium, with real workers.
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { lastAssistantMessageIsCompleteWithApprovalResponses, type UIMessage } from 'ai';
+import {
+  lastAssistantMessageIsCompleteWithApprovalResponses,
+  lastAssistantMessageIsCompleteWithToolCalls,
+  type UIMessage,
+} from 'ai';
 import { settle } from '../support.mjs';
 import { Page, PlayedKey } from './played-chat.mjs';
 
@@ -244,4 +248,261 @@ test('options that would be lost are refused', async (t) => {
   await page.sendMessage({ text: 'hi' }, { body: { model: 'large' } });
   assert.match(String(page.error), /body and headers/);
   assert.deepEqual(key.calls, []);
+});
+
+test('follow updates a component that is mounted again with its first messages', async (t) => {
+  const [key, page] = [new PlayedKey(t), await Page.open()];
+  const remove = await page.follow(t);
+  await page.say('hi');
+  await completeTurn(key, 0, 'one');
+  await remove();
+  const again = new Page(page.limpet, [], {});
+  again.limpet.follow({ id: 'ada', setMessages() {}, resumeStream: again.resumeStream })(); // React's strict mode
+  await again.follow(t);
+  assert.deepEqual(again.lines, ['hi', '|one']);
+});
+
+test("removing a following component doesn't stop another tab's answer", async (t) => {
+  const [key, first, second] = [new PlayedKey(t), await Page.open(), await Page.open()];
+  const remove = await second.follow(t);
+  await first.say('hi');
+  await key.call.begin();
+  await key.call.stream(step, open, 'on');
+  await remove();
+  const again = new Page(second.limpet, [], {});
+  void again.resumeStream();
+  await again.follow(t);
+  await key.call.stream('e');
+  assert.deepEqual([key.stops, again.lines], [[], ['hi', '|one']]);
+  await again.stop();
+  await settle();
+  assert.deepEqual(key.stops, ['run-1']);
+});
+
+test('resuming right after a stop loses neither the message nor the stop', async (t) => {
+  const [key, page] = [new PlayedKey(t), await Page.open()];
+  void page.sendMessage(user('hi'));
+  void page.stop();
+  void page.resumeStream();
+  await settle();
+  assert.deepEqual([key.calls.length, key.stops], [1, ['run-1']]);
+});
+
+test('regenerating never removes a turn that the page lacks', async (t) => {
+  const [key, page, other] = [new PlayedKey(t), await Page.open(), await Page.open()];
+  await page.say('q0').then(() => completeTurn(key, 0, 'a0'));
+  const remounted = new Page(page.limpet, [...page.messages], {});
+  await other.say('q1').then(() => completeTurn(key, 1, 'a1'));
+  await page.say('q2').then(() => completeTurn(key, 2, 'a2'));
+  void page.regenerate({ messageId: 'answer of run-1' });
+  await settle();
+  assert.deepEqual([codeOf(page), key.calls.length], ['stale', 3]);
+  await page.limpet.messages('ada');
+  void remounted.regenerate();
+  await settle();
+  assert.deepEqual([codeOf(remounted), key.calls.length], ['stale', 3]);
+});
+
+test('an edit replaces its turn and the later ones, also a stopped one', async (t) => {
+  const [key, page] = [new PlayedKey(t), await Page.open()];
+  void page.sendMessage(user('q0'));
+  await settle().then(() => completeTurn(key, 0, 'a0'));
+  await page.say('q1');
+  await key.call.begin(1);
+  await page.stop();
+  await key.call.complete(1, user('q1'));
+  await page.say('q2').then(() => completeTurn(key, 2, 'a2'));
+  void page.sendMessage({ text: 'edited', messageId: 'q0' });
+  await settle();
+  const message = { ...user('edited'), id: 'q0' };
+  assert.deepEqual(key.call.request, { message, replace: true, last: 'answer of run-3' });
+  await completeTurn(key, 0, 'new');
+  void page.regenerate();
+  await settle().then(() => completeTurn(key, 0, 'newer'));
+  assert.deepEqual([page.lines, page.error], [['edited', '|newer'], undefined]);
+});
+
+test('a page that is loaded during a call that then fails can try again', async (t) => {
+  const [key, page] = [new PlayedKey(t), await Page.open()];
+  await page.say('hi').then(() => completeTurn(key, 0, 'old'));
+  void page.regenerate();
+  await settle().then(() => key.call.begin());
+  const reloaded = await Page.open();
+  await key.call.fail('limpet.timeout');
+  void reloaded.regenerate();
+  await settle();
+  assert.deepEqual([key.calls.length, key.call.request.last], [3, 'answer of run-1']);
+});
+
+test('follow keeps a message that has failed twice', async (t) => {
+  const [key, page] = [new PlayedKey(t), await Page.open()];
+  await page.follow(t);
+  await page.say('hi').then(() => completeTurn(key, 0, 'one'));
+  await page.say('again').then(() => key.call.fail('limpet.timeout'));
+  void page.regenerate();
+  await settle().then(() => key.call.fail('limpet.timeout'));
+  assert.deepEqual(page.lines, ['hi', '|one', 'again']);
+});
+
+test('follow closes a question that a new message has declined', async (t) => {
+  const key = new PlayedKey(t);
+  const turn = (details: object) => ({ position: 0, call: 'old', messages: [answer('m', tool('a', details))] });
+  key.turns.push(turn({ state: 'approval-requested', approval: { id: 'q' } }));
+  const page = await Page.open();
+  await page.follow(t);
+  await page.say('no');
+  key.turns[0] = turn({ state: 'output-denied', approval: { id: 'q', approved: false } });
+  await completeTurn(key, 1, 'ok');
+  assert.deepEqual(page.lines, ['[a 5 output-denied]', 'no', '|ok']);
+});
+
+test("a page's tool runs only in the tab that has sent the message", async (t) => {
+  const key = new PlayedKey(t);
+  const runs: string[] = [];
+  const first = await Page.open({ onToolCall: () => void runs.push('first') });
+  const second = await Page.open({ onToolCall: () => void runs.push('second') });
+  for (const page of [first, second]) await page.follow(t);
+  await first.say('hi');
+  await key.call.begin();
+  await key.call.stream(step, ask('a'), output('a', 'paid'), ask('own'), finish);
+  const tools = [tool('a', { state: 'output-available', output: 'paid' }), tool('own', { state: 'input-available' })];
+  await key.call.complete(0, user('hi'), answer('answer of run-1', '|', ...tools));
+  assert.deepEqual(
+    [runs, second.lines],
+    [
+      ['first', 'first'],
+      ['hi', '|[a 5 paid][own 5 input-available]'],
+    ],
+  );
+});
+
+test("a page's tool that needs an approval sends the approval with its output", async (t) => {
+  const [key, page] = [new PlayedKey(t), await Page.open()];
+  await page.say('hi');
+  await key.call.begin();
+  await key.call.stream(
+    step,
+    ask('own'),
+    { type: 'tool-approval-request', toolCallId: 'own', approvalId: 'q' },
+    finish,
+  );
+  await key.call.complete(0, user('hi'), page.lastMessage as UIMessage);
+  for (const tab of [page, await Page.open()]) {
+    await tab.addToolApprovalResponse({ id: 'q', approved: true });
+    await tab.addToolOutput({ tool: 'pay', toolCallId: 'own', output: 'here' });
+    void tab.sendMessage();
+    await settle();
+    const outputs = [{ toolCallId: 'own', output: 'here' }];
+    assert.deepEqual(key.call.request, { approvals: [{ id: 'q', approved: true }], outputs });
+  }
+});
+
+test("an automatic request after the agent's last step is explained, and not sent", async (t) => {
+  const key = new PlayedKey(t);
+  const page = await Page.open({ sendAutomaticallyWhen: lastAssistantMessageIsCompleteWithToolCalls });
+  await page.say('hi');
+  await key.call.begin();
+  await key.call.stream(step, ask('a'), output('a', 'paid'), finish);
+  await key.call.complete(0);
+  assert.deepEqual([key.calls.length, codeOf(page)], [1, 'not_waiting']);
+  assert.match(String(page.error), /stopWhen/);
+});
+
+test('an answer whose whole text is lost comes from the stored turn', async (t) => {
+  const [key, page] = [new PlayedKey(t), await Page.open()];
+  await page.say('hi');
+  await key.call.begin();
+  const { limpet } = await Page.open({}, false);
+  key.call.loseText();
+  const waiting = tool('a', { state: 'approval-requested', approval: { id: 'q' } });
+  await key.call.complete(0, user('hi'), answer('answer of run-1', '|', 'ok?', waiting));
+  const resumed = new Page(limpet, [user('hi')], {});
+  await resumed.resumeStream();
+  assert.deepEqual([resumed.lines, resumed.error], [['hi', '|ok?[a 5 approval-requested]'], undefined]);
+
+  await page.addToolApprovalResponse({ id: 'q', approved: true });
+  void page.sendMessage();
+  await settle();
+  const paid = tool('a', { state: 'output-available', output: 'paid' });
+  await key.call.complete(0, user('hi'), answer('answer of run-1', '|', 'ok?', paid, '|', 'done'));
+  assert.deepEqual([page.lines, page.error], [['hi', '|ok?[a 5 paid]|done'], undefined]);
+});
+
+test('a stored turn matches text that was streamed around a tool call, and an invalid call', async (t) => {
+  const [key, page] = [new PlayedKey(t), await Page.open()];
+  await page.say('hi');
+  await key.call.begin();
+  const invalid = { ...ask('b'), type: 'tool-input-error', errorText: 'invalid' };
+  await key.call.stream(step, open, 'o', ask('a'), 'ne', invalid, output('a', 'paid'), step);
+  key.call.drop();
+  const tools = [tool('a', { state: 'output-available', output: 'paid' }), tool('b', { state: 'output-error' })];
+  await key.call.complete(0, user('hi'), answer('answer of run-1', '|', 'one', ...tools, '|', 'two'));
+  assert.deepEqual([page.lines, page.error], [['hi', '|one[a 5 paid][b 5 output-error]|two'], undefined]);
+});
+
+test("an approved tool's data is shown once after a restart before the first step", async (t) => {
+  const key = new PlayedKey(t);
+  const turn = [user('hi'), answer('m', '|', tool('a', { state: 'approval-requested', approval: { id: 'q' } }))];
+  key.turns.push({ position: 0, call: 'old', messages: turn });
+  const page = await Page.open({ sendAutomaticallyWhen: lastAssistantMessageIsCompleteWithApprovalResponses });
+  await page.addToolApprovalResponse({ id: 'q', approved: true });
+  await settle();
+  for (const rest of [[], [step, ...text('done'), finish]]) {
+    key.call.restart();
+    await key.call.begin(0, turn);
+    await key.call.stream(output('a', 'paid'), { type: 'data-receipt', data: 1 }, ...rest);
+  }
+  await key.call.complete(0);
+  assert.deepEqual(page.lines, ['hi', '|[a 5 paid]<data-receipt>|done']);
+});
+
+test("follow doesn't return again and again to an answer that it can't read", async (t) => {
+  const [key, page] = [new PlayedKey(t), await Page.open()];
+  await page.follow(t);
+  await page.say('hi');
+  await key.call.begin();
+  await key.call.stream(step, { type: 'data-file', data: { '$limpet.bytes': 'no Base64' } });
+  const { requests } = key;
+  await settle();
+  assert.equal(key.requests, requests);
+  await key.call.complete(0, user('hi'), answer('answer of run-1', '|', 'stored'));
+  assert.deepEqual(page.lines, ['hi', '|stored']);
+});
+
+test("follow goes on after an exception of the page's callbacks, and shows the stored answer", async (t) => {
+  const logged = t.mock.method(console, 'error', () => {});
+  const [key, first] = [new PlayedKey(t), await Page.open()];
+  const fail = () => assert.fail('a mistake in the page');
+  const second = await Page.open({ onData: fail, onFinish: fail });
+  await second.follow(t);
+  await first.say('hi');
+  await key.call.begin();
+  await key.call.stream(step, { type: 'data-note', data: 1, transient: true });
+  await key.call.stream(...text('one'), finish);
+  await key.call.complete(0, user('hi'), answer('answer of run-1', '|', 'one'));
+  assert.deepEqual([second.lines, logged.mock.callCount()], [['hi', '|one'], 1]);
+});
+
+test("a page's tool that the worker has approved sends only its output", async (t) => {
+  const [key, page] = [new PlayedKey(t), await Page.open()];
+  await page.say('hi');
+  await key.call.begin();
+  const request = { type: 'tool-approval-request', toolCallId: 'own', approvalId: 'q', isAutomatic: true };
+  await key.call.stream(
+    step,
+    ask('own'),
+    request,
+    { type: 'tool-approval-response', approvalId: 'q', approved: true },
+    finish,
+  );
+  await key.call.complete(0, user('hi'), structuredClone(page.lastMessage) as UIMessage);
+  for (const tab of [page, await Page.open()]) {
+    await tab.addToolOutput({ tool: 'pay', toolCallId: 'own', output: 'here' });
+    void tab.sendMessage();
+    await settle();
+    assert.deepEqual(
+      [tab.error, key.call.request],
+      [undefined, { approvals: [], outputs: [{ toolCallId: 'own', output: 'here' }] }],
+    );
+  }
 });
