@@ -18,7 +18,7 @@ options = parser.parse_args()
 
 
 def words(text: str) -> Iterator[dict[str, Any]]:
-    for word in re.findall(r"\s*\S+", text):
+    for word in re.findall(r"\s*\S+\s*", text):
         time.sleep(0.2)
         yield {"delta": {"role": "assistant", "content": word}}
 
@@ -33,13 +33,13 @@ def answer(messages: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
     """Yields the choice of each chunk."""
     text = messages[-1]["content"]
     if messages[-1]["role"] == "tool":
-        yield from words(f" {text}" if messages[-2].get("content") else text)
+        yield from words(text)
     elif reminder := re.match(r"remind me in (\d+) seconds? to (.+)", text, re.IGNORECASE):
         yield call_tool("set_reminder", seconds=int(reminder[1]), text=reminder[2])
         return
     elif "refund" in text.lower():
         dollars = random.randrange(10, 100)  # Like a real model, this one answers differently each time.
-        yield from words(f"I can offer ${dollars}.")
+        yield from words(f"I can offer ${dollars}. ")
         yield call_tool("refund", dollars=dollars)
         return
     else:

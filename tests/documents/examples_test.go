@@ -95,6 +95,8 @@ func TestFirstPagesShowTheSamePrograms(t *testing.T) {
 		{"docs/classes/classes-in-go.md", "go", 0, "examples/go-client/chat/main.go", false},
 		{"docs/classes/classes-in-go.md", "go", 1, "examples/go-client/cart/main.go", true},
 		{"docs/classes/ai-agent.md", "python", 0, "examples/conversation/support.py", false},
+		{"docs/classes/ai-agent.md", "python", 1, "examples/conversation/approval.py", true},
+		{"docs/classes/use-chat.md", "python", 0, "examples/conversation/conversation.py", true},
 		{"docs/classes/ai-agent.md", "typescript", 0, "examples/conversation/support.mts", false},
 		{"docs/classes/test.md", "typescript", 0, typescript + "chat.test.mts", false},
 		{"docs/classes/test.md", "go", 0, "examples/go-client/cart/main_test.go", true},

@@ -174,6 +174,7 @@ func TestEveryPythonBlockIsTested(t *testing.T) {
 	hasExample := map[string]bool{
 		"examples/chat/alternatives.md": true, // tests/examples checks its programs
 		"docs/classes/ai-agent.md":      true, // tests/examples runs its programs
+		"docs/classes/use-chat.md":      true, // the same
 		"README.md":                     true, // it has the programs of the quickstart
 	}
 	for _, e := range examples {

@@ -32,7 +32,7 @@ class Example:
         self.backend_port, self.model_port, self.bank_port = (bed.cluster.base_port + n for n in (30, 31, 32))
         self.tabs: list[Page] = []
         self.lines: list[str] = []
-        self.turns: list[str] = []  # the text of the answers
+        self.answers: list[str] = []  # the text of each turn's answer
 
     def start(self, name: str, *arguments: str) -> None:
         model = {"OPENAI_BASE_URL": f"http://127.0.0.1:{self.model_port}/v1", "OPENAI_API_KEY": "fake"}
@@ -64,7 +64,7 @@ class Example:
 
     def full_answer(self, text: str) -> str:
         """Returns the model's answer if it gets the whole conversation as its history."""
-        number, words = len(self.turns) + 1, sum(len(turn.split()) for turn in self.turns)
+        number, words = len(self.answers) + 1, sum(len(answer.split()) for answer in self.answers)
         return f"You said: {text} That is your message number {number}, and my earlier answers had {words} words."
 
     def expect(self, *new: str, is_busy: bool, tabs: list[Page] | None = None) -> None:
@@ -77,7 +77,7 @@ class Example:
         """Checks a finished turn in both tabs, and in the second one also after a reload."""
         self.expect(question, *answer, is_busy=False)
         self.lines += [question, *answer]
-        self.turns.append(" ".join(line for line in answer if not re.match(r"\w+ \{", line)))
+        self.answers.append(" ".join(line for line in answer if not re.match(r"\w+ \{", line)))
         self.tabs[1].reload()
         self.expect(is_busy=False)
 
@@ -247,9 +247,9 @@ def test_refund(example: Example) -> None:
     example.replace_worker()
     expect(first.locator(".tool").last).to_contain_text(payment["reference"], timeout=PATIENCE * 1000)
     expect(first.get_by_role("button", name="Regenerate")).to_be_enabled(timeout=PATIENCE * 1000)
-    report = lines_of(first).last.inner_text().strip()
-    assert "unknown" in report
-    example.expect_turn(*before, tool + report, report)
+    report, answer = lines_of(first).all_text_contents()[-2:]
+    assert report.startswith(tool) and "unknown" in answer and payment["reference"] in answer
+    example.expect_turn(*before, report, answer)
     assert len(example.payments()) == 2
     example.say("bye")
     example.expect_turn("bye", example.full_answer("bye"))

@@ -20,7 +20,7 @@ def start_agent(request, bed):
         example.commands = {"worker": worker}
         example.start("worker")
         example.start_model(silence=0)
-        until("the worker", PATIENCE, lambda: bed.cluster.live_workers(), 0.3)
+        until("the worker", PATIENCE, lambda: "waiting for tasks" in bed.log("worker"), 0.3)
         return example
 
     yield start

@@ -92,6 +92,11 @@ func checkInstallation(t *testing.T, project, source, compiled string, flags ...
 	if out := runIn(t, project, "node", "--input-type=module", "--eval", importClient); out != "function\n" {
 		t.Errorf("the type of watch in limpet/browser is %q, want function", out)
 	}
+	// A bundler for browsers must get the transport without the worker's code, which imports the AI SDK and Node.js.
+	const importTransport = "import * as all from 'limpet/ai'; console.log(Object.keys(all).join())"
+	if out := runIn(t, project, "node", "--conditions=browser", "--input-type=module", "--eval", importTransport); out != "LimpetTransport\n" {
+		t.Errorf("limpet/ai exports %q to browsers, want only LimpetTransport", out)
+	}
 }
 
 // testNPMInstallation installs the built packages as docs/cluster/install.md says, and uses the library from an ES module.

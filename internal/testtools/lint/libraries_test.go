@@ -25,6 +25,7 @@ var libraryLayers = [][]string{
 	{"cluster"},
 	{"app", "worker", "blocking", "index", "init__"},
 	{"testing"},
+	{"ai", "pydantic_ai"},
 }
 
 var (
