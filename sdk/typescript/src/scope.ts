@@ -210,6 +210,8 @@ export class Scope implements ChildCounter {
   storedVersion: string | undefined;
   takeChildIndex: () => number;
   onEnd: () => void = () => {};
+  /** The number of steps with atMostOnce that the method has asked for, with inner steps. */
+  atMostOnceSteps = 0;
   /** Runs after the method has returned, while steps can still be stored. It must not reject. */
   afterReturn: (() => Promise<void>) | undefined;
   #warned: Set<string> | undefined;
@@ -278,6 +280,8 @@ export class StepScope implements ChildCounter {
   readonly #firstChildIndex: number;
   takeChildIndex: () => number;
   onEnd: () => void = () => {};
+  /** The number of inner steps with atMostOnce that this execution has asked for, at any depth. */
+  atMostOnceSteps = 0;
   /** Runs after the function has returned, while inner steps can still be stored. It must not reject. */
   afterReturn: (() => Promise<void>) | undefined;
 

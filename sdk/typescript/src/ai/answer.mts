@@ -3,6 +3,7 @@ import * as ai from 'ai';
 import { AppError, reasonOf } from '../errors.js';
 import { streamOf } from './channel.mjs';
 import { type AgentSettings, bindSettings } from './durable.mjs';
+import { stoppedReason } from './model.mjs';
 import {
   awaitsApproval,
   findOpenCalls,
@@ -13,14 +14,14 @@ import {
 } from './open-calls.mjs';
 import type { Run } from './owner.mjs';
 import { asJson } from './packing.mjs';
-import { findToolPart, type Turn, toolErrorText, toolPartsOf } from './turn.mjs';
+import { findToolPart, showToolError, type Turn, toolPartsOf } from './turn.mjs';
 
 // A named import would fail with a SyntaxError that doesn't name the cause.
 if (!('toUIMessageChunk' in ai)) throw new Error('limpet/ai needs version 7 of the package ai; run npm install ai@7');
 
 const notRunText = "The tool hasn't run, because the answer has ended early.";
 
-/** Ending is the outcome of an answer. The turn has all that was finished, also after an error. */
+/** Ending is the outcome of an answer. After an error, the turn has the finished steps and tool results. */
 export interface Ending {
   readonly turn: Turn;
   readonly result: StreamTextResult<ToolSet, never, never> | undefined;
@@ -67,7 +68,10 @@ export class Answer {
     await this.run.end();
     owner.signal.throwIfAborted();
     const turn = await this.#close();
-    return { turn, result, failure: this.run.failure ?? this.#failure, finish: this.#finish };
+    const failure = this.run.failure ?? this.#failure;
+    const isStopped = this.#finish.type === 'finish' && this.#finish.finishReason === stoppedReason.unified;
+    const isUnanswered = (!!failure || isStopped) && turn.messages.at(-1)?.role !== 'assistant';
+    return { turn: { ...turn, isUnanswered }, result, failure, finish: this.#finish };
   }
 
   #begin(messages: ModelMessage[]): NonNullable<Ending['result']> {
@@ -236,7 +240,7 @@ export async function toModelOutput(
 }
 
 function showError(error: unknown): string {
-  return error instanceof AppError ? error.message : toolErrorText;
+  return error instanceof AppError ? error.message : showToolError(reasonOf(error));
 }
 
 /** join returns one chunk for two deltas of the same part, because readUIMessageStream copies the message for each chunk. */

@@ -12,7 +12,7 @@ import { extendTurn, findToolPart, type Turn } from './turn.mjs';
 /** ChatRequest is the argument of `Chat.chat`. It has a message, or answers for the tool calls that the last turn waits for. */
 export interface ChatRequest {
   message?: { id: string; role: 'user'; parts: ChatPart[]; metadata?: unknown };
-  /** Removes the turns from the one with the message's ID on, to regenerate or to edit. */
+  /** Removes the turn with the message's ID and all later turns, to regenerate or to edit. */
   replace?: boolean;
   /** With replace: the ID of the newest stored message that the page knows. */
   last?: string;
@@ -25,6 +25,8 @@ type ChatPart = { type: 'text'; text: string } | { type: 'file'; mediaType: stri
 
 /** A call stores 3 MiB of items, and the answer needs room too. */
 const maxRequestBytes = 2 << 20;
+/** Deeper values could overflow the stack while their turn is stored, which happens after the payments. */
+const maxDepth = 32;
 
 const aString: Rule = { allowed: 'a string', accepts: (value) => typeof value === 'string' };
 const anId: Rule = { allowed: 'a text of 1 to 256 bytes', accepts: (value) => isText(value, 256) };
@@ -54,6 +56,11 @@ function checkMembers(field: string, value: unknown, rules: Record<string, Rule>
   for (const [name, rule] of Object.entries(rules)) check(`${field}.${name}`, Reflect.get(value as object, name), rule);
 }
 
+function isDeeper(value: unknown, levels: number): boolean {
+  if (typeof value !== 'object' || value === null) return false;
+  return levels === 0 || Object.values(value).some((member) => isDeeper(member, levels - 1));
+}
+
 /** checkRequest returns a copy of a request. It throws an AppError with the code bad_message. */
 export function checkRequest(given: ChatRequest): ChatRequest {
   checkMembers('request', given, {
@@ -62,6 +69,10 @@ export function checkRequest(given: ChatRequest): ChatRequest {
     last: optional(aString),
     approvals: optional(aList),
     outputs: optional(aList),
+  });
+  check('the request', given, {
+    allowed: `at most ${maxDepth} levels deep`,
+    accepts: () => !isDeeper(given, maxDepth),
   });
   const size = Buffer.byteLength(JSON.stringify(given));
   check('the size of the request', size, {

@@ -72,11 +72,11 @@ export abstract class Chat<State extends object = object> extends Stored<State> 
           `the answer of ${owner.scope.definition.name}/${this.key} has failed: ${(isError(error) && error.stack) || reasonOf(error)}`,
         );
       }
-      storeTurn(history, owner, { ...draft, turn });
+      const stored = storeTurn(history, owner, { ...draft, turn });
       this.publish({ type: 'turn', position });
       const errorText = failure?.error instanceof AppError ? failure.error.message : 'The answer has failed.';
       void this.stream(failure ? { type: 'error', errorText } : finish);
-      return { last: (showTurn(turn).at(-1) as UIMessage).id };
+      return { last: (showTurn(stored).at(-1) as UIMessage).id };
     } finally {
       this.#running = undefined;
     }
@@ -126,7 +126,7 @@ export abstract class Chat<State extends object = object> extends Stored<State> 
     return { turn, position: history.length };
   }
 
-  /** cut removes the turns from the one with this user's message on, if there is one. */
+  /** cut removes the turn whose user's message has this ID, and all later turns. It ignores an unknown ID. */
   async #cut(id: string, last: string | undefined): Promise<void> {
     let newest: string | undefined;
     let begunTool: string | undefined;

@@ -2,9 +2,11 @@ import type { LanguageModel, ModelMessage, PrepareStepFunction, StopCondition, s
 import { invalid, isObject } from '../base/options.js';
 import { NonRetryableError } from '../errors.js';
 import { currentScope } from '../scope.js';
+import { wrapApproval } from './approvals.mjs';
 import { resolveModel, stoppedReason, wrapModel } from './model.mjs';
 import { declineAbandonedCalls } from './open-calls.mjs';
 import { Owner, Run } from './owner.mjs';
+import { hashQuestion } from './questions.mjs';
 import { wrapTool } from './tools.mjs';
 
 // biome-ignore lint/suspicious/noExplicitAny: the callbacks must accept the tools and the context of any agent
@@ -24,6 +26,7 @@ interface Settings {
   prepareStep?: PrepareStepFunction<ToolSet> | undefined;
   prepareCall?: ((options: Settings) => Settings | PromiseLike<Settings>) | undefined;
   stopWhen?: StopCondition<ToolSet> | StopCondition<ToolSet>[] | undefined;
+  toolApproval?: unknown;
   experimental_transform?: unknown;
 }
 
@@ -72,11 +75,20 @@ export function bindSettings(given: object, first: Run): object {
   const runOfTool = ({ messages }: { messages: ModelMessage[] }) =>
     messages.reduce((found: Run, message) => runs.get(message) ?? found, first);
 
+  // toolApproval is a function, or has a status or a function for each tool.
+  const bindFunction = (value: unknown) =>
+    typeof value === 'function' ? remember(wrapApproval(originalOf(value), runOfTool), originalOf(value)) : value;
+  const bindApproval = (value: unknown) =>
+    isObject(value)
+      ? Object.fromEntries(Object.entries(value).map(([name, status]) => [name, bindFunction(status)]))
+      : bindFunction(value);
+
   const bind = (own: Settings): Settings => {
     const prepare = originalOf(own.prepareStep);
     const prepareStep: PrepareStepFunction<ToolSet> = async (options) => {
       const run = (options.steps.length > 0 && runs.get(options.initialMessages)) || beginRun();
       runs.set(options.initialMessages, run);
+      run.question ??= hashQuestion(options.initialMessages);
       const prepared = await prepare?.({ ...options, model: originalOf(options.model) });
       const messages = declineAbandonedCalls(prepared?.messages ?? options.messages);
       const last = messages.pop();
@@ -86,6 +98,7 @@ export function bindSettings(given: object, first: Run): object {
     return {
       ...own,
       ...wrapModelAndTools(own, runOfRequest, runOfTool),
+      ...(own.toolApproval !== undefined && { toolApproval: bindApproval(own.toolApproval) }),
       prepareStep: remember(prepareStep, prepare),
       // The AI SDK would go on after a stop while it waits for the deferred result of a provider's tool.
       ...(own.stopWhen && { stopWhen: [own.stopWhen, isStopped].flat() }),

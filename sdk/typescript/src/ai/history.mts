@@ -1,6 +1,6 @@
 import { type ModelMessage, modelMessageSchema, type Output, type StreamTextResult, type ToolSet } from 'ai';
 import { aWholeNumber, checkOptions, invalid, isObject, show } from '../base/options.js';
-import { AppError, NonRetryableError } from '../errors.js';
+import { AppError, codes, NonRetryableError, StateError } from '../errors.js';
 import { currentStep, type Scope, sharedScopeOf, type Task } from '../scope.js';
 import { bindingOf, type Stateful } from '../stateful.js';
 import { requireMethod } from '../stored.js';
@@ -9,6 +9,7 @@ import { Answer } from './answer.mjs';
 import { type AgentSettings, checkSettings } from './durable.mjs';
 import { awaitsApproval, decline, declineAbandonedCalls, findOpenCalls } from './open-calls.mjs';
 import { Owner, Run } from './owner.mjs';
+import { promptOf, shortenTurn } from './shortening.mjs';
 import { extendTurn, newTurn, packTurn, type Turn, unpackTurn } from './turn.mjs';
 
 export interface HistoryOptions {
@@ -86,7 +87,7 @@ export class History extends StoredList<Turn> {
     const binding = bindingOf(this.#instance);
     const scope = sharedScopeOf(binding) ?? binding.scope;
     const turns = await (scope ? scope.run(() => this.last(this.#recent)) : this.last(this.#recent));
-    return joinTurns(turns.slice(0, -1)).concat(turns.slice(-1).flatMap((turn) => unpackTurn(turn).messages));
+    return joinTurns(turns.slice(0, -1)).concat(turns.slice(-1).flatMap((turn) => promptOf(unpackTurn(turn))));
   }
 
   /**
@@ -140,21 +141,37 @@ export function ownerOf(instance: Stateful): Owner {
   return Owner.of(scope as Scope);
 }
 
-/** storeTurn appends a turn, or replaces the last one. It throws a StateError if the turn is too large. */
-export function storeTurn(history: History, owner: Owner, { turn, position, previous }: Draft): void {
+/**
+ * storeTurn appends a turn, or replaces the last one. It shortens a turn that is too large, because a failed call would
+ * forget its payments. It returns the stored turn.
+ */
+export function storeTurn(history: History, owner: Owner, { turn, position, previous }: Draft): Turn {
   const ids = turn.messages.flatMap(({ content }) =>
     typeof content === 'string' ? [] : content.flatMap((part) => (part.type === 'tool-call' ? part.toolCallId : [])),
   );
   const atMostOnce = [...new Set([...turn.atMostOnce, ...ids.flatMap((id) => owner.begunOnce.get(id) ?? [])])];
-  const stored = packTurn({ ...turn, call: (owner.scope.task as Task).runId, atMostOnce });
+  const whole = { ...turn, call: (owner.scope.task as Task).runId, atMostOnce };
   if (previous && history.length !== position + 1) {
     throw new NonRetryableError("the History has changed while its last turn was continued; don't do both in parallel");
   }
   if (previous) history.truncate(position);
+  const error = tryToAppend(history, whole);
+  if (!error) return whole;
+  const shortened = shortenTurn(whole).find((short) => !tryToAppend(history, short));
+  if (shortened) {
+    owner.scope.warn(`the turn is stored in a shortened form: ${error.message}`);
+    return shortened;
+  }
+  if (previous) history.append(previous); // the method can catch the error
+  throw error;
+}
+
+function tryToAppend(history: History, turn: Turn): StateError | undefined {
   try {
-    history.append(stored);
+    history.append(packTurn(turn));
+    return undefined;
   } catch (error) {
-    if (previous) history.append(previous); // the method can catch the error
+    if (error instanceof StateError && error.code === codes.stateLimit) return error;
     throw error;
   }
 }
@@ -185,7 +202,7 @@ async function beginTurn(history: History, owner: Owner, messages: readonly Mode
 
 /** joinTurns returns the messages of turns that no longer wait. */
 function joinTurns(turns: readonly Turn[]): ModelMessage[] {
-  return turns.map(unpackTurn).flatMap(({ messages }) => [...messages, ...decline(messages)]);
+  return turns.map((turn) => promptOf(unpackTurn(turn))).flatMap((messages) => [...messages, ...decline(messages)]);
 }
 
 function toMessages(where: string, prompt: unknown): ModelMessage[] {

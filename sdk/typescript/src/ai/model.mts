@@ -1,9 +1,10 @@
-import { createHash } from 'node:crypto';
-import { gateway, type LanguageModel, wrapLanguageModel } from 'ai';
+import { gateway, type LanguageModel, type ModelMessage, wrapLanguageModel } from 'ai';
+import { show } from '../base/options.js';
 import { messageOf } from '../errors.js';
 import { Channel, streamOf } from './channel.mjs';
 import { follow, isTimeout, type Run } from './owner.mjs';
 import { decodeError, encodeError, pack, unpack } from './packing.mjs';
+import { checkOrder, checkQuestion, hashQuestion } from './questions.mjs';
 
 // Each request to a model is one step. A request that fails has no result, so a retry of the AI SDK takes its place.
 
@@ -32,7 +33,7 @@ export function resolveModel(model: LanguageModel): Model {
   return wrapLanguageModel({ model: found, middleware: [] });
 }
 
-/** wrapModel returns a model whose requests are steps of the run that findRun returns. Without a run, they are no steps. */
+/** wrapModel returns a model whose requests are steps of the run that findRun returns. Without a run, it takes no steps. */
 export function wrapModel(model: LanguageModel, findRun: () => Run | undefined): Model {
   const inner = resolveModel(model);
   return wrapLanguageModel({
@@ -71,10 +72,10 @@ interface ModelFailure {
 }
 
 /** Item is the stored form of a part. A string continues the latest delta, and 0 stands for a part that isn't stored. */
-type Item = string | 0 | Part | { type: 'opened'; prompt: string } | { type: 'stopped' };
+type Item = string | 0 | Part | { type: 'opened'; question: string } | { type: 'stopped' };
 
 /** Answer is the stored result of doGenerate. */
-type Answer = { prompt: string } & ({ result: Generated } | { stopped: 'run' | 'library' });
+type Answer = { question: string } & ({ result: Generated } | { stopped: 'run' | 'library' });
 
 const stop = Symbol('stop');
 
@@ -83,6 +84,8 @@ class ModelRequest {
   /** Ends the current wait for the provider. */
   #interrupt: (reason: unknown) => void = () => {};
   #isStopped = false;
+  readonly #question: string;
+  readonly #callIds = new Set<string>();
   /** The model's own error, if the request has failed in this attempt. */
   #failure: { error: unknown } | undefined;
 
@@ -93,6 +96,8 @@ class ModelRequest {
   ) {
     run.outcomes.clear();
     run.awaitsRetry = false;
+    run.question ??= hashQuestion(params.prompt as ModelMessage[]);
+    this.#question = run.question;
   }
 
   async generate(): Promise<Generated> {
@@ -100,17 +105,19 @@ class ModelRequest {
     const stoppedResult = { content: [], warnings: [], ...stoppedEnd };
     if (failure) throw failure.error;
     if (this.run.ended.aborted) return stoppedResult;
+    await checkOrder(this.run);
     let live: Generated | undefined;
     const ask = async (): Promise<Answer> => {
       const unfollow = this.#followSignals();
       try {
         live = await this.#wait(() => this.model.doGenerate({ ...this.params, abortSignal: this.#abort.signal }));
+        for (const part of live.content) this.#checkCallId(part);
         // The bodies repeat the prompt and the answer, and headers can have cookies.
         const { request: _, response: { body: _body, headers: _headers, ...response } = {}, ...rest } = live;
-        return { prompt: this.#hashPrompt(), result: { ...rest, response } };
+        return { question: this.#question, result: { ...rest, response } };
       } catch (error) {
         if (error !== stop) throw this.#toStepError(error, false);
-        return { prompt: this.#hashPrompt(), stopped: this.params.abortSignal?.aborted ? 'library' : 'run' };
+        return { question: this.#question, stopped: this.params.abortSignal?.aborted ? 'library' : 'run' };
       } finally {
         unfollow();
       }
@@ -121,7 +128,7 @@ class ModelRequest {
         throw isModelFailure(error) ? this.#errorOf(error) : error;
       });
     const answer = unpack<Answer>(stored);
-    this.#checkPrompt(answer.prompt);
+    checkQuestion(this.run, answer.question);
     if ('result' in answer) {
       const response = { ...live?.response, ...answer.result.response };
       return { ...answer.result, ...(live?.request && { request: live.request }), response };
@@ -165,12 +172,13 @@ class ModelRequest {
     const missingEnds = new Map<string, Part>();
     let delta: Delta | undefined;
     let isStopped = false;
+    await checkOrder(this.run);
     for await (const stored of this.run.owner.call.yieldingStep(this.run.nameStep('model'), () => this.#ask(live))) {
       const item = unpack<Item>(stored);
       const part = typeof item === 'string' ? { ...(delta as Delta), delta: item } : item || live.parts.shift();
       if (!part) continue;
       if (part.type === 'opened') {
-        this.#checkPrompt(part.prompt);
+        checkQuestion(this.run, part.question);
         open();
       } else if (part.type === 'stopped') {
         isStopped = true;
@@ -199,7 +207,7 @@ class ModelRequest {
   /** ask is the function of a streaming request's step. It yields packed Items. */
   async *#ask(live: Live): AsyncGenerator<unknown> {
     const unfollow = this.#followSignals();
-    const opened = { type: 'opened', prompt: this.#hashPrompt() };
+    const opened = { type: 'opened', question: this.#question };
     let reader: ReadableStreamDefaultReader<Part> | undefined;
     let [isPart, latestDelta] = [false, ''];
     try {
@@ -212,6 +220,7 @@ class ModelRequest {
       yield opened;
       for (let next = await this.#wait(read); !next.done; next = await this.#wait(read)) {
         const part = next.value;
+        this.#checkCallId(part);
         if (part.type === 'error') {
           isPart = true;
           throw part.error;
@@ -277,29 +286,20 @@ class ModelRequest {
     return this.#failure ? this.#failure.error : decodeError(modelError);
   }
 
-  /** hashPrompt identifies a run's question. It omits the instructions, which often have the time. */
-  #hashPrompt(): string {
-    if (this.run.hasRequested) return '';
-    const question = this.params.prompt.filter(({ role }) => role === 'user').at(-1)?.content ?? [];
-    const texts = [...question].map((part) => (typeof part === 'object' && part.type === 'text' ? part.text : ''));
-    return createHash('sha1').update(texts.join('\n')).digest('hex').slice(0, 12);
-  }
-
-  /** checkPrompt can only warn, because a question with the current time looks like the question of another run. */
-  #checkPrompt(stored: string): void {
-    const current = this.#hashPrompt();
-    this.run.hasRequested = true;
-    if (!stored || !current || stored === current) return;
-    this.run.owner.scope.warnOnce(
-      'prompt',
-      `the step '${this.run.nameStep('model')}' returns an answer that an earlier attempt has stored for another ` +
-        'question. Runs are numbered in the order in which they begin; if that order can change, give each run a step ' +
-        'of its own. If the question can change, compute it in a step',
-    );
+  /** checkCallId fails the request if two calls have one ID, because results and approvals would be mixed up. */
+  #checkCallId(part: Part | Generated['content'][number]): void {
+    if (part.type !== 'tool-call' || part.providerExecuted) return;
+    if (this.#callIds.has(part.toolCallId)) {
+      throw new Error(
+        `the model has used the ID ${show(part.toolCallId)} for two tool calls in one answer, so no tool of this answer ` +
+          'has run; turn off parallel tool calls in the options of the provider',
+      );
+    }
+    this.#callIds.add(part.toolCallId);
   }
 }
 
-/** Live has the data of a request that only the attempt that sends it gets, because it is large or can have secrets. */
+/** Live has the data of a request that isn't stored, because it is large or can contain secrets. */
 interface Live {
   metadata?: Omit<Streamed, 'stream'>;
   readonly parts: Part[];

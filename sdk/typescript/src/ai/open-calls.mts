@@ -13,6 +13,11 @@ export interface OpenCall {
 export const declinedText = 'The user has sent a new message instead of answering.';
 export const unknownOutcomeText = 'The outcome is unknown: the tool may have taken effect. Do not repeat this call.';
 
+/** adviseOnUnknownOutcome returns the advice for the model and the user about a step that may have had its effect. */
+export function adviseOnUnknownOutcome(stepId: string): string {
+  return `${unknownOutcomeText} The ID of its step is ${stepId}.`;
+}
+
 export function findOpenCalls(messages: readonly ModelMessage[]): OpenCall[] {
   const open = new Map<string, OpenCall>();
   for (const { content } of messages) {

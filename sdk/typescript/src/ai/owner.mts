@@ -9,11 +9,11 @@ export class Owner {
   readonly scope: Scope;
   /** Aborts at the end of the attempt. */
   readonly signal: AbortSignal;
-  /** By the ID of a tool call, the at-most-once tools that have begun in it, also in sub-agents. */
+  /** Maps the ID of a tool call to the names of the at-most-once tools that it has begun, also in sub-agents. */
   readonly begunOnce = new Map<string, string[]>();
   /** The number of turns that have begun. */
   turns = 0;
-  readonly #runs: Run[] = [];
+  readonly runs: Run[] = [];
   #hasReturned = false;
 
   /** ambient returns the owner of the calling code, or undefined if that code can't take steps. */
@@ -40,15 +40,15 @@ export class Owner {
   /** addRun returns the number of a new run, from 1. A later attempt finds the steps of a run by this number. */
   addRun(run: Run): number {
     if (this.#hasReturned) void run.end();
-    return this.#runs.push(run);
+    return this.runs.push(run);
   }
 
   async endRuns(): Promise<void> {
     this.#hasReturned = true;
-    await Promise.all(this.#runs.map((run) => run.end()));
+    await Promise.all(this.runs.map((run) => run.end()));
   }
 
-  /** noteBegunOnce also informs the outer steps, so that the step of a tool can store what its sub-agents have begun. */
+  /** noteBegunOnce also informs the outer steps, so that a tool's step can store the names from its sub-agents. */
   noteBegunOnce(toolCallId: string, names: readonly string[]): void {
     if (names.length === 0) return;
     const outer = this.place instanceof StepScope ? this.place.chain.slice(1).map(Owner.of) : [];
@@ -58,7 +58,7 @@ export class Owner {
   }
 }
 
-/** ToolOutcome is the end of a tool call. */
+/** ToolOutcome is the result or the error of a tool call. */
 export type ToolOutcome = { output: unknown } | { error: unknown };
 
 /** Run is one loop of an agent, such as one call of streamText. */
@@ -68,7 +68,10 @@ export class Run {
   /** The tool calls that have ended since the latest request began, by ID. */
   readonly outcomes = new Map<string, ToolOutcome>();
   hasBegun = false;
-  hasRequested = false;
+  /** The result of hashQuestion, from the first request on. */
+  question: string | undefined;
+  /** The step that stores the question. See checkOrder. */
+  checking: Promise<void> | undefined;
   /** True if the latest request has failed, so that the next one is its retry. */
   awaitsRetry = false;
   /** Makes a broken stream end with an error part, after which the AI SDK keeps the answer so far. */

@@ -1,9 +1,10 @@
-import type { Tool, ToolExecutionOptions } from 'ai';
+import type { ModelMessage, Tool, ToolExecutionOptions } from 'ai';
 import { invalid, isObject, show } from '../base/options.js';
 import { AppError, isError, reasonOf, StateError, StepInterrupted } from '../errors.js';
 import { currentStep, type StepScope } from '../scope.js';
+import { wrapApproval } from './approvals.mjs';
 import { Channel } from './channel.mjs';
-import { unknownOutcomeText } from './open-calls.mjs';
+import { adviseOnUnknownOutcome } from './open-calls.mjs';
 import { follow, isTimeout, Owner, type Run, type ToolOutcome } from './owner.mjs';
 import { decodeError, encodeError, pack, unpack } from './packing.mjs';
 
@@ -51,8 +52,12 @@ function copyWith<T extends object>(tool: T, members: object): T {
 }
 
 /** wrapTool returns a tool whose calls belong to the run that findRun returns. Without a run, the tool is unchanged. */
-export function wrapTool(name: string, tool: Tool, findRun: (options: Options) => Run | undefined): Tool {
-  if (typeof tool?.execute !== 'function') return tool;
+export function wrapTool(
+  name: string,
+  tool: Tool,
+  findRun: (options: { messages: ModelMessage[] }) => Run | undefined,
+): Tool {
+  if (typeof tool.execute !== 'function') return tool;
   const original = (tool.execute as Execute).bind(tool);
   // The AI SDK must know at once whether results are preliminary, also if a stored result replaces the function.
   const isGenerator = Object.prototype.toString.call(tool.execute) === '[object AsyncGeneratorFunction]';
@@ -64,10 +69,12 @@ export function wrapTool(name: string, tool: Tool, findRun: (options: Options) =
     const calling = run.track(call.execute(modeOf(tool)));
     return results ? results.read(calling) : calling;
   };
-  return copyWith(tool, { execute });
+  const { needsApproval } = tool;
+  if (typeof needsApproval !== 'function') return copyWith(tool, { execute });
+  return copyWith(tool, { execute, needsApproval: wrapApproval(needsApproval.bind(tool), findRun) });
 }
 
-/** StoredOutcome is the value of a tool's step. `once` names the at-most-once tools that its sub-agents have begun. */
+/** StoredOutcome is the value of a tool's step. `once` names the tools whose at-most-once steps have begun inside it. */
 type StoredOutcome = ({ output: unknown } | { error: string }) & { once?: string[] };
 
 class ToolCall {
@@ -101,10 +108,15 @@ class ToolCall {
   }
 
   async #executeDirectly(): Promise<ToolOutcome> {
+    const { owner } = this.run;
+    const before = owner.place.atMostOnceSteps;
     try {
-      return { output: await this.run.owner.call.run(() => this.#call((result) => result)) };
+      return { output: await owner.call.run(() => this.#call((result) => result)) };
     } catch (error) {
       return { error: this.#toToolError(error) };
+    } finally {
+      // The step can also belong to a parallel tool, which is in the same turn.
+      if (owner.place.atMostOnceSteps > before) owner.noteBegunOnce(this.options.toolCallId, [this.name]);
     }
   }
 
@@ -115,7 +127,7 @@ class ToolCall {
     let stored: StoredOutcome;
     try {
       const name = this.run.nameStep(`tool ${this.name} ${toolCallId}`);
-      stored = (await owner.call.step(name, (): Promise<unknown> => this.#callInStep(), {
+      stored = (await owner.call.step(name, (): Promise<unknown> => this.#callInStep(atMostOnce), {
         atMostOnce,
       })) as StoredOutcome;
     } catch (error) {
@@ -129,18 +141,22 @@ class ToolCall {
     return { error };
   }
 
-  async #callInStep(): Promise<StoredOutcome> {
-    const inner = Owner.of(currentStep() as StepScope);
+  async #callInStep(atMostOnce: boolean): Promise<StoredOutcome> {
+    const step = currentStep() as StepScope;
+    const inner = Owner.of(step);
     let outcome: StoredOutcome;
     try {
       outcome = { output: packOrKeep(await this.#call((result) => unpack(pack(result)))) };
     } catch (thrown) {
       const error = this.#toToolError(thrown);
       if (isError(error)) this.#stack = error.stack;
-      outcome = { error: encodeError(error) };
+      // After an error such as a lost connection, the model would try the payment again.
+      const isUnknown = atMostOnce && !(error instanceof AppError);
+      outcome = { error: encodeError(isUnknown ? addAdvice(error, step.id) : error) };
     }
     await inner.endRuns();
     const once = [...new Set([...inner.begunOnce.values()].flat())];
+    if (once.length === 0 && step.atMostOnceSteps > 0) once.push(this.name);
     this.run.owner.noteBegunOnce(this.options.toolCallId, once);
     return once.length > 0 ? { ...outcome, once } : outcome;
   }
@@ -173,11 +189,18 @@ class ToolCall {
     if (error instanceof StateError) throw error;
     if (!(error instanceof StepInterrupted)) return error;
     owner.scope.warn(`the outcome of the tool ${show(this.name)} is unknown: ${error.message}`);
-    return new AppError('outcome_unknown', `${unknownOutcomeText} The ID of its step is ${error.stepId}.`);
+    return new AppError('outcome_unknown', adviseOnUnknownOutcome(error.stepId));
   }
 }
 
-/** packOrKeep leaves a value that contains itself to the step, which then stores that the function has returned. */
+/** addAdvice returns a copy of a thrown value, whose message says that the tool may have taken effect. */
+function addAdvice(thrown: unknown, stepId: string): Error {
+  const error = isError(thrown) ? (decodeError(encodeError(thrown)) as Error) : new Error(show(thrown));
+  error.message = `${error.message.slice(0, 2000)}\n${adviseOnUnknownOutcome(stepId)}`;
+  return error;
+}
+
+/** packOrKeep returns a cyclic value unchanged. The step then refuses it, and records that the function has returned. */
 function packOrKeep(value: unknown): unknown {
   try {
     return pack(value);

@@ -4,7 +4,7 @@ import { decline, declinedText, unknownOutcomeText } from './open-calls.mjs';
 import type { Owner } from './owner.mjs';
 import { asJson, pack, unpack } from './packing.mjs';
 
-/** Turn is one item of a History: a prompt, and all that the agent has done about it. */
+/** Turn is one item of a History: a prompt, and the agent's answers and tool results. */
 export interface Turn {
   /** The run ID of the call that has last written the turn. */
   call: string;
@@ -16,6 +16,8 @@ export interface Turn {
   answer: UIMessage;
   /** The names of the at-most-once tools that have begun in this turn. */
   atMostOnce: string[];
+  /** True if an error or a stop came before the model answered the last messages. */
+  isUnanswered?: boolean;
 }
 
 type UIPart = UIMessage['parts'][number];
@@ -63,15 +65,16 @@ export function declineTurn(turn: Turn): Turn {
 
 /** showTurn returns the messages of a turn for a page. */
 export function showTurn(turn: Turn): UIMessage[] {
-  const parts = turn.messages.flatMap(({ role, content }): UIPart[] => {
-    if (role !== 'user') return [];
-    if (typeof content === 'string') return [{ type: 'text', text: content }];
-    return content.flatMap((part): UIPart[] =>
-      part.type === 'text' ? [{ type: 'text', text: part.text }] : showFile(part),
-    );
-  });
+  const parts = turn.messages.flatMap(showUserMessage);
   const user: UIMessage[] = parts.length > 0 ? [{ ...turn.user, role: 'user', parts }] : [];
   return turn.answer.parts.some(({ type }) => type !== 'step-start') ? [...user, turn.answer] : user;
+}
+
+/** showUserMessage returns the parts of a user's message for a page, and no parts for any other message. */
+export function showUserMessage({ role, content }: ModelMessage): UIPart[] {
+  if (role !== 'user') return [];
+  if (typeof content === 'string') return [{ type: 'text', text: content }];
+  return content.flatMap((part) => (part.type === 'text' ? [{ type: 'text', text: part.text }] : showFile(part)));
 }
 
 export function toolPartsOf(parts: readonly UIPart[]): ToolPart[] {
@@ -108,16 +111,17 @@ function showPart(parts: UIPart[], part: AnswerPart): void {
   }
 }
 
-/** toolErrorText replaces the text of a tool's error, which can have internals. */
-export const toolErrorText = 'The tool has failed.';
+/** showToolError hides the text of a tool's error, which can have internals, apart from Limpet's own sentences. */
+export function showToolError(text: string): string {
+  // A user who reads that an interrupted payment has failed would pay again.
+  const start = Math.max(text.indexOf(declinedText), text.indexOf(unknownOutcomeText));
+  return start < 0 ? 'The tool has failed.' : text.slice(start);
+}
 
 function showOutput(output: ToolResultPart['output']): object {
   if (output.type === 'execution-denied') return { state: 'output-denied' };
   if (!output.type.startsWith('error-')) return { state: 'output-available', output: output.value };
-  // A user who reads that an interrupted payment has failed would pay again.
-  const text = String(output.value);
-  const start = Math.max(text.indexOf(declinedText), text.indexOf(unknownOutcomeText));
-  return { state: 'output-error', errorText: start < 0 ? toolErrorText : text.slice(start) };
+  return { state: 'output-error', errorText: showToolError(String(output.value)) };
 }
 
 /** showFile returns no part for a file that only the provider has. */

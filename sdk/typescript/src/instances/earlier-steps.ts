@@ -41,6 +41,11 @@ export class EarlierSteps {
     return this.#queues.size > 0;
   }
 
+  /** has reports whether a step with this stored name exists, even if the attempt has taken it. */
+  has(name: string): boolean {
+    return this.steps.some((step) => step.name === name);
+  }
+
   /** take returns undefined if the step's function must run. */
   take(name: StepName): MethodStep | undefined {
     const queue = this.#queues.get(keyOf(name));

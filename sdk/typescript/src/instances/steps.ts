@@ -138,12 +138,12 @@ export class Steps {
     const use = frame.beginUse(name);
     const { position } = use;
     this.#uses++;
+    if (body.atMostOnce) for (const place of [this.scope, ...(frame.outer?.chain ?? [])]) place.atMostOnceSteps++;
     this.#requested.set(name, Math.max(position.count, this.#requested.get(name) ?? 0));
     let ending: Ending;
     let stored: MethodStep | undefined;
     try {
-      this.#loading ??= this.#load((page) => this.#ask(() => this.#store.load(page)));
-      await this.#loading;
+      await this.#loadOnce();
       frame.throwIfOver();
       if (frame.outer && !this.#storesErrors) {
         throw new NonRetryableError(
@@ -168,6 +168,12 @@ export class Steps {
     }
     if ('error' in ending) throw ending.error;
     return ending.value;
+  }
+
+  /** wasStored reports whether an earlier attempt has stored a step. `name` is the stored name. */
+  async wasStored(name: string): Promise<boolean> {
+    await this.#loadOnce();
+    return this.#earlier.has(name);
   }
 
   /**
@@ -225,6 +231,11 @@ export class Steps {
   #endUse(use: Use): void {
     this.#uses--;
     use.frame.endUse(use);
+  }
+
+  #loadOnce(): Promise<void> {
+    this.#loading ??= this.#load((page) => this.#ask(() => this.#store.load(page)));
+    return this.#loading;
   }
 
   async #load(loadPage: StepStore['load']): Promise<void> {

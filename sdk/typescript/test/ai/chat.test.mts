@@ -12,7 +12,16 @@ import {
   type UIMessageChunk,
 } from 'ai';
 import { App, AppError, type Call, currentCall } from 'limpet';
-import { type AgentSettings, Chat, type ChatPage, type ChatRequest, chatMethods, durable, History } from 'limpet/ai';
+import {
+  type AgentSettings,
+  Chat,
+  type ChatPage,
+  type ChatRequest,
+  chatMethods,
+  durable,
+  History,
+  withoutStep,
+} from 'limpet/ai';
 import { z } from 'zod';
 import { Gate, settle, takeValues, textsOf } from '../support.mjs';
 import { callOf, FakeModel, forever, once, overloaded, raise, Shop, serve, startCluster, toolOf } from './support.mjs';
@@ -506,9 +515,149 @@ for (const mistake of ['a result that is too large', 'a toModelOutput that throw
   });
 }
 
-test('a turn that is too large fails clearly', async (t) => {
-  const { key } = serveChat(t, { model: new FakeModel(() => ['x'.repeat(1600 << 10)]) });
-  await assert.rejects(key.chat(say('u1')), { code: 'limpet.state_limit' });
+const largeAnswers = {
+  text: ['x'.repeat(1600 << 10)],
+  'call that waits': [callOf('ask', 'big', { text: 'x'.repeat(1600 << 10) })],
+  'number of parts': Array.from({ length: 8 }, (_, i) => [
+    'x'.repeat(200 << 10),
+    { type: 'reasoning-start' as const, id: `${i}` },
+    { type: 'reasoning-end' as const, id: `${i}` },
+  ]).flat(),
+};
+
+for (const [what, answer] of Object.entries(largeAnswers)) {
+  test(`a turn with too large a ${what} is shortened, and keeps its payment`, async (t) => {
+    const shop = new Shop();
+    const { script } = shop.model;
+    shop.model.script = (request) => (request.n === 1 ? script(request) : request.n === 2 ? answer : ['next']);
+    const ask = { ...toolOf(() => 1), inputSchema: z.object({ text: z.string() }), needsApproval: true };
+    const { key, send, reload, takeLog } = serveChat(t, { ...shop.agent, tools: { ...shop.agent.tools, ask } });
+    const call = await key.chat.start(say('u1'));
+    await call.result();
+    takeLog(/shortened/);
+    const [turn = []] = await reload();
+    assert.deepEqual(turn.slice(0, 3), ['u1', 'paying 1 ', 'c1 output-available']);
+    assert.ok(!turn.includes('big approval-requested'));
+    await assert.rejects(key.chat({ ...say('u1'), replace: true }), { code: 'cannot_undo' });
+    await send(say('u2'));
+    assert.deepEqual([shop.model.results[0], shop.amounts], [{ type: 'json', value: { paid: 1 } }, [1]]);
+  });
+}
+
+test("a long reason doesn't keep an approval open after its payment", async (t) => {
+  const [shop, agent] = approvingShop();
+  const { send, key, takeLog } = serveChat(t, agent);
+  const [id = ''] = (await send(say('u1'))).approvals;
+  const request = { approvals: [{ id, approved: true, reason: 'x'.repeat(1900 << 10) }] };
+  await key.chat(request).catch(() => {});
+  await key.chat(request).catch(() => {});
+  assert.deepEqual(shop.amounts, [1]);
+  takeLog(/shortened/);
+});
+
+test('odd metadata is refused before a payment, or stored with it', async (t) => {
+  const shop = new Shop();
+  const { key } = serveChat(t, shop.agent);
+  const nested = [20, 500, 1000, 2000, 4000].map((depth) => `${'{"$ai":'.repeat(depth)}1${'}'.repeat(depth)}`);
+  for (const json of [...nested, '{"__proto__":1}', '1e300', '"\\u0000"']) {
+    await key.chat({ message: { ...say('u').message, metadata: JSON.parse(json) } }).catch(() => {});
+    assert.equal((await key.messages()).turns.length, shop.amounts.length, json.slice(0, 40));
+  }
+});
+
+const refusedParts = {
+  file: { type: 'file' as const, mediaType: 'application/zip', url: 'data:application/zip;base64,AAEC' },
+  'long text': { type: 'text' as const, text: 'x'.repeat(100_000) },
+  'empty text': { type: 'text' as const, text: '' },
+};
+
+for (const [what, part] of Object.entries(refusedParts)) {
+  test(`a user's ${what} that the model refuses doesn't fail later turns`, async (t) => {
+    const model = new FakeModel(({ prompt }) =>
+      /"mediaType"|x{99999}|"content":\[\]/.test(JSON.stringify(prompt)) ? raise(new Error('refused')) : ['ok'],
+    );
+    const { send, takeLog } = serveChat(t, { model });
+    await send({ message: { id: 'u1', role: 'user', parts: [part] } });
+    assert.deepEqual((await send(say('u2'))).shown, ['u2', 'ok']);
+    takeLog(/refused/);
+  });
+}
+
+for (const form of ['needsApproval', 'toolApproval', 'toolApproval.pay']) {
+  test(`a later attempt gets the stored decision of ${form}`, async (t) => {
+    const shop = new Shop();
+    const needsApproval = () => shop.payments.length > 0; // as with a daily limit
+    const decide = () => (needsApproval() ? ('user-approval' as const) : undefined);
+    const settings =
+      form === 'needsApproval'
+        ? { tools: { pay: { ...shop.agent.tools.pay, needsApproval } } }
+        : { toolApproval: form === 'toolApproval' ? decide : { pay: decide } };
+    const { send, cluster } = serveChat(t, { ...shop.agent, ...settings });
+    cluster.killWorkerAfterStep('tool pay c1');
+    assert.deepEqual((await send(say('u1'))).shown, ['u1', 'paying 1 ', 'c1 output-available', 'done 2']);
+    const [id = ''] = (await send(say('u2'))).approvals;
+    await send({ approvals: [{ id, approved: true }] });
+    assert.deepEqual(shop.amounts, [1, 3]);
+  });
+}
+
+for (const mode of ['with', 'without']) {
+  test(`a tool ${mode} a step can't be undone after an at-most-once step of its own`, async (t) => {
+    const model = new FakeModel(({ hasResults }) => (hasResults ? ['ok'] : [callOf('book', 'a')]));
+    const book = toolOf(() => currentCall().step('pay', () => 1, { atMostOnce: true }));
+    const tools = { book: mode === 'with' ? book : withoutStep(book) };
+    const { send, key, cluster } = serveChat(t, { model, tools, stopWhen: isStepCount(2) });
+    cluster.killWorkerAfterStep('model', { count: 2 });
+    await send(say('u1'));
+    await assert.rejects(key.chat({ ...say('u1'), replace: true }), { code: 'cannot_undo', reason: /tool book/ });
+  });
+}
+
+test('an at-most-once tool that throws may have paid, unless it throws an AppError', async (t) => {
+  const shop = new Shop();
+  const { send, takeLog } = serveChat(t, shop.agent);
+  shop.afterPayment = () => raise(new Error('secret reset'));
+  const shown = JSON.stringify((await send(say('u1'))).messages);
+  assert.match(shown, new RegExp(`"errorText":"The outcome is unknown.*${shop.payments[0]?.id}`));
+  assert.doesNotMatch(shown, /secret/);
+  assert.match(JSON.stringify(shop.model.results), /secret reset.*Do not repeat/);
+  takeLog(/secret reset/);
+  shop.afterPayment = () => raise(new AppError('declined', 'the card is declined'));
+  assert.match(JSON.stringify((await send(say('u2'))).messages), /"errorText":"the card is declined"/);
+});
+
+for (const isApproved of [false, true]) {
+  test(`each answer can use the same tool call ID ${isApproved ? 'with' : 'without'} approvals`, async (t) => {
+    const [shop, approving] = approvingShop();
+    shop.model.script = ({ n }) => (n % 3 === 0 ? ['ok'] : [callOf('pay', 'call_0', { amount: n })]);
+    const { send, cluster } = serveChat(t, isApproved ? approving : shop.agent);
+    cluster.killWorkerAfterStep('tool pay call_0', { count: isApproved ? 1 : 2 });
+    for (const id of ['u1', 'u2']) {
+      let sent = await send(say(id));
+      while (sent.approvals[0]) sent = await send({ approvals: [{ id: sent.approvals[0], approved: true }] });
+      assert.deepEqual(sent.shown, [id, 'call_0 output-available', 'call_0 output-available', 'ok']);
+    }
+    assert.deepEqual(shop.amounts, [1, 2, 4, 5]);
+    assert.deepEqual(
+      shop.model.results,
+      shop.amounts.map((paid) => ({ type: 'json', value: { paid } })),
+    );
+  });
+}
+
+test("a timer's next try keeps the payment, although another turn came between", async (t) => {
+  const shop = new Shop();
+  const { script } = shop.model;
+  shop.model.script = (request) =>
+    request.n === 2 ? raise(new Error('down')) : request.n === 3 ? ['between'] : script(request);
+  const { key, send, cluster, reload, takeLog } = serveChat(t, shop.agent);
+  await key.remindLater();
+  await cluster.advance('1h').catch(() => {});
+  await send(say('u1'));
+  await cluster.advance('1h');
+  assert.deepEqual((await reload()).at(-1), ['timer', 'paying 1 ', 'c1 output-available', 'done 4']);
+  assert.deepEqual(shop.amounts, [1]);
+  takeLog();
 });
 
 test("a timer's turns appear with stable IDs, and decline an approval", async (t) => {

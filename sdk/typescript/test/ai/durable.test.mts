@@ -379,17 +379,77 @@ for (const order of ['in sequence', 'in parallel', 'in parallel with one agent']
   });
 }
 
-test('a stored answer for another question causes a warning', async (t) => {
-  const model = new FakeModel(({ question }) => [question]);
+for (const [way, runAgent] of Object.entries({
+  generateText: (agent: Agent, messages: ModelMessage[]) => generateText({ ...durable(agent), messages }),
+  streamText: (agent: Agent, messages: ModelMessage[]) => streamText({ ...durable(agent), messages }).text,
+})) {
+  for (const first of ['answered', 'still running', 'a file']) {
+    test(`runs of ${way} that begin in another order fail, if the first question was ${first}`, async (t) => {
+      const shop = new Shop();
+      const { script } = shop.model;
+      shop.model.script = (request) => (first === 'still running' && request.n === 1 ? [forever] : script(request));
+      const questions = ['a', 'b'].map((text): ModelMessage => {
+        const file = { type: 'file' as const, mediaType: 'text/plain', data: Buffer.from(text) };
+        return { role: 'user', content: first === 'a file' ? [file] : text };
+      });
+      const { cluster, run } = serve(t, async () => {
+        const runs = questions.reverse().map((question) => runAgent(shop.agent, [question]));
+        for (const ended of await Promise.allSettled(runs)) if (ended.status === 'rejected') throw ended.reason;
+      });
+      cluster.killWorkerAfterStep('tool pay c2 (run 2)');
+      await assert.rejects(run(), { reason: /another question/ });
+      assert.ok(
+        shop.amounts.every((amount) => amount <= 2),
+        shop.amounts.join(),
+      );
+    });
+  }
+}
+
+test("a sub-agent's other question ends the run, so that the model can't call its tool again", async (t) => {
+  const shop = new Shop();
   let attempts = 0;
-  const { cluster, run, takeLog } = serve(
-    t,
-    async () => streamText({ ...durable({ model }), prompt: `q${++attempts}` }).text,
-  );
-  cluster.killWorkerAfterStep('model');
-  assert.equal(await run(), 'q1');
-  takeLog(/stored for another question/);
+  const model = new FakeModel(({ n }) => [callOf('delegate', `d${n}`)]);
+  const delegate = toolOf(async () => streamText({ ...durable(shop.agent), prompt: `q${++attempts}` }).text);
+  const agent = { model, tools: { delegate }, stopWhen: isStepCount(2) };
+  const { cluster, run, takeLog } = serve(t, async () => (await generateText({ ...durable(agent), prompt })).text);
+  cluster.killWorkerAfterStep('tool pay c1');
+  await assert.rejects(run(), { reason: /another question/ });
+  assert.deepEqual(shop.amounts, [1]);
+  takeLog(/the run ends/);
 });
+
+test('instructions and prepareStep can add the time to a question', async (t) => {
+  const shop = new Shop();
+  let time = 0;
+  const { cluster, run } = serve(t, async () => {
+    const prepareStep = ({ messages }: { messages: ModelMessage[] }) => ({
+      messages: messages.length > 1 ? messages : [{ role: 'user' as const, content: `at ${time}` }],
+    });
+    const agent = { ...shop.agent, instructions: `at ${++time}`, prepareStep };
+    return (await generateText({ ...durable(agent), prompt })).text;
+  });
+  cluster.killWorkerAfterStep('tool pay c1');
+  assert.deepEqual([await run(), shop.amounts], ['done 2', [1]]);
+});
+
+for (const way of ['generateText', 'history.run']) {
+  test(`${way} runs no tool of an answer that has one ID twice`, async (t) => {
+    const shop = new Shop();
+    shop.model.script = () => [callOf('pay', 'call_0', { amount: 1 }), callOf('pay', 'call_0', { amount: 2 })];
+    const { run } = serve(t, async (self) => ways[way]?.(shop.agent, self));
+    await assert.rejects(run(), { reason: /the ID 'call_0' for two tool calls/ });
+    assert.deepEqual(shop.amounts, []);
+  });
+
+  test(`a retry of ${way} keeps the payment, and asks the failed model again`, async (t) => {
+    const shop = new Shop();
+    const { script } = shop.model;
+    shop.model.script = (request) => (request.n === 2 ? ['so', () => raise(new Error('down'))] : script(request));
+    const { key } = serve(t, async (self) => ways[way]?.(shop.agent, self));
+    assert.deepEqual([await key.retried(), shop.amounts], ['paying 1 done 3', [1]]);
+  });
+}
 
 test('a sub-agent takes inner steps', async (t) => {
   const shop = new Shop();
