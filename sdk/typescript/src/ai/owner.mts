@@ -70,6 +70,8 @@ export class Run {
   hasBegun = false;
   /** The result of hashQuestion, from the first request on. */
   question: string | undefined;
+  /** True if a stored answer of this run belongs to another question. */
+  hasOtherQuestion = false;
   /** The step that stores the question. See checkOrder. */
   checking: Promise<void> | undefined;
   /** True if the latest request has failed, so that the next one is its retry. */

@@ -16,9 +16,17 @@ export function hashQuestion(messages: readonly ModelMessage[]): string {
   return createHash('sha1').update(json).digest('hex').slice(0, 12);
 }
 
-/** checkQuestion throws unless `stored` is the hash of the run's question. A StateError also ends the run of an outer agent. */
-export function checkQuestion(run: Run, stored: unknown): void {
-  if (stored === run.question) return;
+/**
+ * checkQuestion compares a run's question with that of its stored answer. An only run may have another question, for example
+ * one with the time, because no other run can own its steps. If a second run follows, checkOrder throws.
+ */
+export function checkQuestion(run: Run, stored: string): void {
+  run.hasOtherQuestion ||= stored !== run.question;
+  if (run.hasOtherQuestion && run.owner.runs.length > 1) refuse(run);
+}
+
+/** refuse throws a StateError, which also ends the run of an outer agent. */
+function refuse(run: Run): never {
   throw new StateError(
     `run ${run.number} of an agent had another question in an earlier attempt, so its stored steps don't fit. If the ` +
       'question can change, compute it in a step. If runs can begin in another order, give each run a step of its own',
@@ -35,10 +43,17 @@ export async function checkOrder(run: Run): Promise<void> {
     const name = (place instanceof StepScope ? place.innerPrefix : '') + run.nameStep('question');
     if (!scope.task?.hasSteps || !(await Steps.of(scope).wasStored(name))) return;
   }
+  // Before the question is stored: otherwise, the next attempt would take the swapped order for the right one.
+  const swapped = runs.find(({ hasOtherQuestion }) => hasOtherQuestion);
+  if (swapped) refuse(swapped);
   const checks = runs.slice(0, run.number).map((one) => {
     const { question } = one;
     if (question === undefined) return undefined;
-    one.checking ??= call.step(one.nameStep('question'), () => question).then((stored) => checkQuestion(one, stored));
+    one.checking ??= call
+      .step(one.nameStep('question'), () => question)
+      .then((stored) => {
+        if (stored !== question) refuse(one);
+      });
     return one.checking;
   });
   await Promise.all(checks);

@@ -410,13 +410,26 @@ test("a sub-agent's other question ends the run, so that the model can't call it
   const shop = new Shop();
   let attempts = 0;
   const model = new FakeModel(({ n }) => [callOf('delegate', `d${n}`)]);
-  const delegate = toolOf(async () => streamText({ ...durable(shop.agent), prompt: `q${++attempts}` }).text);
+  const delegate = toolOf(async () => {
+    for (const prompt of ++attempts === 1 ? 'ab' : 'ba') await streamText({ ...durable(shop.agent), prompt }).text;
+  });
   const agent = { model, tools: { delegate }, stopWhen: isStepCount(2) };
   const { cluster, run, takeLog } = serve(t, async () => (await generateText({ ...durable(agent), prompt })).text);
   cluster.killWorkerAfterStep('tool pay c1');
   await assert.rejects(run(), { reason: /another question/ });
   assert.deepEqual(shop.amounts, [1]);
   takeLog(/the run ends/);
+});
+
+test('the only run of a call can have the time in its prompt', async (t) => {
+  const shop = new Shop();
+  let time = 0;
+  const { cluster, run } = serve(
+    t,
+    async () => (await generateText({ ...durable(shop.agent), prompt: `at ${++time}` })).text,
+  );
+  cluster.killWorkerAfterStep('tool pay c1');
+  assert.deepEqual([await run(), shop.amounts, time], ['done 2', [1], 2]);
 });
 
 test('instructions and prepareStep can add the time to a question', async (t) => {
