@@ -480,6 +480,7 @@ class Conversation {
       onEvent: () => void refresh(),
       onReset: () => void refresh(),
       onStatus: (problem) => problem || void refresh(), // at the first connection, and after an outage
+      withText: false,
       onCall({ method, runId, status }) {
         if (method !== 'chat' || status !== 'RUNNING' || runId === runningId) return;
         runningId = runId;

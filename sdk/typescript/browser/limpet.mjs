@@ -99,6 +99,7 @@ const temporaryCallCodes = /^limpet\.(not_started|timeout|worker_lost|cancelled|
  * @property {(event: Event, cursor: string) => unknown} [onEvent] Gets each event once and in order. If it returns a
  *   promise, the next event waits for the promise.
  * @property {(call: WatchedCall) => void} [onCall] Runs when a call of one of the ticket's methods starts, streams or ends.
+ * @property {boolean} [withText] With false, `onCall` gets only the starts and ends of calls, and no text is downloaded.
  * @property {() => void} [onReset] Runs if events are missing, or the key was deleted, imported or restored.
  * @property {(problem: Error | undefined) => void} [onStatus] Gets the reason whenever an attempt to load or connect has
  *   failed, and undefined when the watcher has connected for the first time or after such a failure. It also gets
@@ -780,7 +781,12 @@ class KeyWatcher {
    */
   constructor(tickets, workerCheck, options) {
     const handlers = ['load', 'onEvent', 'onCall', 'onReset', 'onStatus', 'onError'].map((name) => [name, 'function']);
-    checkOptions('watch', options, { ...Object.fromEntries(handlers), after: 'string', whileHidden: 'boolean' });
+    checkOptions('watch', options, {
+      ...Object.fromEntries(handlers),
+      after: 'string',
+      whileHidden: 'boolean',
+      withText: 'boolean',
+    });
     if (options.load && options.after !== undefined) throw new TypeError('watch: got load and after; pass only one');
     this.#tickets = tickets;
     this.#workerCheck = workerCheck;
@@ -859,7 +865,7 @@ class KeyWatcher {
   /** Handles the events of one connection. It returns the reason for a pause, if any, and throws final errors. */
   async #listen() {
     const { signal } = this.#closing;
-    const { load, onCall, whileHidden } = this.#options;
+    const { load, onCall, whileHidden, withText = true } = this.#options;
     const page = whileHidden ? undefined : globalThis.document;
     const connection = new AbortController();
     const abort = () => connection.abort();
@@ -867,7 +873,7 @@ class KeyWatcher {
     const leaveIfHidden = () => hasStarted && page?.hidden && abort();
     const query = new URLSearchParams({
       ...(this.#cursor && { after: this.#cursor }),
-      ...(onCall && { text: 'true' }),
+      ...(onCall && withText && { text: 'true' }),
     });
     const route = { method: 'GET', path: `watch/{key}?${query}`, headers: { Accept: 'text/event-stream' } };
     const events = send(this.#tickets, route, connection.signal);

@@ -435,6 +435,15 @@ test('a watcher shows the text of running calls, anew for each attempt and conne
   assert.deepEqual(b.seen, [':c', 'RUNNING:', 'RUNNING:c', 'COMPLETED:c']);
 });
 
+test('a watcher can get calls without their text', async (t) => {
+  const b = new Bench(t);
+  b.watch({ onCall: ({ status }) => b.seen.push(status), withText: false });
+  const first = await b.next();
+  assert.doesNotMatch(first.line, /text=/);
+  await first.write(start('c.0'), sse('call', { run_id: 'r1', method: 'say' }));
+  assert.equal(b.seen.at(-1), 'RUNNING');
+});
+
 test('a hidden page leaves its connection, and resumes when it is shown', async (t) => {
   const page = Object.assign(new EventTarget(), { hidden: false });
   const setHidden = (hidden: boolean) => Object.assign(page, { hidden }).dispatchEvent(new Event('visibilitychange'));
