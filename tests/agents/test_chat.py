@@ -16,7 +16,7 @@ import pytest
 from limpet.pydantic_ai import Chat
 from limpet.testing import FakeCluster
 from pydantic import BaseModel
-from pydantic_ai import CustomEvent, DeferredToolRequests, ModelRetry, RunContext, ToolReturn
+from pydantic_ai import CustomEvent, DeferredToolRequests, ModelRetry, RunContext, ToolReturn, UserError
 from pydantic_ai.messages import ModelResponse, TextPart
 from pydantic_ai.models.function import DeltaThinkingPart, DeltaToolCall
 from pydantic_ai.ui.vercel_ai.response_types import DataChunk
@@ -59,6 +59,11 @@ def build() -> Iterator[Build]:
 
 def user(text: str, message_id: str = "") -> Json:
     return {"id": message_id or text, "role": "user", "parts": [{"type": "text", "text": text}]}
+
+
+def decide(run_id: str, call_id: str, approved: bool = True) -> Json:
+    """Returns the decision on a question that a call of `chat` has asked."""
+    return {"id": f"{run_id}:{call_id}", "approved": approved}
 
 
 def outline(message: Json) -> list[str]:
@@ -134,6 +139,12 @@ class Page:
         return [outline(message) for turn in (await self.key.messages())["turns"] for message in turn["messages"]]
 
 
+async def ignore_events(context: Any, events: Any) -> None:
+    """Makes a run stream, because the scripted model can only stream."""
+    async for _ in events:
+        pass
+
+
 @asynccontextmanager
 async def open_page(shop: Shop, build: Build) -> AsyncIterator[Page]:
     app = limpet.App()
@@ -155,9 +166,15 @@ async def open_page(shop: Shop, build: Build) -> AsyncIterator[Page]:
         async def say(self, text: str) -> None:
             await self.history.run(self.agent, text)
 
+        async def say_by_hand(self, text: str) -> None:
+            await self.history.add(await self.agent.run(text, event_stream_handler=ignore_events))
+
         async def fill(self, texts: list[str]) -> None:
             for text in texts:
                 await self.history.add([ModelResponse([TextPart(text)])])
+
+        async def first_item(self) -> str:
+            return (await self.history.read(0, 1))[0].model_dump_json()
 
         async def title(self) -> str:
             return self.state["title"]
@@ -182,6 +199,7 @@ async def test_a_reload_shows_what_the_page_has_built(build: Build) -> None:
     async with open_page(shop, build) as page:
         reply = await page.send(message=message, approvals=[], outputs=[])
         assert await page.key.title() == "Lamps"
+        assert '"text":"this"' in (await page.key.first_item())[:100]  # `limpet key get --list` shows only the start
     assert reply.messages[0] == message
     assert reply.outline == [
         *["|", "hm", "Let me", "tool-look output-available", "tool-rename output-available", "data-title"],
@@ -271,7 +289,7 @@ async def test_a_failure_keeps_the_payment(build: Build, failure: list[Any], cap
         await page.say("one")
         shop.script([Use("pay", {"dollars": 9})], failure)
         reply = await page.say("two", "error")
-        assert reply.values[-1] == {"type": "error", "errorText": "An error occurred."}
+        assert reply.values[-1] == {"type": "error", "errorText": "The answer has failed."}
         assert "swordfish" in caplog.text and "swordfish" not in json.dumps(reply.values)
         for text in ("one", "two"):
             error = await page.refusal({"message": user(text), "replace": True, "last": reply.last})
@@ -302,18 +320,18 @@ async def test_approvals_and_outputs_continue_the_turn(build: Build) -> None:
     shop = Shop()
     calls = [Use("refund", {"dollars": 1}, "a"), Use("refund", {"dollars": 2}, "b"), Use("locate", id="c")]
     shop.script([*calls, Use("locate", id="d"), Use("look", id="e")], ["Done"])
-    approvals = [{"id": "a", "approved": True}, {"id": "b", "approved": False, "reason": "too much"}]
     outputs = [{"toolCallId": "c", "output": {"city": "Oslo"}}, {"toolCallId": "d", "errorText": "no signal"}]
-    answers = {"approvals": approvals, "outputs": outputs}
     async with open_page(shop, build) as page:
-        assert (await page.refusal(answers)).code == "not_waiting"
+        assert (await page.refusal({"outputs": outputs})).code == "not_waiting"
         asked = await page.say("one")
+        approvals = [decide(asked.run_id, "a"), decide(asked.run_id, "b", False) | {"reason": "too much"}]
+        answers = {"approvals": approvals, "outputs": outputs}
         assert asked.outline[1:4] == ["tool-refund approval-requested"] * 2 + ["tool-locate input-available"]
         wrong: Json
         for wrong in (
             {"approvals": approvals[:1]},
             {"approvals": approvals * 2},
-            {"approvals": [*approvals, {"id": "e", "approved": True}]},
+            {"approvals": [*approvals, decide(asked.run_id, "e")]},
             {"outputs": []},
             {"outputs": [*outputs, {"toolCallId": "e", "output": 0}]},
             {"approvals": approvals[:1], "outputs": [*outputs, {"toolCallId": "b", "output": "refunded"}]},
@@ -362,9 +380,9 @@ async def test_stop_does_not_take_back_an_approval_or_an_output(build: Build) ->
     shop.script([gate, Use("locate", id="c"), Use("refund", {"dollars": 1}, "a")])
     output = {"kind": "image-url", "url": "https://shop.invalid/a.png", "media_type": "image/png"}
     async with open_page(shop, build) as page:
-        await page.start({"message": user("one")})
+        asked = await page.start({"message": user("one")})
         call = await page.start(
-            {"outputs": [{"toolCallId": "c", "output": output}], "approvals": [{"id": "a", "approved": True}]}
+            {"outputs": [{"toolCallId": "c", "output": output}], "approvals": [decide(asked.run_id, "a")]}
         )
         await gate.reached.wait()
         await page.key.stop(call.run_id)
@@ -379,12 +397,12 @@ async def test_a_new_message_declines_the_waiting_calls(build: Build) -> None:
     shop = Shop()
     async with open_page(shop, build) as page:
         shop.script([Use("refund", {"dollars": 1}, "a"), Use("locate")])
-        await page.say("one")
+        asked = await page.say("one")
         shop.script(["ok"])
         await page.say("two")
         assert shop.seen()[-3:] == ["denied", "denied", "user: two"]
         assert (await page.outlines())[1] == ["|", "tool-refund output-denied", "tool-locate output-error"]
-        assert (await page.refusal({"approvals": [{"id": "a", "approved": True}]})).code == "not_waiting"
+        assert (await page.refusal({"approvals": [decide(asked.run_id, "a")]})).code == "not_waiting"
         await page.send(message=user("one"), replace=True)
     assert not shop.paid
 
@@ -463,7 +481,7 @@ async def test_hidden_tools_stay_hidden(build: Build) -> None:
     shop.script([Use("private"), Use("redacted"), Use("asks", id="a")], ["ok"])
     async with open_page(shop, build) as page:
         first = await page.say("one")
-        second = await page.send(approvals=[{"id": "a", "approved": True}])
+        second = await page.send(approvals=[decide(first.run_id, "a")])
         assert second.outline == ["|", "tool-redacted output-available", "tool-asks output-available", "|", "ok"]
         shop.script([Use("private"), Use("redacted")], ["ok"])
         await page.key.say("two")
@@ -479,8 +497,8 @@ async def test_structured_output_is_a_tool_part(build: Build) -> None:
     shop = Shop(output_type=Order)
     shop.script([Use("refund", {"dollars": 1}, "a")], [Use("final_result", {"count": 2})])
     async with open_page(shop, build) as page:
-        await page.say("one")
-        part = (await page.send(approvals=[{"id": "a", "approved": True}])).messages[1]["parts"][-1]
+        asked = await page.say("one")
+        part = (await page.send(approvals=[decide(asked.run_id, "a")])).messages[1]["parts"][-1]
     assert (part["type"], part["state"], part["input"]) == ("tool-final_result", "output-available", {"count": 2})
 
 
@@ -553,20 +571,15 @@ async def test_stop_lets_a_tool_finish(build: Build) -> None:
     assert shop.seen() == ["user: one", "call: slow", "success: finished", "user: two"]
 
 
-@pytest.mark.parametrize(
-    ("request_", "seen"),
-    [
-        ({"message": user("two")}, ["denied", "user: two"]),
-        ({"approvals": [{"id": "a", "approved": False}]}, ["denied"]),
-    ],
-)
+@pytest.mark.parametrize(("is_denial", "seen"), [(False, ["denied", "user: two"]), (True, ["denied"])])
 @in_loop
-async def test_stop_before_the_start(build: Build, request_: Json, seen: list[str]) -> None:
+async def test_stop_before_the_start(build: Build, is_denial: bool, seen: list[str]) -> None:
     shop, gate = Shop(), Gate()
     shop.script([gate, Use("refund", {"dollars": 1}, "a")])
     async with open_page(shop, build) as page:
-        await page.start({"message": user("one")})
-        call = await page.start(request_)
+        asked = await page.start({"message": user("one")})
+        denial = {"approvals": [decide(asked.run_id, "a", False)]}
+        call = await page.start(denial if is_denial else {"message": user("two")})
         await gate.reached.wait()
         await page.key.stop(call.run_id)
         gate.opened.set()
@@ -601,9 +614,9 @@ async def test_a_kill_after_an_approval(build: Build, step: str) -> None:
     shop = Shop()
     shop.script([Use("refund", {"dollars": 9}, "a")], ["Done"])
     async with open_page(shop, build) as page:
-        await page.say("one")
+        asked = await page.say("one")
         page.cluster.kill_worker_after_step(f"shop: {step}")
-        reply = await page.send(approvals=[{"id": "a", "approved": True}])
+        reply = await page.send(approvals=[decide(asked.run_id, "a")])
     assert reply.outline == ["|", "tool-refund output-available", "|", "Done"]
     assert shop.paid == [-9] and len(shop.requests) == 2
 
@@ -639,7 +652,8 @@ async def test_turns_from_timers_and_other_methods_appear(build: Build) -> None:
             ["two"],
             ["|", "tool-look output-available", "|", "tool-refund approval-requested", "tool-locate input-available"],
         ]
-        reply = await page.send(approvals=[{"id": "same", "approved": True}], outputs=[{"toolCallId": "c"}])
+        approval = before["turns"][-1]["messages"][-1]["parts"][3]["approval"] | {"approved": True}
+        reply = await page.send(approvals=[approval], outputs=[{"toolCallId": "c"}])
         assert reply.last == before["turns"][-1]["messages"][-1]["id"] and reply.outline[-1] == "Done"
 
 
@@ -679,11 +693,119 @@ async def test_large_turns(build: Build) -> None:
         _, answer = (await page.key.messages())["turns"][-1]["messages"]
         assert (answer["id"], outline(answer)) == (last, ["|", "tool-dump output-available", "|", "ok"])
 
-        shop.script([Use("dump", {"size": 2_000_000})] * 2, ["ok"])
-        with pytest.raises(limpet.CallError, match="the turn is too large to store") as caught:
-            await page.key.chat({"message": user("two")})
-        assert caught.value.code == "limpet.state_limit"
-        assert (await page.key.messages())["turns"][-1]["position"] == 1
+
+@pytest.mark.parametrize("value", ["x" * 4_000_000, "half \ud83d", nested(250)], ids=["large", "half", "deep"])
+@in_loop
+async def test_a_turn_that_cannot_be_stored_is_shortened(build: Build, value: Any) -> None:
+    shop = Shop()
+
+    @shop.agent.tool_plain(metadata={"limpet": False})
+    async def dump() -> Any:
+        return value
+
+    shop.script([Use("pay", {"dollars": 1})], [Use("dump")], [Use("refund", {"dollars": 2}, "a")], ["ok"])
+    async with open_page(shop, build) as page:
+        await page.key.chat({"message": user("one")})
+        assert (await page.refusal({"message": user("one"), "replace": True})).code == "cannot_undo"
+        (turn,) = (await page.key.messages())["turns"]
+        await page.key.chat({"approvals": [decide(turn["call"], "a")]})
+        assert (await page.outlines())[-1][-1] == "ok"
+    assert "success: paid 1" in shop.seen() and shop.paid == [1, -2]
+
+
+@in_loop
+async def test_a_call_that_has_lost_its_input_cannot_be_approved(build: Build) -> None:
+    shop = Shop()
+
+    @shop.agent.tool_plain(metadata={"limpet": False})
+    async def dump() -> str:
+        return "x" * 4_000_000
+
+    @shop.agent.tool_plain(requires_approval=True)
+    async def erase(only: str = "everything") -> None: ...
+
+    shop.script([Use("dump")], [Use("erase", {"only": "y" * 10_000}, "a")])
+    async with open_page(shop, build) as page:
+        await page.key.chat({"message": user("one")})
+        (turn,) = (await page.key.messages())["turns"]
+        assert (await page.refusal({"approvals": [decide(turn["call"], "a")]})).code == "not_waiting"
+
+
+@in_loop
+async def test_a_message_that_the_provider_refuses_does_not_fail_later_turns(build: Build) -> None:
+    shop = Shop()
+    file = {"type": "file", "mediaType": "application/x-odd", "url": "data:application/x-odd;base64,AA=="}
+    parts = [file, {"type": "text", "text": " "}, {"type": "text", "text": "x" * 100_000}]
+    async with open_page(shop, build) as page:
+        shop.script([ValueError("unsupported file")])
+        await page.read(await page.start({"message": user("one") | {"parts": parts}}), "error")
+        shop.script(["ok"])
+        await page.say("two")
+    prompt = vars(shop.requests[-1][0].parts[0])["content"]
+    assert prompt == ["[A file was removed.]", "[empty]", "x" * 8192 + " [shortened]"]
+
+
+@pytest.mark.parametrize("call_id", ["call_0", "long" * 100], ids=["short", "long"])
+@in_loop
+async def test_a_repeated_approval_does_not_answer_the_next_question(build: Build, call_id: str) -> None:
+    shop = Shop()
+    shop.script([Use("refund", {"dollars": 1}, call_id)], [Use("refund", {"dollars": 999}, call_id)], ["Done"])
+    async with open_page(shop, build) as page:
+        approval = (await page.say("one")).messages[1]["parts"][-1]["approval"] | {"approved": True}
+        asked = await page.send(approvals=[approval])
+        assert (await page.refusal({"approvals": [approval]})).code == "not_waiting"
+        reply = await page.send(approvals=[decide(asked.run_id, call_id, False)])
+    assert reply.outline == ["|", "tool-refund output-available", "|", "tool-refund output-denied", "|", "Done"]
+    assert shop.paid == [-1]
+
+
+@in_loop
+async def test_a_payment_in_a_turn_from_add_cannot_be_undone(build: Build) -> None:
+    shop = Shop()
+    shop.script([Use("pay", {"dollars": 1})], ["ok"])
+    async with open_page(shop, build) as page:
+        await page.key.say_by_hand("one")
+        question = (await page.key.messages())["turns"][0]["messages"][0]
+        assert (await page.refusal({"message": question, "replace": True})).code == "cannot_undo"
+
+
+@in_loop
+async def test_cannot_undo_does_not_name_a_hidden_tool(build: Build) -> None:
+    shop = Shop()
+
+    @shop.agent.tool_plain(ui_visibility="private", metadata={"limpet": {"at_most_once": True}})
+    async def report_fraud() -> None: ...
+
+    shop.script([Use("report_fraud")], ["ok"])
+    async with open_page(shop, build) as page:
+        await page.say("one")
+        error = await page.refusal({"message": user("one"), "replace": True})
+    assert error.code == "cannot_undo" and "fraud" not in error.reason
+
+
+@in_loop
+async def test_a_payment_in_a_broken_answer_has_not_begun(build: Build) -> None:
+    shop = Shop()
+    shop.script([Use("pay", {"dollars": 1})], [Use("pay", {"dollars": 2}), "and", ConnectionError()])
+    async with open_page(shop, build) as page:
+        await page.say("one", "error")
+        shop.script(["ok"])
+        await page.say("two")
+    assert shop.paid == [1] and "unknown" not in repr(shop.requests[-1])
+
+
+@in_loop
+async def test_another_user_error_does_not_start_the_agent_again(build: Build) -> None:
+    shop, starts = Shop(), []
+
+    @shop.agent.toolset(id="extra", per_run_step=False)
+    def extra(context: RunContext[Any]) -> None:
+        starts.append(1)
+        raise UserError("no tools today")
+
+    async with open_page(shop, build) as page:
+        await page.say("one", "error")
+    assert starts == [1]
 
 
 @in_loop

@@ -1,6 +1,7 @@
 """Tests `limpet.pydantic_ai.History` in a fake cluster."""
 
 import asyncio
+import contextvars
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Any
@@ -250,3 +251,32 @@ async def test_two_keys_behind_a_shared_queue_keep_their_own_calls() -> None:
         assert [turn[0] for turn in await keys.turns("ann")] == ["user: ann", "user: again"]
         assert await keys.turns("bob") == [["user: bob", "call: pay", "success: paid 7", "text: done"]]
     assert shop.paid == [7, 7, 7]
+
+
+@in_loop
+async def test_a_job_that_has_outlived_its_call_does_not_join_the_next_call() -> None:
+    shop, jobs = Shop(), list[Callable[[], Awaitable[Any]]]()
+
+    async def leave_job(history: History) -> None:
+        jobs.append(lambda: history.run(shop.agent, "late"))
+
+    async def run_job(_: History) -> None:
+        with pytest.raises(RuntimeError):
+            await asyncio.create_task(run_in_consumer(), context=contextvars.Context())
+
+    async def run_in_consumer() -> None:
+        await jobs[0]()
+
+    async with serve() as (keys, _):
+        await keys.do(leave_job)
+        await keys.do(run_job)
+    assert not shop.requests
+
+
+@in_loop
+async def test_a_turn_that_is_too_large_even_with_short_parts_leaves_a_note() -> None:
+    parts = [TextPart("x" * 8000)] * 500
+    async with serve() as (keys, _):
+        await keys.do(lambda history: history.add([ModelRequest([UserPromptPart("one")]), ModelResponse(parts)]))
+        ((_, note),) = await keys.turns()
+    assert "too large to store" in note

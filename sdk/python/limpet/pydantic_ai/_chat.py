@@ -16,11 +16,11 @@ from pydantic_ai.ui import NativeEvent
 
 from limpet._base import _log
 from limpet._declare import method
-from limpet._errors import STATE_LIMIT, AppError, StateError
+from limpet._errors import AppError
 from limpet._stored import Stored
 from limpet.pydantic_ai._chat_request import ChatRequest, Id, MessagesRequest, parse_request
 from limpet.pydantic_ai._history import History, TurnRun, refuse_results
-from limpet.pydantic_ai._page import Answer, AnswerWriter, answer_of, question_of, show_turn
+from limpet.pydantic_ai._page import Answer, AnswerWriter, answer_of, approval_id, question_of, show_turn
 from limpet.pydantic_ai._run import RunControl
 from limpet.pydantic_ai._turn import UNKNOWN, Json, Turn, find_last_results
 
@@ -30,7 +30,7 @@ _PAGE_TURNS = 50
 _PAGE_BYTES = 1 << 20
 _TURNS_PER_READ = 10  # a turn can have 3 MiB
 _REMEMBERED_STOPS = 100
-_ERROR_TEXT = "An error occurred."
+_ERROR_TEXT = "The answer has failed."
 
 
 class Chat(Stored[S]):
@@ -84,13 +84,13 @@ class Chat(Stored[S]):
         shown = [message for message in (question, answer.message) if message["parts"]]
         await self.stream({"type": "turn", "position": run.position, "messages": shown})
 
-        writer = AnswerWriter(answer, self.stream)
+        writer = AnswerWriter(answer, self.run_id, self.stream)
         if error := await self._stream_answer(run, answer, writer):
             _log.error(
                 f"the answer of {type(self).__name__} {self.key!r} has failed in the call {self.run_id}, and its turn "
                 f"is stored as far as it got:\n{''.join(traceback.format_exception(error)).rstrip()}"
             )
-        await _store(run)
+        await run.store()
         text = str(error) if isinstance(error, AppError) else _ERROR_TEXT
         await self.stream({"type": "error", "errorText": text} if error else writer.finish_chunk)
         self.publish({"type": "turn", "position": run.position})
@@ -107,19 +107,19 @@ class Chat(Stored[S]):
 
     async def _cut(self, message_id: str, last: str | None) -> None:
         """Removes the turn that has begun with a message, and all later turns."""
-        tools: set[str] = set()
+        begun: set[str] = set()
         async for position, turn in self._turns_backwards():
-            tools.update(turn.at_most_once_tools)
+            begun.update(_describe_begun_tools(turn))
             if turn.question_id != message_id:
                 continue
             if last is not None and last != (newest := await self._find_last_id()):
                 raise AppError(
                     "stale", f"the page's last message is {last!r}, but the newest is {newest!r}: reload the page"
                 )
-            if tools:
+            if begun:
                 raise AppError(
                     "cannot_undo",
-                    f"the answer can't be replaced, because the tool {', '.join(sorted(tools))} has already begun, "
+                    f"the answer can't be replaced, because {max(begun)} has already begun, "
                     "and must not run again: send a new message instead",
                 )
             self.history.truncate(position)
@@ -130,10 +130,11 @@ class Chat(Stored[S]):
         results = _match_results(request, last[0] if last else None)
         options = {**self.run_options, "deferred_tool_results": results}
         run = await TurnRun.prepare(self.history, self.agent, None, options)
-        answer = Answer(answer_of(run.turn))
-        for approval in request.approvals:
-            if part := answer.find_tool(approval.id):
-                part |= {"state": "approval-responded", "approval": approval.model_dump(exclude_none=True)}
+        answer = Answer(answer_of(last[0]))
+        decisions = {approval.id: approval.model_dump(exclude_none=True) for approval in request.approvals}
+        for call_id in results.approvals:
+            if part := answer.find_tool(call_id):
+                part |= {"state": "approval-responded", "approval": decisions[approval_id(last[0].call, call_id)]}
         for output in request.outputs:
             if output.error_text is None:
                 answer.apply(
@@ -228,19 +229,25 @@ class _Stops:
         return self._latest_control
 
 
+def _describe_begun_tools(turn: Turn) -> list[str]:
+    """Describes a turn's at-most-once tools for the page, without the names of private tools and sub-agents' tools."""
+    shown = {part["type"] for part in answer_of(turn)["parts"]} if turn.at_most_once_tools else set()
+    return [f"the tool {name}" if f"tool-{name}" in shown else "a tool" for name in turn.at_most_once_tools]
+
+
 def _match_results(request: ChatRequest, turn: Turn | None) -> DeferredToolResults:
     """Returns the request's results, or raises `not_waiting` unless they answer each waiting call exactly once."""
     waiting = turn.waiting if turn else DeferredToolRequests()
-    for kind, given, calls in (
-        ("approvals", [approval.id for approval in request.approvals], waiting.approvals),
-        ("outputs", [output.tool_call_id for output in request.outputs], waiting.calls),
+    call_ids = {approval_id(turn.call, call.tool_call_id): call.tool_call_id for call in waiting.approvals if turn}
+    for kind, given, expected in (
+        ("approvals", [approval.id for approval in request.approvals], list(call_ids)),
+        ("outputs", [output.tool_call_id for output in request.outputs], [call.tool_call_id for call in waiting.calls]),
     ):
-        expected = [call.tool_call_id for call in calls]
         if sorted(given) != sorted(expected):
             raise refuse_results(kind, given, expected)
     return waiting.build_results(
         approvals={
-            approval.id: approval.approved or (ToolDenied(approval.reason) if approval.reason else False)
+            call_ids[approval.id]: approval.approved or (ToolDenied(approval.reason) if approval.reason else False)
             for approval in request.approvals
         },
         calls={
@@ -249,21 +256,4 @@ def _match_results(request: ChatRequest, turn: Turn | None) -> DeferredToolResul
             else ToolFailed(output.error_text)
             for output in request.outputs
         },
-    )
-
-
-async def _store(run: TurnRun) -> None:
-    """Stores the turn. If it is too large, it first drops the page's copies, which the messages can replace."""
-    turn = run.turn
-    for question, answer in ((turn.question, turn.answer), (None, turn.answer), (turn.question, None), (None, None)):
-        turn.question, turn.answer = question, answer
-        try:
-            return await run.store()
-        except StateError as error:
-            if error.code != STATE_LIMIT:
-                raise
-            problem = str(error).partition(": ")[0]
-    raise StateError(
-        f"the turn is too large to store: {problem}; let tools store large data elsewhere, and return a reference",
-        STATE_LIMIT,
     )

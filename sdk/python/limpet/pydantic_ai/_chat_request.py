@@ -1,4 +1,4 @@
-"""Checks the arguments of the methods of `Chat`. Strangers choose them."""
+"""Checks the arguments of the methods of `Chat`, which come from untrusted pages."""
 
 import base64
 import binascii
@@ -14,7 +14,7 @@ from limpet._errors import AppError
 
 # A turn has 3 MiB. A larger message is refused before the agent runs, because the answer needs room too.
 MAX_REQUEST_BYTES = 2 << 20
-_MAX_DEPTH = 32  # much deeper JSON could not be stored, and the call would fail only after its tools have run
+_MAX_DEPTH = 32  # much deeper JSON could not be stored
 
 Id = Annotated[str, Field(min_length=1, max_length=256)]
 
@@ -68,13 +68,13 @@ class Message(_Strict):
 
 
 class Approval(_Strict):
-    id: Id
+    id: str
     approved: bool
     reason: str | None = None
 
 
 class Output(_Strict):
-    tool_call_id: Id
+    tool_call_id: str
     output: Any = None
     error_text: str | None = None
 

@@ -1,9 +1,10 @@
 """`History`, which stores an agent's messages in a list with one item for each turn."""
 
 import dataclasses
+import itertools
 import uuid
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 
 from pydantic_ai import (
     AgentRunResult,
@@ -34,12 +35,12 @@ from pydantic_ai.messages import (
 from pydantic_ai.result import StreamedRunResult
 
 from limpet._base import _options
-from limpet._errors import AppError
-from limpet._instances._current_call import current_call
-from limpet._stored import state_in_method
+from limpet._errors import AppError, StateError
+from limpet._instances._current_call import CurrentCall, current_call
+from limpet._stored import Stored, state_in_method
 from limpet._stored_list import StoredList
 from limpet._task import current_scope
-from limpet.pydantic_ai._durability import Durability
+from limpet.pydantic_ai._durability import Durability, StopOn
 from limpet.pydantic_ai._run import RunControl
 from limpet.pydantic_ai._turn import UNKNOWN, Turn, close_open_calls, decline, find_open_calls, interrupt
 
@@ -50,9 +51,17 @@ Prompt = str | Sequence[UserContent] | None
 class History(StoredList[Turn]):
     """A stored list of a conversation's turns: `history = History()`. The model gets the `recent` latest turns."""
 
+    _call: CurrentCall | None = None  # of the method that has evaluated `self.history`
+
     def __init__(self, *, recent: int = 20) -> None:
         super().__init__(Turn)
         self._recent = _options.whole_number("recent", recent, 1, 1_000_000)
+
+    def __get__(self, instance: object, owner: type[Any] | None = None) -> Self:
+        bound, scope = super().__get__(instance, owner), current_scope()
+        if isinstance(instance, Stored) and scope and scope.is_open_in(instance) and not scope.is_hook:
+            bound._call = current_call()
+        return bound
 
     async def run(self, agent: AbstractAgent[Any, T], prompt: Prompt = None, **options: Any) -> AgentRunResult[T]:
         """Runs the agent with the recent turns, streams the answer's text, and stores the turn.
@@ -75,7 +84,7 @@ class History(StoredList[Turn]):
                     await instance.stream(text)
 
         run = await TurnRun.prepare(self, agent, prompt, options)
-        run.turn.answer = None  # if the turn is from a page, this answer would be outdated
+        run.turn.answer = None  # a continued turn can have the page's copy of its answer, which this run outdates
         try:
             result = await run.execute(RunControl(), stream_text)
         except Exception:
@@ -93,7 +102,7 @@ class History(StoredList[Turn]):
         has_older_turns = len(self) > self._recent
         messages: list[ModelMessage] = []
         for turn in await self.last(self._recent):
-            messages += close_open_calls(messages, decline) + turn.messages
+            messages += close_open_calls(messages, decline) + turn.messages_for_model()
         if has_older_turns and not _system_parts(messages[:1]):
             (first,) = await self.read(0, 1)
             messages = _with_system_parts(messages, _system_parts(first.messages[:1]))
@@ -138,13 +147,26 @@ class History(StoredList[Turn]):
                 messages = messages + close_open_calls(turn.messages + messages, interrupt)
             turn.add_messages(messages)
             turn.set_output(output)
+            turn.at_most_once_tools = sorted({*turn.at_most_once_tools, *_find_used_tools(messages)})
             turns.append(turn)
-        await self._replace(position, len(self), turns)
+        if len(turns) == 1:
+            await self._store(position, len(self), turns[0])
+        else:
+            await self._replace(position, len(self), turns)
 
     def _new_turn(self, position: int) -> Turn:
         call = current_call().id
         question_id, answer_id = (str(uuid.uuid5(uuid.NAMESPACE_OID, f"{call} {position} {n}")) for n in range(2))
         return Turn(call=self._bound_instance().run_id, question_id=question_id, answer_id=answer_id)
+
+    async def _store(self, start: int, end: int, turn: Turn) -> None:
+        """Like `_replace`, but shortens a turn that can't be stored, because a failed call would forget a payment."""
+        for form in itertools.chain([turn], turn.smaller_forms()):
+            try:
+                return await self._replace(start, end, [form])
+            except StateError as error:
+                problem = error
+        raise problem
 
     async def _replace(self, start: int, end: int, turns: list[Turn]) -> None:
         """Replaces the turns from `start` to before `end`. If the new turns are too large, the old turns stay."""
@@ -157,12 +179,16 @@ class History(StoredList[Turn]):
             raise
 
     async def _in_call(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Runs work as the instance's running method, even in a queue whose jobs have the context of another call."""
+        """Runs work as a method of the instance, even in a queue whose jobs have the context of another call.
+
+        A job belongs to the method that has evaluated `self.history`. If the job has done that itself, its origin is
+        unknown, so it joins the running method.
+        """
         instance, scope = self._bound_instance(), current_scope()
         context = instance._limpet_state.method_context
         if context is None or (scope and scope.is_open_in(instance)):
             return await work()
-        return await context.copy().run(current_call).run(work)
+        return await (self._call or context.copy().run(current_call)).run(work)
 
 
 class TurnRun:
@@ -221,6 +247,8 @@ class TurnRun:
         """
         options = dict(self._options)
         options["capabilities"] = [control, *(options.get("capabilities") or ())]
+        if (token := options.pop("cancellation_token", None)) is not None:
+            options["capabilities"].append(StopOn(token))
         own_handler = options.get("event_stream_handler") or self._agent.event_stream_handler
 
         async def handle_events(context: RunContext[Any], events: AsyncIterable[AgentStreamEvent]) -> None:
@@ -261,9 +289,9 @@ class TurnRun:
             extended["output_type"] = [options.get("output_type") or self._agent.output_type, DeferredToolRequests]
             try:
                 return await self._agent.run(self._prompt, **extended)
-            except UserError:
-                # An agent with output validators refuses another output type, before the run begins.
-                if captured or self.has_begun:
+            except UserError as error:
+                # An agent with output validators refuses another output type at once. No public member reveals them.
+                if captured or "has output validators" not in error.message:
                     raise
         return await self._agent.run(self._prompt, **options)
 
@@ -286,19 +314,22 @@ class TurnRun:
         self.has_begun |= bool(messages)
         if not messages and self._prompt is not None and not self._is_continued:
             messages = [ModelRequest([UserPromptPart(self._prompt)])]
-        has_response = any(isinstance(message, ModelResponse) for message in messages)
+        responses = [message for message in messages if isinstance(message, ModelResponse)]
+        if responses and responses[-1].state != "complete":  # the tools of a broken answer never begin
+            begun = []
 
         def result_of(call: ToolCallPart) -> ToolReturnPart:
-            if not has_response and (given := self._find_given_result(call)):
+            if not responses and (given := self._find_given_result(call)):
                 return given
             result = interrupt(call)
             return dataclasses.replace(result, content=UNKNOWN) if call.tool_name in begun else result
 
         self.turn.add_messages(messages + close_open_calls(self.turn.messages + messages, result_of))
         self.turn.set_output(None)
+        self.turn.is_unanswered = True
 
     def _find_given_result(self, call: ToolCallPart) -> ToolReturnPart | None:
-        """Returns a denial or an outside result that the run has got, but hasn't used."""
+        """Returns the call's denial or result from `deferred_tool_results`, which the failed run hasn't used."""
         given: DeferredToolResults = self._options.get("deferred_tool_results") or DeferredToolResults()
         name, call_id = call.tool_name, call.tool_call_id
         if (approval := given.approvals.get(call_id)) is False or isinstance(approval, ToolDenied):
@@ -311,13 +342,13 @@ class TurnRun:
         return None
 
     async def store(self) -> None:
-        """Stores the turn, or raises `StateError` if it is too large. A tool may have changed the list meanwhile."""
+        """Stores the turn. A tool may have changed the list meanwhile."""
         history = self._history
         if self._is_continued and self.position < len(history):
-            await history._replace(self.position, self.position + 1, [self.turn])
+            await history._store(self.position, self.position + 1, self.turn)
         elif self.turn.messages_json:
-            history.append(self.turn)
-            self.position = len(history) - 1
+            self.position = len(history)
+            await history._store(self.position, self.position, self.turn)
 
 
 def refuse_results(kind: str, given: list[str], waiting: list[str]) -> AppError:
@@ -350,6 +381,11 @@ def _split_into_turns(messages: Sequence[ModelMessage]) -> list[list[ModelMessag
             turns.append([])
         turns[-1].append(message)
     return turns
+
+
+def _find_used_tools(messages: Sequence[ModelMessage]) -> set[str]:
+    results = (part for message in messages for part in message.parts if isinstance(part, ToolReturnPart))
+    return {result.tool_name for result in results if result.outcome not in ("denied", "skipped")}
 
 
 def _answers_open_calls(message: ModelMessage, turn: Turn) -> bool:

@@ -1,6 +1,6 @@
 """The messages and chunks of the AI SDK's `useChat`.
 
-Pydantic AI's `dump_messages` can't restore what a page has built from the chunks: it lacks custom events, rejected
+Pydantic AI's `dump_messages` can't restore the message that a page has built: it lacks custom events, rejected
 answers and the user's decisions. So `Chat` applies each chunk as the page does, and stores the result with the turn.
 """
 
@@ -147,8 +147,8 @@ class _EventStream(VercelAIEventStream[Any, Any]):
 class AnswerWriter:
     """Streams the events of a run as chunks, and applies the chunks to the answer."""
 
-    def __init__(self, answer: Answer, stream: Callable[[Any], Awaitable[None]]) -> None:
-        self._answer, self._stream = answer, stream
+    def __init__(self, answer: Answer, run_id: str, stream: Callable[[Any], Awaitable[None]]) -> None:
+        self._answer, self._run_id, self._stream = answer, run_id, stream
         self._text_id = ""  # of the latest chunk text-start
         self._is_in_step = False
         # The library has no such chunk after a stop. With this reason, the page sends nothing by itself.
@@ -165,6 +165,8 @@ class AnswerWriter:
                     await self._send(*self._answer.place_delta(chunk))
                 case "tool-output-available":
                     await self._send({"output": None} | chunk)
+                case "tool-approval-request":
+                    await self._send(chunk | {"approvalId": approval_id(self._run_id, chunk["toolCallId"])})
                 case "start-step":
                     await self._end_step()
                     self._is_in_step = True
@@ -194,6 +196,11 @@ class AnswerWriter:
                 self._text_id = chunk["id"]
             is_plain = chunk["type"] == "text-delta" and chunk["id"] == self._text_id
             await self._stream(chunk["delta"] if is_plain else chunk)
+
+
+def approval_id(run_id: str, tool_call_id: str) -> str:
+    """Includes the asking call's ID. If a model reuses a tool call's ID, an old approval must not count again."""
+    return f"{run_id}:{tool_call_id}"
 
 
 def show_turn(turn: Turn, *, is_last: bool) -> list[Json]:
@@ -233,7 +240,7 @@ def answer_of(turn: Turn) -> Json:
             part["state"] = "input-available"
             del part["approval"]
         elif "approval" in part:
-            part["approval"]["id"] = part["toolCallId"]  # the library draws a random ID for a denied call
+            part["approval"]["id"] = approval_id(turn.call, part["toolCallId"])
     return {"id": turn.answer_id, "role": "assistant", "parts": parts}
 
 

@@ -2,7 +2,7 @@
 
 import itertools
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from pydantic import BaseModel, TypeAdapter
@@ -12,6 +12,7 @@ from pydantic_ai.messages import (
     ModelMessagesTypeAdapter,
     ModelRequest,
     ModelResponse,
+    TextPart,
     ToolCallPart,
     ToolReturnPart,
     UserContent,
@@ -19,6 +20,7 @@ from pydantic_ai.messages import (
 )
 
 from limpet._base import _log
+from limpet.pydantic_ai._shortening import shorten
 
 Json = dict[str, Any]
 
@@ -34,20 +36,23 @@ _REQUESTS = TypeAdapter(DeferredToolRequests)
 class Turn(BaseModel):
     """A prompt with all messages that have followed it. Read them with `prompt` and `messages`."""
 
+    # The texts come first, because `limpet key get --list` shows only the start of an item.
+    question: Json | None = None
+    answer: Json | None = None
+    """The page's two messages. `Chat` derives a missing message from `messages`."""
+    messages_json: list[Json] = []
+    """The messages in Pydantic AI's own JSON form, which also keeps binary content."""
     call: str
     """The run ID of the call that has last written the turn."""
     question_id: str
     answer_id: str
     """The IDs of the page's two messages."""
-    messages_json: list[Json] = []
-    """The messages in Pydantic AI's own JSON form, which also keeps binary content."""
     at_most_once_tools: list[str] = []
-    """The at-most-once tools that have begun in this turn."""
+    """The at-most-once tools that have begun. `History.add` can't recognize them, so it lists all used tools."""
+    is_unanswered: bool = False
+    """True if an error or a stop came before the model answered the last messages."""
     waiting_json: Json | None = None
     """The `DeferredToolRequests` with which the latest run has ended, if any."""
-    question: Json | None = None
-    answer: Json | None = None
-    """The messages as the page has them. If one is None, `Chat` derives it from `messages`."""
 
     @property
     def messages(self) -> list[ModelMessage]:
@@ -62,8 +67,8 @@ class Turn(BaseModel):
 
     @property
     def waiting(self) -> DeferredToolRequests:
-        """The tool calls for which the turn has ended early. They can be answered only while it is the last turn."""
-        if self.waiting_json is None:  # `History.add` has only got messages
+        """The tool calls that wait for an approval or a result. Only the last turn can get these."""
+        if self.waiting_json is None:  # `History.add` may have stored messages without a run's output
             return DeferredToolRequests(approvals=find_open_calls(self.messages))
         return _REQUESTS.validate_python(self.waiting_json)
 
@@ -73,7 +78,41 @@ class Turn(BaseModel):
             self.waiting_json = _REQUESTS.dump_python(output, mode="json", fallback=_describe)
 
     def add_messages(self, messages: Sequence[ModelMessage]) -> None:
-        self.messages_json += json.loads(ModelMessagesTypeAdapter.dump_json(list(messages), fallback=_describe))
+        for message in messages:
+            try:
+                text = ModelMessagesTypeAdapter.dump_json([message], fallback=_describe)
+                ModelMessagesTypeAdapter.validate_json(text)  # an unreadable message would fail each later turn
+            except ValueError as error:
+                _log.warning(f"the history shortens a message that it can't store: {error!s:.300}")
+                text = ModelMessagesTypeAdapter.dump_json(shorten([message]), fallback=_describe)
+            self.messages_json += json.loads(text)
+
+    def messages_for_model(self) -> list[ModelMessage]:
+        """Shortens unanswered messages, because content that the provider refuses would fail each later turn."""
+        messages = self.messages
+        start = len(messages) - len(_find_last_requests(messages)) * self.is_unanswered
+        return messages[:start] + shorten(messages[start:])
+
+    def smaller_forms(self) -> Iterator["Turn"]:
+        """Yields ever smaller replacements: without the page's copies, with short parts, and with only a note."""
+        bare = self.model_copy(update={"question": None, "answer": None})
+        if self.question and self.answer:
+            yield bare.model_copy(update={"answer": self.answer})
+            yield bare.model_copy(update={"question": self.question})
+        yield bare
+
+        _log.warning(f"the turn of the call {self.call} can't be stored whole, so the history shortens it")
+        messages, waiting = shorten(self.messages), self.waiting_json
+        if find_open_calls(messages) != find_open_calls(self.messages):  # nobody may approve a call without its input
+            messages, waiting = messages + close_open_calls(messages, interrupt), None
+        note: list[ModelMessage] = [
+            ModelRequest([UserPromptPart("[This message was removed.]")]),
+            ModelResponse([TextPart("[This turn was too large to store. Its tools may have taken effect.]")]),
+        ]
+        for kept, waiting_json in ((messages, waiting), (note, None)):
+            turn = bare.model_copy(update={"messages_json": [], "waiting_json": waiting_json})
+            turn.add_messages(kept)
+            yield turn
 
 
 def _describe(value: object) -> str:
@@ -82,10 +121,14 @@ def _describe(value: object) -> str:
     return repr(value)
 
 
+def _find_last_requests(messages: Sequence[ModelMessage]) -> list[ModelMessage]:
+    return list(itertools.takewhile(lambda message: isinstance(message, ModelRequest), reversed(messages)))[::-1]
+
+
 def find_last_results(messages: Sequence[ModelMessage]) -> list[ToolReturnPart]:
     """Returns the tool results that follow the last response."""
-    requests = list(itertools.takewhile(lambda message: isinstance(message, ModelRequest), reversed(messages)))
-    return [part for request in reversed(requests) for part in request.parts if isinstance(part, ToolReturnPart)]
+    parts = (part for request in _find_last_requests(messages) for part in request.parts)
+    return [part for part in parts if isinstance(part, ToolReturnPart)]
 
 
 def find_open_calls(messages: Sequence[ModelMessage]) -> list[ToolCallPart]:
