@@ -26,8 +26,9 @@ async def refund(dollars: PositiveInt) -> str:
 async def set_reminder(ctx: RunContext[Any], seconds: PositiveInt, text: str) -> str:
     """Shows the text to the customer after some seconds."""
     delay = timedelta(seconds=seconds)
-    due = await limpet.step(f"due {ctx.tool_call_id}", lambda: datetime.now(UTC) + delay, returns=datetime)
-    ctx.deps.timer(str(ctx.tool_call_id), at=due).remind(text)
+    name = f"{ctx.run_id} {ctx.run_step} {ctx.tool_call_id}"  # Some models use the same ID in each answer.
+    due = await limpet.step(f"due {name}", lambda: datetime.now(UTC) + delay, returns=datetime)
+    ctx.deps.timer(name, at=due).remind(text)
     return "The reminder is set."
 
 

@@ -20,6 +20,7 @@ from typing import Any
 import limpet
 import pytest
 from limpet.testing import DevCluster, FakeCluster
+from scripted_agent import Shop, Use
 
 RECIPES = Path(__file__).resolve().parents[2] / "examples/agent-recipes"
 UNKNOWN = "The outcome is unknown."
@@ -351,6 +352,21 @@ async def test_the_model_gets_the_latest_turns(recipe: ModuleType, requests: lis
         for number in range(22):
             await recipe.Support.key("ada").say(str(number))
     assert [item["content"] for item in requests[-1][::2]] == [str(number) for number in range(1, 22)]
+
+
+async def test_the_example_keeps_two_reminders_with_the_same_tool_call_id(
+    openai_server: FakeOpenAI, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.syspath_prepend(RECIPES.parent / "conversation")
+    example, shop = importlib.import_module("conversation"), Shop()
+    monkeypatch.setattr(example.agent, "model", shop.agent.model)
+    async with FakeCluster(example.app) as cluster:
+        key = example.Conversation.key("ada")
+        for text in ("eat", "sleep"):
+            shop.script([Use("set_reminder", {"seconds": 60, "text": text}, "call_0")], ["ok"])
+            await key.chat({"message": {"id": text, "role": "user", "parts": [{"type": "text", "text": text}]}})
+        await cluster.advance("2m")
+        assert re.findall(r"Reminder: (\w+)", json.dumps(await key.messages())) == ["eat", "sleep"]
 
 
 def app_with_checkpointer(bank: Bank) -> tuple[limpet.App, Any]:
