@@ -14,7 +14,8 @@ from typing import Any
 
 import limpet
 import pytest
-from limpet.pydantic_ai import Durability
+from limpet._instances._steps import Steps
+from limpet.pydantic_ai import Durability, History, StopOn
 from limpet.pydantic_ai._run import RunControl
 from limpet.testing import FakeCluster
 from pydantic import BaseModel
@@ -49,7 +50,7 @@ from pydantic_ai.models import CompletedStreamedResponse
 from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import AgentInfo, DeltaThinkingPart, DeltaToolCall, FunctionModel
 from pydantic_ai.models.wrapper import WrapperModel
-from pydantic_ai.toolsets import DynamicToolset, FunctionToolset
+from pydantic_ai.toolsets import CombinedToolset, DynamicToolset, FunctionToolset, WrapperToolset
 from pydantic_ai.ui.vercel_ai import VercelAIAdapter
 
 pytestmark = pytest.mark.anyio
@@ -132,6 +133,8 @@ def declare(body: Body) -> tuple[limpet.App, Any]:
 
     @app.stateful()
     class Support(limpet.Stored[dict[str, Any]]):
+        history = History()
+
         @limpet.method(retries=1)
         async def run(self) -> Any:
             return await body(self)
@@ -221,6 +224,10 @@ async def handler_of_agent(agent: Agent[Any, str], out: Any) -> str:
     return (await agent.run("go", deps=out)).output
 
 
+async def handler_of_durability(agent: Agent[Any, str], out: Any) -> str:
+    return await handler_of_agent(agent, out)
+
+
 async def run_stream(agent: Agent[Any, str], out: Any) -> str:
     async with agent.run_stream("go") as result:
         async for text in result.stream_text(delta=True, debounce_by=None):
@@ -258,13 +265,14 @@ async def ui_adapter(agent: Agent[Any, str], out: Any) -> str:
     return output
 
 
-STREAMS = [handler_of_run, handler_of_agent, run_stream, run_stream_events, iterate, ui_adapter]
+STREAMS = [handler_of_run, handler_of_agent, handler_of_durability, run_stream, run_stream_events, iterate, ui_adapter]
 both_forms = pytest.mark.parametrize("streams", [False, True], ids=["whole", "streamed"])
 
 
 def agent_for(way: Any, model: Model, *tools: Tool[Any]) -> Agent[Any, str]:
     handlers = [ProcessEventStream(handler_for(None))] if way is handler_of_agent else []
-    return Agent(model, name="support", tools=tools, capabilities=[*handlers, Durability()])
+    options = {"event_stream_handler": handler_for(None)} if way is handler_of_durability else {}
+    return Agent(model, name="support", tools=tools, capabilities=[*handlers, Durability(**options)])
 
 
 @pytest.mark.parametrize(
@@ -640,6 +648,82 @@ async def test_the_tools_of_all_toolsets_are_steps(kind: str, owner: str) -> Non
         assert ("paid" if stored else UNKNOWN) in outcome.result
 
 
+@dataclass
+class Adding(AbstractCapability[Any]):
+    toolset: Any
+
+    def get_wrapper_toolset(self, toolset: Any) -> Any:
+        return CombinedToolset([toolset, self.toolset]).prefixed("my")
+
+
+@pytest.mark.parametrize("owner", ["agent", "run"])
+@pytest.mark.parametrize("kind", ["function", "function without an ID"])
+async def test_the_toolsets_that_a_capability_adds_are_steps(kind: str, owner: str) -> None:
+    bank = Bank()
+    added = {owner: [Adding(TOOLSETS[kind](bank))]}
+    agent = Agent(Model("my_pay"), capabilities=[*added.get("agent", []), Durability()])
+    outcome = await call(output_of(agent, capabilities=added.get("run")), 1 if kind == "function" else 2, stored=False)
+    assert len(bank.payments) == 1 and UNKNOWN in outcome.result
+
+
+async def test_a_tool_that_can_take_no_step_cannot_be_at_most_once() -> None:
+    bank, model = Bank(), Model("pay")
+
+    class OwnTool(WrapperToolset[Any]):
+        async def get_tools(self, ctx: Any) -> Any:
+            return await FunctionToolset([bank.tool(ONCE)]).get_tools(ctx)
+
+    class Wrapping(AbstractCapability[Any]):
+        def get_wrapper_toolset(self, toolset: Any) -> Any:
+            return OwnTool(toolset)
+
+    agent = Agent(model, capabilities=[Wrapping(), Durability()])
+    with pytest.raises(limpet.CallError, match="the tool 'pay' has at_most_once, but it can't take a step"):
+        await call(output_of(agent))
+    assert model.requests == 0
+
+
+@pytest.mark.parametrize("owner", ["tool", "toolset", "agent"])
+async def test_an_at_most_once_tool_that_times_out_has_an_unknown_outcome(owner: str, caplog: Any) -> None:
+    bank, timeouts = Bank(), {owner: 0.01}
+
+    async def pay(amount: int) -> None:
+        await bank.pay(amount)
+        await asyncio.Future()
+
+    tools = [Tool(pay, metadata=ONCE, timeout=timeouts.get("tool"))]
+    options = (
+        {"toolsets": [FunctionToolset(tools, id="bank", timeout=0.01)]} if owner == "toolset" else {"tools": tools}
+    )
+    agent = Agent(Model("pay"), tool_timeout=timeouts.get("agent"), capabilities=[Durability()], **options)
+    result = (await call(output_of(agent), fail=True)).result
+    [(step_id, _)] = bank.payments
+    assert UNKNOWN in result and step_id in result and step_id in caplog.text
+
+
+@pytest.mark.parametrize("problem", ["no JSON", "too large", "invalid answer"])
+async def test_an_at_most_once_tool_without_a_usable_result_pays_once(problem: str) -> None:
+    bank, outputs = Bank(), []
+    agent = Agent(Model("pay"), capabilities=[Durability()])
+
+    @agent.tool_plain(metadata=ONCE)
+    def pay(amount: int) -> Any:
+        bank.payments.append((limpet.step_id(), amount))
+        if problem == "invalid answer":
+            Refund.model_validate({})
+        return {"no JSON": object(), "too large": "x" * (4 << 20)}[problem]
+
+    async def body(_: object) -> None:
+        try:
+            outputs.append((await agent.run("go")).output)
+        except Exception as error:
+            outputs.append(str(error))
+
+    await call(body, fail=True)
+    assert len(bank.payments) == 1 and outputs[0] == outputs[1]
+    assert ("Unable to serialize" if problem == "no JSON" else bank.payments[0][0]) in outputs[0]
+
+
 @pytest.mark.parametrize("kill", range(4))
 async def test_an_approved_tool_runs_once(kill: int) -> None:
     bank, model, begun = Bank(), Model("pay"), []
@@ -771,6 +855,25 @@ async def test_a_later_attempt_does_not_repeat_a_request_that_has_timed_out(stre
     assert (await call(body, fail=True)).result.startswith("answer") and other.requests == 1
 
 
+async def test_a_request_that_times_out_before_it_is_sent_stays_failed(monkeypatch: pytest.MonkeyPatch) -> None:
+    first, second, loads = Model(), Model(), itertools.count()
+    confirm = Steps._confirm
+
+    async def confirm_late(steps: Steps) -> None:
+        await (confirm(steps) if next(loads) else asyncio.Future())
+
+    monkeypatch.setattr(Steps, "_confirm", confirm_late)
+    agent = Agent(first, capabilities=[ModelFallback(second), Durability()])
+    first._settings, outputs = {"request_timeout": 0.01}, []
+
+    async def body(_: object) -> None:
+        outputs.append((await agent.run("go")).output)
+        first._settings = None
+
+    await call(body, fail=True)
+    assert outputs[0] == outputs[1] and (first.requests, second.requests) == (0, 1)
+
+
 @pytest.mark.parametrize("culprit", ["model", "handler"])
 async def test_a_retry_asks_again_after_an_error_in_the_middle_of_a_stream(culprit: str) -> None:
     model, errors = Model(), [rate_limit()]
@@ -882,6 +985,17 @@ async def test_parallel_runs_that_start_in_another_order_never_swap_their_answer
             await call(body, fail=True)
 
 
+@pytest.mark.parametrize("is_parallel", [False, True])
+async def test_a_prompt_can_contain_the_time(is_parallel: bool) -> None:
+    (agent, prompts), clock = echo_agent(), itertools.count()
+
+    async def body(_: object) -> list[str]:
+        runs = [agent.run(f"{one} at {next(clock)}") for one in "ab"]
+        return [one.output for one in (await asyncio.gather(*runs) if is_parallel else [await run for run in runs])]
+
+    assert (await call(body, fail=True)).result == prompts == ["a at 0", "b at 1"]
+
+
 async def test_the_tries_of_a_timer_share_their_steps() -> None:
     model, bank, run_ids = Model("pay"), Bank(), []
     agent = Agent(model, tools=[bank.tool(ONCE)], capabilities=[Durability()])
@@ -989,15 +1103,19 @@ async def test_stop_lets_a_tool_finish_and_sends_no_further_request(streams: boo
     assert [control.begun for control in controls] == [["pay"], ["pay"]]
 
 
-async def test_stop_ends_the_pause_before_another_try() -> None:
-    controls: list[RunControl] = []
+@pytest.mark.parametrize("death", [{}, {"fail": True}], ids=str)
+async def test_stop_ends_the_pause_before_another_try(death: Any) -> None:
+    model, controls = Model(), []
+    model.errors = [rate_limit(3600)]
 
-    async def answer(messages: list[ModelMessage], info: AgentInfo) -> ModelResponse:
-        asyncio.get_running_loop().call_later(0.05, controls[0].stop)
-        raise rate_limit(3600)
+    class Stopping(Durability):
+        async def durable_sleep(self, seconds: float) -> None:
+            asyncio.get_running_loop().call_soon(controls[0].stop)
+            await super().durable_sleep(seconds)
 
-    agent = Agent(FunctionModel(answer), capabilities=[RetryOnModelErrors(max_delay=3600), Durability()])
-    assert (await call(stoppable(agent, controls, streams=False))).result == ["go"]
+    agent = Agent(model, capabilities=[RetryOnModelErrors(max_delay=3600), Stopping()])
+    assert (await call(stoppable(agent, controls, streams=False), **death)).result == ["go"]
+    assert model.requests == 1
 
 
 async def test_a_node_whose_stream_is_left_pays_once() -> None:
@@ -1062,9 +1180,102 @@ async def test_a_cancelled_call_stores_no_partial_answer(caplog: pytest.LogCaptu
     caplog.clear()
 
 
-async def test_a_cancellation_token_is_refused() -> None:
-    with pytest.raises(limpet.CallError, match="cancellation_token"):
+@pytest.mark.parametrize("death", [{}, {"kill": 2}, {"fail": True}], ids=str)
+@pytest.mark.parametrize("moment", ["tool", "answer"])
+@pytest.mark.parametrize("way", ["history", "by hand"])
+async def test_a_token_stops_a_run(way: str, moment: str, death: Any) -> None:
+    model, tokens = Model("pay"), []
+    agent = Agent(model, capabilities=[Durability()])
+
+    @agent.tool_plain(metadata=ONCE)
+    def pay(amount: int) -> str:
+        if moment == "tool":
+            tokens[0].cancel()
+        return "paid"
+
+    async def stop(word: str) -> None:
+        if word != "pay":
+            tokens[0].cancel()
+            await asyncio.Future()
+
+    async def body(instance: Any) -> Any:
+        tokens.append(token := CancellationToken())
+        with pytest.raises(RunCancelled) as stopped:
+            if way == "history":
+                await instance.history.run(agent, "go", cancellation_token=token)
+            else:
+                await output_of(agent, streams=True, capabilities=[StopOn(token)])(instance)
+        if way != "history":
+            await instance.history.add(stopped.value.new_messages())
+        parts = [part for one in await instance.history.messages() for part in one.parts]
+        return [part.tool_name if isinstance(part, ToolCallPart) else part.content for part in parts]
+
+    model.after_word = stop
+    outcome = await call(body, **death)
+    assert outcome.result == ["go", "pay", "paid", *([outcome.text] if moment == "answer" else [])]
+    assert model.requests == 1 + (moment == "answer")
+
+
+@pytest.mark.parametrize("is_early", [False, True])
+async def test_stop_on_cancels_a_run_outside_of_a_method(is_early: bool) -> None:
+    model, token = Model(), CancellationToken()
+
+    async def stop(word: str) -> None:
+        token.cancel()
+        await asyncio.Future()
+
+    model.after_word = stop
+    if is_early:
+        token.cancel()
+    agent = Agent(model, capabilities=[Durability()])
+    with pytest.raises(RunCancelled):
+        async with asyncio.timeout(TIMEOUT), agent.run_stream("go", capabilities=[StopOn(token)]) as result:
+            await result.get_output()
+    assert model.requests == (not is_early)
+
+
+async def test_the_refusal_of_a_token_names_stop_on() -> None:
+    with pytest.raises(limpet.CallError, match=r"cancellation_token.*capabilities=\[limpet.pydantic_ai.StopOn"):
         await call(output_of(Agent(Model(), capabilities=[Durability()]), cancellation_token=CancellationToken()))
+
+
+async def test_only_a_tool_without_a_step_can_cancel_its_run() -> None:
+    async def check(ctx: RunContext[Any], amount: int) -> None:
+        ctx.cancel()
+
+    async def body(_: object) -> None:
+        with pytest.raises(RunCancelled):
+            await agent.run("go")
+
+    agent = Agent(model := Model("check"), tools=[Tool(check, metadata={"limpet": False})], capabilities=[Durability()])
+    await call(body, fail=True)
+    assert model.requests == 1
+    agent = Agent(Model("check"), tools=[check], capabilities=[Durability()])
+    with pytest.raises(limpet.CallError, match="`cancel` is not supported inside a durable step"):
+        await call(body)
+
+
+async def test_a_run_that_is_cancelled_during_a_payment_waits_for_it() -> None:
+    bank, runs = Bank(), []
+    agent = Agent(Model("pay"), capabilities=[Durability()])
+
+    @agent.tool_plain(metadata=ONCE)
+    async def pay(amount: int) -> str:
+        runs[0].cancel()  # a run's timeout cancels it in the same way
+        await asyncio.sleep(0.01)
+        return await bank.pay(amount)
+
+    async def body(_: object) -> str:
+        if runs:
+            return (await agent.run("go")).output
+        with pytest.raises(RunCancelled):
+            async with agent.iter("go") as agent_run:
+                runs.append(agent_run)
+                async for _ in agent_run:
+                    pass
+        return "cancelled"
+
+    assert "paid" in (await call(body, fail=True)).result and len(bank.payments) == 1
 
 
 @pytest.mark.parametrize(("version", "found"), [("'2.9.0'", "2.9.0 is installed"), ("m.distribution('-')", "it isn't")])

@@ -5,8 +5,8 @@ from limpet.pydantic_ai import _requirements as _requirements
 
 # isort: split
 from limpet.pydantic_ai._chat import Chat
-from limpet.pydantic_ai._durability import Durability
+from limpet.pydantic_ai._durability import Durability, StopOn
 from limpet.pydantic_ai._history import History
 from limpet.pydantic_ai._turn import Turn
 
-__all__ = ["Chat", "Durability", "History", "Turn"]
+__all__ = ["Chat", "Durability", "History", "StopOn", "Turn"]

@@ -1,15 +1,22 @@
-"""The capability `Durability`. It decides whether a run takes steps, and puts the run's model and tools into them."""
+"""The capabilities `Durability`, which puts a run's model and tools into steps, and `StopOn`."""
 
 import asyncio
 import contextlib
 import copy
+import dataclasses
 from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Any
 
-from pydantic_ai import Agent, AgentRunResult, RunContext, ToolDefinition
-from pydantic_ai.agent import AbstractAgent
-from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering, CombinedCapability, WrapRunHandler
+from pydantic_ai import Agent, AgentRunResult, CancellationToken, RunContext, ToolDefinition
+from pydantic_ai.agent import AbstractAgent, EventStreamHandler
+from pydantic_ai.capabilities import (
+    AbstractCapability,
+    CapabilityOrdering,
+    CombinedCapability,
+    ProcessEventStream,
+    WrapRunHandler,
+)
 from pydantic_ai.durable_exec import (
     JSON_CODEC,
     BaseDurabilityCapability,
@@ -17,6 +24,7 @@ from pydantic_ai.durable_exec import (
     conversation_id_from_run_id,
     replay_scope,
 )
+from pydantic_ai.exceptions import UserError
 from pydantic_ai.messages import ModelResponse
 from pydantic_ai.models import Model, ModelRequestContext
 from pydantic_ai.toolsets import AbstractToolset, DynamicToolset, ExternalToolset, FunctionToolset
@@ -28,6 +36,9 @@ from limpet.pydantic_ai._run import Run, RunControl, find_scope, next_run_id
 # Pydantic AI sets the variables of `wrap_run` again whenever it continues the run, in whichever task.
 _current_run: ContextVar[Run | None] = ContextVar("limpet_agent_run", default=None)
 
+_HAS_STEP = "limpet_step"  # in the metadata of the tools whose toolsets take steps
+_POLL_SECONDS = 0.02
+
 
 class Durability(BaseDurabilityCapability[Any]):
     """Makes each request to the model and each tool call a step: `Agent(model, capabilities=[Durability()])`.
@@ -37,7 +48,8 @@ class Durability(BaseDurabilityCapability[Any]):
     such as outside of a method, the agent runs as without this capability.
 
     The names of the steps begin with `name`, or else with the agent's name. `models` is needed only if a capability
-    with durable operations meets a model object other than the agent's own.
+    with durable operations meets a model object other than the agent's own. `event_stream_handler` gets the live events
+    of all runs. It runs in the method, so a later attempt gets the stored events again.
     """
 
     engine_spec = DurabilityEngineSpec(
@@ -48,16 +60,23 @@ class Durability(BaseDurabilityCapability[Any]):
         tool_config_key="limpet",
     )
 
-    def __init__(self, *, name: str | None = None, models: Mapping[str, Model] | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        name: str | None = None,
+        models: Mapping[str, Model] | None = None,
+        event_stream_handler: EventStreamHandler[Any] | None = None,
+    ) -> None:
         super().__init__(name=name, models=models)
         self._has_models = bool(models)
+        self._handlers = [ProcessEventStream(event_stream_handler)] if event_stream_handler else []
         self._is_for_run = False
         self._run: Run | None = None  # set in the copy for a run that takes steps
 
     def for_agent(self, agent: AbstractAgent[Any, Any]) -> AbstractCapability[Any]:
         named = copy.copy(self)
         named.name = self.name or agent.name or "agent"
-        return CombinedCapability([_OutermostModel(), super(Durability, named).for_agent(agent)])
+        return CombinedCapability([_Outermost(named.name), *self._handlers, super(Durability, named).for_agent(agent)])
 
     async def for_run(self, ctx: RunContext[Any]) -> AbstractCapability[Any]:
         own = copy.copy(self)
@@ -101,6 +120,7 @@ class Durability(BaseDurabilityCapability[Any]):
         if ctx.root_capability:  # during for_run, it lacks the capabilities of the run
             ctx.root_capability.apply(capabilities.append)
         run.control = next((one for one in capabilities if isinstance(one, RunControl)), run.control)
+        run.tokens = [one.token for one in capabilities if isinstance(one, StopOn)]
         token = _current_run.set(run)
         try:
             with run, replay_scope():
@@ -111,17 +131,27 @@ class Durability(BaseDurabilityCapability[Any]):
         finally:
             _current_run.reset(token)
 
+    async def before_run(self, ctx: RunContext[Any]) -> None:
+        try:
+            await super().before_run(ctx)
+        except UserError as error:
+            if "cancellation_token" not in str(error):
+                raise
+            raise UserError(
+                "in a method, a run can't have cancellation_token=token, because a later attempt wouldn't stop at the "
+                "same place: pass capabilities=[limpet.pydantic_ai.StopOn(token)] instead, or use history.run"
+            ) from None
+
     async def durable_sleep(self, seconds: float) -> None:
-        """Waits before another try of a request, or until the run is stopped."""
+        """Waits before another try of a request, unless the run is stopped or an earlier attempt has waited here."""
         assert self._run
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._run.control.stopped.wait(), seconds)
+        if not self._run.is_replaying:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    await self._run.control.stopped.wait()
 
     async def prepare_tools(self, ctx: RunContext[Any], tool_defs: list[ToolDefinition]) -> list[ToolDefinition]:
-        if self._run:
-            for tool in tool_defs:
-                read_options(tool)  # refuses bad metadata before the model can call the tool
-        return await super().prepare_tools(ctx, tool_defs)
+        return await super().prepare_tools(ctx, _mark_tools(ctx, tool_defs) if self._run else tool_defs)
 
     async def wrap_tool_execute(self, ctx: RunContext[Any], **arguments: Any) -> Any:
         try:
@@ -136,23 +166,7 @@ class Durability(BaseDurabilityCapability[Any]):
         toolset = super().get_wrapper_toolset(toolset) or toolset
         if self._run is None:
             return toolset
-        count = 0
-
-        def wrap(leaf: AbstractToolset[Any]) -> AbstractToolset[Any]:
-            nonlocal count
-            if isinstance(leaf, ExternalToolset):
-                return leaf
-            count += 1
-            known = leaf
-            if not (isinstance(leaf, FunctionToolset | DynamicToolset) and leaf.id):
-                known = DynamicToolset(lambda _: leaf, per_run_step=False, id=f"toolset {count}")
-            # The base wraps only the toolsets with which an agent is built.
-            owner = Agent("test", toolsets=[known], capabilities=[Durability(name=self.name)], defer_model_check=True)
-            durability = Durability.from_agent(owner)
-            assert durability
-            return durability.get_wrapper_toolset(known) or known
-
-        return toolset.visit_and_replace(wrap)
+        return _add_steps(toolset, self.name, "toolset")
 
     # Any hook can replace the model or send a request of its own, so each of these hooks wraps the model if necessary.
 
@@ -170,13 +184,60 @@ class Durability(BaseDurabilityCapability[Any]):
     async def prepare_model_request(
         self, ctx: RunContext[Any], request_context: ModelRequestContext
     ) -> ModelRequestContext:
+        if self._run:
+            for tool in request_context.model_request_parameters.function_tools:
+                _check_tool(tool)
         if self._run and not find_step_model(request_context.model):
             request_context.model = StepModel(request_context.model, self._run, ctx)
         return request_context
 
 
-class _OutermostModel(AbstractCapability[Any]):
-    """Moves the step outside of the wrappers of other capabilities, because they can send requests in their own way."""
+def _add_steps(toolset: AbstractToolset[Any], agent: str, label: str) -> AbstractToolset[Any]:
+    """Wraps the toolsets that take no steps yet. `label` begins the IDs of toolsets that have no ID."""
+    count = 0
+
+    def wrap(leaf: AbstractToolset[Any]) -> AbstractToolset[Any]:
+        nonlocal count
+        if isinstance(leaf, ExternalToolset):
+            return leaf
+        count += 1
+        known = leaf
+        if not (isinstance(leaf, FunctionToolset | DynamicToolset) and leaf.id):
+            known = DynamicToolset(lambda _: leaf, per_run_step=False, id=f"{label} {count}")
+        # The base wraps only the toolsets with which an agent is built.
+        owner = Agent("test", toolsets=[known], capabilities=[Durability(name=agent)], defer_model_check=True)
+        durability = Durability.from_agent(owner)
+        assert durability
+        return (durability.get_wrapper_toolset(known) or known).prepared(_mark_tools)
+
+    return toolset.visit_and_replace(wrap)
+
+
+def _mark_tools(_: RunContext[Any], tools: list[ToolDefinition]) -> list[ToolDefinition]:
+    return [dataclasses.replace(tool, metadata={**(tool.metadata or {}), _HAS_STEP: True}) for tool in tools]
+
+
+def _check_tool(tool: ToolDefinition) -> None:
+    """Refuses bad metadata before the model can call the tool."""
+    if (read_options(tool) or {}).get("at_most_once") and _HAS_STEP not in (tool.metadata or {}):
+        raise UserError(
+            f"the tool {tool.name!r} has at_most_once, but it can't take a step, because a capability's wrapper "
+            "adds it: put the tool into a FunctionToolset, and return that from the capability's get_toolset"
+        )
+
+
+@dataclasses.dataclass
+class _Outermost(AbstractCapability[Any]):
+    """Takes steps for the wrappers of other capabilities, which can add toolsets and send requests in their own way."""
+
+    agent: str
+    takes_steps: bool = False
+
+    async def for_run(self, ctx: RunContext[Any]) -> AbstractCapability[Any]:
+        return _Outermost(self.agent, takes_steps=find_scope() is not None)
+
+    def get_wrapper_toolset(self, toolset: AbstractToolset[Any]) -> AbstractToolset[Any] | None:
+        return _add_steps(toolset, self.agent, "added toolset") if self.takes_steps else None
 
     def get_ordering(self) -> CapabilityOrdering:
         return CapabilityOrdering(position="outermost")
@@ -184,3 +245,36 @@ class _OutermostModel(AbstractCapability[Any]):
     def get_wrapper_model(self, model: Model) -> Model | None:
         inner = find_step_model(model)
         return StepModel(model, inner.run, inner.ctx) if inner and inner is not model else None
+
+
+@dataclasses.dataclass(eq=False)
+class StopOn(AbstractCapability[Any]):
+    """Stops a run when the token is cancelled: `agent.run(prompt, capabilities=[StopOn(token)])`.
+
+    The request to the model ends at once, and its text so far is stored. Running tools finish first. The run then
+    raises `RunCancelled`, also in later attempts. Outside of a method, the token cancels the run as usual.
+    """
+
+    token: CancellationToken
+
+    def __post_init__(self) -> None:
+        if not isinstance(self.token, CancellationToken):
+            raise TypeError(f"the token is {self.token!r:.100}: must be a CancellationToken of Pydantic AI")
+
+    async def wrap_run(self, ctx: RunContext[Any], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
+        durability = Durability.from_run_context(ctx)
+        run = durability._run if durability else None
+
+        async def watch() -> None:
+            while not self.token.cancelled:  # a token has no public way to register a callback
+                await asyncio.sleep(_POLL_SECONDS)
+            if run:
+                run.control.stop()
+            else:
+                ctx.cancel()
+
+        watcher = asyncio.create_task(watch())
+        try:
+            return await handler()
+        finally:
+            watcher.cancel()

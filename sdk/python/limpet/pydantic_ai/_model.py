@@ -193,7 +193,7 @@ class _Request:
         if self._sender:
             self._sender.cancel()
         await self._items.aclose()
-        if self._is_unfinished and not self.outcome:
+        if (self._is_unfinished or not self._read) and not self.outcome:
             # If the run goes on, the library's timeout or a hook has ended the request.
             error = dump_error(ModelRequestTimeout(self._model_name, 0))
             self._run.failed_requests[self._name] = [*self._read, {"error": error}]
@@ -221,7 +221,7 @@ class _Request:
         except AgentStepError as failure:
             outcome = json.loads(failure.outcome)
             self._run.failed_requests[self._name] = [*self._read, outcome]
-        self.outcome = outcome
+        self.outcome, self._run.is_replaying = outcome, not self._has_run
         record_durable_unit(executed=self._has_run)
         if "error" in outcome:
             raise self._original or load_error(outcome["error"])
@@ -239,7 +239,7 @@ class _Request:
         sender = self._sender = asyncio.create_task(self._send_in_task(queue.put_nowait))
         sender.add_done_callback(lambda _: queue.put_nowait(None))
         stop = asyncio.create_task(self._stop_when_asked())
-        if self._run.control.stopped.is_set():
+        if self._run.is_stopped:
             self.stop()
         try:
             while (item := await queue.get()) is not None:

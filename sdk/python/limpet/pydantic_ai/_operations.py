@@ -5,6 +5,7 @@ import contextlib
 import copy
 import dataclasses
 import json
+import re
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Literal
 
@@ -28,13 +29,17 @@ from pydantic_ai.toolsets import ToolsetTool
 from pydantic_ai.usage import RunUsage
 
 from limpet._base import _log
-from limpet._errors import StepInterrupted
+from limpet._errors import STATE_LIMIT, StateError, StepInterrupted
+from limpet._instances._step_api import step_id
 from limpet.pydantic_ai._failures import AgentStepError, Json, dump_error, load_error
 from limpet.pydantic_ai._run import Run, begun_in_current_step
 
 Options = Mapping[str, bool]
 Operation = DurableOperation[Any, Any, Any]
 FindRun = Callable[[RunContext[Any]], Run | None]
+
+# Pydantic AI turns a tool's timeout, and an MCP client's lost answer, into a `ModelRetry` with such a message.
+_LOST_ANSWER = re.compile("timed out|^connection closed", re.IGNORECASE)
 
 
 def read_options(tool: ToolDefinition) -> Options | Literal[False]:
@@ -83,11 +88,11 @@ class _BoundOperation:
         is_once = is_tool and isinstance(config, Mapping) and bool(config.get("at_most_once"))
         name = run.name_step(self._describe(params, ctx))
         original: Exception | None = None
-        has_run = False
+        own_id = ""  # stays empty if an earlier attempt has run the step
 
         async def execute() -> Any:
-            nonlocal original, has_run
-            has_run, own_params = True, params
+            nonlocal original, own_id
+            own_id, own_params = step_id(), params
             outcome: Json = {}
             if is_tool:  # with a copy, the usage of a sub-agent can be told from the usage of parallel tools
                 before, usage = copy.copy(ctx.usage), copy.copy(ctx.usage)
@@ -97,6 +102,8 @@ class _BoundOperation:
                     outcome["value"] = operation.result_codec.dump(await operation.handler(own_params))
             except Exception as error:
                 original, outcome["error"] = error, dump_error(error)
+            if is_once and (reason := self._find_doubt(outcome.get("value", {}))):
+                outcome["value"] |= _report_unknown(run, params.name, own_id, reason)
             if begun := begun_in_current_step():
                 outcome["begun"] = list(begun)
             if is_tool and usage != before:
@@ -115,8 +122,13 @@ class _BoundOperation:
         except AgentStepError as failure:
             outcome = run.failed_operations[name] = json.loads(failure.outcome)
         except StepInterrupted as interruption:
-            outcome = {"value": {"kind": "tool_return", "result": _report_unknown(run, params.name, interruption)}}
-        record_durable_unit(executed=has_run)
+            outcome = {"value": _report_unknown(run, params.name, interruption.step_id, "was interrupted")}
+        except StateError as error:
+            if not (is_once and own_id and error.code == STATE_LIMIT):
+                raise
+            # A later attempt finds the step interrupted, so this attempt must take the same path.
+            outcome = {"value": _report_unknown(run, params.name, own_id, f"has too large a result ({error})")}
+        record_durable_unit(executed=bool(own_id))
         run.note_begun(outcome.get("begun", []))
         if "usage" in outcome:
             ctx.usage.incr(JSON_CODEC.load(RunUsage, outcome["usage"]))
@@ -125,6 +137,16 @@ class _BoundOperation:
         if is_once and outcome["value"]["kind"] == "approval_required":
             run.forget_begun(params.name)
         return operation.result_codec.load(outcome["value"])
+
+    def _find_doubt(self, result: Json) -> str | None:
+        """Describes a failure after which the model would be told to retry, although the tool may have paid."""
+        match self.operation.operation_id, result:
+            case _, {"kind": "model_retry", "message": message} if _LOST_ANSWER.search(message):
+                return f"has got no answer ({message})"
+            # In a dynamic toolset, this error can also be about the arguments, before the tool has begun.
+            case ToolsetCallToolId(toolset_kind="function"), {"kind": "validation_error", "title": title}:
+                return f"has raised a ValidationError for {title}"
+        return None
 
     def _describe(self, params: Any, ctx: RunContext[Any]) -> str:
         match self.operation.operation_id:
@@ -163,13 +185,14 @@ async def _protect(run: Run, step: Coroutine[Any, Any, Json]) -> Json:
         run.protected.remove(task)
 
 
-def _report_unknown(run: Run, tool: str, interruption: StepInterrupted) -> str:
-    """Logs an interrupted tool, and returns the result for the model."""
+def _report_unknown(run: Run, tool: str, step: str, reason: str) -> Json:
+    """Logs an at-most-once tool whose outcome is unknown, and returns the result for the model."""
     _log.warning(
-        f"the tool {tool!r} was interrupted, in call {run.call.id}, and doesn't run again: "
-        f"check whether its step with the ID {interruption.step_id} took effect"
+        f"the tool {tool!r} {reason}, in call {run.call.id}, and doesn't run again: "
+        f"check whether its step with the ID {step} took effect"
     )
-    return (
+    result = (
         "The outcome is unknown: this tool call was interrupted, and may or may not have taken effect. "
-        f"Do not repeat the call. Tell the user that it must be checked, with the step ID {interruption.step_id}."
+        f"Do not repeat the call. Tell the user that it must be checked, with the step ID {step}."
     )
+    return {"kind": "tool_return", "result": result}

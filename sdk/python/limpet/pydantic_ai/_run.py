@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
+from pydantic_ai import CancellationToken
 from pydantic_ai.capabilities import AbstractCapability
 from pydantic_ai.exceptions import UserError
 
@@ -45,6 +46,9 @@ class _ScopeRuns:
     labels: Counter[str] = field(default_factory=Counter)
     active: list["Run"] = field(default_factory=list)
     begun: list[str] = field(default_factory=list)
+    # Pairs of an agent's name and a prompt's digest.
+    prompts: set[tuple[str, str]] = field(default_factory=set)
+    replaced_prompts: set[tuple[str, str]] = field(default_factory=set)  # stored for a run that now has another prompt
 
 
 _scopes: weakref.WeakKeyDictionary[Scope, _ScopeRuns] = weakref.WeakKeyDictionary()
@@ -95,9 +99,12 @@ class Run:
         self._label = agent if number == 1 else f"{agent} #{number}"
         texts = prompt if isinstance(prompt, list | tuple) else [prompt]
         self._prompt = _digest(repr([text for text in texts if isinstance(text, str)]))
+        self._siblings.prompts.add((agent, self._prompt))
         self._is_parallel = False  # true once another run of the agent has overlapped with this run
         self._counts: Counter[str] = Counter()
         self._answers = 0
+        self.tokens: list[CancellationToken] = []  # from `StopOn`
+        self.is_replaying = False  # true if the latest request has come from an earlier attempt
         self.protected: set[asyncio.Task[Any]] = set()  # the running steps of at-most-once tools
         # The values that settle failed steps, by the name of the step.
         self.failed_requests: dict[str, Any] = {}
@@ -115,6 +122,10 @@ class Run:
     @property
     def is_active(self) -> bool:
         return self._scope.is_open and self in self._siblings.active
+
+    @property
+    def is_stopped(self) -> bool:
+        return self.control.stopped.is_set() or any(token.cancelled for token in self.tokens)
 
     @property
     def is_attempt_over(self) -> bool:
@@ -172,10 +183,15 @@ class Run:
         return [self._prompt, self._is_parallel]
 
     def check_same(self, described: list[Any]) -> None:
-        """Refuses the stored answer of another run. Runs are numbered as they start, and parallel runs can swap."""
+        """Refuses the stored answer of another run. Runs are numbered as they start, and parallel runs can swap.
+
+        A changed prompt alone is no proof of that, because a prompt can contain the time.
+        """
         prompt, was_parallel = described
         if prompt != self._prompt and (was_parallel or self._is_parallel):
+            self._siblings.replaced_prompts.add((self._agent, prompt))
+        if not self._siblings.replaced_prompts.isdisjoint(self._siblings.prompts):
             raise NonRetryableError(
-                f"the run {self._label!r} had another prompt in an earlier attempt, so it could get the stored answers "
-                f"of a parallel run of the agent {self._agent!r}: start each parallel run in a step with its own name"
+                f"the run {self._label!r} and its parallel runs have started in another order than in an earlier "
+                "attempt, so they would get each other's answers: start each parallel run in a step with its own name"
             )
