@@ -35,7 +35,7 @@ class Support extends Stored<object> {
     try {
       return await this.#run({ role: 'tool', content });
     } catch (error) {
-      if (error instanceof AppError) throw error;
+      if (error instanceof AppError && error.code === 'not_waiting') throw error;
       log.error(`the turn has failed: ${error}`); // A failed call would forget its payment, and leave the question open.
       return { error: 'The answer is incomplete.' };
     }
