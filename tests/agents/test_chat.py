@@ -16,8 +16,16 @@ import pytest
 from limpet.pydantic_ai import Chat
 from limpet.testing import FakeCluster
 from pydantic import BaseModel
-from pydantic_ai import CustomEvent, DeferredToolRequests, ModelRetry, RunContext, ToolReturn, UserError
-from pydantic_ai.messages import ModelResponse, TextPart
+from pydantic_ai import (
+    ApprovalRequired,
+    CustomEvent,
+    DeferredToolRequests,
+    ModelRetry,
+    RunContext,
+    ToolReturn,
+    UserError,
+)
+from pydantic_ai.messages import ModelMessagesTypeAdapter, ModelResponse, TextPart
 from pydantic_ai.models.function import DeltaThinkingPart, DeltaToolCall
 from pydantic_ai.ui.vercel_ai.response_types import DataChunk
 from scripted_agent import Gate, Shop, Use, in_loop
@@ -168,6 +176,12 @@ async def open_page(shop: Shop, build: Build) -> AsyncIterator[Page]:
 
         async def say_by_hand(self, text: str) -> None:
             await self.history.add(await self.agent.run(text, event_stream_handler=ignore_events))
+
+        async def say_in_step(self, text: str) -> None:
+            async def run() -> bytes:
+                return (await self.agent.run(text, event_stream_handler=ignore_events)).new_messages_json()
+
+            await self.history.add(ModelMessagesTypeAdapter.validate_json(await limpet.step("whole run", run)))
 
         async def fill(self, texts: list[str]) -> None:
             for text in texts:
@@ -769,6 +783,113 @@ async def test_a_payment_in_a_turn_from_add_cannot_be_undone(build: Build) -> No
         assert (await page.refusal({"message": question, "replace": True})).code == "cannot_undo"
 
 
+@pytest.mark.parametrize("is_once", [False, True])
+@pytest.mark.parametrize("has_step", [False, True])
+@pytest.mark.parametrize("way", ["chat", "add"])
+@pytest.mark.parametrize("is_replayed", [False, True])
+@in_loop
+async def test_only_an_at_most_once_step_of_a_tool_prevents_a_cut(
+    build: Build, is_once: bool, has_step: bool, way: str, is_replayed: bool
+) -> None:
+    shop = Shop()
+
+    @shop.agent.tool_plain(metadata={"limpet": {} if has_step else False})
+    async def order() -> None:
+        await limpet.step("charge", shop.paid.append, 1, at_most_once=is_once)
+
+    shop.script([Use("look")], [Use("order")], ["ok"])
+    async with open_page(shop, build) as page:
+        if is_replayed:
+            page.cluster.kill_worker_after_step("shop: model 3")
+        await (page.say("one") if way == "chat" else page.key.say_by_hand("one"))
+        assert shop.paid == [1]
+        question = (await page.key.messages())["turns"][0]["messages"][0]
+        if is_once:
+            error = await page.refusal({"message": question, "replace": True})
+            assert error.code == "cannot_undo" and "the tool order" in error.reason
+        else:
+            await page.send(message=question, replace=True)
+
+
+@in_loop
+async def test_a_cancelled_tool_that_has_taken_an_at_most_once_step_prevents_a_cut(build: Build) -> None:
+    shop, has_paid = Shop(), asyncio.Event()
+
+    @shop.agent.tool_plain
+    async def order() -> None:
+        await limpet.step("charge", shop.paid.append, 1, at_most_once=True)
+        has_paid.set()
+        await asyncio.Future()
+
+    @shop.agent.tool_plain
+    async def crash() -> None:
+        await has_paid.wait()
+        raise ValueError
+
+    shop.script([Use("order"), Use("crash")])
+    async with open_page(shop, build) as page:
+        await page.say("one", "error")
+        assert (await page.refusal({"message": user("one"), "replace": True})).code == "cannot_undo"
+
+
+@in_loop
+async def test_the_tools_of_an_unknown_run_prevent_a_cut(build: Build) -> None:
+    shop = Shop()
+    shop.script([Use("pay", {"dollars": 1})], ["ok"])
+    async with open_page(shop, build) as page:
+        page.cluster.kill_worker_after_step("whole run")
+        await page.key.say_in_step("one")
+        question = (await page.key.messages())["turns"][0]["messages"][0]
+        assert (await page.refusal({"message": question, "replace": True})).code == "cannot_undo"
+
+
+@pytest.mark.parametrize(
+    ("value", "shown"),
+    [
+        ([2**63 + 1, -(2**53) - 1, 2**53, True, 1e300], [str(2**63 + 1), str(-(2**53) - 1), 2**53, True, 1e300]),
+        ([float("nan"), float("inf")], [None, None]),
+        ({"$limpet.bytes": "?"}, {"$$limpet.bytes": "?"}),
+    ],
+    ids=["large", "not finite", "bytes"],
+)
+@pytest.mark.parametrize("has_step", [False, True])
+@in_loop
+async def test_the_page_gets_only_values_that_its_client_accepts(
+    build: Build, value: Any, shown: Any, has_step: bool
+) -> None:
+    shop = Shop(output_type=[str, DeferredToolRequests])
+
+    @shop.agent.tool(metadata={"limpet": {} if has_step else False})
+    async def echo(context: RunContext[Any], value: Any) -> Any:
+        if not context.tool_call_approved:
+            raise ApprovalRequired({"value": value})
+        return value
+
+    shop.script([Use("echo", {"value": value}, "a")], ["ok"])
+    async with open_page(shop, build) as page:
+        for by_hand in False, True:
+            await (page.key.say_by_hand("two") if by_hand else page.say("one"))
+            turn = (await page.key.messages())["turns"][-1]
+            assert turn["messages"][1]["parts"][1]["input"] == {"value": shown}
+            part = (await page.send(approvals=[decide(turn["call"], "a")])).messages[1]["parts"][1]
+            assert (part["input"], part["output"]) == ({"value": shown}, shown)
+        await page.say("three")
+    results = [part.content for one in shop.requests[-1] for part in one.parts if part.part_kind == "tool-return"]
+    assert results == [shown if shown == [None, None] else value] * 2
+
+
+@in_loop
+async def test_odd_values_from_the_page_do_not_break_a_reload(build: Build) -> None:
+    shop = Shop()
+    shop.script([Use("locate", id="a")], ["ok"])
+    async with open_page(shop, build) as page:
+        # The client turns the key that marks bytes into bytes.
+        assert (await page.refusal({"message": user("one") | {"metadata": b"\xff"}})).code == "bad_message"
+        await page.send(message=user("one") | {"metadata": 2**63 + 1})
+        question, answer = (await page.send(outputs=[{"toolCallId": "a", "output": 2**63 + 1}])).messages
+    assert question["metadata"] == answer["parts"][1]["output"] == str(2**63 + 1)
+
+
 @in_loop
 async def test_cannot_undo_does_not_name_a_hidden_tool(build: Build) -> None:
     shop = Shop()
@@ -801,7 +922,7 @@ async def test_another_user_error_does_not_start_the_agent_again(build: Build) -
     @shop.agent.toolset(id="extra", per_run_step=False)
     def extra(context: RunContext[Any]) -> None:
         starts.append(1)
-        raise UserError("no tools today")
+        raise UserError("my other agent has output validators")
 
     async with open_page(shop, build) as page:
         await page.say("one", "error")

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import itertools
 import json
+import logging
 import subprocess
 import sys
 import warnings
@@ -39,6 +40,7 @@ from pydantic_ai import (
     ThinkingPart,
     Tool,
     ToolCallPart,
+    ToolFailed,
     ToolReturnPart,
     UserPromptPart,
     capture_run_messages,
@@ -701,6 +703,84 @@ async def test_an_at_most_once_tool_that_times_out_has_an_unknown_outcome(owner:
     assert UNKNOWN in result and step_id in result and step_id in caplog.text
 
 
+@pytest.mark.parametrize("kind", ["function", "dynamic", "function without an ID"])
+@pytest.mark.parametrize("failure", ["ModelRetry", "ValidationError", "ToolFailed"])
+async def test_only_tool_failed_is_a_definite_failure_of_an_at_most_once_tool(kind: str, failure: str) -> None:
+    class BrokenBank(Bank):
+        async def pay(self, amount: int) -> str:
+            await super().pay(amount)
+            if failure == "ValidationError":
+                Refund.model_validate({})
+            raise ToolFailed("the card has timed out") if failure == "ToolFailed" else ModelRetry("the line is dead")
+
+    bank = BrokenBank()
+    agent = Agent(Model("pay"), capabilities=[Durability()])
+    result = (await call(output_of(agent, toolsets=[TOOLSETS[kind](bank)]), fail=True)).result
+    assert len(bank.payments) == 1 and (UNKNOWN in result) == (failure != "ToolFailed")
+    assert {"ModelRetry": "the line is dead", "ValidationError": "Refund", "ToolFailed": "the card"}[failure] in result
+
+
+async def test_an_error_of_an_mcp_server_has_an_unknown_outcome() -> None:
+    from fastmcp.exceptions import ToolError
+    from fastmcp.server import FastMCP
+
+    server = FastMCP("bank")
+
+    @server.tool
+    def pay(amount: int) -> str:
+        raise ToolError("no receipt", log_level=logging.DEBUG)
+
+    toolset = MCPToolset(server, id="bank").with_metadata(**ONCE)
+    agent = Agent(Model("pay"), toolsets=[toolset], capabilities=[Durability()])
+    result = (await call(output_of(agent))).result
+    assert UNKNOWN in result and "no receipt" in result
+
+
+@pytest.mark.parametrize("owner", ["agent", "run"])
+async def test_the_model_can_correct_the_arguments_of_a_dynamic_at_most_once_tool(owner: str) -> None:
+    def answer(messages: list[ModelMessage], _: AgentInfo) -> ModelResponse:
+        number = len(messages) // 2
+        return ModelResponse([ToolCallPart("pay", {"amount": ["many", 7][number]}) if number < 2 else TextPart("ok")])
+
+    bank = Bank()
+    toolsets = {owner: [DynamicToolset(lambda _: FunctionToolset([bank.tool()]), id="bank").with_metadata(**ONCE)]}
+    agent = Agent(FunctionModel(answer), toolsets=toolsets.get("agent"), capabilities=[Durability()])
+
+    async def body(_: object) -> Any:
+        result = await agent.run("go", toolsets=toolsets.get("run"), capabilities=[control := RunControl()])
+        return control.begun, UNKNOWN in str(result.all_messages())
+
+    assert (await call(body, fail=True)).result == [["pay"], False]
+    assert [amount for _, amount in bank.payments] == [7]
+
+
+@both_forms
+async def test_steps_keep_the_key_that_marks_bytes(streams: bool) -> None:
+    value = {"$limpet.bytes": "?", "$$limpet.bytes": 1}
+
+    class Odd(WrapperModel):
+        async def request(self, messages: Any, *_: Any) -> ModelResponse:
+            return ModelResponse([TextPart("ok") if messages[1:] else ToolCallPart("echo", {"value": value})])
+
+        @contextlib.asynccontextmanager
+        async def request_stream(self, messages: Any, settings: Any, parameters: Any, *_: Any) -> AsyncIterator[Any]:
+            response = await self.request(messages)
+            yield CompletedStreamedResponse(response, model_request_parameters=parameters, replay_events=True)
+
+    agent, seen = Agent(Odd(Model()), capabilities=[Durability()]), []
+
+    @agent.tool_plain(metadata=ONCE)
+    def echo(value: Any) -> Any:
+        return value
+
+    async def body(instance: Any) -> None:
+        result = await agent.run("go", event_stream_handler=handler_for(instance) if streams else None)
+        seen.append(result.all_messages()[2].parts[0].content)
+
+    await call(body, fail=True)
+    assert seen == [value, value]
+
+
 @pytest.mark.parametrize("problem", ["no JSON", "too large", "invalid answer"])
 async def test_an_at_most_once_tool_without_a_usable_result_pays_once(problem: str) -> None:
     bank, outputs = Bank(), []
@@ -790,7 +870,7 @@ async def test_a_sub_agent_takes_inner_steps_and_reports_its_usage_and_payments(
         return result.usage.requests, result.usage.tool_calls, control.begun
 
     outcome = await call(body, kill)
-    assert outcome.result == [4, 2, ["pay"]]
+    assert outcome.result == [4, 2, ["delegate"]]
     assert (outer.requests, inner.requests, len(bank.payments)) == (2, 2, 1)
     assert outcome.steps[1].startswith("1:support: tool delegate") and outcome.steps[1].endswith("cashier: model 1")
 

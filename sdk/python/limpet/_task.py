@@ -253,6 +253,7 @@ class Scope:
     has_failed: bool = False  # true once the method or the step's function has raised an error or a cancellation
     refused_steps: set[str] = field(default_factory=set)  # the names in the warnings about steps that came too late
     step_counts: dict[str, int] = field(default_factory=dict)  # the outcomes that this execution has used, by name
+    at_most_once_steps: int = 0  # how many this execution has taken or replayed, including inner steps
     unsent_chunks: dict[str, Iterator[Any]] = field(default_factory=dict)  # of the replays that have begun, by name
     used_positions: dict[str, int] = field(default_factory=dict)  # see `_child_keys`
     positions_lock: threading.Lock = field(default_factory=threading.Lock)

@@ -79,6 +79,12 @@ def steps_of(method: Scope) -> "Steps":
     return method.steps
 
 
+def _count_at_most_once(scope: Scope) -> None:
+    scope.at_most_once_steps += 1
+    if isinstance(scope, StepScope):
+        _count_at_most_once(scope.parent)
+
+
 def refuse_outlived(name: str, parent: Scope) -> RuntimeError:
     """Returns the error for a step whose method or outer function has failed or ended."""
     _warn_of_refusal(name, parent)
@@ -208,6 +214,8 @@ class Steps:
         count = parent.step_counts.get(name, 0) + 1
         self._requested[name] = max(count, self._requested.get(name, 0))
         identity = name, count
+        if is_once:
+            _count_at_most_once(parent)
         try:
             if self._confirmed_at is None:
                 await self._wait_for_load(step)

@@ -20,6 +20,7 @@ from limpet._errors import AppError
 from limpet._stored import Stored
 from limpet.pydantic_ai._chat_request import ChatRequest, Id, MessagesRequest, parse_request
 from limpet.pydantic_ai._history import History, TurnRun, refuse_results
+from limpet.pydantic_ai._json import for_page
 from limpet.pydantic_ai._page import Answer, AnswerWriter, answer_of, approval_id, question_of, show_turn
 from limpet.pydantic_ai._run import RunControl
 from limpet.pydantic_ai._turn import UNKNOWN, Json, Turn, find_last_results
@@ -82,7 +83,7 @@ class Chat(Stored[S]):
         run, answer = await (self._begin_turn(request) if request.message else self._continue_turn(request))
         question = question_of(run.turn)
         shown = [message for message in (question, answer.message) if message["parts"]]
-        await self.stream({"type": "turn", "position": run.position, "messages": shown})
+        await self.stream({"type": "turn", "position": run.position, "messages": for_page(shown)})
 
         writer = AnswerWriter(answer, self.run_id, self.stream)
         if error := await self._stream_answer(run, answer, writer):

@@ -119,7 +119,7 @@ class Durability(BaseDurabilityCapability[Any]):
         capabilities: list[AbstractCapability[Any]] = []
         if ctx.root_capability:  # during for_run, it lacks the capabilities of the run
             ctx.root_capability.apply(capabilities.append)
-        run.control = next((one for one in capabilities if isinstance(one, RunControl)), run.control)
+        run.set_control(next((one for one in capabilities if isinstance(one, RunControl)), run.control), ctx.run_id)
         run.tokens = [one.token for one in capabilities if isinstance(one, StopOn)]
         token = _current_run.set(run)
         try:
@@ -134,9 +134,7 @@ class Durability(BaseDurabilityCapability[Any]):
     async def before_run(self, ctx: RunContext[Any]) -> None:
         try:
             await super().before_run(ctx)
-        except UserError as error:
-            if "cancellation_token" not in str(error):
-                raise
+        except UserError:  # the base checks only for a token
             raise UserError(
                 "in a method, a run can't have cancellation_token=token, because a later attempt wouldn't stop at the "
                 "same place: pass capabilities=[limpet.pydantic_ai.StopOn(token)] instead, or use history.run"
@@ -154,11 +152,16 @@ class Durability(BaseDurabilityCapability[Any]):
         return await super().prepare_tools(ctx, _mark_tools(ctx, tool_defs) if self._run else tool_defs)
 
     async def wrap_tool_execute(self, ctx: RunContext[Any], **arguments: Any) -> Any:
-        try:
+        if (run := self._run) is None:
             return await super().wrap_tool_execute(ctx, **arguments)
+        tool: ToolDefinition = arguments["tool_def"]
+        has_step = _HAS_STEP in (tool.metadata or {}) and read_options(tool) is not False
+        try:
+            with contextlib.nullcontext() if has_step else run.watch_steps(tool.name):
+                return await super().wrap_tool_execute(ctx, **arguments)
         except Exception:
-            if self._run:  # an error that ends the run would keep the result of a parallel payment out of the messages
-                await self._run.wait_for_protected()
+            # An error that ends the run would keep the result of a parallel payment out of the messages.
+            await run.wait_for_protected()
             raise
 
     def get_wrapper_toolset(self, toolset: AbstractToolset[Any]) -> AbstractToolset[Any] | None:

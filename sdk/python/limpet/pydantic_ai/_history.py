@@ -41,7 +41,7 @@ from limpet._stored import Stored, state_in_method
 from limpet._stored_list import StoredList
 from limpet._task import current_scope
 from limpet.pydantic_ai._durability import Durability, StopOn
-from limpet.pydantic_ai._run import RunControl
+from limpet.pydantic_ai._run import RunControl, find_begun_tools
 from limpet.pydantic_ai._turn import UNKNOWN, Turn, close_open_calls, decline, find_open_calls, interrupt
 
 T = TypeVar("T")
@@ -143,11 +143,11 @@ class History(StoredList[Turn]):
                 turn.call, turn.answer = self._bound_instance().run_id, None
             else:
                 turn = self._new_turn(position + len(turns))
+            turn.at_most_once_tools = sorted({*turn.at_most_once_tools, *_find_at_most_once_tools(messages)})
             if messages[-1].state == "interrupted":  # nobody may approve the tool calls of a stopped answer
                 messages = messages + close_open_calls(turn.messages + messages, interrupt)
             turn.add_messages(messages)
             turn.set_output(output)
-            turn.at_most_once_tools = sorted({*turn.at_most_once_tools, *_find_used_tools(messages)})
             turns.append(turn)
         if len(turns) == 1:
             await self._store(position, len(self), turns[0])
@@ -270,7 +270,7 @@ class TurnRun:
             earlier = await self._load_earlier_messages()
             options.update(message_history=earlier, event_stream_handler=handle_events)
             with capture_run_messages() as captured:
-                result = await self._run_agent(options, captured, can_wait)
+                result = await self._run_agent(options, control, can_wait)
         except Exception:
             self._keep_unfinished(earlier, captured, control.begun)
             raise
@@ -281,17 +281,16 @@ class TurnRun:
         finally:
             self.turn.at_most_once_tools = sorted({*self.turn.at_most_once_tools, *control.begun})
 
-    async def _run_agent(
-        self, options: dict[str, Any], captured: list[ModelMessage], can_wait: bool
-    ) -> AgentRunResult[Any]:
+    async def _run_agent(self, options: dict[str, Any], control: RunControl, can_wait: bool) -> AgentRunResult[Any]:
         if can_wait:
             extended = dict(options)
             extended["output_type"] = [options.get("output_type") or self._agent.output_type, DeferredToolRequests]
             try:
                 return await self._agent.run(self._prompt, **extended)
-            except UserError as error:
-                # An agent with output validators refuses another output type at once. No public member reveals them.
-                if captured or "has output validators" not in error.message:
+            except UserError:
+                # An agent with output validators refuses another output type, and no public member reveals them.
+                # Nothing has run yet, and the library repeats any other refusal of the arguments.
+                if control.is_accepted:
                     raise
         return await self._agent.run(self._prompt, **options)
 
@@ -383,9 +382,15 @@ def _split_into_turns(messages: Sequence[ModelMessage]) -> list[list[ModelMessag
     return turns
 
 
-def _find_used_tools(messages: Sequence[ModelMessage]) -> set[str]:
-    results = (part for message in messages for part in message.parts if isinstance(part, ToolReturnPart))
-    return {result.tool_name for result in results if result.outcome not in ("denied", "skipped")}
+def _find_at_most_once_tools(messages: Sequence[ModelMessage]) -> set[str]:
+    """Returns the tools that have begun an at-most-once step. Any tool of an unknown run may have done so."""
+    tools: set[str] = set()
+    for message in messages:
+        if (begun := find_begun_tools(message.run_id)) is None:
+            results = (part for part in message.parts if isinstance(part, ToolReturnPart))
+            begun = [result.tool_name for result in results if result.outcome not in ("denied", "skipped")]
+        tools.update(begun)
+    return tools
 
 
 def _answers_open_calls(message: ModelMessage, turn: Turn) -> bool:

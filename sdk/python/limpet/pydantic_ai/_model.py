@@ -40,6 +40,7 @@ from pydantic_ai.usage import RequestUsage
 from limpet._threads import finish
 from limpet.pydantic_ai._events import EventReader, EventWriter, dump_response, load_response
 from limpet.pydantic_ai._failures import AgentStepError, Json, dump_error, load_error
+from limpet.pydantic_ai._json import escape, unescape
 from limpet.pydantic_ai._run import Run
 
 Emit = Callable[[Json | str], None]
@@ -210,7 +211,8 @@ class _Request:
             return None
         outcome: Json = {}
         try:
-            async for item in self._items:
+            async for stored in self._items:
+                item: Json | str = unescape(stored)
                 if isinstance(item, dict) and item.keys() & {"value", "stopped", "error"}:
                     outcome = item
                     continue
@@ -243,7 +245,7 @@ class _Request:
             self.stop()
         try:
             while (item := await queue.get()) is not None:
-                yield item
+                yield escape(item)
         finally:
             stop.cancel()
             if not sender.done():
@@ -260,7 +262,7 @@ class _Request:
         else:
             raise asyncio.CancelledError
         self._is_unfinished = False
-        yield outcome
+        yield escape(outcome)
 
     async def _send_in_task(self, emit: Emit) -> Any:
         _sending.set(self._run)

@@ -5,7 +5,6 @@ import contextlib
 import copy
 import dataclasses
 import json
-import re
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Literal
 
@@ -31,15 +30,14 @@ from pydantic_ai.usage import RunUsage
 from limpet._base import _log
 from limpet._errors import STATE_LIMIT, StateError, StepInterrupted
 from limpet._instances._step_api import step_id
+from limpet._task import current_scope
 from limpet.pydantic_ai._failures import AgentStepError, Json, dump_error, load_error
-from limpet.pydantic_ai._run import Run, begun_in_current_step
+from limpet.pydantic_ai._json import escape, unescape
+from limpet.pydantic_ai._run import Run
 
 Options = Mapping[str, bool]
 Operation = DurableOperation[Any, Any, Any]
 FindRun = Callable[[RunContext[Any]], Run | None]
-
-# Pydantic AI turns a tool's timeout, and an MCP client's lost answer, into a `ModelRetry` with such a message.
-_LOST_ANSWER = re.compile("timed out|^connection closed", re.IGNORECASE)
 
 
 def read_options(tool: ToolDefinition) -> Options | Literal[False]:
@@ -62,10 +60,14 @@ class StepBackend(DurableOperationBackend[Options]):
     """The base for callbacks would hide an operation's parameters, which have the ID of the tool call."""
 
     def __init__(self, find_run: FindRun) -> None:
-        self._find_run = find_run
+        self.find_run = find_run
+        self.validations: dict[str, Operation] = {}  # of dynamic toolsets, by their IDs
 
     def bind(self, operation: Operation) -> "_BoundOperation":
-        return _BoundOperation(operation, self._find_run)
+        match operation.operation_id:
+            case ToolsetValidateToolArgumentsId(toolset_kind="dynamic", toolset_id=toolset):
+                self.validations[toolset] = operation
+        return _BoundOperation(operation, self)
 
     def config_for_tool(self, operation: Operation, *, tool: object | None, tool_name: str) -> Options | Literal[False]:
         return read_options(tool.tool_def) if isinstance(tool, ToolsetTool) else {}
@@ -77,12 +79,12 @@ class StepBackend(DurableOperationBackend[Options]):
 @dataclasses.dataclass
 class _BoundOperation:
     operation: Operation
-    find_run: FindRun
+    backend: StepBackend
 
     async def __call__(self, params: Any, *, config: object | None = None) -> Any:
         operation = self.operation
         ctx: RunContext[Any] = params.ctx if hasattr(params, "ctx") else params.run_context
-        if (run := self.find_run(ctx)) is None:
+        if (run := self.backend.find_run(ctx)) is None:
             return await operation.handler(params)
         is_tool = isinstance(operation.operation_id, ToolsetCallToolId)
         is_once = is_tool and isinstance(config, Mapping) and bool(config.get("at_most_once"))
@@ -92,33 +94,36 @@ class _BoundOperation:
 
         async def execute() -> Any:
             nonlocal original, own_id
-            own_id, own_params = step_id(), params
+            own_id, own_params, scope = step_id(), params, current_scope()
+            assert scope
+            if is_once and (refusal := await self._check_arguments(params)):
+                return escape({"value": operation.result_codec.dump(refusal), "is_refused": True})
             outcome: Json = {}
             if is_tool:  # with a copy, the usage of a sub-agent can be told from the usage of parallel tools
                 before, usage = copy.copy(ctx.usage), copy.copy(ctx.usage)
                 own_params = dataclasses.replace(params, ctx=dataclasses.replace(ctx, usage=usage))
             try:
-                with durable_unit_scope():
+                with durable_unit_scope(), run.watch_steps(params.name, scope) if is_tool else contextlib.nullcontext():
                     outcome["value"] = operation.result_codec.dump(await operation.handler(own_params))
             except Exception as error:
                 original, outcome["error"] = error, dump_error(error)
-            if is_once and (reason := self._find_doubt(outcome.get("value", {}))):
-                outcome["value"] |= _report_unknown(run, params.name, own_id, reason)
-            if begun := begun_in_current_step():
-                outcome["begun"] = list(begun)
+            if is_once and (failure := _describe_retry(outcome.get("value", {}))):
+                outcome["value"] |= _report_unknown(run, params.name, own_id, f"has failed ({failure:.2000})")
+            if is_tool and scope.at_most_once_steps:
+                outcome["has_once_steps"] = True
             if is_tool and usage != before:
                 outcome["usage"] = JSON_CODEC.dump(RunUsage, usage - before)
             if "error" in outcome and not is_once:
                 raise AgentStepError(outcome["error"]["reason"], outcome) from original
-            return outcome
+            return escape(outcome)
 
         await run.settle(run.failed_requests)  # a hook has answered in the place of the model
         if is_once:
-            run.note_begun([params.name])
+            run.control.begun.append(params.name)
         outcome: Json
         try:
             step = run.call.step(name, execute, at_most_once=is_once)
-            outcome = await (_protect(run, step) if is_once else step)
+            outcome = unescape(await (_protect(run, step) if is_once else step))
         except AgentStepError as failure:
             outcome = run.failed_operations[name] = json.loads(failure.outcome)
         except StepInterrupted as interruption:
@@ -127,25 +132,29 @@ class _BoundOperation:
             if not (is_once and own_id and error.code == STATE_LIMIT):
                 raise
             # A later attempt finds the step interrupted, so this attempt must take the same path.
-            outcome = {"value": _report_unknown(run, params.name, own_id, f"has too large a result ({error})")}
+            outcome = {"value": _report_unknown(run, params.name, own_id, "was interrupted", f" ({error})")}
         record_durable_unit(executed=bool(own_id))
-        run.note_begun(outcome.get("begun", []))
+        if "has_once_steps" in outcome and not own_id:
+            run.control.begun.append(params.name)
         if "usage" in outcome:
             ctx.usage.incr(JSON_CODEC.load(RunUsage, outcome["usage"]))
         if "error" in outcome:
             raise original or load_error(outcome["error"])
-        if is_once and outcome["value"]["kind"] == "approval_required":
-            run.forget_begun(params.name)
+        if is_once and ("is_refused" in outcome or outcome["value"]["kind"] == "approval_required"):
+            run.control.begun.remove(params.name)
         return operation.result_codec.load(outcome["value"])
 
-    def _find_doubt(self, result: Json) -> str | None:
-        """Describes a failure after which the model would be told to retry, although the tool may have paid."""
-        match self.operation.operation_id, result:
-            case _, {"kind": "model_retry", "message": message} if _LOST_ANSWER.search(message):
-                return f"has got no answer ({message})"
-            # In a dynamic toolset, this error can also be about the arguments, before the tool has begun.
-            case ToolsetCallToolId(toolset_kind="function"), {"kind": "validation_error", "title": title}:
-                return f"has raised a ValidationError for {title}"
+    async def _check_arguments(self, params: Any) -> Any:
+        """Returns the error about invalid arguments, if there is one.
+
+        A dynamic toolset checks them only in the tool call, where their error would look like the tool's own error.
+        """
+        match self.operation.operation_id:
+            case ToolsetCallToolId(toolset_kind="dynamic", toolset_id=toolset):
+                # After valid arguments, the library raises an error if the tool has no `args_validator`.
+                with durable_unit_scope(), contextlib.suppress(Exception):
+                    result = await self.backend.validations[toolset].handler(params)
+                    return result if result.kind == "validation_error" else None
         return None
 
     def _describe(self, params: Any, ctx: RunContext[Any]) -> str:
@@ -185,14 +194,27 @@ async def _protect(run: Run, step: Coroutine[Any, Any, Json]) -> Json:
         run.protected.remove(task)
 
 
-def _report_unknown(run: Run, tool: str, step: str, reason: str) -> Json:
+def _describe_retry(result: Json) -> str | None:
+    """Describes an error after which the model would be told to call the tool again.
+
+    The tool may have paid, because Pydantic AI also raises `ModelRetry` for a timeout and for a lost MCP connection.
+    """
+    match result:
+        case {"kind": "model_retry", "message": message}:
+            return f"ModelRetry: {message}"
+        case {"kind": "validation_error", "title": title}:
+            return f"ValidationError for {title}"
+    return None
+
+
+def _report_unknown(run: Run, tool: str, step: str, reason: str, log_detail: str = "") -> Json:
     """Logs an at-most-once tool whose outcome is unknown, and returns the result for the model."""
     _log.warning(
-        f"the tool {tool!r} {reason}, in call {run.call.id}, and doesn't run again: "
+        f"the tool {tool!r} {reason}{log_detail}, in call {run.call.id}, and doesn't run again: "
         f"check whether its step with the ID {step} took effect"
     )
     result = (
-        "The outcome is unknown: this tool call was interrupted, and may or may not have taken effect. "
+        f"The outcome is unknown: this tool call {reason}, and may or may not have taken effect. "
         f"Do not repeat the call. Tell the user that it must be checked, with the step ID {step}."
     )
     return {"kind": "tool_return", "result": result}

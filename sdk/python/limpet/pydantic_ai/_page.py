@@ -14,6 +14,7 @@ from pydantic_ai.ui import NativeEvent
 from pydantic_ai.ui.vercel_ai import VercelAIAdapter, VercelAIEventStream
 from pydantic_ai.ui.vercel_ai.response_types import BaseChunk
 
+from limpet.pydantic_ai._json import for_page
 from limpet.pydantic_ai._turn import DECLINED, NOT_FINISHED, Json, Turn
 
 _OPEN_STATES = ("input-streaming", "input-available", "approval-requested", "approval-responded")
@@ -172,7 +173,7 @@ class AnswerWriter:
                     self._is_in_step = True
                     await self._send(chunk)
                 case "finish":
-                    self.finish_chunk = chunk
+                    self.finish_chunk = for_page(chunk)
                 case "finish-step" | "error" | "abort" | "done":
                     pass
                 case _:
@@ -190,7 +191,7 @@ class AnswerWriter:
             await self._send(*self._answer.end_texts(), {"type": "finish-step"})
 
     async def _send(self, *chunks: Json) -> None:
-        for chunk in chunks:
+        for chunk in map(for_page, chunks):
             self._answer.apply(chunk)
             if chunk["type"] == "text-start":
                 self._text_id = chunk["id"]
@@ -205,7 +206,7 @@ def approval_id(run_id: str, tool_call_id: str) -> str:
 
 def show_turn(turn: Turn, *, is_last: bool) -> list[Json]:
     """Returns the user message and the assistant message of a turn, as far as they have content."""
-    question, answer = question_of(turn), answer_of(turn)
+    question, answer = for_page([question_of(turn), answer_of(turn)])
     if not is_last:  # the next turn has declined the open calls
         for part in answer["parts"]:
             if part.get("state") == "approval-requested":
@@ -241,7 +242,7 @@ def answer_of(turn: Turn) -> Json:
             del part["approval"]
         elif "approval" in part:
             part["approval"]["id"] = approval_id(turn.call, part["toolCallId"])
-    return {"id": turn.answer_id, "role": "assistant", "parts": parts}
+    return {"id": turn.answer_id, "role": "assistant", "parts": for_page(parts)}
 
 
 def _dump(messages: list[ModelMessage], role: str) -> list[Json]:

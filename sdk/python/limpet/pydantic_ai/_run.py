@@ -6,6 +6,7 @@ failed step again, with a function that returns the error as a value. The code c
 """
 
 import asyncio
+import contextlib
 import hashlib
 import uuid
 import weakref
@@ -14,7 +15,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from pydantic_ai import CancellationToken
+from pydantic_ai import CancellationToken, RunContext
 from pydantic_ai.capabilities import AbstractCapability
 from pydantic_ai.exceptions import UserError
 
@@ -22,16 +23,22 @@ from limpet._errors import NonRetryableError
 from limpet._instances._current_call import current_call
 from limpet._instances._steps import method_of
 from limpet._task import Scope, StepScope, current_scope
+from limpet.pydantic_ai._json import escape
 
 _MAX_NAME_BYTES = 256
 
 
 @dataclass(eq=False)
 class RunControl(AbstractCapability[Any]):
-    """Stops the run that has it in `capabilities=`, and lists the run's at-most-once tools that have begun."""
+    """Stops the run that has it in `capabilities=`, and lists the run's tools that have begun an at-most-once step."""
 
     begun: list[str] = field(default_factory=list)
     stopped: asyncio.Event = field(default_factory=asyncio.Event)
+    is_accepted: bool = False  # true once the library has accepted the run's arguments
+
+    async def for_run(self, ctx: RunContext[Any]) -> "RunControl":
+        self.is_accepted = True
+        return self
 
     def stop(self) -> None:
         """Ends the current request to the model, or else the next one. The run then raises `RunCancelled`."""
@@ -45,7 +52,7 @@ class _ScopeRuns:
     ids: Counter[str] = field(default_factory=Counter)  # by the name of the agent
     labels: Counter[str] = field(default_factory=Counter)
     active: list["Run"] = field(default_factory=list)
-    begun: list[str] = field(default_factory=list)
+    controls: list[tuple[str | None, RunControl]] = field(default_factory=list)  # with the IDs of their runs
     # Pairs of an agent's name and a prompt's digest.
     prompts: set[tuple[str, str]] = field(default_factory=set)
     replaced_prompts: set[tuple[str, str]] = field(default_factory=set)  # stored for a run that now has another prompt
@@ -73,11 +80,12 @@ def next_run_id(scope: Scope, agent: str) -> str:
     return str(uuid.uuid5(uuid.UUID(scope.task.call_id), f"run {prefix}{ids[agent]}:{agent}"))
 
 
-def begun_in_current_step() -> list[str]:
-    """Returns the at-most-once tools that the sub-agents of the current step have begun."""
+def find_begun_tools(run_id: str | None) -> list[str] | None:
+    """Returns `RunControl.begun` of a run of the current method, or None if the method has had no such run."""
     scope = current_scope()
     assert scope
-    return _runs_of(scope).begun
+    controls = [control for known, control in _runs_of(scope).controls if known == run_id]
+    return [tool for control in controls for tool in control.begun] if controls else None
 
 
 def _digest(text: str) -> str:
@@ -156,7 +164,7 @@ class Run:
 
         for name in list(failed):
             if name in failed:  # a parallel tool may have settled the step
-                await self.call.step(name, identity, failed.pop(name))
+                await self.call.step(name, identity, escape(failed.pop(name)))
 
     async def wait_for_protected(self) -> None:
         """Returns after the running at-most-once tools have passed on their results. A tool never waits for itself."""
@@ -164,19 +172,23 @@ class Run:
             await asyncio.wait(self.protected)
             await asyncio.sleep(0)
 
-    def note_begun(self, tools: list[str]) -> None:
-        for begun in self._begun_lists():
-            begun.extend(tools)
+    def set_control(self, control: RunControl, run_id: str | None) -> None:
+        self.control = control
+        self._siblings.controls.append((run_id, control))
 
-    def forget_begun(self, tool: str) -> None:
-        for begun in self._begun_lists():
-            begun.remove(tool)
+    @contextlib.contextmanager
+    def watch_steps(self, tool: str, scope: Scope | None = None) -> Iterator[None]:
+        """Lists the tool as begun if `scope` takes an at-most-once step during the block.
 
-    def _begun_lists(self) -> Iterator[list[str]]:
-        """Yields the list of this run, and the list of the step in which it is a sub-agent."""
-        yield self.control.begun
-        if isinstance(self._scope, StepScope):
-            yield self._siblings.begun
+        The default is the run's scope. There, the step can also belong to a parallel tool, which is in the same turn.
+        """
+        scope = scope or self._scope
+        before = scope.at_most_once_steps
+        try:
+            yield
+        finally:
+            if scope.at_most_once_steps > before:
+                self.control.begun.append(tool)
 
     def describe(self) -> list[Any]:
         """Returns the data with which `check_same` recognizes this run in a later attempt."""

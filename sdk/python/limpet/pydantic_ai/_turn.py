@@ -20,6 +20,7 @@ from pydantic_ai.messages import (
 )
 
 from limpet._base import _log
+from limpet.pydantic_ai._json import escape, unescape
 from limpet.pydantic_ai._shortening import shorten
 
 Json = dict[str, Any]
@@ -48,7 +49,7 @@ class Turn(BaseModel):
     answer_id: str
     """The IDs of the page's two messages."""
     at_most_once_tools: list[str] = []
-    """The at-most-once tools that have begun. `History.add` can't recognize them, so it lists all used tools."""
+    """The tools that have begun an at-most-once step: their own step, or an inner step."""
     is_unanswered: bool = False
     """True if an error or a stop came before the model answered the last messages."""
     waiting_json: Json | None = None
@@ -57,7 +58,7 @@ class Turn(BaseModel):
     @property
     def messages(self) -> list[ModelMessage]:
         """A copy of the turn's messages."""
-        return ModelMessagesTypeAdapter.validate_json(json.dumps(self.messages_json))
+        return ModelMessagesTypeAdapter.validate_json(json.dumps(unescape(self.messages_json)))
 
     @property
     def prompt(self) -> str | Sequence[UserContent] | None:
@@ -70,12 +71,12 @@ class Turn(BaseModel):
         """The tool calls that wait for an approval or a result. Only the last turn can get these."""
         if self.waiting_json is None:  # `History.add` may have stored messages without a run's output
             return DeferredToolRequests(approvals=find_open_calls(self.messages))
-        return _REQUESTS.validate_python(self.waiting_json)
+        return _REQUESTS.validate_python(unescape(self.waiting_json))
 
     def set_output(self, output: object) -> None:
         self.waiting_json = None
         if isinstance(output, DeferredToolRequests):
-            self.waiting_json = _REQUESTS.dump_python(output, mode="json", fallback=_describe)
+            self.waiting_json = escape(_REQUESTS.dump_python(output, mode="json", fallback=_describe))
 
     def add_messages(self, messages: Sequence[ModelMessage]) -> None:
         for message in messages:
@@ -85,7 +86,7 @@ class Turn(BaseModel):
             except ValueError as error:
                 _log.warning(f"the history shortens a message that it can't store: {error!s:.300}")
                 text = ModelMessagesTypeAdapter.dump_json(shorten([message]), fallback=_describe)
-            self.messages_json += json.loads(text)
+            self.messages_json += escape(json.loads(text))
 
     def messages_for_model(self) -> list[ModelMessage]:
         """Shortens unanswered messages, because content that the provider refuses would fail each later turn."""
