@@ -133,7 +133,8 @@ export interface Call<Result> extends AsyncIterable<Chunk> {
   cancel(): Promise<void>;
 }
 
-type Json = string | number | boolean | null | undefined | readonly Json[] | { readonly [name: string]: Json };
+type Json = string | number | boolean | null | undefined | (JsonContainer & { toJSON?: never });
+type JsonContainer = readonly Json[] | { readonly [name: string]: Json };
 
 /** AsJson is the type that a value has after it was sent as JSON. For example, a Date becomes a string. */
 // Without the case Json, the compiler gives up on recursive types such as the AI SDK's UIMessage.

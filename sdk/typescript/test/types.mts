@@ -271,3 +271,17 @@ sites.createUrl('k', 'other', { user: 'ada' });
 sites.createUrl('k', 'web', {});
 // @ts-expect-error: the class has no ports
 workspaces.createTicket('k', { user: 'ada', ports: ['web'] });
+
+// A result has the type of its toJSON, also if its other members are plain JSON.
+declare class Path extends Array<string> {
+  toJSON(): string;
+}
+declare class Files extends Stateful {
+  path(): Path;
+  entry(): { path: Path; at: Date & { brand: 'time' }; price: { cents: number } & { toJSON(): string } };
+}
+const files = app.stateful(Files).key('k');
+expectType<string>()(await files.path());
+expectType<string>()((await files.entry()).path);
+expectType<string>()((await files.entry()).at);
+expectType<string>()((await files.entry()).price);
