@@ -285,7 +285,8 @@ export class Hooks {
       const result = await new Promise<Awaited<T>>((resolve, giveUp) => {
         entry.running = { patienceSeconds: isHook ? stalledHookSeconds : code.timeoutSeconds, giveUp };
         const running = Promise.resolve(scope.run(fn));
-        running.then((value) => resolve(scope.afterReturn ? scope.afterReturn().then(() => value) : value), giveUp);
+        // If resolve got the promise of afterReturn, giveUp would have no effect.
+        running.then((value) => scope.afterReturn?.().then(() => resolve(value)) ?? resolve(value), giveUp);
         entry.folder?.keepFor(running);
       });
       scope.hasReturned = true;

@@ -177,6 +177,29 @@ test('a reader that leaves during a tool lets the tool finish', async (t) => {
   assert.deepEqual([shop.amounts, shop.model.requests.length], [[1], 1]);
 });
 
+test("a tool that never ends doesn't block its key after the method has returned", async (t) => {
+  t.mock.timers.enable({ apis: ['setInterval', 'Date'] });
+  const shop = new Shop();
+  const started = new Gate();
+  shop.afterPayment = () => [started.open(), forever()][1];
+  const { key, run } = serve(t, async (_, argument) => {
+    if (argument === 'next') return 'served';
+    void streamText({ ...durable(shop.agent), prompt }).consumeStream();
+    return started.opened;
+  });
+  const call = await key.run.start('');
+  await started.opened.then(settle);
+  await call.cancel();
+  let result: unknown;
+  void run('next').then((value) => (result = value));
+  for (const ms of [0, 1000, 3_600_000]) {
+    assert.equal(result, undefined);
+    t.mock.timers.tick(ms);
+    await settle();
+  }
+  assert.equal(result, 'served');
+});
+
 const schema = z.object({ n: z.number() });
 const objectWays: Record<string, (model: FakeModel) => Promise<unknown>> = {
   'Output.object': async (model) =>
