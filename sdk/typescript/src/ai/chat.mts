@@ -8,6 +8,7 @@ import { applyAnswers, type ChatRequest, check, checkRequest, optional, toUserMe
 import { type AgentSettings, checkSettings } from './durable.mjs';
 import { type Draft, History, ownerOf, storeTurn } from './history.mjs';
 import { type Owner, Run } from './owner.mjs';
+import { forPage } from './packing.mjs';
 import { declineTurn, newTurn, showTurn, type Turn, unpackTurn } from './turn.mjs';
 
 /** ChatPage is the result of `Chat.messages`. */
@@ -61,7 +62,7 @@ export abstract class Chat<State extends object = object> extends Stored<State> 
       const draft = await this.#beginTurn(owner, checkRequest(request), agent);
       const { position } = draft;
       const earlier = await history._messagesBefore(position);
-      void this.stream({ type: 'turn', position, messages: showTurn(draft.turn) });
+      void this.stream({ type: 'turn', position, messages: forPage(showTurn(draft.turn)) });
       const run = new Run(owner, agent.abortSignal ? AbortSignal.any([stop.signal, agent.abortSignal]) : stop.signal);
       const { turn, failure, finish } = await new Answer(run, agent, draft.turn, this.#createSender()).generate(
         earlier,
@@ -90,7 +91,7 @@ export abstract class Chat<State extends object = object> extends Stored<State> 
     const turns: ChatPage['turns'] = [];
     let bytes = 0;
     for await (const [position, turn] of this.#readBackwards(range?.before ?? length)) {
-      const messages = showTurn(position < length - 1 ? declineTurn(turn) : turn);
+      const messages = forPage(showTurn(position < length - 1 ? declineTurn(turn) : turn));
       bytes += Buffer.byteLength(JSON.stringify(messages));
       if (turns.length > 0 && bytes > maxPageBytes) break;
       if (turns.unshift({ position, call: turn.call, messages }) === maxPageTurns) break;
@@ -162,7 +163,7 @@ export abstract class Chat<State extends object = object> extends Stored<State> 
     return (chunk) => {
       if (chunk.type === 'text-start') textId = chunk.id;
       const isPlain = chunk.type === 'text-delta' && chunk.id === textId && !chunk.providerMetadata;
-      void this.stream(isPlain ? chunk.delta : chunk);
+      void this.stream(isPlain ? chunk.delta : forPage(chunk));
     };
   }
 }

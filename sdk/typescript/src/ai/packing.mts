@@ -56,6 +56,11 @@ export function asJson<T>(value: T): T {
   return JSON.parse(JSON.stringify(value));
 }
 
+/** forPage is like asJson, but adds a dollar sign to each key for bytes, which Limpet refuses to send. A model can choose it. */
+export function forPage<T>(value: T): T {
+  return JSON.parse(JSON.stringify(value).replace(/(?<=[{,]")(?=\$limpet\.bytes":)/g, () => '$'));
+}
+
 function hasHalf(text: string): boolean {
   return /\p{Cs}/u.test(text);
 }

@@ -57,7 +57,12 @@ export function wrapTool(
   tool: Tool,
   findRun: (options: { messages: ModelMessage[] }) => Run | undefined,
 ): Tool {
-  if (typeof tool.execute !== 'function') return tool;
+  const { needsApproval } = tool;
+  const approval =
+    typeof needsApproval === 'function'
+      ? { needsApproval: wrapApproval(needsApproval.bind(tool), findRun) }
+      : undefined;
+  if (typeof tool.execute !== 'function') return approval ? copyWith(tool, approval) : tool;
   const original = (tool.execute as Execute).bind(tool);
   // The AI SDK must know at once whether results are preliminary, also if a stored result replaces the function.
   const isGenerator = Object.prototype.toString.call(tool.execute) === '[object AsyncGeneratorFunction]';
@@ -69,9 +74,7 @@ export function wrapTool(
     const calling = run.track(call.execute(modeOf(tool)));
     return results ? results.read(calling) : calling;
   };
-  const { needsApproval } = tool;
-  if (typeof needsApproval !== 'function') return copyWith(tool, { execute });
-  return copyWith(tool, { execute, needsApproval: wrapApproval(needsApproval.bind(tool), findRun) });
+  return copyWith(tool, { execute, ...approval });
 }
 
 /** StoredOutcome is the value of a tool's step. `once` names the tools whose at-most-once steps have begun inside it. */

@@ -565,6 +565,29 @@ test('odd metadata is refused before a payment, or stored with it', async (t) =>
   }
 });
 
+for (const way of ['chat', 'history.run']) {
+  test(`a page gets a turn of ${way} whose tool has the key for bytes in its input and output`, async (t) => {
+    const odd = { list: [{ '$limpet.bytes': '!' }] };
+    const model = new FakeModel(({ hasResults }) => (hasResults ? ['ok'] : [callOf('echo', 'c1', odd)]));
+    const echo = tool({ inputSchema: z.any(), execute: async (input) => input });
+    const { key, send } = serveChat(t, { model, tools: { echo }, stopWhen: isStepCount(2) });
+    await (way === 'chat' ? send(say('u1')) : key.remind());
+    const part = (await key.messages()).turns.at(-1)?.messages[1]?.parts[1] as { input: unknown; output: unknown };
+    const shown = { list: [{ '$$limpet.bytes': '!' }] };
+    assert.deepEqual([part.input, part.output], [shown, shown]);
+    assert.deepEqual(model.results, [{ type: 'json', value: odd }]);
+  });
+}
+
+test("a later attempt gets the stored decision for a page's tool", async (t) => {
+  const shop = new Shop();
+  shop.model.script = () => [callOf('locate', 'c0'), callOf('pay', 'c1', { amount: 1 })];
+  const locate = { inputSchema: z.object({}), needsApproval: () => shop.payments.length === 0 };
+  const { send, cluster } = serveChat(t, { ...shop.agent, tools: { ...shop.agent.tools, locate } });
+  cluster.killWorkerAfterStep('tool pay c1');
+  assert.deepEqual((await send(say('u1'))).shown, ['u1', 'c0 approval-requested', 'c1 output-available']);
+});
+
 const refusedParts = {
   file: { type: 'file' as const, mediaType: 'application/zip', url: 'data:application/zip;base64,AAEC' },
   'long text': { type: 'text' as const, text: 'x'.repeat(100_000) },
