@@ -486,6 +486,25 @@ async def test_bad_metadata_is_refused_before_the_first_request(options: object)
     assert model.requests == 0
 
 
+@pytest.mark.parametrize("metadata", [{"at_most_once": True}, {"Limpet": {"at_most_once": True}}])
+async def test_at_most_once_in_another_place_is_refused(metadata: Any) -> None:
+    agent = Agent(model := Model(), tools=[Bank().tool(metadata)], capabilities=[Durability()])
+    with pytest.raises(limpet.CallError, match='outside of the key "limpet"'):
+        await call(output_of(agent))
+    assert model.requests == 0
+
+
+async def test_a_tool_that_changes_the_state_learns_the_remedy() -> None:
+    agent = Agent(Model("book"), capabilities=[Durability()])
+
+    @agent.tool
+    async def book(ctx: RunContext[Any], amount: int) -> None:
+        ctx.deps.state["amount"] = amount
+
+    with pytest.raises(limpet.CallError, match='needs metadata={"limpet": False}'):
+        await call(lambda instance: agent.run("go", deps=instance))
+
+
 async def test_a_tool_call_can_have_any_id() -> None:
     def answer(messages: list[ModelMessage], info: AgentInfo) -> ModelResponse:
         ids = ["é" * 900 + "a", "é" * 900 + "b", "\0"] if len(messages) < 4 else []  # the second answer repeats them

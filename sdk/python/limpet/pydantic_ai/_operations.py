@@ -27,7 +27,6 @@ from pydantic_ai.exceptions import UserError
 from pydantic_ai.toolsets import ToolsetTool
 from pydantic_ai.usage import RunUsage
 
-from limpet._base import _log
 from limpet._errors import STATE_LIMIT, StateError, StepInterrupted
 from limpet._instances._step_api import step_id
 from limpet._task import current_scope
@@ -42,7 +41,14 @@ FindRun = Callable[[RunContext[Any]], Run | None]
 
 def read_options(tool: ToolDefinition) -> Options | Literal[False]:
     """Returns the tool's metadata for Limpet. False means that the tool takes no step."""
-    match (tool.metadata or {}).get("limpet", {}):
+    metadata = tool.metadata or {}
+    tables = [metadata, *(value for value in metadata.values() if isinstance(value, Mapping))]
+    if "limpet" not in metadata and any("at_most_once" in table for table in tables):
+        raise UserError(
+            f'the metadata of the tool {tool.name!r} has "at_most_once" outside of the key "limpet", so the tool could '
+            'run twice: write metadata={"limpet": {"at_most_once": True}}'
+        )
+    match metadata.get("limpet", {}):
         case False:
             return False
         case {"at_most_once": bool(is_once), **others} if not others:
@@ -129,6 +135,9 @@ class _BoundOperation:
         except StepInterrupted as interruption:
             outcome = {"value": _report_unknown(run, params.name, interruption.step_id, "was interrupted")}
         except StateError as error:
+            if is_tool and error.code != STATE_LIMIT:
+                advice = 'A tool that changes the state needs metadata={"limpet": False}'
+                raise StateError(f"{error}. {advice}", error.code) from error
             if not (is_once and own_id and error.code == STATE_LIMIT):
                 raise
             # A later attempt finds the step interrupted, so this attempt must take the same path.
@@ -209,7 +218,7 @@ def _describe_retry(result: Json) -> str | None:
 
 def _report_unknown(run: Run, tool: str, step: str, reason: str, log_detail: str = "") -> Json:
     """Logs an at-most-once tool whose outcome is unknown, and returns the result for the model."""
-    _log.warning(
+    run.warn(
         f"the tool {tool!r} {reason}{log_detail}, in call {run.call.id}, and doesn't run again: "
         f"check whether its step with the ID {step} took effect"
     )

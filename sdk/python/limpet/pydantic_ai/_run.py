@@ -127,6 +127,10 @@ class Run:
     def __exit__(self, *_: object) -> None:
         self._siblings.active.remove(self)
 
+    def warn(self, message: str) -> None:
+        assert self._scope.task
+        self._scope.task.warn(message)
+
     @property
     def is_active(self) -> bool:
         return self._scope.is_open and self in self._siblings.active

@@ -1,6 +1,6 @@
 import type { ModelMessage, Tool, ToolExecutionOptions } from 'ai';
 import { invalid, isObject, show } from '../base/options.js';
-import { AppError, isError, reasonOf, StateError, StepInterrupted } from '../errors.js';
+import { AppError, isError, NonRetryableError, reasonOf, StateError, StepInterrupted } from '../errors.js';
 import { currentStep, type StepScope } from '../scope.js';
 import { wrapApproval } from './approvals.mjs';
 import { Channel } from './channel.mjs';
@@ -14,13 +14,31 @@ type Execute = (input: unknown, options: Options) => unknown;
 
 /** The mode is a member of the tool, so that it survives `{ ...tool, description }`. */
 const modeKey = Symbol('limpet.mode');
+const unguardedKey = Symbol('limpet.unguarded');
+/** The running steps of tools with atMostOnce. In them, a tool's function may call the function of another such tool. */
+const onceSteps = new WeakSet<object>();
 
 /**
  * atMostOnce returns a copy of a tool that never runs twice for one tool call. If its worker dies before the result is
  * stored, the model is told that the outcome is unknown. A Chat refuses to regenerate a turn in which the tool has begun.
  */
 export function atMostOnce<T extends object>(tool: T): T {
-  return mark(tool, 'atMostOnce');
+  const marked = mark(tool, 'atMostOnce');
+  const unguarded = unguardedOf(marked);
+  const execute: Execute = function (this: unknown, input, options) {
+    const owner = Owner.ambient();
+    if (!owner || onceSteps.has(owner.place)) return unguarded.call(this, input, options);
+    const problem = 'a tool with atMostOnce was called without its step, so it could run twice; use durable(settings)';
+    owner.scope.warn(problem); // The AI SDK passes the error only to the model.
+    throw new NonRetryableError(problem);
+  };
+  return copyWith(marked, { execute: Object.assign(execute, { [unguardedKey]: unguarded }) });
+}
+
+/** unguardedOf returns the user's function of a tool. */
+function unguardedOf(tool: object): Execute {
+  const execute = Reflect.get(tool, 'execute');
+  return execute[unguardedKey] ?? execute;
 }
 
 /**
@@ -63,9 +81,9 @@ export function wrapTool(
       ? { needsApproval: wrapApproval(needsApproval.bind(tool), findRun) }
       : undefined;
   if (typeof tool.execute !== 'function') return approval ? copyWith(tool, approval) : tool;
-  const original = (tool.execute as Execute).bind(tool);
+  const original = unguardedOf(tool).bind(tool);
   // The AI SDK must know at once whether results are preliminary, also if a stored result replaces the function.
-  const isGenerator = Object.prototype.toString.call(tool.execute) === '[object AsyncGeneratorFunction]';
+  const isGenerator = Object.prototype.toString.call(unguardedOf(tool)) === '[object AsyncGeneratorFunction]';
   const execute: Execute = (input, options) => {
     const run = findRun(options);
     if (!run) return original(input, options);
@@ -135,6 +153,9 @@ class ToolCall {
       })) as StoredOutcome;
     } catch (error) {
       if (error instanceof StepInterrupted) return { error: this.#toToolError(error) };
+      if (error instanceof StateError && error.code === 'limpet.bad_state') {
+        error.message += '. A tool that changes the state needs withoutStep';
+      }
       throw error;
     }
     owner.noteBegunOnce(toolCallId, stored.once ?? []);
@@ -147,6 +168,7 @@ class ToolCall {
   async #callInStep(atMostOnce: boolean): Promise<StoredOutcome> {
     const step = currentStep() as StepScope;
     const inner = Owner.of(step);
+    if (atMostOnce) onceSteps.add(step);
     let outcome: StoredOutcome;
     try {
       outcome = { output: packOrKeep(await this.#call((result) => unpack(pack(result)))) };

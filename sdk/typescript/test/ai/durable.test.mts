@@ -444,6 +444,36 @@ test("a sub-agent's other question ends the run, so that the model can't call it
   takeLog(/the run ends/);
 });
 
+test('a tool with atMostOnce refuses to run in a method without durable', async (t) => {
+  const shop = new Shop();
+  const { run, takeLog } = serve(t, async () => (await generateText({ ...shop.agent, prompt })).text);
+  await run();
+  assert.deepEqual(shop.amounts, []);
+  takeLog(/use durable/);
+});
+
+test('a copy of a tool with atMostOnce can call the original function', async (t) => {
+  const shop = new Shop();
+  const { pay } = shop.agent.tools;
+  const logged: typeof pay = { ...pay, execute: (input, options) => pay.execute(input, options) };
+  const { run } = serve(
+    t,
+    async () => (await generateText({ ...durable({ ...shop.agent, tools: { pay: logged } }), prompt })).text,
+  );
+  assert.deepEqual([await run(), shop.amounts], ['done 2', [1]]);
+});
+
+test('a tool that changes the state learns the remedy', async (t) => {
+  const { run, takeLog } = serve(t, async (self) => {
+    const pay = toolOf(async () => {
+      self.state.title = 'paid';
+    });
+    return (await generateText({ ...durable({ ...new Shop().agent, tools: { pay } }), prompt })).text;
+  });
+  await assert.rejects(run(), { reason: /needs withoutStep/ });
+  takeLog(/the run ends/);
+});
+
 test('the only run of a call can have the time in its prompt', async (t) => {
   const shop = new Shop();
   let time = 0;
