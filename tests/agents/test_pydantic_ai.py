@@ -501,7 +501,7 @@ async def test_a_tool_that_changes_the_state_learns_the_remedy() -> None:
     async def book(ctx: RunContext[Any], amount: int) -> None:
         ctx.deps.state["amount"] = amount
 
-    with pytest.raises(limpet.CallError, match='needs metadata={"limpet": False}'):
+    with pytest.raises(limpet.CallError, match=r'needs metadata=."limpet": False'):
         await call(lambda instance: agent.run("go", deps=instance))
 
 
