@@ -192,7 +192,8 @@ class Trial:
         killers = [self.run_in_thread(self.kill_workers), self.run_in_thread(self.kill_leaders)]
         self.await_threads(killers, "the kills", PATIENCE * (self.options.kills + self.options.leader_kills))
         self.is_killing = False
-        self.await_threads(people, "the last turns", PATIENCE)
+        # A call that has lost many workers pauses for up to a minute before its next attempt.
+        self.await_threads(people, "the last turns", 3 * PATIENCE)
         each(self.read_stored_data, self.records.conversations)
         self.cluster.expect_equal_states()
 
