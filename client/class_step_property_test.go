@@ -392,6 +392,7 @@ func TestOtherGeneratedMethodsPayOnce_Release(t *testing.T) {
 }
 
 func checkGeneratedMethods(t *testing.T, isSelected func(seed uint64) bool) {
+	t.Helper()
 	for seed := range uint64(generatedMethods) {
 		if !isSelected(seed) {
 			continue

@@ -93,12 +93,16 @@ func stateKeptFor(d time.Duration) *limpetv1.Commit {
 	return &limpetv1.Commit{Version: "1", KeepMs: d.Milliseconds(), Changes: []*limpetv1.FieldChange{{Name: "n", Value: "1"}}}
 }
 
-// call starts a call of chat.a after which the key leaves its worker.
-func (b *parkingCluster) call(key string) {
+// call starts a call of chat.a for each key, in one command. After its call, a key leaves its worker.
+func (b *parkingCluster) call(keys ...string) {
 	b.t.Helper()
-	b.apply(&limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{TenantId: b.tenant, Runs: []*limpetv1.RunSpec{{
-		RunId: uuid.NewString(), Workflow: "chat.a", Input: []byte(`{"key":"` + key + `"}`), Metadata: []byte(`{"` + limpetv1.MetadataRelease + `":"true"}`),
-	}}}}})
+	c := &limpetv1.TriggerRuns{TenantId: b.tenant}
+	for _, key := range keys {
+		c.Runs = append(c.Runs, &limpetv1.RunSpec{
+			RunId: uuid.NewString(), Workflow: "chat.a", Input: []byte(`{"key":"` + key + `"}`), Metadata: []byte(`{"` + limpetv1.MetadataRelease + `":"true"}`),
+		})
+	}
+	b.apply(&limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: c}})
 }
 
 // serve completes up to limit calls with a commit, and returns their keys. It ends if there is no call for 50 ms.

@@ -96,13 +96,15 @@ func TestBacklogAndNewKeysShareAWorker(t *testing.T) {
 				return state.Cursor{}
 			}
 		})
-		for b.leader().View().CountBacklogKeys() == 0 {
-			time.Sleep(moment)
-		}
+		b.wantAfter(11*time.Second, keyCounts{400, 0, 256 + 32})
 		schedules.Store(true)
+		// The window grows when the leader next counts the waiting keys. With several commands, that could happen between
+		// the calls, and put more timers before the later ones.
+		var keys []string
 		for i := range 400 {
-			b.call("new" + strconv.Itoa(i))
+			keys = append(keys, "new"+strconv.Itoa(i))
 		}
+		b.call(keys...)
 		var timers, calls int
 		work := func(rounds int) { // the worker has ten slots
 			for range rounds {
