@@ -1,11 +1,26 @@
-"""Runs each async test in an event loop of its own."""
+"""Runs each async test in an event loop of its own, and keeps the log lines of earlier tests out of its log."""
 
 import asyncio
 import inspect
+import logging
+from collections.abc import Iterator
 
 import pytest
+from limpet._wire import thread
 
 pytest_plugins = ["pytest_limpet"]
+
+
+@pytest.fixture
+def caplog(caplog: pytest.LogCaptureFixture) -> Iterator[pytest.LogCaptureFixture]:
+    """The library's thread outlives a test. Seconds after the test's node has stopped, its tasks warn of an outage."""
+    earlier = asyncio.all_tasks(thread.wire_loop())
+
+    def is_own(_: logging.LogRecord) -> bool:
+        return not (thread.is_in_loop(thread.wire_loop()) and asyncio.current_task() in earlier)
+
+    with caplog.filtering(is_own):
+        yield caplog
 
 
 @pytest.hookimpl(tryfirst=True)
