@@ -16,10 +16,11 @@ def caplog(caplog: pytest.LogCaptureFixture) -> Iterator[pytest.LogCaptureFixtur
     """The library's thread outlives a test. Seconds after the test's node has stopped, its tasks warn of an outage."""
     earlier = asyncio.all_tasks(thread.wire_loop())
 
-    def is_own(_: logging.LogRecord) -> bool:
-        return not (thread.is_in_loop(thread.wire_loop()) and asyncio.current_task() in earlier)
+    class OwnLines(logging.Filter):
+        def filter(self, record: logging.LogRecord) -> bool:
+            return not (thread.is_in_loop(thread.wire_loop()) and asyncio.current_task() in earlier)
 
-    with caplog.filtering(is_own):
+    with caplog.filtering(OwnLines()):
         yield caplog
 
 
