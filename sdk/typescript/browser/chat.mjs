@@ -20,7 +20,7 @@ import { connect, LimpetError } from './limpet.mjs';
  */
 
 /**
- * LimpetTransport is a ChatTransport. Create it once, outside of components: it remembers what each chat shows.
+ * LimpetTransport is a ChatTransport. Create it once, outside of components: it tracks each chat's turns.
  * @template {UIMessage} [Message=UIMessage]
  */
 export class LimpetTransport {
@@ -411,7 +411,10 @@ class Conversation {
       // After an outage the call may still run, and resumeStream() can return to it.
       const isOutage =
         error instanceof LimpetError && /^limpet\.(unavailable|rate_limited|no_ticket)$/.test(error.code);
-      if (!isOutage && !reader.reading.signal.aborted) [this.#unfinishedRunId, this.#failedRunId] = [undefined, runId];
+      if (!isOutage && !reader.reading.signal.aborted) {
+        this.#unfinishedRunId = undefined;
+        this.#failedRunId = runId;
+      }
       throw error;
     } finally {
       reader.pageSignal?.removeEventListener('abort', stopSoon);

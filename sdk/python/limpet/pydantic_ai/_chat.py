@@ -20,10 +20,10 @@ from limpet._errors import AppError
 from limpet._stored import Stored
 from limpet.pydantic_ai._chat_request import ChatRequest, Id, MessagesRequest, parse_request
 from limpet.pydantic_ai._history import History, TurnRun, refuse_results
-from limpet.pydantic_ai._json import for_page
+from limpet.pydantic_ai._json import Json, for_page
 from limpet.pydantic_ai._page import Answer, AnswerWriter, answer_of, approval_id, question_of, show_turn
 from limpet.pydantic_ai._run import RunControl
-from limpet.pydantic_ai._turn import UNKNOWN, Json, Turn, find_last_results
+from limpet.pydantic_ai._turn import UNKNOWN, Turn, find_last_results
 
 S = TypeVar("S")
 

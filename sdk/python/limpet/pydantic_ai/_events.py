@@ -17,7 +17,7 @@ from pydantic_ai.messages import (
     ToolCallPartDelta,
 )
 
-from limpet.pydantic_ai._failures import Json
+from limpet.pydantic_ai._json import Json
 
 
 def dump_response(response: ModelResponse) -> Json:

@@ -1,14 +1,12 @@
 """Stores the errors of models and tools, which hooks and fallbacks of Pydantic AI can handle."""
 
 import json
-from typing import Any
 
 from pydantic_ai import exceptions
 from pydantic_ai.exceptions import FallbackExceptionGroup, ModelHTTPError
 
 from limpet._instances._step_error import encode_error, rebuild_error
-
-Json = dict[str, Any]
+from limpet.pydantic_ai._json import Json
 
 
 class AgentStepError(Exception):

@@ -306,7 +306,7 @@ class TurnRun:
         return messages
 
     def _keep_unfinished(self, earlier: list[ModelMessage], captured: list[ModelMessage], begun: list[str]) -> None:
-        # The library merges adjacent requests of the history, so their number can't tell where the new ones begin.
+        # The library merges adjacent requests of the history, so counting them can't locate the new messages.
         known = {None, *(message.run_id for message in earlier)}
         start = next((index for index, message in enumerate(captured) if message.run_id not in known), len(captured))
         messages = [message for message in captured[start:] if message.parts]

@@ -6,6 +6,8 @@ from typing import Any
 
 from limpet._base._values import BYTES_MEMBER
 
+Json = dict[str, Any]
+
 _MAX_PAGE_INTEGER = 2**53
 
 

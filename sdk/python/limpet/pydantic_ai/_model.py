@@ -39,8 +39,8 @@ from pydantic_ai.usage import RequestUsage
 
 from limpet._threads import finish
 from limpet.pydantic_ai._events import EventReader, EventWriter, dump_response, load_response
-from limpet.pydantic_ai._failures import AgentStepError, Json, dump_error, load_error
-from limpet.pydantic_ai._json import escape, unescape
+from limpet.pydantic_ai._failures import AgentStepError, dump_error, load_error
+from limpet.pydantic_ai._json import Json, escape, unescape
 from limpet.pydantic_ai._run import Run
 
 Emit = Callable[[Json | str], None]

@@ -30,8 +30,8 @@ from pydantic_ai.usage import RunUsage
 from limpet._errors import STATE_LIMIT, StateError, StepInterrupted
 from limpet._instances._step_api import step_id
 from limpet._task import current_scope
-from limpet.pydantic_ai._failures import AgentStepError, Json, dump_error, load_error
-from limpet.pydantic_ai._json import escape, unescape
+from limpet.pydantic_ai._failures import AgentStepError, dump_error, load_error
+from limpet.pydantic_ai._json import Json, escape, unescape
 from limpet.pydantic_ai._run import Run
 
 Options = Mapping[str, bool]

@@ -14,8 +14,8 @@ from pydantic_ai.ui import NativeEvent
 from pydantic_ai.ui.vercel_ai import VercelAIAdapter, VercelAIEventStream
 from pydantic_ai.ui.vercel_ai.response_types import BaseChunk
 
-from limpet.pydantic_ai._json import for_page
-from limpet.pydantic_ai._turn import DECLINED, NOT_FINISHED, Json, Turn
+from limpet.pydantic_ai._json import Json, for_page
+from limpet.pydantic_ai._turn import DECLINED, NOT_FINISHED, Turn
 
 _OPEN_STATES = ("input-streaming", "input-available", "approval-requested", "approval-responded")
 _TOOL_STATES = {

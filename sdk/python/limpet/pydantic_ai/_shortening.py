@@ -58,7 +58,7 @@ def _shorten_content(content: UserContent) -> str:
 
 def _text_of(result: ToolReturnPart) -> str:
     try:
-        return result.model_response_str() + _NO_FILE * bool(result.files)
+        return result.model_response_str() + (_NO_FILE if result.files else "")
     except ValueError:  # the content has no JSON form
         return reprlib.repr(result.content)
 
@@ -75,4 +75,4 @@ def _is_small(message: ModelMessage, part: Any) -> bool:
 def _clip(text: str) -> str:
     """Also replaces blank texts and halves of characters, which some providers refuse."""
     data = (text if text.strip() else "[empty]").encode(errors="replace")
-    return data[:_MAX_PART_BYTES].decode(errors="ignore") + " [shortened]" * (len(data) > _MAX_PART_BYTES)
+    return data[:_MAX_PART_BYTES].decode(errors="ignore") + (" [shortened]" if len(data) > _MAX_PART_BYTES else "")

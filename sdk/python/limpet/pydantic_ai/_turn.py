@@ -3,7 +3,6 @@
 import itertools
 import json
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
 
 from pydantic import BaseModel, TypeAdapter
 from pydantic_ai import DeferredToolRequests
@@ -20,10 +19,8 @@ from pydantic_ai.messages import (
 )
 
 from limpet._base import _log
-from limpet.pydantic_ai._json import escape, unescape
+from limpet.pydantic_ai._json import Json, escape, unescape
 from limpet.pydantic_ai._shortening import shorten
-
-Json = dict[str, Any]
 
 DECLINED = "The user has sent a new message instead of answering, so the tool call was not executed."
 NOT_FINISHED = "The tool call was interrupted before a result was produced."
@@ -91,7 +88,9 @@ class Turn(BaseModel):
     def messages_for_model(self) -> list[ModelMessage]:
         """Shortens unanswered messages, because content that the provider refuses would fail each later turn."""
         messages = self.messages
-        start = len(messages) - len(_find_last_requests(messages)) * self.is_unanswered
+        if not self.is_unanswered:
+            return messages
+        start = len(messages) - len(_find_last_requests(messages))
         return messages[:start] + shorten(messages[start:])
 
     def smaller_forms(self) -> Iterator["Turn"]:

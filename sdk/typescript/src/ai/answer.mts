@@ -152,7 +152,7 @@ export class Answer {
     this.#chunks.push(joined ?? chunk);
   }
 
-  /** close gives each tool call a result, unless the call waits for the user, and returns the turn. */
+  /** close adds a result to each tool call, unless the call waits for the user, and returns the turn. */
   async #close(): Promise<Turn> {
     for (const end of [...this.#missingEnds.values()]) this.#emit(end);
     const { parts } = await this.#show();

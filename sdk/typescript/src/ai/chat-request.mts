@@ -14,7 +14,7 @@ export interface ChatRequest {
   message?: { id: string; role: 'user'; parts: ChatPart[]; metadata?: unknown };
   /** Removes the turn with the message's ID and all later turns, to regenerate or to edit. */
   replace?: boolean;
-  /** With replace: the ID of the newest stored message that the page knows. */
+  /** With replace: the ID of the newest stored message that the page has loaded. */
   last?: string;
   approvals?: { id: string; approved: boolean; reason?: string }[];
   /** The results of tools that run in the page. */

@@ -8,7 +8,7 @@ import { checkOrder, checkQuestion, hashQuestion } from './questions.mjs';
 
 // Each request to a model is one step. A request that fails has no result, so a retry of the AI SDK takes its place.
 
-export type Model = ReturnType<typeof wrapLanguageModel>;
+type Model = ReturnType<typeof wrapLanguageModel>;
 type Params = Parameters<Model['doStream']>[0];
 type Generated = Awaited<ReturnType<Model['doGenerate']>>;
 type Streamed = Awaited<ReturnType<Model['doStream']>>;
