@@ -23,7 +23,7 @@ type processorUsage struct {
 func measureUsage(pids []int) processorUsage {
 	u := processorUsage{at: time.Now(), clientSeconds: ownCPUSeconds(), nodesKnown: len(pids) > 0}
 	for _, pid := range pids {
-		s, err := processCPUSeconds(pid)
+		s, err := ProcessCPUSeconds(pid)
 		if err != nil {
 			u.nodesKnown = false
 		}
@@ -32,8 +32,8 @@ func measureUsage(pids []int) processorUsage {
 	return u
 }
 
-// processCPUSeconds reads the processor time of a process from /proc, in seconds.
-func processCPUSeconds(pid int) (float64, error) {
+// ProcessCPUSeconds reads the processor time of a process from /proc, in seconds.
+func ProcessCPUSeconds(pid int) (float64, error) {
 	raw, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "stat"))
 	if err != nil {
 		return 0, fmt.Errorf("read the CPU time of process %d: %w", pid, err)

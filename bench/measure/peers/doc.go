@@ -8,6 +8,8 @@
 //  3. Measure each load, the highest first. A load is a number of callers, which each call one random key after another.
 //  4. Stop all processes, and delete their data.
 //
+// The path "streams" has its own steps and table; see streams.go.
+//
 // Only one turn runs at a time. A round has a turn for each path and system, and every second round reverses the order of
 // the systems. The same code makes the load, and checks the answers, for all systems.
 //

@@ -1,7 +1,11 @@
 package peers
 
 import (
+	"bufio"
+	"bytes"
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -39,13 +43,54 @@ func newHTTPCall(ctx context.Context, urls []string, prefix, token string, decod
 	}
 }
 
-// post sends JSON, and returns the body of the response. All statuses other than 200 and 201 are errors.
+// newHTTPAnswer returns an Answer that calls the reader's own key at a node of Limpet, and reads the server-sent events.
+func newHTTPAnswer(ctx context.Context, urls []string, token string) Answer {
+	client := NewHTTPClient(ctx)
+	return func(ctx context.Context, reader, tokens int, onToken func(string) error) error {
+		url := fmt.Sprintf("%s/api/v1/call/%s/k%d/run", urls[reader%len(urls)], answerClass, reader)
+		body, err := openPost(ctx, client, url, token, fmt.Sprintf(`{"n":%d}`, tokens), "text/event-stream")
+		if err != nil {
+			return err
+		}
+		defer func() { _ = body.Close() }()
+		lines, isChunk := bufio.NewScanner(body), false
+		for err == nil && lines.Scan() {
+			if name, ok := bytes.CutPrefix(lines.Bytes(), []byte("event: ")); ok {
+				isChunk = string(name) == "chunk"
+			} else if data, ok := bytes.CutPrefix(lines.Bytes(), []byte("data: ")); ok && isChunk {
+				var chunk struct {
+					Text string `json:"text"`
+				}
+				if err = json.Unmarshal(data, &chunk); err == nil {
+					err = onToken(chunk.Text)
+				}
+			}
+		}
+		return errors.Join(err, lines.Err())
+	}
+}
+
+// post sends JSON, and returns the body of the response.
 func post(ctx context.Context, client *http.Client, url, token, body string) ([]byte, error) {
+	response, err := openPost(ctx, client, url, token, body, "")
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = response.Close() }()
+	return io.ReadAll(response)
+}
+
+// openPost sends JSON, and returns the open body of the response. All statuses other than 200 and 201 are errors. The token and
+// the accepted type can be empty.
+func openPost(ctx context.Context, client *http.Client, url, token, body, accept string) (io.ReadCloser, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, strings.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
 	request.Header.Set("Content-Type", "application/json")
+	if accept != "" {
+		request.Header.Set("Accept", accept)
+	}
 	if token != "" {
 		request.Header.Set("Authorization", "Bearer "+token)
 	}
@@ -53,13 +98,10 @@ func post(ctx context.Context, client *http.Client, url, token, body string) ([]
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = response.Body.Close() }()
-	text, err := io.ReadAll(response.Body)
-	if err != nil {
-		return nil, err
-	}
 	if response.StatusCode != http.StatusOK && response.StatusCode != http.StatusCreated {
+		text, _ := io.ReadAll(response.Body)
+		_ = response.Body.Close()
 		return nil, fmt.Errorf("%s: %s: %s", url, response.Status, strings.TrimSpace(string(text)))
 	}
-	return text, nil
+	return response.Body, nil
 }

@@ -23,17 +23,34 @@ cluster { name: peers, listen: %q, routes: [%s] }
 
 // startJetStream starts the nodes, and the workers in this process.
 func (t *turn) startJetStream(ctx context.Context) (call Call, err error) {
+	err = t.launchJetStream(ctx, func(urls []string) (err error) {
+		call, err = t.sdks.JetStream(ctx, urls, max(t.highestLoad(), nodes))
+		return err
+	})
+	return call, err
+}
+
+// startJetStreamAnswers starts the nodes, and waits until they serve answers.
+func (t *turn) startJetStreamAnswers(ctx context.Context) (answer Answer, err error) {
+	err = t.launchJetStream(ctx, func(urls []string) (err error) {
+		answer, err = t.sdks.JetStreamAnswers(ctx, urls)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return answer, awaitFirstAnswers(ctx, answer)
+}
+
+// launchJetStream starts the nodes, and calls connect until it succeeds.
+func (t *turn) launchJetStream(ctx context.Context, connect func(urls []string) error) error {
 	routes := strings.Join(nodeURLs("nats", clusterPort), ", ")
 	for n := range nodes {
 		store := filepath.Join(t.Dir, strconv.Itoa(n+1))
 		config := fmt.Sprintf(natsConfig, n+1, loopback(clientPort+n), store, loopback(clusterPort+n), routes)
-		if err = t.launchNode(n, config, natsServer, "--config"); err != nil {
-			return nil, err
+		if err := t.launchNode(n, config, natsServer, "--config"); err != nil {
+			return err
 		}
 	}
-	err = testbed.Retry(ctx, time.Minute, func() (err error) {
-		call, err = t.sdks.JetStream(ctx, nodeURLs("nats", clientPort), max(t.highestLoad(), nodes))
-		return err
-	})
-	return call, err
+	return testbed.Retry(ctx, time.Minute, func() error { return connect(nodeURLs("nats", clientPort)) })
 }

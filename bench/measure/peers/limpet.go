@@ -14,24 +14,48 @@ import (
 
 // startLimpet starts the nodes with their default settings, and the worker of the path.
 func (t *turn) startLimpet(ctx context.Context) (Call, error) {
-	cluster, err := t.StartCluster(ctx, &devcluster.Cluster{})
+	cluster, urls, err := t.startLimpetNodes(ctx)
 	if err != nil {
 		return nil, err
-	}
-	var urls []string
-	for n := range nodes {
-		urls = append(urls, cluster.HTTP(n))
 	}
 	if t.path.language == golang {
 		return t.startLimpetSDK(ctx, bench.Target{Addrs: cluster.Addresses(), Token: cluster.AdminToken})
 	}
+	return newHTTPCall(ctx, urls, "api/v1/call/"+t.path.class, cluster.AdminToken, decodeLimpetAnswer), t.launchLimpetWorker(cluster)
+}
+
+// startLimpetAnswers starts the nodes and the worker, and waits until they serve answers. It also returns a call without text.
+func (t *turn) startLimpetAnswers(ctx context.Context) (Answer, Call, error) {
+	cluster, urls, err := t.startLimpetNodes(ctx)
+	if err == nil {
+		err = t.launchLimpetWorker(cluster)
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	answer := newHTTPAnswer(ctx, urls, cluster.AdminToken)
+	return answer, newHTTPCall(ctx, urls, "api/v1/call/"+echoClass, cluster.AdminToken, decodeLimpetAnswer), awaitFirstAnswers(ctx, answer)
+}
+
+// startLimpetNodes returns a new cluster, and the HTTP addresses of its nodes.
+func (t *turn) startLimpetNodes(ctx context.Context) (cluster *testbed.Cluster, urls []string, err error) {
+	if cluster, err = t.StartCluster(ctx, &devcluster.Cluster{}); err != nil {
+		return nil, nil, err
+	}
+	for n := range nodes {
+		urls, t.nodePIDs = append(urls, cluster.HTTP(n)), append(t.nodePIDs, cluster.PID(n))
+	}
+	return cluster, urls, nil
+}
+
+func (t *turn) launchLimpetWorker(cluster *testbed.Cluster) error {
 	// Restate doesn't limit the calls of a worker either.
 	env := append(cluster.LibraryEnv(), "SLOTS="+strconv.Itoa(maxInFlight))
 	worker := []string{testbed.Python, testbed.Workers + "for_limpet.py"}
 	if t.path.language == typeScript {
 		worker = []string{"node", "--import", testbed.TypeScriptLoader, testbed.Workers + "for_limpet.mts"}
 	}
-	return newHTTPCall(ctx, urls, "api/v1/call/"+t.path.class, cluster.AdminToken, decodeLimpetAnswer), t.Launch("worker", env, worker...)
+	return t.Launch("worker", env, worker...)
 }
 
 func decodeLimpetAnswer(body []byte) (int, error) {

@@ -46,7 +46,7 @@ func parseOptions(args []string, usage io.Writer) (*options, error) {
 	keys := flags.Int("keys", 0, "number of keys (default 10000, and 1000 for stored classes and steps)")
 	pathList := flags.String("paths", strings.Join(pathNames, ","), "comma-separated paths to measure")
 	systemList := flags.String("systems", strings.Join(systemNames, ","), "comma-separated systems to measure")
-	loadList := flags.String("loads", "", "comma-separated numbers of calls in flight (default 1,64 for HTTP, and 16,256 for go)")
+	loadList := flags.String("loads", "", "comma-separated numbers of calls in flight (default 1,64 for HTTP, 16,256 for go, and 25 to 1000 for streams)")
 	if err := flags.Parse(args); err != nil {
 		flags.SetOutput(usage)
 		flags.PrintDefaults()
@@ -74,7 +74,7 @@ func parseOptions(args []string, usage io.Writer) (*options, error) {
 		return nil, err
 	}
 	if o.paths = selectPaths(paths, systems, *keys, loads); len(o.paths) == 0 {
-		return nil, &bench.OptionError{Option: "paths", Got: *pathList, Want: "a list that includes go, the only path of jetstream"}
+		return nil, &bench.OptionError{Option: "paths", Got: *pathList, Want: "a list with a path of the systems: jetstream has only go and streams, and restate lacks streams"}
 	}
 	return o, nil
 }

@@ -61,6 +61,7 @@ func allPaths() []path {
 		{"python-steps", "Steps of a Python class", python, stepsClass, 1000, []int{1, 64}, withClasses},
 		{"typescript-steps", "Steps of a TypeScript class", typeScript, stepsClass, 1000, []int{1, 64}, withClasses},
 		{"go", "Go SDK", golang, echoClass, 10_000, []int{16, 256}, allSystems()},
+		streamsOfAllSystems(),
 	}
 }
 
@@ -76,4 +77,6 @@ type SDKs struct {
 	// JetStream creates a work queue at the nodes with these urls, and consumes it. It is called again after an error,
 	// because new nodes need some time to elect a leader.
 	JetStream func(ctx context.Context, urls []string, callers int) (Call, error)
+	// JetStreamAnswers creates a stream for answers at these nodes. It is called again after an error too.
+	JetStreamAnswers func(ctx context.Context, urls []string) (Answer, error)
 }

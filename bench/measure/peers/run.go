@@ -42,11 +42,16 @@ func Run(ctx context.Context, args []string, sdks SDKs, out, log io.Writer) erro
 		setting += fmt.Sprintf(" Each sync to disk is delayed by %v.", o.syncDelay)
 	}
 	began := time.Now()
-	measured := results{}
-	err = measureRounds(ctx, o, sdks, measured, log)
+	measured, streamed := results{}, streamResults{}
+	err = measureRounds(ctx, o, sdks, measured, streamed, log)
 	fmt.Fprintf(log, "ended after %v\n\n", time.Since(began).Round(time.Second))
+	fmt.Fprintln(out, setting)
+	isStreams := func(p path) bool { return p.name == streamsPath }
 	if len(measured) > 0 {
-		fmt.Fprintf(out, "%s\n\n%s", setting, measured.markdown(o.paths))
+		fmt.Fprint(out, "\n", measured.markdown(slices.DeleteFunc(slices.Clone(o.paths), isStreams)))
+	}
+	if len(streamed) > 0 {
+		fmt.Fprint(out, "\n", streamed.markdown(o.paths[slices.IndexFunc(o.paths, isStreams)]))
 	}
 	if err == nil && len(measured.failures(o.paths)) > 0 {
 		return errors.New("some calls have failed")
@@ -54,14 +59,14 @@ func Run(ctx context.Context, args []string, sdks SDKs, out, log io.Writer) erro
 	return err
 }
 
-func measureRounds(ctx context.Context, o *options, sdks SDKs, measured results, log io.Writer) error {
+func measureRounds(ctx context.Context, o *options, sdks SDKs, measured results, streamed streamResults, log io.Writer) error {
 	for round := range o.rounds {
 		for _, p := range o.paths {
 			for _, system := range testbed.InTurn(p.systems, round) {
 				label := fmt.Sprintf("round %d of %d, %s, %s", round+1, o.rounds, p.name, system)
 				t := &turn{options: o, sdks: sdks, path: p, system: system}
 				t.report = func(text string) { fmt.Fprintf(log, "%s: %s\n", label, text) }
-				if err := t.run(ctx, measured); err != nil {
+				if err := t.run(ctx, measured, streamed); err != nil {
 					return fmt.Errorf("%s: %w", label, err)
 				}
 			}

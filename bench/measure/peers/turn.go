@@ -21,13 +21,22 @@ type turn struct {
 	path   path
 	system string
 	report func(text string)
+
+	nodePIDs []int
 }
 
-// run starts the system, adds a sample for each load to measured, and removes the system.
-func (t *turn) run(ctx context.Context, measured results) error {
+// run starts the system, adds a sample for each load to measured or to streamed, and removes the system.
+func (t *turn) run(ctx context.Context, measured results, streamed streamResults) error {
 	return testbed.Run(ctx, func(ctx context.Context, site *testbed.Site) error {
 		t.Site = site
-		return t.measure(ctx, measured)
+		if t.path.name != streamsPath {
+			return t.measure(ctx, measured)
+		}
+		result, err := t.measureStreams(ctx)
+		if err == nil {
+			streamed[t.system] = append(streamed[t.system], result)
+		}
+		return err
 	})
 }
 
@@ -100,5 +109,10 @@ func (t *turn) launchNode(n int, config string, args ...string) error {
 	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 		return err
 	}
-	return t.Launch(name, []string{"DO_NOT_TRACK=true"}, append(args, file)...)
+	process, err := t.Start(name, []string{"DO_NOT_TRACK=true"}, append(args, file)...)
+	if err == nil {
+		t.Require(name, process)
+		t.nodePIDs = append(t.nodePIDs, process.PID())
+	}
+	return err
 }

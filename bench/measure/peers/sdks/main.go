@@ -32,7 +32,8 @@ func (o output) answer() int {
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	signal.Ignore(syscall.SIGPIPE) // Ctrl-C also ends a program such as tee, and the data must still be deleted
-	err := peers.Run(ctx, os.Args[1:], peers.SDKs{Restate: startRestate, JetStream: startJetStream}, os.Stdout, os.Stderr)
+	sdks := peers.SDKs{Restate: startRestate, JetStream: startJetStream, JetStreamAnswers: startJetStreamAnswers}
+	err := peers.Run(ctx, os.Args[1:], sdks, os.Stdout, os.Stderr)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -1,0 +1,100 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/limpet-dev/limpet/bench/measure/peers"
+)
+
+// All answers share one replicated stream, and each has its own subject. The reader creates an ordered consumer of this subject,
+// which could continue at another node. The writer publishes each token when it is due, and doesn't wait for acknowledgements
+// until the end. Both run in this process, so JetStream pays neither for a call nor for a worker in TypeScript.
+
+const answersName = "answers" // also the first part of its subjects
+
+// startJetStreamAnswers implements [peers.SDKs.JetStreamAnswers]. The writers share a connection, like the calls of one worker.
+func startJetStreamAnswers(ctx context.Context, urls []string) (_ peers.Answer, err error) {
+	ctx, disconnect := context.WithCancel(ctx)
+	defer func() {
+		if err != nil {
+			disconnect()
+		}
+	}()
+	writer, err := connect(ctx, urls[0])
+	if err != nil {
+		return nil, err
+	}
+	setup, cancel := context.WithTimeout(ctx, setupTimeout)
+	defer cancel()
+	config := jetstream.StreamConfig{Name: answersName, Subjects: []string{answersName + ".*"}, Storage: jetstream.FileStorage, Replicas: len(urls)}
+	if _, err = writer.CreateOrUpdateStream(setup, config); err != nil {
+		return nil, err
+	}
+	readers := make([]jetstream.JetStream, len(urls))
+	for i, url := range urls {
+		if readers[i], err = connect(ctx, url); err != nil {
+			return nil, err
+		}
+	}
+	var answers atomic.Int64
+	return func(ctx context.Context, reader, tokens int, onToken func(string) error) error {
+		subject := answersName + "." + strconv.FormatInt(answers.Add(1), 10)
+		consumer, err := readers[reader%len(readers)].OrderedConsumer(ctx, answersName, jetstream.OrderedConsumerConfig{
+			FilterSubjects: []string{subject}, InactiveThreshold: 5 * time.Second,
+		})
+		if err != nil {
+			return err
+		}
+		messages, err := consumer.Messages()
+		if err != nil {
+			return err
+		}
+		defer messages.Stop()
+		group, ctx := errgroup.WithContext(ctx)
+		defer context.AfterFunc(ctx, messages.Stop)()
+		group.Go(func() error { return writeAnswer(ctx, writer, subject, tokens) })
+		group.Go(func() error { return readAnswer(messages, tokens, onToken) })
+		return group.Wait()
+	}, nil
+}
+
+func writeAnswer(ctx context.Context, writer jetstream.JetStream, subject string, tokens int) error {
+	start := time.Now()
+	var last jetstream.PubAckFuture
+	for i := range tokens {
+		time.Sleep(time.Until(start.Add(time.Duration(i) * peers.TokenInterval)))
+		var err error
+		// In an overload, too many tokens lack their acknowledgements. Then they are late, and the load counts as too high.
+		if last, err = writer.PublishAsync(subject, []byte(peers.Token(start, i)), jetstream.WithStallWait(time.Minute)); err != nil {
+			return err
+		}
+	}
+	select {
+	case <-last.Ok():
+		return nil
+	case err := <-last.Err():
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func readAnswer(messages jetstream.MessagesContext, tokens int, onToken func(string) error) error {
+	for range tokens {
+		message, err := messages.Next(jetstream.NextMaxWait(time.Minute))
+		if err == nil {
+			err = onToken(string(message.Data()))
+		}
+		if err != nil {
+			return fmt.Errorf("read a token: %w", err)
+		}
+	}
+	return nil
+}
