@@ -14,7 +14,38 @@ import (
 // chunks of the attempt are dropped, even small ones. So a reader always has the beginning of the text, and knows if the rest is
 // missing. A worker that lacks some text can set the mark itself.
 
-// addChunkOfCall adds a chunk or a mark to the text of the current attempt of t. The caller must own x.
+// addChunksOfCall adds chunks and marks to the text of the current attempt of t. The caller must own them.
+func (m *Machine) addChunksOfCall(t *state.TaskRun, chunks []*state.Chunk) {
+	for len(chunks) > 0 {
+		count := m.extendBatch(t, chunks)
+		if count == 0 {
+			m.addChunkOfCall(t, chunks[0])
+		}
+		chunks = chunks[max(count, 1):]
+	}
+}
+
+// extendBatch is a shortcut for the usual case, with the same result as addChunkOfCall: it appends as many of the chunks as possible
+// to the batch before them, which it copies only once. It returns their number.
+func (m *Machine) extendBatch(t *state.TaskRun, chunks []*state.Chunk) int {
+	first, others := chunks[0].Index, int64(len(chunks)-1)
+	if first <= 0 || first >= math.MaxInt64-others {
+		return 0
+	}
+	// If one of the chunks is stored already, the search finds it instead of the batch before the first.
+	before := m.st.ChunkUpTo(t.ID, t.Attempt, first+others)
+	if before == nil || before.IsDropped {
+		return 0
+	}
+	batch, count := before.BatchWith(chunks...)
+	if count == 0 || !m.st.ReplaceWithBatch(before, batch) {
+		return 0
+	}
+	m.addRunChangedEffect(t)
+	return count
+}
+
+// addChunkOfCall adds one chunk or mark.
 func (m *Machine) addChunkOfCall(t *state.TaskRun, x *state.Chunk) {
 	s := m.st
 	if x.Index < 0 {
@@ -46,7 +77,7 @@ func (m *Machine) addChunkOfCall(t *state.TaskRun, x *state.Chunk) {
 // storeChunkAfter stores x in a batch with before if it can, and otherwise alone. before can be nil. The result is false if there is no room.
 func (m *Machine) storeChunkAfter(before, x *state.Chunk) bool {
 	if before != nil {
-		if batch := before.BatchWith(x); batch != nil {
+		if batch, count := before.BatchWith(x); count > 0 {
 			return m.st.ReplaceWithBatch(before, batch)
 		}
 	}

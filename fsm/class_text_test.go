@@ -1,6 +1,7 @@
 package fsm_test
 
 import (
+	"bytes"
 	"fmt"
 	"math"
 	"slices"
@@ -8,8 +9,11 @@ import (
 	"testing"
 	"time"
 
+	"pgregory.net/rapid"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 const streamingCall = storedClass + "trigger r c.a sticky=c/1\nstart r.a\n"
@@ -90,6 +94,57 @@ func TestReadersGetTheChunksOfBatchesUnchanged(t *testing.T) {
 			verifyReplay(t, p.testCluster)
 		})
 	}
+}
+
+func TestChunksThatShareACommandAreStoredLikeSingleChunks(t *testing.T) {
+	testkit.Check(t, func(r *rapid.T) {
+		const twoCalls = streamingCall + "trigger s c.a sticky=c/2\nstart s.a\n"
+		together, alone := newStoredPlayer(t, twoCalls), newStoredPlayer(t, twoCalls)
+		next, wall := map[string]int64{}, int64(0)
+		for range rapid.IntRange(1, 6).Draw(r, "commands") {
+			var chunks []*limpetv1.Chunk
+			for range rapid.IntRange(1, 3).Draw(r, "parts") {
+				id := together.id(rapid.SampledFrom([]string{"r", "s"}).Draw(r, "call"))
+				for range rapid.IntRange(1, 5).Draw(r, "chunks") {
+					next[id] = max(0, next[id]+rapid.SampledFrom([]int64{0, 0, 0, 0, 0, 0, 2, -3}).Draw(r, "jump"))
+					wall += int64(rapid.SampledFrom([]time.Duration{0, 0, 0, 600 * time.Millisecond}).Draw(r, "pause"))
+					size := rapid.SampledFrom([]int{0, 1, 5, 900}).Draw(r, "size")
+					chunks = append(chunks, &limpetv1.Chunk{
+						TaskRunId: id, Index: next[id], Wall: wall, Message: bytes.Repeat([]byte{byte('a' + len(chunks))}, size),
+						IsJson: rapid.Bool().Draw(r, "json"), IsDropped: rapid.IntRange(0, 60).Draw(r, "drop") == 30,
+					})
+					next[id]++
+				}
+			}
+			together.apply(putChunks(chunks...))
+			for _, x := range chunks {
+				alone.apply(putChunks(x))
+			}
+		}
+		for _, name := range []string{"r.a", "s.a"} {
+			got := slices.Collect(together.m.View().StoredChunks(together.task(name).ID, 0, 0))
+			want := slices.Collect(alone.m.View().StoredChunks(alone.task(name).ID, 0, 0))
+			if len(want) == 0 && next[string(alone.task(name).ID)] > 0 {
+				r.Fatalf("%s has no text", name)
+			}
+			if !slices.EqualFunc(got, want, func(a, b *state.Chunk) bool { return fmt.Sprint(*a) == fmt.Sprint(*b) }) {
+				r.Fatalf("%s has %d batches, which differ from the %d batches of single chunks", name, len(got), len(want))
+			}
+		}
+	})
+}
+
+func TestFurtherChunksDoNotChangeTheTextOfAnEarlierView(t *testing.T) {
+	p := newStoredPlayer(t, streamingCall)
+	p.stream(0, 0, "a")
+	p.stream(0, 1, "b", strings.Repeat("x", 3000))
+	p.stream(0, 3, "c", "d")
+	before := slices.Collect(p.m.View().StoredChunks(p.task("r.a").ID, 0, 0))
+	p.stream(0, 5, "e", "f")
+	if last := before[len(before)-1]; string(last.Message) != "cd" || last.Count != 2 {
+		t.Errorf("the earlier batch has become %+v", last)
+	}
+	p.expectText("0/0:a 0/1:b 0/2:xxx 0/3:c 0/4:d 0/5:e 0/6:f")
 }
 
 func TestChunkKeepsItsTimeToASecond(t *testing.T) {

@@ -174,34 +174,58 @@ func (m *Machine) putLogs(c *limpetv1.PutLogs) (Result, *Refusal) {
 }
 
 func (m *Machine) putChunks(c *limpetv1.PutChunks) (Result, *Refusal) {
-	s, by := m.st, newCaller(c)
-	for i, p := range c.GetChunks() {
-		if _, refusal := m.findOutputTask(c.GetTenantId(), p.GetTaskRunId(), i, by); refusal != nil {
+	// A command can have the chunks of many task runs. The chunks of one task run usually follow each other, and share their checks.
+	type part struct {
+		task   *state.TaskRun
+		chunks []*limpetv1.Chunk
+	}
+	var parts []part
+	all, by := c.GetChunks(), newCaller(c)
+	for first, end := 0, 0; first < len(all); first = end {
+		id := all[first].GetTaskRunId()
+		for end < len(all) && all[end].GetTaskRunId() == id {
+			end++
+		}
+		t, refusal := m.findOutputTask(c.GetTenantId(), id, first, by)
+		if refusal != nil {
 			return Result{}, refusal
 		}
+		parts = append(parts, part{t, all[first:end]})
 	}
-	for _, p := range c.GetChunks() {
-		t := s.MustTaskRun(state.TaskRunID(p.GetTaskRunId()))
-		x := &state.Chunk{Task: t.ID, Run: t.Run, Attempt: t.Attempt, Index: p.GetIndex(), Wall: p.GetWall(), Message: p.GetMessage()}
-		x.IsJSON = p.GetIsJson() && s.Has(feature.StreamedValues)
-		if s.Has(feature.LongAnswers) && s.IsCall(t) && !m.continuesStreams(t) {
-			if x.IsDropped = p.GetIsDropped(); c.Attempt == nil || c.GetAttempt() >= t.Attempt {
-				m.addChunkOfCall(t, x)
-			}
-			continue
-		}
-		if p.GetIsDropped() { // only calls have this mark
-			continue
-		}
-		add := m.addChunk
-		if m.continuesStreams(t) {
-			add = m.addDurableChunk
-		}
-		if !add(t, x) {
-			return Result{}, refuse(CodeExhausted, "message", string(t.ID), cause.NoRoomForOutput, itoa(state.MaxLineBytes), itoa(state.MaxAllLineBytes))
+	for _, p := range parts {
+		if !m.addChunks(p.task, c.Attempt, p.chunks) {
+			return Result{}, refuse(CodeExhausted, "message", string(p.task.ID), cause.NoRoomForOutput, itoa(state.MaxLineBytes), itoa(state.MaxAllLineBytes))
 		}
 	}
 	return Result{}, nil
+}
+
+// addChunks adds chunks to the stream of t. attempt is nil if their sender hasn't named it. The result is false if there is no room.
+func (m *Machine) addChunks(t *state.TaskRun, attempt *int32, sent []*limpetv1.Chunk) bool {
+	s, continuesStreams := m.st, m.continuesStreams(t)
+	chunks := make([]*state.Chunk, len(sent))
+	for i, p := range sent {
+		chunks[i] = &state.Chunk{
+			Task: t.ID, Run: t.Run, Attempt: t.Attempt, Index: p.GetIndex(), Wall: p.GetWall(), Message: p.GetMessage(),
+			IsJSON: p.GetIsJson() && s.Has(feature.StreamedValues), IsDropped: p.GetIsDropped(),
+		}
+	}
+	if s.Has(feature.LongAnswers) && s.IsCall(t) && !continuesStreams {
+		if attempt == nil || *attempt >= t.Attempt {
+			m.addChunksOfCall(t, chunks)
+		}
+		return true
+	}
+	add := m.addChunk
+	if continuesStreams {
+		add = m.addDurableChunk
+	}
+	for _, x := range chunks {
+		if !x.IsDropped && !add(t, x) { // only calls have this mark
+			return false
+		}
+	}
+	return true
 }
 
 // addChunk adds a chunk to its stream, unless the stream has one with this index. It returns false if there is no room.

@@ -99,7 +99,10 @@ func (p *reportPairing) timeUntilDue(at time.Time) time.Duration {
 // Subscribers of a run must see the start of a task before its output.
 func (p *reportPairing) releaseStartsBefore(cmd fsm.Command) (list []*pendingCommand) {
 	put := cmd.GetPutChunks()
-	for _, chunk := range put.GetChunks() {
+	for i, chunk := range put.GetChunks() {
+		if i > 0 && chunk.GetTaskRunId() == put.GetChunks()[i-1].GetTaskRunId() {
+			continue
+		}
 		for _, report := range p.delayedStarts {
 			start := report.cmd.GetReportStarted()
 			isSameTask := start.GetTaskRunId() == chunk.GetTaskRunId() && start.GetTenantId() == put.GetTenantId()

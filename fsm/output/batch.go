@@ -8,7 +8,7 @@ import (
 
 // These limits are part of the log's meaning.
 const (
-	// maxBatchBytes limits the cost of a batch. Each further chunk copies its batch, because views share the old one.
+	// maxBatchBytes limits the cost of a batch. Each further command copies its batch, because views share the old one.
 	maxBatchBytes = 2 << 10
 	// maxBatchTime limits the error in the time of a chunk, which is the time of its batch.
 	maxBatchTime = time.Second
@@ -17,18 +17,34 @@ const (
 // End returns the index after a chunk or a batch.
 func (x *Chunk) End() int64 { return x.Index + max(x.Count, 1) }
 
-// BatchWith returns a batch of x, which can be a batch, and the single chunk next. It returns nil if next doesn't directly follow x,
-// or doesn't fit.
-func (x *Chunk) BatchWith(next *Chunk) *Chunk {
-	if next.Index != x.End() || next.IsDropped || x.Cost()+len(next.Message) > maxBatchBytes || next.Wall-x.Wall > int64(maxBatchTime) {
-		return nil
+// BatchWith returns a batch of x, which can be a batch, and the first count of some single chunks. It stops at the first chunk that
+// doesn't directly follow, or doesn't fit. If count is 0, the batch is x.
+func (x *Chunk) BatchWith(chunks ...*Chunk) (batch *Chunk, count int) {
+	batch = x
+	for _, next := range chunks {
+		if next.Index != batch.End() || next.IsDropped || batch.Cost()+len(next.Message) > maxBatchBytes || next.Wall-x.Wall > int64(maxBatchTime) {
+			break
+		}
+		if count == 0 {
+			batch = new(*x)
+			batch.Sizes, batch.Message = slices.Clip(x.Sizes), append(make([]byte, 0, sizeWith(x, chunks)), x.Message...) // views share x
+			if x.Count == 0 {
+				batch.Count, batch.Sizes, batch.IsJSON = 1, x.appendSize(nil), false
+			}
+		}
+		batch.Count, batch.Sizes, batch.Message = batch.Count+1, next.appendSize(batch.Sizes), append(batch.Message, next.Message...)
+		count++
 	}
-	batch := *x
-	if x.Count == 0 {
-		batch.Count, batch.Sizes, batch.IsJSON = 1, x.appendSize(nil), false
+	return batch, count
+}
+
+// sizeWith returns the size of the messages of x and chunks, up to the size of a batch.
+func sizeWith(x *Chunk, chunks []*Chunk) int {
+	size := len(x.Message)
+	for i := 0; i < len(chunks) && size < maxBatchBytes; i++ {
+		size += len(chunks[i].Message)
 	}
-	batch.Count, batch.Sizes, batch.Message = batch.Count+1, next.appendSize(slices.Clip(batch.Sizes)), slices.Concat(x.Message, next.Message)
-	return &batch
+	return min(size, maxBatchBytes)
 }
 
 func (x *Chunk) appendSize(sizes []byte) []byte {

@@ -3,6 +3,8 @@
 package output
 
 import (
+	"encoding/binary"
+	"encoding/hex"
 	"fmt"
 
 	"github.com/limpet-dev/limpet/fsm/clock"
@@ -110,7 +112,10 @@ func (x *Chunk) Fields(c *codec.Codec) {
 
 // Key returns a key that sorts the chunks of a task run by attempt, and then by their position in the stream.
 func (x *Chunk) Key() string {
-	return fmt.Sprintf("%s/%08x/%016x", x.Task, uint32(x.Attempt), uint64(x.Index))
+	var number [8]byte
+	key := append(append(make([]byte, 0, 64), x.Task...), '/') // this is several times as fast as fmt.Sprintf
+	key = append(hex.AppendEncode(key, binary.BigEndian.AppendUint32(number[:0], uint32(x.Attempt))), '/')
+	return string(hex.AppendEncode(key, binary.BigEndian.AppendUint64(number[:0], uint64(x.Index))))
 }
 
 // Cost returns the approximate size of the line in bytes.

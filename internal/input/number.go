@@ -51,20 +51,18 @@ func Priority(field string, p *int32) (int32, error) {
 }
 
 // Size returns an error if a field has more bytes than allowed.
-func Size(field string, got, limit int) error {
-	if got > limit {
-		return Invalid(field, fmt.Sprintf("%d bytes", got), fmt.Sprintf("the limit is %d bytes", limit), "store large data elsewhere and pass a reference to it")
-	}
-	return nil
-}
+func Size(field string, got, limit int) error { return checkSize(field, got, limit, "") }
 
 // MessageSize is like [Size] for a limit that is the setting max-message, and names the setting.
 func MessageSize(field string, got, limit int) error {
-	if got > limit {
-		return Invalid(field, fmt.Sprintf("%d bytes", got), fmt.Sprintf("the limit is %d bytes (the nodes' setting max-message)", limit),
-			"store large data elsewhere and pass a reference to it")
+	return checkSize(field, got, limit, " (the nodes' setting max-message)")
+}
+
+func checkSize(field string, got, limit int, origin string) error {
+	if got <= limit {
+		return nil
 	}
-	return nil
+	return Invalid(field, fmt.Sprintf("%d bytes", got), fmt.Sprintf("the limit is %d bytes%s", limit, origin), "store large data elsewhere and pass a reference to it")
 }
 
 // Bytes parses a size such as 512MiB, 1.5GB or 1048576. KiB, MiB, GiB and TiB are powers of 1024,

@@ -5,9 +5,10 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"maps"
+	"io"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -102,10 +103,17 @@ func newEventStream(r *http.Request) (*eventStream, error) {
 
 // position returns the ID for the event that is sent now.
 func (e *eventStream) position() string {
-	id := []byte(e.run)
-	for _, task := range slices.Sorted(maps.Keys(e.cursors)) {
+	id, tasks := append(make([]byte, 0, 64), e.run...), make([]int, 0, 4)
+	for task := range e.cursors {
+		tasks = append(tasks, task)
+	}
+	slices.Sort(tasks)
+	for _, task := range tasks {
 		c := e.cursors[task]
-		id = fmt.Appendf(id, "_%d.%d.%d.%d", task, c.Attempt, c.Next, c.AddedBy)
+		id = strconv.AppendInt(append(id, '_'), int64(task), 10)
+		for _, number := range [...]int64{int64(c.Attempt), c.Next, int64(c.AddedBy)} {
+			id = strconv.AppendInt(append(id, '.'), number, 10)
+		}
 	}
 	if e.isAtEnd {
 		id = append(id, endMark...)
@@ -180,9 +188,10 @@ func (e *eventStream) send(name string, data any) { e.writeEvent(name, e.positio
 // eventWriter writes server-sent events. The data of each event is JSON on one line, so users' text can't form events of
 // its own.
 type eventWriter struct {
-	writer  http.ResponseWriter
-	control *http.ResponseController
-	err     error // first error of a write; later writes do nothing
+	writer        http.ResponseWriter
+	control       *http.ResponseController
+	deadlineSetAt time.Time
+	err           error // first error of a write; later writes do nothing
 }
 
 // newEventWriter sets the headers of a stream.
@@ -201,17 +210,22 @@ func (e *eventWriter) writeEvent(name, id string, data any) {
 	if id != "" {
 		id = "id: " + id + "\n"
 	}
-	e.write("event: %s\n%sdata: %s\n\n", name, id, encoded)
+	e.write("event: ", name, "\n", id, "data: ", string(encoded), "\n\n")
 }
 
 // writeComment makes proxies keep an idle connection.
 func (e *eventWriter) writeComment() { e.write(":\n\n") }
 
-func (e *eventWriter) write(format string, args ...any) {
-	if e.err == nil {
-		_ = e.control.SetWriteDeadline(time.Now().Add(callWriteTimeout))
-		_, e.err = fmt.Fprintf(e.writer, format, args...)
+func (e *eventWriter) write(parts ...string) {
+	if e.err != nil {
+		return
 	}
+	// Moving the deadline costs as much as a short event, so it moves only once a second.
+	if time.Since(e.deadlineSetAt) > time.Second {
+		e.deadlineSetAt = time.Now()
+		_ = e.control.SetWriteDeadline(e.deadlineSetAt.Add(callWriteTimeout))
+	}
+	_, e.err = io.WriteString(e.writer, strings.Join(parts, ""))
 }
 
 func (e *eventWriter) flush() error {

@@ -189,7 +189,7 @@ func (k *keyWatcher) serve(w http.ResponseWriter, r *http.Request) {
 
 func (e *eventWriter) writeItem(x *class.WatchItem) {
 	if x.Kind == limpetv1.WatchItem_EVENT { // it has no name, so that onmessage gets it; stored events are on one line
-		e.write("id: %s\ndata: %s\n\n", x.Cursor, x.Value)
+		e.write("id: ", x.Cursor, "\ndata: ", string(x.Value), "\n\n")
 		return
 	}
 	if x.Kind == limpetv1.WatchItem_START {
