@@ -13,7 +13,7 @@ import (
 )
 
 // This file sends the text of a call. A request for each word would limit a method to a few hundred words per second. So the first
-// chunk leaves at once, and the chunks that arrive during a request share the next one.
+// chunk leaves at once, and later ones wait for the next of the worker's [textRounds].
 
 const (
 	// maxTextBatchBytes limits a request with several chunks. Every node accepts this size, whatever its max-message is.
@@ -30,6 +30,9 @@ type textSender struct {
 	unsentBytes int
 	// next is the index of the next chunk. All chunks before the index sent are accepted or given up.
 	next, sent int64
+	// The chunks before the index awaited don't wait for a round, because somebody waits for them. hurry announces a change.
+	awaited int64
+	hurry   chan struct{}
 	// progress is closed and replaced after each request. It is nil while the goroutine isn't running.
 	progress  chan struct{}
 	isDropped bool
@@ -83,7 +86,7 @@ func (c *taskContext) queueChunk(chunk *limpetv1.TextChunk) {
 	s := &c.execution.text
 	s.unsent, s.next = append(s.unsent, chunk), s.next+1
 	if s.progress == nil {
-		s.progress = make(chan struct{})
+		s.progress, s.hurry = make(chan struct{}), make(chan struct{}, 1)
 		go s.run(c.withContext(c.attempt)) // the chunks of a step are sent even if its context ends
 	}
 }
@@ -102,6 +105,13 @@ func (s *textSender) await(ctx context.Context, isDone func() bool) {
 		s.mu.Lock()
 		progress := s.progress
 		mustWait := progress != nil && !isDone()
+		if mustWait && s.awaited < s.next {
+			s.awaited = s.next
+			select {
+			case s.hurry <- struct{}{}:
+			default:
+			}
+		}
 		s.mu.Unlock()
 		if !mustWait {
 			return
@@ -117,6 +127,10 @@ func (s *textSender) await(ctx context.Context, isDone func() bool) {
 func (s *textSender) run(task *taskContext) {
 	task.start.sendNow() // so that readers usually see the start of the task before its output
 	for hasMore := true; hasMore; {
+		if stored := s.joinRound(task); stored != nil {
+			hasMore = s.endBatch(stored, false)
+			continue
+		}
 		batch, first := s.nextBatch()
 		var err error
 		if batch[0] == nil {
@@ -128,6 +142,28 @@ func (s *textSender) run(task *taskContext) {
 		}
 		hasMore = s.endBatch(batch, err != nil)
 	}
+}
+
+// joinRound returns the chunks that a round has stored, or nil if the sender must send its next batch itself. The first word,
+// text that somebody waits for, a full request, and the report of a drop don't wait for a round.
+func (s *textSender) joinRound(task *taskContext) (stored []*limpetv1.TextChunk) {
+	s.mu.Lock()
+	isUrgent := s.sent == 0 || s.sent < s.awaited || s.unsentBytes > maxTextBatchBytes || s.isDropped
+	hurry := s.hurry
+	select {
+	case <-hurry: // isUrgent includes this change
+	default:
+	}
+	s.mu.Unlock()
+	if isUrgent {
+		return nil
+	}
+	if stored = task.worker.texts.join(task, hurry); stored != nil {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.knowsValues = true
+	}
+	return stored
 }
 
 // nextBatch returns the oldest chunks that fit into one request, and the index of the first chunk.

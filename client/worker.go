@@ -75,6 +75,7 @@ type Worker struct {
 	backgroundWork sync.WaitGroup
 	member         *member.Member
 	waits          waitReporter
+	texts          textRounds
 	steps          *stepStream // for the steps of durable tasks
 	// drainAnsweredAt is the time at which a node has last reported the progress of the drain, or at which the drain began.
 	drainAnsweredAt atomic.Pointer[time.Time]
@@ -240,6 +241,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	// The worker continues after the end of ctx, until it is drained.
 	w.isReloadDue, _ = ctx.Value(member.ReloadsKey{}).(func(any, int) bool)
 	w.openResources(w.isReloadDue != nil)
+	w.texts.isOff = w.isReloadDue != nil
 	if err := w.openDisk(ctx); err != nil {
 		return err
 	}

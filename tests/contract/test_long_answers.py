@@ -51,6 +51,22 @@ def test_reader_gets_each_token_of_a_long_answer(one_caller, key, tokens):
     assert result_values(one_caller, run) == ["end1"]
 
 
+@needs_nodes
+def test_answers_that_share_a_worker_keep_their_own_tokens(bed, language, one_caller):
+    """The worker sends the text of these calls together. The text of the last call is dropped in between."""
+    keys = [shared_key(bed, language, "live") for _ in range(3)]
+    words = [[f"{name}{number}" for number in range(30)] for name in "abc"]
+    runs = []
+    for key, answer in zip(keys, words, strict=True):
+        steps = [one for word in answer for one in (stream(word), step("sleep", "10"))]
+        if key is keys[-1]:
+            steps.insert(20, step("chunk", str(9 * MIB)))
+        runs.append(one_caller.ask("start", key.request("run", step("wait", "go"), *steps)))
+    for key in keys:
+        key.file("go").touch()
+    assert [one_caller.ask("stream", run=run) for run in runs] == [words[0], words[1], [*words[2][:10], DROPPED]]
+
+
 @pytest.mark.parametrize("tokens", TOKENS)
 def test_later_attempt_streams_each_token_of_a_step_again(one_caller, key, tokens):
     run, chunks = read_both_attempts(

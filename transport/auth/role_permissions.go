@@ -155,6 +155,7 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Member/LoadSteps":         {work, Sized},
 	"/limpet.v1.Member/PutStep":           {work, Sized},
 	"/limpet.v1.Member/PutText":           {work, Sized},
+	"/limpet.v1.Member/PutTexts":          {work, Sized},
 	"/limpet.v1.Member/RenewFence":        {work, Cheap},
 	"/limpet.v1.Member/ReportWaits":       {work, Sized},
 	"/limpet.v1.Member/DescribeCluster":   {run, Cheap},

@@ -115,6 +115,57 @@ func TestPutTextIgnoresRepetitionsAndEarlierAttempts(t *testing.T) {
 	})
 }
 
+func TestPutTextsStoresTheTextOfSeveralAttempts(t *testing.T) {
+	textOf := func(task *compat.AssignedAction, attempt int32, texts ...string) *limpetv1.PutTextRequest {
+		r := &limpetv1.PutTextRequest{TaskRunId: task.GetTaskRunExternalId(), Attempt: attempt}
+		for i, text := range texts {
+			r.Chunks = append(r.Chunks, &limpetv1.TextChunk{Index: int64(i), Text: text})
+		}
+		return r
+	}
+	unknown := &compat.AssignedAction{TaskRunExternalId: "0190a5c2-7b1e-7c3a-9d4e-5f6a7b8c9d0e"}
+	type texts = []*limpetv1.PutTextRequest
+	for name, c := range map[string]struct {
+		// The tasks a and b are in their first attempt, and the task retried in its second.
+		texts func(a, b, retried *compat.AssignedAction) texts
+		code  codes.Code
+		want  string
+	}{
+		"equal attempts": {func(a, b, _ *compat.AssignedAction) texts { return texts{textOf(a, 0, "x", "y"), textOf(b, 0, "z")} }, codes.OK, "xy|z|"},
+		"different attempts": {func(a, b, retried *compat.AssignedAction) texts {
+			return texts{textOf(a, 0, "x"), textOf(retried, 1, "y"), textOf(b, 0, "z")}
+		}, codes.OK, "x|z|y"},
+		"an earlier attempt": {func(a, _, retried *compat.AssignedAction) texts {
+			return texts{textOf(retried, 0, "x"), textOf(a, 0, "y")}
+		}, codes.OK, "y||"},
+		"an unknown task run":   {func(a, _, _ *compat.AssignedAction) texts { return texts{textOf(unknown, 0, "x"), textOf(a, 0, "y")} }, codes.NotFound, "||"},
+		"a text without chunks": {func(a, b, _ *compat.AssignedAction) texts { return texts{textOf(a, 0, "x"), textOf(b, 0)} }, codes.InvalidArgument, "||"},
+		"no text":               {func(_, _, _ *compat.AssignedAction) texts { return nil }, codes.InvalidArgument, "||"},
+		"too many chunks together": {func(a, b, _ *compat.AssignedAction) texts {
+			return texts{textOf(a, 0, "x"), textOf(b, 0, make([]string, limpetv1.MaxChunksPerCall)...)}
+		}, codes.InvalidArgument, "||"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				f := newClassFixture(t)
+				tasks := []*compat.AssignedAction{f.begin("a"), f.begin("b"), f.begin("c")}
+				f.worker.Failed(t, tasks[2], "once")
+				f.worker.Next(t)
+				_, err := f.member.PutTexts(transporttest.Context(t), &limpetv1.PutTextsRequest{Texts: c.texts(tasks[0], tasks[1], tasks[2])})
+				got := make([]string, len(tasks))
+				for i, task := range tasks {
+					for x := range f.cluster.View().Chunks(state.TaskRunID(task.GetTaskRunExternalId()), 0, 0) {
+						got[i] += string(x.Message)
+					}
+				}
+				if status.Code(err) != c.code || strings.Join(got, "|") != c.want {
+					t.Errorf("got the error %v and the texts %q, want %v and %q", err, got, c.code, c.want)
+				}
+			})
+		})
+	}
+}
+
 func TestListenWithPingsCountsAsHeartbeatOnlyWhileDataArrives(t *testing.T) {
 	for name, c := range map[string]struct {
 		headers     []string

@@ -1,13 +1,10 @@
 package rpc
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -73,56 +70,6 @@ func (e *eventService) PutStreamEvent(ctx context.Context, r *compat.PutStreamEv
 		c.Index = r.GetEventIndex()
 	}
 	return &compat.PutStreamEventResponse{}, e.putChunks(ctx, t, id, nil, c)
-}
-
-// PutText is like PutStreamEvent for several chunks, which share a command.
-func (m *memberService) PutText(ctx context.Context, r *limpetv1.PutTextRequest) (*limpetv1.PutTextResponse, error) {
-	t, err := call.Tenant(ctx)
-	if err != nil {
-		return nil, err
-	}
-	id, err := input.ID("task_run_id", r.GetTaskRunId())
-	if err := cmp.Or(err, input.NotNegative("attempt", r.GetAttempt())); err != nil {
-		return nil, err
-	}
-	chunks, err := m.chunksOf(id, r)
-	if err != nil {
-		return nil, err
-	}
-	// Below level 10, the state machine adds chunks to the latest attempt, and a worker that was cut off repeats its chunks late.
-	view := m.cfg.Backend.View()
-	if task, ok := view.TaskRun(state.TaskRunID(id)); ok && task.Tenant == t && task.Attempt > r.GetAttempt() {
-		return &limpetv1.PutTextResponse{}, nil
-	}
-	var attempt *int32
-	if view.Has(feature.LongAnswers) {
-		attempt = new(r.GetAttempt())
-	}
-	return &limpetv1.PutTextResponse{}, m.putChunks(ctx, t, id, attempt, chunks...)
-}
-
-// chunksOf checks and converts the chunks of a request, or its mark for dropped text.
-func (m *memberService) chunksOf(taskRun string, r *limpetv1.PutTextRequest) ([]*limpetv1.Chunk, error) {
-	wall := call.WallTimeOrNow(nil)
-	if r.DroppedIndex != nil {
-		mark := &limpetv1.Chunk{TaskRunId: taskRun, Index: r.GetDroppedIndex(), Wall: wall, IsDropped: true}
-		return []*limpetv1.Chunk{mark}, cmp.Or(input.NotNegative("dropped_index", r.GetDroppedIndex()), input.Range("chunks", len(r.GetChunks()), 0, 0))
-	}
-	if err := input.Range("chunks", len(r.GetChunks()), 1, limpetv1.MaxChunksPerCall); err != nil {
-		return nil, err
-	}
-	chunks, size := make([]*limpetv1.Chunk, len(r.GetChunks())), 0
-	for i, c := range r.GetChunks() {
-		size += len(c.GetText())
-		if err := cmp.Or(input.NotNegative("chunks.index", c.GetIndex()), input.MessageSize("chunks", size, m.cfg.MaxMessage)); err != nil {
-			return nil, err
-		}
-		chunks[i] = &limpetv1.Chunk{TaskRunId: taskRun, Index: c.GetIndex(), Message: []byte(input.Clean(c.GetText())), Wall: wall}
-		if chunks[i].IsJson = c.GetIsJson(); c.GetIsJson() && !json.Valid([]byte(c.GetText())) {
-			return nil, input.Invalid("chunks.text", c.GetText(), "must be JSON, because is_json is true", "")
-		}
-	}
-	return chunks, nil
 }
 
 func (s *Services) putChunks(ctx context.Context, t state.TenantID, taskRun string, attempt *int32, chunks ...*limpetv1.Chunk) error {

@@ -8,7 +8,7 @@ const (
 	MaxStreamedBytes = 16 << 10
 )
 
-// Limits of Member.PutText and Member.ReportWaits.
+// Limits of Member.PutText, Member.PutTexts and Member.ReportWaits.
 const (
 	MaxChunksPerCall = 1000
 	MaxWaitsPerCall  = 1000

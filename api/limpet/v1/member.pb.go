@@ -2238,6 +2238,51 @@ func (x *PutTextRequest) GetDroppedIndex() int64 {
 	return 0
 }
 
+type PutTextsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Together, they can have as many chunks and bytes as one PutTextRequest.
+	Texts         []*PutTextRequest `protobuf:"bytes,1,rep,name=texts,proto3" json:"texts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutTextsRequest) Reset() {
+	*x = PutTextsRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutTextsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutTextsRequest) ProtoMessage() {}
+
+func (x *PutTextsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutTextsRequest.ProtoReflect.Descriptor instead.
+func (*PutTextsRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *PutTextsRequest) GetTexts() []*PutTextRequest {
+	if x != nil {
+		return x.Texts
+	}
+	return nil
+}
+
 type TextChunk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The position of the chunk in the text of the attempt, from 0.
@@ -2251,7 +2296,7 @@ type TextChunk struct {
 
 func (x *TextChunk) Reset() {
 	*x = TextChunk{}
-	mi := &file_limpet_v1_member_proto_msgTypes[33]
+	mi := &file_limpet_v1_member_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2263,7 +2308,7 @@ func (x *TextChunk) String() string {
 func (*TextChunk) ProtoMessage() {}
 
 func (x *TextChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[33]
+	mi := &file_limpet_v1_member_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2276,7 +2321,7 @@ func (x *TextChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TextChunk.ProtoReflect.Descriptor instead.
 func (*TextChunk) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{33}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *TextChunk) GetIndex() int64 {
@@ -2308,7 +2353,7 @@ type PutTextResponse struct {
 
 func (x *PutTextResponse) Reset() {
 	*x = PutTextResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[34]
+	mi := &file_limpet_v1_member_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2320,7 +2365,7 @@ func (x *PutTextResponse) String() string {
 func (*PutTextResponse) ProtoMessage() {}
 
 func (x *PutTextResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[34]
+	mi := &file_limpet_v1_member_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2333,7 +2378,7 @@ func (x *PutTextResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutTextResponse.ProtoReflect.Descriptor instead.
 func (*PutTextResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{34}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{35}
 }
 
 type ReportWaitsRequest struct {
@@ -2347,7 +2392,7 @@ type ReportWaitsRequest struct {
 
 func (x *ReportWaitsRequest) Reset() {
 	*x = ReportWaitsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[35]
+	mi := &file_limpet_v1_member_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2359,7 +2404,7 @@ func (x *ReportWaitsRequest) String() string {
 func (*ReportWaitsRequest) ProtoMessage() {}
 
 func (x *ReportWaitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[35]
+	mi := &file_limpet_v1_member_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2372,7 +2417,7 @@ func (x *ReportWaitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportWaitsRequest.ProtoReflect.Descriptor instead.
 func (*ReportWaitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{35}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ReportWaitsRequest) GetWorkerId() string {
@@ -2403,7 +2448,7 @@ type CallWait struct {
 
 func (x *CallWait) Reset() {
 	*x = CallWait{}
-	mi := &file_limpet_v1_member_proto_msgTypes[36]
+	mi := &file_limpet_v1_member_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2415,7 +2460,7 @@ func (x *CallWait) String() string {
 func (*CallWait) ProtoMessage() {}
 
 func (x *CallWait) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[36]
+	mi := &file_limpet_v1_member_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2428,7 +2473,7 @@ func (x *CallWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallWait.ProtoReflect.Descriptor instead.
 func (*CallWait) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{36}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CallWait) GetTaskRunId() string {
@@ -2461,7 +2506,7 @@ type ReportWaitsResponse struct {
 
 func (x *ReportWaitsResponse) Reset() {
 	*x = ReportWaitsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[37]
+	mi := &file_limpet_v1_member_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2473,7 +2518,7 @@ func (x *ReportWaitsResponse) String() string {
 func (*ReportWaitsResponse) ProtoMessage() {}
 
 func (x *ReportWaitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[37]
+	mi := &file_limpet_v1_member_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2486,7 +2531,7 @@ func (x *ReportWaitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportWaitsResponse.ProtoReflect.Descriptor instead.
 func (*ReportWaitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{37}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ReportWaitsResponse) GetCircles() []*Circle {
@@ -2508,7 +2553,7 @@ type Circle struct {
 
 func (x *Circle) Reset() {
 	*x = Circle{}
-	mi := &file_limpet_v1_member_proto_msgTypes[38]
+	mi := &file_limpet_v1_member_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2520,7 +2565,7 @@ func (x *Circle) String() string {
 func (*Circle) ProtoMessage() {}
 
 func (x *Circle) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[38]
+	mi := &file_limpet_v1_member_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2533,7 +2578,7 @@ func (x *Circle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Circle.ProtoReflect.Descriptor instead.
 func (*Circle) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{38}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Circle) GetWait() *CallWait {
@@ -2561,7 +2606,7 @@ type PutClassWorkflowRequest struct {
 
 func (x *PutClassWorkflowRequest) Reset() {
 	*x = PutClassWorkflowRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[39]
+	mi := &file_limpet_v1_member_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2573,7 +2618,7 @@ func (x *PutClassWorkflowRequest) String() string {
 func (*PutClassWorkflowRequest) ProtoMessage() {}
 
 func (x *PutClassWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[39]
+	mi := &file_limpet_v1_member_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2586,7 +2631,7 @@ func (x *PutClassWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutClassWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*PutClassWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{39}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PutClassWorkflowRequest) GetWorkflow() []byte {
@@ -2611,7 +2656,7 @@ type PutClassWorkflowResponse struct {
 
 func (x *PutClassWorkflowResponse) Reset() {
 	*x = PutClassWorkflowResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[40]
+	mi := &file_limpet_v1_member_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2623,7 +2668,7 @@ func (x *PutClassWorkflowResponse) String() string {
 func (*PutClassWorkflowResponse) ProtoMessage() {}
 
 func (x *PutClassWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[40]
+	mi := &file_limpet_v1_member_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2636,7 +2681,7 @@ func (x *PutClassWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutClassWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*PutClassWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{40}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{41}
 }
 
 type CommitCallRequest struct {
@@ -2654,7 +2699,7 @@ type CommitCallRequest struct {
 
 func (x *CommitCallRequest) Reset() {
 	*x = CommitCallRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[41]
+	mi := &file_limpet_v1_member_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2666,7 +2711,7 @@ func (x *CommitCallRequest) String() string {
 func (*CommitCallRequest) ProtoMessage() {}
 
 func (x *CommitCallRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[41]
+	mi := &file_limpet_v1_member_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2679,7 +2724,7 @@ func (x *CommitCallRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitCallRequest.ProtoReflect.Descriptor instead.
 func (*CommitCallRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{41}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *CommitCallRequest) GetTaskRunId() string {
@@ -2725,7 +2770,7 @@ type CommitCallResponse struct {
 
 func (x *CommitCallResponse) Reset() {
 	*x = CommitCallResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[42]
+	mi := &file_limpet_v1_member_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2737,7 +2782,7 @@ func (x *CommitCallResponse) String() string {
 func (*CommitCallResponse) ProtoMessage() {}
 
 func (x *CommitCallResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[42]
+	mi := &file_limpet_v1_member_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2750,7 +2795,7 @@ func (x *CommitCallResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitCallResponse.ProtoReflect.Descriptor instead.
 func (*CommitCallResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{42}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{43}
 }
 
 type LoadStepsRequest struct {
@@ -2771,7 +2816,7 @@ type LoadStepsRequest struct {
 
 func (x *LoadStepsRequest) Reset() {
 	*x = LoadStepsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[43]
+	mi := &file_limpet_v1_member_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2783,7 +2828,7 @@ func (x *LoadStepsRequest) String() string {
 func (*LoadStepsRequest) ProtoMessage() {}
 
 func (x *LoadStepsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[43]
+	mi := &file_limpet_v1_member_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2796,7 +2841,7 @@ func (x *LoadStepsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStepsRequest.ProtoReflect.Descriptor instead.
 func (*LoadStepsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{43}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *LoadStepsRequest) GetTaskRunId() string {
@@ -2857,7 +2902,7 @@ type LoadStepsResponse struct {
 
 func (x *LoadStepsResponse) Reset() {
 	*x = LoadStepsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[44]
+	mi := &file_limpet_v1_member_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2869,7 +2914,7 @@ func (x *LoadStepsResponse) String() string {
 func (*LoadStepsResponse) ProtoMessage() {}
 
 func (x *LoadStepsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[44]
+	mi := &file_limpet_v1_member_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2882,7 +2927,7 @@ func (x *LoadStepsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStepsResponse.ProtoReflect.Descriptor instead.
 func (*LoadStepsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{44}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *LoadStepsResponse) GetIsStale() bool {
@@ -2928,7 +2973,7 @@ type PutStepRequest struct {
 
 func (x *PutStepRequest) Reset() {
 	*x = PutStepRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[45]
+	mi := &file_limpet_v1_member_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2940,7 +2985,7 @@ func (x *PutStepRequest) String() string {
 func (*PutStepRequest) ProtoMessage() {}
 
 func (x *PutStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[45]
+	mi := &file_limpet_v1_member_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2953,7 +2998,7 @@ func (x *PutStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutStepRequest.ProtoReflect.Descriptor instead.
 func (*PutStepRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{45}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PutStepRequest) GetTaskRunId() string {
@@ -3004,7 +3049,7 @@ type PutStepResponse struct {
 
 func (x *PutStepResponse) Reset() {
 	*x = PutStepResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[46]
+	mi := &file_limpet_v1_member_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3016,7 +3061,7 @@ func (x *PutStepResponse) String() string {
 func (*PutStepResponse) ProtoMessage() {}
 
 func (x *PutStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[46]
+	mi := &file_limpet_v1_member_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3029,7 +3074,7 @@ func (x *PutStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutStepResponse.ProtoReflect.Descriptor instead.
 func (*PutStepResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{46}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *PutStepResponse) GetIsStale() bool {
@@ -3060,7 +3105,7 @@ type ReportUnusedStepsRequest struct {
 
 func (x *ReportUnusedStepsRequest) Reset() {
 	*x = ReportUnusedStepsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[47]
+	mi := &file_limpet_v1_member_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3072,7 +3117,7 @@ func (x *ReportUnusedStepsRequest) String() string {
 func (*ReportUnusedStepsRequest) ProtoMessage() {}
 
 func (x *ReportUnusedStepsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[47]
+	mi := &file_limpet_v1_member_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3085,7 +3130,7 @@ func (x *ReportUnusedStepsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportUnusedStepsRequest.ProtoReflect.Descriptor instead.
 func (*ReportUnusedStepsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{47}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ReportUnusedStepsRequest) GetTaskRunId() string {
@@ -3124,7 +3169,7 @@ type ReportUnusedStepsResponse struct {
 
 func (x *ReportUnusedStepsResponse) Reset() {
 	*x = ReportUnusedStepsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[48]
+	mi := &file_limpet_v1_member_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3136,7 +3181,7 @@ func (x *ReportUnusedStepsResponse) String() string {
 func (*ReportUnusedStepsResponse) ProtoMessage() {}
 
 func (x *ReportUnusedStepsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[48]
+	mi := &file_limpet_v1_member_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3149,7 +3194,7 @@ func (x *ReportUnusedStepsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportUnusedStepsResponse.ProtoReflect.Descriptor instead.
 func (*ReportUnusedStepsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{48}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{49}
 }
 
 type LoadChildKeysRequest struct {
@@ -3166,7 +3211,7 @@ type LoadChildKeysRequest struct {
 
 func (x *LoadChildKeysRequest) Reset() {
 	*x = LoadChildKeysRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[49]
+	mi := &file_limpet_v1_member_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3178,7 +3223,7 @@ func (x *LoadChildKeysRequest) String() string {
 func (*LoadChildKeysRequest) ProtoMessage() {}
 
 func (x *LoadChildKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[49]
+	mi := &file_limpet_v1_member_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3191,7 +3236,7 @@ func (x *LoadChildKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadChildKeysRequest.ProtoReflect.Descriptor instead.
 func (*LoadChildKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{49}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *LoadChildKeysRequest) GetTaskRunId() string {
@@ -3235,7 +3280,7 @@ type LoadChildKeysResponse struct {
 
 func (x *LoadChildKeysResponse) Reset() {
 	*x = LoadChildKeysResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[50]
+	mi := &file_limpet_v1_member_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3247,7 +3292,7 @@ func (x *LoadChildKeysResponse) String() string {
 func (*LoadChildKeysResponse) ProtoMessage() {}
 
 func (x *LoadChildKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[50]
+	mi := &file_limpet_v1_member_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3260,7 +3305,7 @@ func (x *LoadChildKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadChildKeysResponse.ProtoReflect.Descriptor instead.
 func (*LoadChildKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{50}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *LoadChildKeysResponse) GetIsStale() bool {
@@ -3296,7 +3341,7 @@ type ChildKeyInfo struct {
 
 func (x *ChildKeyInfo) Reset() {
 	*x = ChildKeyInfo{}
-	mi := &file_limpet_v1_member_proto_msgTypes[51]
+	mi := &file_limpet_v1_member_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3308,7 +3353,7 @@ func (x *ChildKeyInfo) String() string {
 func (*ChildKeyInfo) ProtoMessage() {}
 
 func (x *ChildKeyInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[51]
+	mi := &file_limpet_v1_member_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3321,7 +3366,7 @@ func (x *ChildKeyInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChildKeyInfo.ProtoReflect.Descriptor instead.
 func (*ChildKeyInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{51}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ChildKeyInfo) GetWorkflow() string {
@@ -3348,7 +3393,7 @@ type LoadStateRequest struct {
 
 func (x *LoadStateRequest) Reset() {
 	*x = LoadStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[52]
+	mi := &file_limpet_v1_member_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3360,7 +3405,7 @@ func (x *LoadStateRequest) String() string {
 func (*LoadStateRequest) ProtoMessage() {}
 
 func (x *LoadStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[52]
+	mi := &file_limpet_v1_member_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3373,7 +3418,7 @@ func (x *LoadStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStateRequest.ProtoReflect.Descriptor instead.
 func (*LoadStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{52}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *LoadStateRequest) GetWorkerId() string {
@@ -3406,7 +3451,7 @@ type LoadStateResponse struct {
 
 func (x *LoadStateResponse) Reset() {
 	*x = LoadStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[53]
+	mi := &file_limpet_v1_member_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3418,7 +3463,7 @@ func (x *LoadStateResponse) String() string {
 func (*LoadStateResponse) ProtoMessage() {}
 
 func (x *LoadStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[53]
+	mi := &file_limpet_v1_member_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3431,7 +3476,7 @@ func (x *LoadStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStateResponse.ProtoReflect.Descriptor instead.
 func (*LoadStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{53}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *LoadStateResponse) GetVersion() string {
@@ -3481,7 +3526,7 @@ type LoadItemsRequest struct {
 
 func (x *LoadItemsRequest) Reset() {
 	*x = LoadItemsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[54]
+	mi := &file_limpet_v1_member_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3493,7 +3538,7 @@ func (x *LoadItemsRequest) String() string {
 func (*LoadItemsRequest) ProtoMessage() {}
 
 func (x *LoadItemsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[54]
+	mi := &file_limpet_v1_member_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3506,7 +3551,7 @@ func (x *LoadItemsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadItemsRequest.ProtoReflect.Descriptor instead.
 func (*LoadItemsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{54}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *LoadItemsRequest) GetTaskRunId() string {
@@ -3570,7 +3615,7 @@ type LoadItemsResponse struct {
 
 func (x *LoadItemsResponse) Reset() {
 	*x = LoadItemsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[55]
+	mi := &file_limpet_v1_member_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3582,7 +3627,7 @@ func (x *LoadItemsResponse) String() string {
 func (*LoadItemsResponse) ProtoMessage() {}
 
 func (x *LoadItemsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[55]
+	mi := &file_limpet_v1_member_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3595,7 +3640,7 @@ func (x *LoadItemsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadItemsResponse.ProtoReflect.Descriptor instead.
 func (*LoadItemsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{55}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *LoadItemsResponse) GetIsStale() bool {
@@ -3622,7 +3667,7 @@ type GetFolderRequest struct {
 
 func (x *GetFolderRequest) Reset() {
 	*x = GetFolderRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[56]
+	mi := &file_limpet_v1_member_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3634,7 +3679,7 @@ func (x *GetFolderRequest) String() string {
 func (*GetFolderRequest) ProtoMessage() {}
 
 func (x *GetFolderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[56]
+	mi := &file_limpet_v1_member_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3647,7 +3692,7 @@ func (x *GetFolderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFolderRequest.ProtoReflect.Descriptor instead.
 func (*GetFolderRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{56}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GetFolderRequest) GetWorkerId() string {
@@ -3683,7 +3728,7 @@ type GetFolderResponse struct {
 
 func (x *GetFolderResponse) Reset() {
 	*x = GetFolderResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[57]
+	mi := &file_limpet_v1_member_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3695,7 +3740,7 @@ func (x *GetFolderResponse) String() string {
 func (*GetFolderResponse) ProtoMessage() {}
 
 func (x *GetFolderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[57]
+	mi := &file_limpet_v1_member_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3708,7 +3753,7 @@ func (x *GetFolderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFolderResponse.ProtoReflect.Descriptor instead.
 func (*GetFolderResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{57}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *GetFolderResponse) GetIsStale() bool {
@@ -3764,7 +3809,7 @@ type PutFolderRequest struct {
 
 func (x *PutFolderRequest) Reset() {
 	*x = PutFolderRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[58]
+	mi := &file_limpet_v1_member_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3776,7 +3821,7 @@ func (x *PutFolderRequest) String() string {
 func (*PutFolderRequest) ProtoMessage() {}
 
 func (x *PutFolderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[58]
+	mi := &file_limpet_v1_member_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3789,7 +3834,7 @@ func (x *PutFolderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutFolderRequest.ProtoReflect.Descriptor instead.
 func (*PutFolderRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{58}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *PutFolderRequest) GetWorkerId() string {
@@ -3823,7 +3868,7 @@ type PutFolderResponse struct {
 
 func (x *PutFolderResponse) Reset() {
 	*x = PutFolderResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[59]
+	mi := &file_limpet_v1_member_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3835,7 +3880,7 @@ func (x *PutFolderResponse) String() string {
 func (*PutFolderResponse) ProtoMessage() {}
 
 func (x *PutFolderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[59]
+	mi := &file_limpet_v1_member_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3848,7 +3893,7 @@ func (x *PutFolderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutFolderResponse.ProtoReflect.Descriptor instead.
 func (*PutFolderResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{59}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *PutFolderResponse) GetIsStale() bool {
@@ -3870,7 +3915,7 @@ type ClaimResourceRequest struct {
 
 func (x *ClaimResourceRequest) Reset() {
 	*x = ClaimResourceRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[60]
+	mi := &file_limpet_v1_member_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3882,7 +3927,7 @@ func (x *ClaimResourceRequest) String() string {
 func (*ClaimResourceRequest) ProtoMessage() {}
 
 func (x *ClaimResourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[60]
+	mi := &file_limpet_v1_member_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3895,7 +3940,7 @@ func (x *ClaimResourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimResourceRequest.ProtoReflect.Descriptor instead.
 func (*ClaimResourceRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{60}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ClaimResourceRequest) GetWorkerId() string {
@@ -3930,7 +3975,7 @@ type ClaimResourceResponse struct {
 
 func (x *ClaimResourceResponse) Reset() {
 	*x = ClaimResourceResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[61]
+	mi := &file_limpet_v1_member_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3942,7 +3987,7 @@ func (x *ClaimResourceResponse) String() string {
 func (*ClaimResourceResponse) ProtoMessage() {}
 
 func (x *ClaimResourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[61]
+	mi := &file_limpet_v1_member_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3955,7 +4000,7 @@ func (x *ClaimResourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimResourceResponse.ProtoReflect.Descriptor instead.
 func (*ClaimResourceResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{61}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ClaimResourceResponse) GetIsStale() bool {
@@ -3980,7 +4025,7 @@ type CheckFoldersRequest struct {
 
 func (x *CheckFoldersRequest) Reset() {
 	*x = CheckFoldersRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[62]
+	mi := &file_limpet_v1_member_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3992,7 +4037,7 @@ func (x *CheckFoldersRequest) String() string {
 func (*CheckFoldersRequest) ProtoMessage() {}
 
 func (x *CheckFoldersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[62]
+	mi := &file_limpet_v1_member_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4005,7 +4050,7 @@ func (x *CheckFoldersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFoldersRequest.ProtoReflect.Descriptor instead.
 func (*CheckFoldersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{62}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *CheckFoldersRequest) GetWorkerId() string {
@@ -4048,7 +4093,7 @@ type LocalFolder struct {
 
 func (x *LocalFolder) Reset() {
 	*x = LocalFolder{}
-	mi := &file_limpet_v1_member_proto_msgTypes[63]
+	mi := &file_limpet_v1_member_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4060,7 +4105,7 @@ func (x *LocalFolder) String() string {
 func (*LocalFolder) ProtoMessage() {}
 
 func (x *LocalFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[63]
+	mi := &file_limpet_v1_member_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4073,7 +4118,7 @@ func (x *LocalFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalFolder.ProtoReflect.Descriptor instead.
 func (*LocalFolder) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{63}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *LocalFolder) GetSpace() string {
@@ -4111,7 +4156,7 @@ type CheckFoldersResponse struct {
 
 func (x *CheckFoldersResponse) Reset() {
 	*x = CheckFoldersResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[64]
+	mi := &file_limpet_v1_member_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4123,7 +4168,7 @@ func (x *CheckFoldersResponse) String() string {
 func (*CheckFoldersResponse) ProtoMessage() {}
 
 func (x *CheckFoldersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[64]
+	mi := &file_limpet_v1_member_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4136,7 +4181,7 @@ func (x *CheckFoldersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFoldersResponse.ProtoReflect.Descriptor instead.
 func (*CheckFoldersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{64}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *CheckFoldersResponse) GetHome() string {
@@ -4178,7 +4223,7 @@ type ReadListRequest struct {
 
 func (x *ReadListRequest) Reset() {
 	*x = ReadListRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[65]
+	mi := &file_limpet_v1_member_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4190,7 +4235,7 @@ func (x *ReadListRequest) String() string {
 func (*ReadListRequest) ProtoMessage() {}
 
 func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[65]
+	mi := &file_limpet_v1_member_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4203,7 +4248,7 @@ func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListRequest.ProtoReflect.Descriptor instead.
 func (*ReadListRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{65}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ReadListRequest) GetSpace() string {
@@ -4263,7 +4308,7 @@ type ReadListResponse struct {
 
 func (x *ReadListResponse) Reset() {
 	*x = ReadListResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[66]
+	mi := &file_limpet_v1_member_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4275,7 +4320,7 @@ func (x *ReadListResponse) String() string {
 func (*ReadListResponse) ProtoMessage() {}
 
 func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[66]
+	mi := &file_limpet_v1_member_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4288,7 +4333,7 @@ func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListResponse.ProtoReflect.Descriptor instead.
 func (*ReadListResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{66}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ReadListResponse) GetItems() []string {
@@ -4330,7 +4375,7 @@ type GetStateRequest struct {
 
 func (x *GetStateRequest) Reset() {
 	*x = GetStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[67]
+	mi := &file_limpet_v1_member_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4342,7 +4387,7 @@ func (x *GetStateRequest) String() string {
 func (*GetStateRequest) ProtoMessage() {}
 
 func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[67]
+	mi := &file_limpet_v1_member_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4355,7 +4400,7 @@ func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateRequest.ProtoReflect.Descriptor instead.
 func (*GetStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{67}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *GetStateRequest) GetSpace() string {
@@ -4382,7 +4427,7 @@ type GetStateResponse struct {
 
 func (x *GetStateResponse) Reset() {
 	*x = GetStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[68]
+	mi := &file_limpet_v1_member_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4394,7 +4439,7 @@ func (x *GetStateResponse) String() string {
 func (*GetStateResponse) ProtoMessage() {}
 
 func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[68]
+	mi := &file_limpet_v1_member_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4407,7 +4452,7 @@ func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateResponse.ProtoReflect.Descriptor instead.
 func (*GetStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{68}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *GetStateResponse) GetStored() *StoredKeyInfo {
@@ -4438,7 +4483,7 @@ type ListStatesRequest struct {
 
 func (x *ListStatesRequest) Reset() {
 	*x = ListStatesRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[69]
+	mi := &file_limpet_v1_member_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4450,7 +4495,7 @@ func (x *ListStatesRequest) String() string {
 func (*ListStatesRequest) ProtoMessage() {}
 
 func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[69]
+	mi := &file_limpet_v1_member_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4463,7 +4508,7 @@ func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesRequest.ProtoReflect.Descriptor instead.
 func (*ListStatesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{69}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListStatesRequest) GetSpace() string {
@@ -4526,7 +4571,7 @@ type ListStatesResponse struct {
 
 func (x *ListStatesResponse) Reset() {
 	*x = ListStatesResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[70]
+	mi := &file_limpet_v1_member_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4538,7 +4583,7 @@ func (x *ListStatesResponse) String() string {
 func (*ListStatesResponse) ProtoMessage() {}
 
 func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[70]
+	mi := &file_limpet_v1_member_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4551,7 +4596,7 @@ func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesResponse.ProtoReflect.Descriptor instead.
 func (*ListStatesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{70}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListStatesResponse) GetKeys() []*StoredKeyInfo {
@@ -4740,7 +4785,9 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12,\n" +
 	"\x06chunks\x18\x03 \x03(\v2\x14.limpet.v1.TextChunkR\x06chunks\x12(\n" +
 	"\rdropped_index\x18\x04 \x01(\x03H\x00R\fdroppedIndex\x88\x01\x01B\x10\n" +
-	"\x0e_dropped_index\"N\n" +
+	"\x0e_dropped_index\"B\n" +
+	"\x0fPutTextsRequest\x12/\n" +
+	"\x05texts\x18\x01 \x03(\v2\x19.limpet.v1.PutTextRequestR\x05texts\"N\n" +
 	"\tTextChunk\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x03R\x05index\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x17\n" +
@@ -4898,7 +4945,7 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"with_items\x18\a \x01(\bR\twithItems\"V\n" +
 	"\x12ListStatesResponse\x12,\n" +
 	"\x04keys\x18\x01 \x03(\v2\x18.limpet.v1.StoredKeyInfoR\x04keys\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next2\xca\x13\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next2\x8e\x14\n" +
 	"\x06Member\x12C\n" +
 	"\bGetNodes\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12I\n" +
 	"\n" +
@@ -4914,7 +4961,8 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\tStartCall\x12\x1b.limpet.v1.StartCallRequest\x1a\x1c.limpet.v1.StartCallResponse\x12@\n" +
 	"\aGetCall\x12\x19.limpet.v1.GetCallRequest\x1a\x1a.limpet.v1.GetCallResponse\x12F\n" +
 	"\tListCalls\x12\x1b.limpet.v1.ListCallsRequest\x1a\x1c.limpet.v1.ListCallsResponse\x12@\n" +
-	"\aPutText\x12\x19.limpet.v1.PutTextRequest\x1a\x1a.limpet.v1.PutTextResponse\x12L\n" +
+	"\aPutText\x12\x19.limpet.v1.PutTextRequest\x1a\x1a.limpet.v1.PutTextResponse\x12B\n" +
+	"\bPutTexts\x12\x1a.limpet.v1.PutTextsRequest\x1a\x1a.limpet.v1.PutTextResponse\x12L\n" +
 	"\vReportWaits\x12\x1d.limpet.v1.ReportWaitsRequest\x1a\x1e.limpet.v1.ReportWaitsResponse\x12[\n" +
 	"\x10PutClassWorkflow\x12\".limpet.v1.PutClassWorkflowRequest\x1a#.limpet.v1.PutClassWorkflowResponse\x12I\n" +
 	"\n" +
@@ -4952,7 +5000,7 @@ func file_limpet_v1_member_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_member_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
+var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
 var file_limpet_v1_member_proto_goTypes = []any{
 	(StreamedCall_Kind)(0),            // 0: limpet.v1.StreamedCall.Kind
 	(*GetNodesRequest)(nil),           // 1: limpet.v1.GetNodesRequest
@@ -4988,69 +5036,70 @@ var file_limpet_v1_member_proto_goTypes = []any{
 	(*ListCallsResponse)(nil),         // 31: limpet.v1.ListCallsResponse
 	(*UnfinishedCall)(nil),            // 32: limpet.v1.UnfinishedCall
 	(*PutTextRequest)(nil),            // 33: limpet.v1.PutTextRequest
-	(*TextChunk)(nil),                 // 34: limpet.v1.TextChunk
-	(*PutTextResponse)(nil),           // 35: limpet.v1.PutTextResponse
-	(*ReportWaitsRequest)(nil),        // 36: limpet.v1.ReportWaitsRequest
-	(*CallWait)(nil),                  // 37: limpet.v1.CallWait
-	(*ReportWaitsResponse)(nil),       // 38: limpet.v1.ReportWaitsResponse
-	(*Circle)(nil),                    // 39: limpet.v1.Circle
-	(*PutClassWorkflowRequest)(nil),   // 40: limpet.v1.PutClassWorkflowRequest
-	(*PutClassWorkflowResponse)(nil),  // 41: limpet.v1.PutClassWorkflowResponse
-	(*CommitCallRequest)(nil),         // 42: limpet.v1.CommitCallRequest
-	(*CommitCallResponse)(nil),        // 43: limpet.v1.CommitCallResponse
-	(*LoadStepsRequest)(nil),          // 44: limpet.v1.LoadStepsRequest
-	(*LoadStepsResponse)(nil),         // 45: limpet.v1.LoadStepsResponse
-	(*PutStepRequest)(nil),            // 46: limpet.v1.PutStepRequest
-	(*PutStepResponse)(nil),           // 47: limpet.v1.PutStepResponse
-	(*ReportUnusedStepsRequest)(nil),  // 48: limpet.v1.ReportUnusedStepsRequest
-	(*ReportUnusedStepsResponse)(nil), // 49: limpet.v1.ReportUnusedStepsResponse
-	(*LoadChildKeysRequest)(nil),      // 50: limpet.v1.LoadChildKeysRequest
-	(*LoadChildKeysResponse)(nil),     // 51: limpet.v1.LoadChildKeysResponse
-	(*ChildKeyInfo)(nil),              // 52: limpet.v1.ChildKeyInfo
-	(*LoadStateRequest)(nil),          // 53: limpet.v1.LoadStateRequest
-	(*LoadStateResponse)(nil),         // 54: limpet.v1.LoadStateResponse
-	(*LoadItemsRequest)(nil),          // 55: limpet.v1.LoadItemsRequest
-	(*LoadItemsResponse)(nil),         // 56: limpet.v1.LoadItemsResponse
-	(*GetFolderRequest)(nil),          // 57: limpet.v1.GetFolderRequest
-	(*GetFolderResponse)(nil),         // 58: limpet.v1.GetFolderResponse
-	(*PutFolderRequest)(nil),          // 59: limpet.v1.PutFolderRequest
-	(*PutFolderResponse)(nil),         // 60: limpet.v1.PutFolderResponse
-	(*ClaimResourceRequest)(nil),      // 61: limpet.v1.ClaimResourceRequest
-	(*ClaimResourceResponse)(nil),     // 62: limpet.v1.ClaimResourceResponse
-	(*CheckFoldersRequest)(nil),       // 63: limpet.v1.CheckFoldersRequest
-	(*LocalFolder)(nil),               // 64: limpet.v1.LocalFolder
-	(*CheckFoldersResponse)(nil),      // 65: limpet.v1.CheckFoldersResponse
-	(*ReadListRequest)(nil),           // 66: limpet.v1.ReadListRequest
-	(*ReadListResponse)(nil),          // 67: limpet.v1.ReadListResponse
-	(*GetStateRequest)(nil),           // 68: limpet.v1.GetStateRequest
-	(*GetStateResponse)(nil),          // 69: limpet.v1.GetStateResponse
-	(*ListStatesRequest)(nil),         // 70: limpet.v1.ListStatesRequest
-	(*ListStatesResponse)(nil),        // 71: limpet.v1.ListStatesResponse
-	(DrainKeys)(0),                    // 72: limpet.v1.DrainKeys
-	(*ClassOptions)(nil),              // 73: limpet.v1.ClassOptions
-	(*Commit)(nil),                    // 74: limpet.v1.Commit
-	(*MethodStep)(nil),                // 75: limpet.v1.MethodStep
-	(*LateStep)(nil),                  // 76: limpet.v1.LateStep
-	(*StepName)(nil),                  // 77: limpet.v1.StepName
-	(*StateField)(nil),                // 78: limpet.v1.StateField
-	(*ListInfo)(nil),                  // 79: limpet.v1.ListInfo
-	(*FolderChange)(nil),              // 80: limpet.v1.FolderChange
-	(*StoredKeyInfo)(nil),             // 81: limpet.v1.StoredKeyInfo
-	(*WatchKeyRequest)(nil),           // 82: limpet.v1.WatchKeyRequest
-	(*CreateTicketRequest)(nil),       // 83: limpet.v1.CreateTicketRequest
-	(*CreateUrlRequest)(nil),          // 84: limpet.v1.CreateUrlRequest
-	(*TunnelData)(nil),                // 85: limpet.v1.TunnelData
-	(*WatchKeyResponse)(nil),          // 86: limpet.v1.WatchKeyResponse
-	(*CreateTicketResponse)(nil),      // 87: limpet.v1.CreateTicketResponse
-	(*CreateUrlResponse)(nil),         // 88: limpet.v1.CreateUrlResponse
+	(*PutTextsRequest)(nil),           // 34: limpet.v1.PutTextsRequest
+	(*TextChunk)(nil),                 // 35: limpet.v1.TextChunk
+	(*PutTextResponse)(nil),           // 36: limpet.v1.PutTextResponse
+	(*ReportWaitsRequest)(nil),        // 37: limpet.v1.ReportWaitsRequest
+	(*CallWait)(nil),                  // 38: limpet.v1.CallWait
+	(*ReportWaitsResponse)(nil),       // 39: limpet.v1.ReportWaitsResponse
+	(*Circle)(nil),                    // 40: limpet.v1.Circle
+	(*PutClassWorkflowRequest)(nil),   // 41: limpet.v1.PutClassWorkflowRequest
+	(*PutClassWorkflowResponse)(nil),  // 42: limpet.v1.PutClassWorkflowResponse
+	(*CommitCallRequest)(nil),         // 43: limpet.v1.CommitCallRequest
+	(*CommitCallResponse)(nil),        // 44: limpet.v1.CommitCallResponse
+	(*LoadStepsRequest)(nil),          // 45: limpet.v1.LoadStepsRequest
+	(*LoadStepsResponse)(nil),         // 46: limpet.v1.LoadStepsResponse
+	(*PutStepRequest)(nil),            // 47: limpet.v1.PutStepRequest
+	(*PutStepResponse)(nil),           // 48: limpet.v1.PutStepResponse
+	(*ReportUnusedStepsRequest)(nil),  // 49: limpet.v1.ReportUnusedStepsRequest
+	(*ReportUnusedStepsResponse)(nil), // 50: limpet.v1.ReportUnusedStepsResponse
+	(*LoadChildKeysRequest)(nil),      // 51: limpet.v1.LoadChildKeysRequest
+	(*LoadChildKeysResponse)(nil),     // 52: limpet.v1.LoadChildKeysResponse
+	(*ChildKeyInfo)(nil),              // 53: limpet.v1.ChildKeyInfo
+	(*LoadStateRequest)(nil),          // 54: limpet.v1.LoadStateRequest
+	(*LoadStateResponse)(nil),         // 55: limpet.v1.LoadStateResponse
+	(*LoadItemsRequest)(nil),          // 56: limpet.v1.LoadItemsRequest
+	(*LoadItemsResponse)(nil),         // 57: limpet.v1.LoadItemsResponse
+	(*GetFolderRequest)(nil),          // 58: limpet.v1.GetFolderRequest
+	(*GetFolderResponse)(nil),         // 59: limpet.v1.GetFolderResponse
+	(*PutFolderRequest)(nil),          // 60: limpet.v1.PutFolderRequest
+	(*PutFolderResponse)(nil),         // 61: limpet.v1.PutFolderResponse
+	(*ClaimResourceRequest)(nil),      // 62: limpet.v1.ClaimResourceRequest
+	(*ClaimResourceResponse)(nil),     // 63: limpet.v1.ClaimResourceResponse
+	(*CheckFoldersRequest)(nil),       // 64: limpet.v1.CheckFoldersRequest
+	(*LocalFolder)(nil),               // 65: limpet.v1.LocalFolder
+	(*CheckFoldersResponse)(nil),      // 66: limpet.v1.CheckFoldersResponse
+	(*ReadListRequest)(nil),           // 67: limpet.v1.ReadListRequest
+	(*ReadListResponse)(nil),          // 68: limpet.v1.ReadListResponse
+	(*GetStateRequest)(nil),           // 69: limpet.v1.GetStateRequest
+	(*GetStateResponse)(nil),          // 70: limpet.v1.GetStateResponse
+	(*ListStatesRequest)(nil),         // 71: limpet.v1.ListStatesRequest
+	(*ListStatesResponse)(nil),        // 72: limpet.v1.ListStatesResponse
+	(DrainKeys)(0),                    // 73: limpet.v1.DrainKeys
+	(*ClassOptions)(nil),              // 74: limpet.v1.ClassOptions
+	(*Commit)(nil),                    // 75: limpet.v1.Commit
+	(*MethodStep)(nil),                // 76: limpet.v1.MethodStep
+	(*LateStep)(nil),                  // 77: limpet.v1.LateStep
+	(*StepName)(nil),                  // 78: limpet.v1.StepName
+	(*StateField)(nil),                // 79: limpet.v1.StateField
+	(*ListInfo)(nil),                  // 80: limpet.v1.ListInfo
+	(*FolderChange)(nil),              // 81: limpet.v1.FolderChange
+	(*StoredKeyInfo)(nil),             // 82: limpet.v1.StoredKeyInfo
+	(*WatchKeyRequest)(nil),           // 83: limpet.v1.WatchKeyRequest
+	(*CreateTicketRequest)(nil),       // 84: limpet.v1.CreateTicketRequest
+	(*CreateUrlRequest)(nil),          // 85: limpet.v1.CreateUrlRequest
+	(*TunnelData)(nil),                // 86: limpet.v1.TunnelData
+	(*WatchKeyResponse)(nil),          // 87: limpet.v1.WatchKeyResponse
+	(*CreateTicketResponse)(nil),      // 88: limpet.v1.CreateTicketResponse
+	(*CreateUrlResponse)(nil),         // 89: limpet.v1.CreateUrlResponse
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
-	72, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
+	73, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
 	8,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	11, // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
 	9,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
-	72, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
+	73, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
 	10, // 6: limpet.v1.DrainKey.traffic:type_name -> limpet.v1.TrafficInfo
 	12, // 7: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
 	12, // 8: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
@@ -5060,98 +5109,101 @@ var file_limpet_v1_member_proto_depIdxs = []int32{
 	0,  // 12: limpet.v1.StreamedCall.kind:type_name -> limpet.v1.StreamedCall.Kind
 	25, // 13: limpet.v1.StreamCallsResponse.answers:type_name -> limpet.v1.StreamedAnswer
 	32, // 14: limpet.v1.ListCallsResponse.calls:type_name -> limpet.v1.UnfinishedCall
-	34, // 15: limpet.v1.PutTextRequest.chunks:type_name -> limpet.v1.TextChunk
-	37, // 16: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
-	39, // 17: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
-	37, // 18: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
-	73, // 19: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
-	74, // 20: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
-	75, // 21: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
-	75, // 22: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
-	76, // 23: limpet.v1.PutStepRequest.late:type_name -> limpet.v1.LateStep
-	75, // 24: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
-	77, // 25: limpet.v1.ReportUnusedStepsRequest.steps:type_name -> limpet.v1.StepName
-	52, // 26: limpet.v1.LoadChildKeysResponse.children:type_name -> limpet.v1.ChildKeyInfo
-	78, // 27: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
-	79, // 28: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
-	12, // 29: limpet.v1.GetFolderRequest.key:type_name -> limpet.v1.FencedKey
-	12, // 30: limpet.v1.PutFolderRequest.key:type_name -> limpet.v1.FencedKey
-	80, // 31: limpet.v1.PutFolderRequest.change:type_name -> limpet.v1.FolderChange
-	12, // 32: limpet.v1.ClaimResourceRequest.key:type_name -> limpet.v1.FencedKey
-	64, // 33: limpet.v1.CheckFoldersRequest.folders:type_name -> limpet.v1.LocalFolder
-	81, // 34: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	81, // 35: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
-	1,  // 36: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
-	4,  // 37: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
-	6,  // 38: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
-	13, // 39: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
-	15, // 40: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
-	18, // 41: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
-	20, // 42: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
-	22, // 43: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
-	1,  // 44: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
-	26, // 45: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
-	28, // 46: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
-	30, // 47: limpet.v1.Member.ListCalls:input_type -> limpet.v1.ListCallsRequest
-	33, // 48: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
-	36, // 49: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
-	40, // 50: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
-	42, // 51: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
-	44, // 52: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
-	46, // 53: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
-	48, // 54: limpet.v1.Member.ReportUnusedSteps:input_type -> limpet.v1.ReportUnusedStepsRequest
-	50, // 55: limpet.v1.Member.LoadChildKeys:input_type -> limpet.v1.LoadChildKeysRequest
-	53, // 56: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
-	55, // 57: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
-	57, // 58: limpet.v1.Member.GetFolder:input_type -> limpet.v1.GetFolderRequest
-	59, // 59: limpet.v1.Member.PutFolder:input_type -> limpet.v1.PutFolderRequest
-	63, // 60: limpet.v1.Member.CheckFolders:input_type -> limpet.v1.CheckFoldersRequest
-	61, // 61: limpet.v1.Member.ClaimResource:input_type -> limpet.v1.ClaimResourceRequest
-	66, // 62: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
-	68, // 63: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
-	70, // 64: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
-	82, // 65: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
-	83, // 66: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
-	84, // 67: limpet.v1.Member.CreateUrl:input_type -> limpet.v1.CreateUrlRequest
-	85, // 68: limpet.v1.Member.OpenTunnel:input_type -> limpet.v1.TunnelData
-	2,  // 69: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	5,  // 70: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	7,  // 71: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	14, // 72: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	17, // 73: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
-	19, // 74: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
-	21, // 75: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	24, // 76: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
-	2,  // 77: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
-	27, // 78: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
-	29, // 79: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
-	31, // 80: limpet.v1.Member.ListCalls:output_type -> limpet.v1.ListCallsResponse
-	35, // 81: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
-	38, // 82: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
-	41, // 83: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
-	43, // 84: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
-	45, // 85: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
-	47, // 86: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
-	49, // 87: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
-	51, // 88: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
-	54, // 89: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
-	56, // 90: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
-	58, // 91: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
-	60, // 92: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
-	65, // 93: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
-	62, // 94: limpet.v1.Member.ClaimResource:output_type -> limpet.v1.ClaimResourceResponse
-	67, // 95: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
-	69, // 96: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
-	71, // 97: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
-	86, // 98: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
-	87, // 99: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
-	88, // 100: limpet.v1.Member.CreateUrl:output_type -> limpet.v1.CreateUrlResponse
-	85, // 101: limpet.v1.Member.OpenTunnel:output_type -> limpet.v1.TunnelData
-	69, // [69:102] is the sub-list for method output_type
-	36, // [36:69] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	35, // 15: limpet.v1.PutTextRequest.chunks:type_name -> limpet.v1.TextChunk
+	33, // 16: limpet.v1.PutTextsRequest.texts:type_name -> limpet.v1.PutTextRequest
+	38, // 17: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
+	40, // 18: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
+	38, // 19: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
+	74, // 20: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
+	75, // 21: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
+	76, // 22: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
+	76, // 23: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
+	77, // 24: limpet.v1.PutStepRequest.late:type_name -> limpet.v1.LateStep
+	76, // 25: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
+	78, // 26: limpet.v1.ReportUnusedStepsRequest.steps:type_name -> limpet.v1.StepName
+	53, // 27: limpet.v1.LoadChildKeysResponse.children:type_name -> limpet.v1.ChildKeyInfo
+	79, // 28: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
+	80, // 29: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
+	12, // 30: limpet.v1.GetFolderRequest.key:type_name -> limpet.v1.FencedKey
+	12, // 31: limpet.v1.PutFolderRequest.key:type_name -> limpet.v1.FencedKey
+	81, // 32: limpet.v1.PutFolderRequest.change:type_name -> limpet.v1.FolderChange
+	12, // 33: limpet.v1.ClaimResourceRequest.key:type_name -> limpet.v1.FencedKey
+	65, // 34: limpet.v1.CheckFoldersRequest.folders:type_name -> limpet.v1.LocalFolder
+	82, // 35: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	82, // 36: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
+	1,  // 37: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
+	4,  // 38: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
+	6,  // 39: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
+	13, // 40: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
+	15, // 41: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
+	18, // 42: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
+	20, // 43: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
+	22, // 44: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
+	1,  // 45: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
+	26, // 46: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
+	28, // 47: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
+	30, // 48: limpet.v1.Member.ListCalls:input_type -> limpet.v1.ListCallsRequest
+	33, // 49: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
+	34, // 50: limpet.v1.Member.PutTexts:input_type -> limpet.v1.PutTextsRequest
+	37, // 51: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
+	41, // 52: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
+	43, // 53: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
+	45, // 54: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
+	47, // 55: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
+	49, // 56: limpet.v1.Member.ReportUnusedSteps:input_type -> limpet.v1.ReportUnusedStepsRequest
+	51, // 57: limpet.v1.Member.LoadChildKeys:input_type -> limpet.v1.LoadChildKeysRequest
+	54, // 58: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
+	56, // 59: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
+	58, // 60: limpet.v1.Member.GetFolder:input_type -> limpet.v1.GetFolderRequest
+	60, // 61: limpet.v1.Member.PutFolder:input_type -> limpet.v1.PutFolderRequest
+	64, // 62: limpet.v1.Member.CheckFolders:input_type -> limpet.v1.CheckFoldersRequest
+	62, // 63: limpet.v1.Member.ClaimResource:input_type -> limpet.v1.ClaimResourceRequest
+	67, // 64: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
+	69, // 65: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
+	71, // 66: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
+	83, // 67: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
+	84, // 68: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
+	85, // 69: limpet.v1.Member.CreateUrl:input_type -> limpet.v1.CreateUrlRequest
+	86, // 70: limpet.v1.Member.OpenTunnel:input_type -> limpet.v1.TunnelData
+	2,  // 71: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 72: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 73: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	14, // 74: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	17, // 75: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
+	19, // 76: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
+	21, // 77: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	24, // 78: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	2,  // 79: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
+	27, // 80: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
+	29, // 81: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
+	31, // 82: limpet.v1.Member.ListCalls:output_type -> limpet.v1.ListCallsResponse
+	36, // 83: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
+	36, // 84: limpet.v1.Member.PutTexts:output_type -> limpet.v1.PutTextResponse
+	39, // 85: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
+	42, // 86: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
+	44, // 87: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
+	46, // 88: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
+	48, // 89: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
+	50, // 90: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
+	52, // 91: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
+	55, // 92: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
+	57, // 93: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
+	59, // 94: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
+	61, // 95: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
+	66, // 96: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
+	63, // 97: limpet.v1.Member.ClaimResource:output_type -> limpet.v1.ClaimResourceResponse
+	68, // 98: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
+	70, // 99: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
+	72, // 100: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
+	87, // 101: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
+	88, // 102: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
+	89, // 103: limpet.v1.Member.CreateUrl:output_type -> limpet.v1.CreateUrlResponse
+	86, // 104: limpet.v1.Member.OpenTunnel:output_type -> limpet.v1.TunnelData
+	71, // [71:105] is the sub-list for method output_type
+	37, // [37:71] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_member_proto_init() }
@@ -5170,7 +5222,7 @@ func file_limpet_v1_member_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_member_proto_rawDesc), len(file_limpet_v1_member_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   71,
+			NumMessages:   72,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

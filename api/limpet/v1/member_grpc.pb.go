@@ -35,6 +35,7 @@ const (
 	Member_GetCall_FullMethodName           = "/limpet.v1.Member/GetCall"
 	Member_ListCalls_FullMethodName         = "/limpet.v1.Member/ListCalls"
 	Member_PutText_FullMethodName           = "/limpet.v1.Member/PutText"
+	Member_PutTexts_FullMethodName          = "/limpet.v1.Member/PutTexts"
 	Member_ReportWaits_FullMethodName       = "/limpet.v1.Member/ReportWaits"
 	Member_PutClassWorkflow_FullMethodName  = "/limpet.v1.Member/PutClassWorkflow"
 	Member_CommitCall_FullMethodName        = "/limpet.v1.Member/CommitCall"
@@ -94,6 +95,9 @@ type MemberClient interface {
 	// Adds chunks to the text of an attempt. It does nothing if a later attempt has begun. From level 10 on, a call's text that
 	// has no room is dropped, and not refused.
 	PutText(ctx context.Context, in *PutTextRequest, opts ...grpc.CallOption) (*PutTextResponse, error)
+	// Like PutText for several attempts, whose chunks share a command. A refusal doesn't say which texts were stored. The worker
+	// then repeats each one with PutText, which is safe because chunks have indexes.
+	PutTexts(ctx context.Context, in *PutTextsRequest, opts ...grpc.CallOption) (*PutTextResponse, error)
 	// Reports all calls that the methods and hooks of a worker wait for, and returns the waits that can never end. The
 	// report counts for three seconds, or until the next one.
 	ReportWaits(ctx context.Context, in *ReportWaitsRequest, opts ...grpc.CallOption) (*ReportWaitsResponse, error)
@@ -278,6 +282,16 @@ func (c *memberClient) PutText(ctx context.Context, in *PutTextRequest, opts ...
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(PutTextResponse)
 	err := c.cc.Invoke(ctx, Member_PutText_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *memberClient) PutTexts(ctx context.Context, in *PutTextsRequest, opts ...grpc.CallOption) (*PutTextResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PutTextResponse)
+	err := c.cc.Invoke(ctx, Member_PutTexts_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -533,6 +547,9 @@ type MemberServer interface {
 	// Adds chunks to the text of an attempt. It does nothing if a later attempt has begun. From level 10 on, a call's text that
 	// has no room is dropped, and not refused.
 	PutText(context.Context, *PutTextRequest) (*PutTextResponse, error)
+	// Like PutText for several attempts, whose chunks share a command. A refusal doesn't say which texts were stored. The worker
+	// then repeats each one with PutText, which is safe because chunks have indexes.
+	PutTexts(context.Context, *PutTextsRequest) (*PutTextResponse, error)
 	// Reports all calls that the methods and hooks of a worker wait for, and returns the waits that can never end. The
 	// report counts for three seconds, or until the next one.
 	ReportWaits(context.Context, *ReportWaitsRequest) (*ReportWaitsResponse, error)
@@ -628,6 +645,9 @@ func (UnimplementedMemberServer) ListCalls(context.Context, *ListCallsRequest) (
 }
 func (UnimplementedMemberServer) PutText(context.Context, *PutTextRequest) (*PutTextResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PutText not implemented")
+}
+func (UnimplementedMemberServer) PutTexts(context.Context, *PutTextsRequest) (*PutTextResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PutTexts not implemented")
 }
 func (UnimplementedMemberServer) ReportWaits(context.Context, *ReportWaitsRequest) (*ReportWaitsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReportWaits not implemented")
@@ -929,6 +949,24 @@ func _Member_PutText_Handler(srv interface{}, ctx context.Context, dec func(inte
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(MemberServer).PutText(ctx, req.(*PutTextRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Member_PutTexts_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PutTextsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).PutTexts(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_PutTexts_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).PutTexts(ctx, req.(*PutTextsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1329,6 +1367,10 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "PutText",
 			Handler:    _Member_PutText_Handler,
+		},
+		{
+			MethodName: "PutTexts",
+			Handler:    _Member_PutTexts_Handler,
 		},
 		{
 			MethodName: "ReportWaits",

@@ -7,6 +7,7 @@ import { Assignment } from '../dist/wire/assignment.js';
 import { RpcError } from '../dist/wire/connection.js';
 import { decode } from '../dist/wire/protobuf.js';
 import { TextReader } from '../dist/wire/results.js';
+import { TextRounds } from '../dist/wire/text-rounds.js';
 import { type Loose, scripted } from './scripted.mjs';
 import { Gate, settle, take, textsOf } from './support.mjs';
 
@@ -71,7 +72,13 @@ function playedAssignment(refusal: Error) {
       throw refusal;
     },
   };
-  const link: Loose = { nodes, reportStartIfBlocked() {}, sendLater() {}, report() {} };
+  const link: Loose = {
+    nodes,
+    texts: new TextRounds(async () => {}),
+    reportStartIfBlocked() {},
+    sendLater() {},
+    report() {},
+  };
   const attempt = { signal: new AbortController().signal, warn: (line: string) => void warnings.push(line) };
   return { assignment: new Assignment(link, {} as Loose, attempt), requests, warnings };
 }

@@ -17,6 +17,7 @@ from limpet._wire.call_stream import Kind
 from limpet._wire.connection import Code, RpcError
 from limpet._wire.link import COMPLETED, FAILED, STARTED, Link
 from limpet._wire.messages import Message, rpc
+from limpet._wire.text_rounds import Text
 from limpet._wire.thread import spawn
 
 # Nodes accept a completion without a start, so most attempts need only one report.
@@ -27,7 +28,6 @@ _QUEUED_START_DELAY_SECONDS = 0.2
 _MIN_TIMER_SECONDS = 0.005  # starts that are due at nearly the same time share a message
 _BATCH_BYTES = 12_000
 _CHUNK_BYTES = 14  # without the text
-_BATCH_CHUNKS = 1000
 _DROP_REPORT_SECONDS = 5  # the completion of a call waits for this report
 
 
@@ -77,7 +77,7 @@ class DelayedStarts:
 
 
 class Assignment:
-    """Any thread can create it. `flush` is for the thread of the connections, and the rest for the user's loop."""
+    """Any thread can create it. `flush` and `next_text` are for the connections' thread, the rest for the user's loop."""
 
     def __init__(self, link: Link, starts: DelayedStarts, action: Message) -> None:
         self.action = action
@@ -94,6 +94,7 @@ class Assignment:
         self._starts = starts
         self._unsent: deque[tuple[int, str, bool]] = deque()
         self._sender: asyncio.Task[None] | None = None
+        self._flushes = 0
         self._reported: asyncio.Future[None] | None = None  # only commits need it
         self._has_batches = True  # nodes of release 0.1.0 accept only single chunks
         starts.add(self)
@@ -123,7 +124,25 @@ class Assignment:
         """Waits until the cluster has accepted or refused all text."""
         self._start_sender()
         if self._sender:
-            await asyncio.wait([self._sender])
+            self._flushes += 1
+            self._link.texts.leave(self)
+            try:
+                await asyncio.wait([self._sender])
+            finally:
+                self._flushes -= 1
+
+    def next_text(self) -> Text:
+        """Returns the oldest chunks that fit into one request. They stay in the queue."""
+        chunks: list[dict[str, Any]] = []
+        size = 0
+        for position in range(len(self._unsent)):  # the user's loop can append meanwhile
+            index, text, is_json = self._unsent[position]
+            more = len(text.encode()) + _CHUNK_BYTES
+            if chunks and size + more > _BATCH_BYTES:
+                return Text(self.action, chunks, size, is_full=True)
+            chunks.append({"index": index, "text": text, "is_json": is_json})
+            size += more
+        return Text(self.action, chunks, size, is_full=False)
 
     def finish(self, kind: int | None, payload: str = "", commit: dict[str, Any] | None = None, **fields: Any) -> None:
         """Reports the end after all text. Without a kind, the attempt has been cancelled, and needs no report."""
@@ -168,13 +187,12 @@ class Assignment:
     async def _send_text(self) -> None:
         try:
             while self._unsent and not (self.is_cancelled or self.text_error or self._was_refused):
-                batch = [self._unsent.popleft()]
-                size = len(batch[0][1].encode())
-                while self._unsent and len(batch) < _BATCH_CHUNKS:
-                    if (size := size + len(self._unsent[0][1].encode()) + _CHUNK_BYTES) > _BATCH_BYTES:
-                        break
-                    batch.append(self._unsent.popleft())
-                await self._send_or_drop(batch)
+                # The first word, text that somebody waits for, and a full request don't wait for a round.
+                is_urgent = self._unsent[0][0] == 0 or self._flushes or self.next_text().is_full
+                stored = 0 if is_urgent else await self._link.texts.join(self)
+                batch = [self._unsent.popleft() for _ in range(stored or len(self.next_text().chunks))]
+                if not (stored or self.is_cancelled):
+                    await self._send_or_drop(batch)
             if self._was_refused:
                 self._unsent.clear()
             await self._report_drop()

@@ -217,6 +217,11 @@ METHODS = {
         "ListCallsRequest",
         "ListCallsResponse",
     ),
+    "PutTexts": (
+        "/limpet.v1.Member/PutTexts",
+        "PutTextsRequest",
+        "PutTextResponse",
+    ),
 }
 
 # A FileDescriptorProto with the messages, in Base64.
@@ -417,5 +422,6 @@ DESCRIPTOR = (
     "Y2VkS2V5Eg4KBmFtb3VudBgDIAEoAyIpChVDbGFpbVJlc291cmNlUmVzcG9uc2USEAoIaXNfc3RhbGUYASABKAgiPQoQTGlzdENhbGxzUmVxdWVz"
     "dBINCgVzcGFjZRgBIAEoCRILCgNrZXkYAiABKAkSDQoFYWZ0ZXIYAyABKAkiQQoRTGlzdENhbGxzUmVzcG9uc2USHgoFY2FsbHMYASADKAsyDy5V"
     "bmZpbmlzaGVkQ2FsbBIMCgRuZXh0GAIgASgJInoKDlVuZmluaXNoZWRDYWxsEg4KBnJ1bl9pZBgBIAEoCRIOCgZtZXRob2QYAiABKAkSEgoKaXNf"
-    "cnVubmluZxgDIAEoCBIMCgR1c2VyGAQgASgJEg0KBWlucHV0GAUgASgJEhcKD2NyZWF0ZWRfdW5peF9tcxgGIAEoA2IGcHJvdG8z"
+    "cnVubmluZxgDIAEoCBIMCgR1c2VyGAQgASgJEg0KBWlucHV0GAUgASgJEhcKD2NyZWF0ZWRfdW5peF9tcxgGIAEoAyIxCg9QdXRUZXh0c1JlcXVl"
+    "c3QSHgoFdGV4dHMYASADKAsyDy5QdXRUZXh0UmVxdWVzdGIGcHJvdG8z"
 )

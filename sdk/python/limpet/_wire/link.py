@@ -23,6 +23,7 @@ from limpet._wire.connection import Code, Connection, RpcError
 from limpet._wire.listener import listen
 from limpet._wire.messages import Message, rpc
 from limpet._wire.nodes import Nodes
+from limpet._wire.text_rounds import TextRounds
 from limpet._wire.thread import Mailbox, spawn, wire_loop
 from limpet._wire.waits import Waits
 
@@ -91,6 +92,7 @@ class Link:
         self.loop = wire_loop()
         self.post = Mailbox(self.loop).post
         self.waits = Waits(lambda waits: self.call("ReportWaits", 0, waits=waits))
+        self.texts = TextRounds(lambda texts: self.nodes.call("PutTexts", patience=math.inf, texts=texts))
         self._settings = settings
         self._definitions: Sequence[Registration] = ()
         self._seen: tuple[set[object], set[object]] = set(), set()  # the newer and the older assignments

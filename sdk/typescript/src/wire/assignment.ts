@@ -5,6 +5,7 @@ import { encodeRequest, hasCode, RpcError } from './connection.js';
 import type { AssignedAction, Commit, StepActionEvent, TextChunk } from './generated.js';
 import { forever, type Link, reportTypes } from './link.js';
 import type { Init } from './protobuf.js';
+import type { Text, TextSource } from './text-rounds.js';
 
 /** Nodes accept a completion without a start, so most attempts need only one report. */
 const startDelayMs = 20;
@@ -21,7 +22,7 @@ export function describeDrop(problem: string): string {
 }
 
 /** Assignment sends everything about one attempt of a method: its start, its text and its end. */
-export class Assignment {
+export class Assignment implements TextSource {
   /** Why the cluster has refused JSON values, or empty. Any other refusal only drops text. */
   textError = '';
   readonly times = new CallTimes();
@@ -31,6 +32,7 @@ export class Assignment {
   #nextIndex = 0;
   readonly #unsent: TextChunk[] = [];
   #sending: Promise<void> | undefined;
+  #flushes = 0;
   /** The index of the first dropped chunk, from the drop on. */
   #droppedIndex: number | undefined;
   /** Nodes of release 0.1.0 accept only single chunks. */
@@ -69,7 +71,24 @@ export class Assignment {
 
   /** flush waits until the cluster has accepted or refused all text. */
   async flush(): Promise<void> {
+    this.#flushes++;
+    this.link.texts.leave(this);
     while (this.#sending) await this.#sending;
+    this.#flushes--;
+  }
+
+  /** nextText returns the oldest chunks that fit into one request. They stay in the queue. */
+  nextText(): Text {
+    let count = 0;
+    let bytes = 0;
+    for (const { text } of this.#unsent) {
+      const size = Buffer.byteLength(text) + chunkBytes;
+      if (count > 0 && bytes + size > batchBytes) break;
+      count++;
+      bytes += size;
+    }
+    const { taskRunExternalId: taskRunId, retryCount: attempt } = this.action;
+    return { request: { taskRunId, attempt, chunks: this.#unsent.slice(0, count) }, count, bytes };
   }
 
   /** attach adds a commit to the completion. The result resolves when a node has answered the report of the end. */
@@ -128,12 +147,10 @@ export class Assignment {
 
   async #sendText(): Promise<void> {
     while (this.#unsent.length > 0 && !this.signal.aborted && !this.textError) {
-      let size = 0;
-      const end = this.#unsent.findIndex(({ text }) => {
-        size += Buffer.byteLength(text) + chunkBytes;
-        return size > batchBytes;
-      });
-      const batch = this.#unsent.splice(0, end < 0 ? this.#unsent.length : Math.max(end, 1));
+      const round = this.#isUrgent() ? undefined : this.link.texts.join(this);
+      const stored = round ? await round : 0;
+      const batch = this.#unsent.splice(0, stored || this.nextText().count);
+      if (stored > 0 || this.signal.aborted) continue;
       await this.#sendBatch(batch).catch((error: unknown) => this.#handleRefusal(batch, error));
     }
     if (this.#droppedIndex !== undefined) {
@@ -143,6 +160,11 @@ export class Assignment {
       await this.link.nodes.call('PutText', request, { ...forever, signal: this.signal }).catch(() => {});
     }
     this.#sending = undefined;
+  }
+
+  /** The first word, text that somebody waits for, and a full request don't wait for a round. */
+  #isUrgent(): boolean {
+    return this.#unsent[0]?.index === 0 || this.#flushes > 0 || this.nextText().count < this.#unsent.length;
   }
 
   #handleRefusal(batch: readonly TextChunk[], error: unknown): void {

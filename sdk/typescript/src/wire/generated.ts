@@ -938,6 +938,10 @@ export interface UnfinishedCall {
   createdUnixMs: number;
 }
 
+export interface PutTextsRequest {
+  texts: PutTextRequest[];
+}
+
 export interface Methods {
   Heartbeat: [HeartbeatRequest, HeartbeatResponse];
   Listen: [WorkerListenRequest, AssignedAction];
@@ -982,6 +986,7 @@ export interface Methods {
   LoadChildKeys: [LoadChildKeysRequest, LoadChildKeysResponse];
   ClaimResource: [ClaimResourceRequest, ClaimResourceResponse];
   ListCalls: [ListCallsRequest, ListCallsResponse];
+  PutTexts: [PutTextsRequest, PutTextResponse];
 }
 
 export const methods = {
@@ -1028,6 +1033,7 @@ export const methods = {
   LoadChildKeys: ['/limpet.v1.Member/LoadChildKeys', 'LoadChildKeysRequest', 'LoadChildKeysResponse'],
   ClaimResource: ['/limpet.v1.Member/ClaimResource', 'ClaimResourceRequest', 'ClaimResourceResponse'],
   ListCalls: ['/limpet.v1.Member/ListCalls', 'ListCallsRequest', 'ListCallsResponse'],
+  PutTexts: ['/limpet.v1.Member/PutTexts', 'PutTextsRequest', 'PutTextResponse'],
 } as const;
 
 export const fields: Record<string, [number: number, name: string, kind: string, label: string][]> = {
@@ -1854,5 +1860,8 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [4, 'user', 'string', 'single'],
     [5, 'input', 'string', 'single'],
     [6, 'createdUnixMs', 'int', 'single'],
+  ],
+  PutTextsRequest: [
+    [1, 'texts', 'PutTextRequest', 'repeated'],
   ],
 };

@@ -26,6 +26,7 @@ import { Nodes } from './nodes.js';
 import type { Ports } from './ports.js';
 import { encode, type Init } from './protobuf.js';
 import type { ReportName } from './report-copies.js';
+import { TextRounds } from './text-rounds.js';
 import { Waits } from './waits.js';
 
 export const actionTypes = { start: 0, cancel: 1 } as const;
@@ -91,6 +92,7 @@ function startOf({ jobRunId, taskRunExternalId, retryCount }: Init<StepActionEve
 export class Link {
   readonly nodes: Nodes;
   readonly waits = new Waits((waits) => this.#call('ReportWaits', { waits }, 0));
+  readonly texts = new TextRounds((texts) => this.nodes.call('PutTexts', { texts }, forever));
   workerId = '';
   isListening = false;
   /** By performance.now. */

@@ -50,9 +50,10 @@ class Writer {
     } else if (wireType !== delimited) {
       this.reserve(8);
       this.length = this.buffer[kind === 'float' ? 'writeFloatLE' : 'writeDoubleLE'](value as number, this.length);
+    } else if (kind !== 'string' && kind !== 'bytes') {
+      this.nested(kind, value as Message);
     } else {
-      const data =
-        kind === 'string' || kind === 'bytes' ? (value as string | Uint8Array) : encode(kind, value as Message);
+      const data = value as string | Uint8Array;
       const size = Buffer.byteLength(data);
       this.varint(size);
       this.reserve(size);
@@ -61,21 +62,42 @@ class Writer {
       this.length += size;
     }
   }
+
+  /** nested writes a message in place, after one byte for its size. A message of 128 bytes or more must then move. */
+  nested(type: string, message: Message): void {
+    this.varint(0);
+    const start = this.length;
+    this.message(type, message);
+    const size = this.length - start;
+    let more = 0;
+    for (let rest = size >>> 7; rest > 0; rest >>>= 7) more++;
+    if (more > 0) {
+      this.reserve(more);
+      this.buffer.copyWithin(start + more, start, start + size);
+    }
+    this.length = start - 1;
+    this.varint(size);
+    this.length += size;
+  }
+
+  message(type: string, message: Message): void {
+    for (const [number, name, kind, label] of fields[type] ?? []) {
+      const value = message[name];
+      if (value === undefined || value === null) continue;
+      if (label === 'map') {
+        for (const [key, item] of Object.entries(value)) this.field(number, kind, { key, value: item });
+      } else if (label === 'repeated') {
+        for (const item of value as unknown[]) this.field(number, kind, item);
+      } else if (label === 'optional' || value !== zeros[kind]) {
+        this.field(number, kind, value);
+      }
+    }
+  }
 }
 
 export function encode(type: string, message: object): Buffer {
   const writer = new Writer();
-  for (const [number, name, kind, label] of fields[type] ?? []) {
-    const value = (message as Message)[name];
-    if (value === undefined || value === null) continue;
-    if (label === 'map') {
-      for (const [key, item] of Object.entries(value)) writer.field(number, kind, { key, value: item });
-    } else if (label === 'repeated') {
-      for (const item of value as unknown[]) writer.field(number, kind, item);
-    } else if (label === 'optional' || value !== zeros[kind]) {
-      writer.field(number, kind, value);
-    }
-  }
+  writer.message(type, message as Message);
   return writer.buffer.subarray(0, writer.length);
 }
 

@@ -365,6 +365,11 @@ export interface PutTextRequest {
   droppedIndex?: string | undefined;
 }
 
+export interface PutTextsRequest {
+  /** Together, they can have as many chunks and bytes as one PutTextRequest. */
+  texts: PutTextRequest[];
+}
+
 export interface TextChunk {
   /** The position of the chunk in the text of the attempt, from 0. */
   index: string;
@@ -728,6 +733,11 @@ export interface Member {
    * has no room is dropped, and not refused.
    */
   PutText(request: PutTextRequest): Promise<PutTextResponse>;
+  /**
+   * Like PutText for several attempts, whose chunks share a command. A refusal doesn't say which texts were stored. The worker
+   * then repeats each one with PutText, which is safe because chunks have indexes.
+   */
+  PutTexts(request: PutTextsRequest): Promise<PutTextResponse>;
   /**
    * Reports all calls that the methods and hooks of a worker wait for, and returns the waits that can never end. The
    * report counts for three seconds, or until the next one.
