@@ -1,5 +1,6 @@
 import type { FilePart, ImagePart, ModelMessage, ToolResultPart, UIMessage } from 'ai';
-import { isObject } from '../base/options.js';
+import { isObject, show } from '../base/options.js';
+import { StateError } from '../errors.js';
 import { decline, declinedText, unknownOutcomeText } from './open-calls.mjs';
 import type { Owner } from './owner.mjs';
 import { asJson, pack, unpack } from './packing.mjs';
@@ -41,7 +42,12 @@ export function packTurn(turn: Turn): Turn {
 }
 
 export function unpackTurn(stored: Turn): Turn {
-  return unpack(stored);
+  const isTurn = isObject(stored) && Array.isArray(stored.messages) && isObject(stored.answer) && isObject(stored.user);
+  if (isTurn) return unpack(stored);
+  throw new StateError(
+    `an item of the History is ${show(stored)}: must be a turn of limpet/ai. Python's History has another form; ` +
+      'serve the class in one language, or delete the key',
+  );
 }
 
 /** extendTurn returns a turn with further messages, which its answer also shows. */
