@@ -30,7 +30,7 @@ type textSender struct {
 	unsentBytes int
 	// next is the index of the next chunk. All chunks before the index sent are accepted or given up.
 	next, sent int64
-	// The chunks before the index awaited don't wait for a round, because somebody waits for them. hurry announces a change.
+	// Chunks with an index below awaited skip the round, because somebody waits for them. hurry wakes the sender when awaited grows.
 	awaited int64
 	hurry   chan struct{}
 	// progress is closed and replaced after each request. It is nil while the goroutine isn't running.

@@ -24,8 +24,8 @@ const (
 )
 
 // textRounds sends the text of all attempts of a worker together, in rounds, because a request costs the nodes far
-// more than a word. It is only an optimisation: after any error, each attempt repeats its own text, and so learns whether the error
-// concerns it.
+// more than a word. It is only an optimisation: after any error, each attempt repeats its own text, and so learns whether its own
+// text was refused.
 //
 // The zero value is ready for use. mu is locked before the mutex of a [textSender].
 type textRounds struct {

@@ -17,8 +17,8 @@ const (
 // End returns the index after a chunk or a batch.
 func (x *Chunk) End() int64 { return x.Index + max(x.Count, 1) }
 
-// BatchWith returns a batch of x, which can be a batch, and the first count of some single chunks. It stops at the first chunk that
-// doesn't directly follow, or doesn't fit. If count is 0, the batch is x.
+// BatchWith appends the leading chunks that follow x directly and fit. x can be a batch, and stays unchanged. BatchWith returns the
+// new batch and the number of appended chunks. If that is 0, the batch is x.
 func (x *Chunk) BatchWith(chunks ...*Chunk) (batch *Chunk, count int) {
 	batch = x
 	for _, next := range chunks {

@@ -11,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // This file receives the text that methods stream. A request, its command and its share of a log entry cost far more than a word.
@@ -61,14 +62,15 @@ func (m *memberService) putTexts(ctx context.Context, texts []*limpetv1.PutTextR
 		if i < 0 {
 			i, groups = len(groups), append(groups, &textGroup{attempt: text.GetAttempt(), worker: worker})
 		}
-		groups[i].chunks = append(groups[i].chunks, chunks...)
+		groups[i].taskRuns, groups[i].chunks = append(groups[i].taskRuns, id), append(groups[i].chunks, chunks...)
 	}
 	for _, g := range groups {
 		var attempt *int32
 		if view.Has(feature.LongAnswers) {
 			attempt = &g.attempt
 		}
-		if err := m.putChunks(ctx, tenant, g.chunks[0].GetTaskRunId(), attempt, g.chunks...); err != nil {
+		// The groups depend on the state, so a repeated request can have other groups.
+		if err := m.putChunks(request.WithPart(ctx, g.taskRuns), tenant, g.taskRuns[0], attempt, g.chunks...); err != nil {
 			return nil, err
 		}
 	}
@@ -77,9 +79,10 @@ func (m *memberService) putTexts(ctx context.Context, texts []*limpetv1.PutTextR
 
 // textGroup contains the chunks that can share a command, which names one attempt number and one sender.
 type textGroup struct {
-	attempt int32
-	worker  state.WorkerID
-	chunks  []*limpetv1.Chunk
+	attempt  int32
+	worker   state.WorkerID
+	taskRuns []string
+	chunks   []*limpetv1.Chunk
 }
 
 // checkTextSize limits the chunks of a request, and their bytes. A mark for dropped text counts as a chunk.

@@ -166,6 +166,28 @@ func TestPutTextsStoresTheTextOfSeveralAttempts(t *testing.T) {
 	}
 }
 
+func TestRepeatedPutTextsStoresTheTextThatItsFirstTryHasLeftOut(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newClassFixture(t)
+		a, b := f.begin("a"), f.begin("b")
+		put := func(tasks ...*compat.AssignedAction) {
+			r := &limpetv1.PutTextsRequest{}
+			for _, task := range tasks {
+				r.Texts = append(r.Texts, &limpetv1.PutTextRequest{TaskRunId: task.GetTaskRunExternalId(), Chunks: []*limpetv1.TextChunk{{Text: "x"}}})
+			}
+			if _, err := f.member.PutTexts(metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderRequestID, "round-1"), r); err != nil {
+				t.Fatal(err)
+			}
+		}
+		put(a) // like a node that dies after its first command
+		f.worker.Failed(t, a, "once")
+		put(a, b)
+		if _, ok := f.cluster.View().Chunk(state.TaskRunID(b.GetTaskRunExternalId()), 0, 0); !ok {
+			t.Error("the text of b is missing")
+		}
+	})
+}
+
 func TestListenWithPingsCountsAsHeartbeatOnlyWhileDataArrives(t *testing.T) {
 	for name, c := range map[string]struct {
 		headers     []string

@@ -101,7 +101,8 @@ func (t *turn) measureStreams(ctx context.Context) (result streamTurn, err error
 	return result, s.failures.first
 }
 
-// raiseLoad measures one load after the other, each for at least the time of one answer. Any failed answer is an error.
+// raiseLoad measures one load after the other, each for at least the time of one answer. A failed answer means that
+// the load is too high, unless the load is the first one or a token is wrong.
 func (t *turn) raiseLoad(ctx context.Context, answer Answer) (streamTurn, error) {
 	result := streamTurn{samples: map[int]streamSample{}}
 	group, ctx := errgroup.WithContext(ctx)
@@ -126,13 +127,19 @@ func (t *turn) raiseLoad(ctx context.Context, answer Answer) (streamTurn, error)
 		result.samples[load] = s
 		t.report(fmt.Sprintf("%d at once: %.1f answers, p50 %s ms, p99 %s ms, %.1f ms of the nodes for each", load, answers,
 			formatLatency(milliseconds(s.p50)), formatLatency(milliseconds(s.p99)), s.nodesMs))
-		if answers == 0 || s.p99 >= maxTokenDelay {
+		// The delays lack the wait for an answer's start, so the readers must also have got nearly all their answers.
+		if answers < 0.95*float64(load)*float64(max(t.duration, answerTime))/float64(answerTime) || s.p99 >= maxTokenDelay {
 			break
 		}
 		result.highest = load
 	}
 	r.isOver.Store(true)
-	return result, group.Wait()
+	err := group.Wait()
+	if err != nil && result.highest > 0 && !errors.Is(err, testbed.ErrWrongAnswer) {
+		t.report(fmt.Sprintf("an answer has failed above %d at once: %v", result.highest, err))
+		return result, nil
+	}
+	return result, err
 }
 
 // nodesMs returns the processor time that the nodes have used so far.
@@ -187,7 +194,7 @@ func (r *readers) readAnswer(ctx context.Context, reader, tokens int) error {
 		return nil
 	})
 	if err == nil && next != tokens {
-		err = fmt.Errorf("%w: the answer has %d tokens, and not %d", testbed.ErrWrongAnswer, next, tokens)
+		err = fmt.Errorf("the answer has ended after %d of %d tokens", next, tokens)
 	}
 	return err
 }

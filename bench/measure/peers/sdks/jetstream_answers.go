@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -13,11 +14,16 @@ import (
 	"github.com/limpet-dev/limpet/bench/measure/peers"
 )
 
-// All answers share one replicated stream, and each has its own subject. The reader creates an ordered consumer of this subject,
-// which could continue at another node. The writer publishes each token when it is due, and doesn't wait for acknowledgements
-// until the end. Both run in this process, so JetStream pays neither for a call nor for a worker in TypeScript.
+// All answers share one replicated stream, and each has its own subject. The reader creates an ordered consumer of this
+// subject, which could continue at another node. Like a busy worker of Limpet, the writer publishes the first token at once,
+// and then the tokens of 80 ms in one message. It doesn't wait for acknowledgements until the end. Both run in this process, so
+// JetStream pays neither for a call nor for a worker in TypeScript.
 
-const answersName = "answers" // also the first part of its subjects
+const (
+	answersName      = "answers" // also the first part of its subjects
+	tokensPerMessage = 4
+	tokenSeparator   = "\n"
+)
 
 // startJetStreamAnswers implements [peers.SDKs.JetStreamAnswers]. The writers share a connection, like the calls of one worker.
 func startJetStreamAnswers(ctx context.Context, urls []string) (_ peers.Answer, err error) {
@@ -68,13 +74,18 @@ func startJetStreamAnswers(ctx context.Context, urls []string) (_ peers.Answer, 
 func writeAnswer(ctx context.Context, writer jetstream.JetStream, subject string, tokens int) error {
 	start := time.Now()
 	var last jetstream.PubAckFuture
+	var unsent []string
 	for i := range tokens {
+		if unsent = append(unsent, peers.Token(start, i)); i%tokensPerMessage != 0 && i < tokens-1 {
+			continue
+		}
 		time.Sleep(time.Until(start.Add(time.Duration(i) * peers.TokenInterval)))
 		var err error
 		// In an overload, too many tokens lack their acknowledgements. Then they are late, and the load counts as too high.
-		if last, err = writer.PublishAsync(subject, []byte(peers.Token(start, i)), jetstream.WithStallWait(time.Minute)); err != nil {
+		if last, err = writer.PublishAsync(subject, []byte(strings.Join(unsent, tokenSeparator)), jetstream.WithStallWait(time.Minute)); err != nil {
 			return err
 		}
+		unsent = unsent[:0]
 	}
 	select {
 	case <-last.Ok():
@@ -87,13 +98,16 @@ func writeAnswer(ctx context.Context, writer jetstream.JetStream, subject string
 }
 
 func readAnswer(messages jetstream.MessagesContext, tokens int, onToken func(string) error) error {
-	for range tokens {
+	for tokens > 0 {
 		message, err := messages.Next(jetstream.NextMaxWait(time.Minute))
-		if err == nil {
-			err = onToken(string(message.Data()))
-		}
 		if err != nil {
 			return fmt.Errorf("read a token: %w", err)
+		}
+		for token := range strings.SplitSeq(string(message.Data()), tokenSeparator) {
+			if err := onToken(token); err != nil {
+				return err
+			}
+			tokens--
 		}
 	}
 	return nil

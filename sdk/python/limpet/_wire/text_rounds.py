@@ -40,8 +40,8 @@ class TextSource(Protocol):
 class TextRounds:
     """Sends the text in rounds. All methods are for the thread of the connections.
 
-    It is only an optimisation: after any error, each attempt repeats its own text, and so learns whether the error
-    concerns it.
+    It is only an optimisation: after any error, each attempt repeats its own text, and so learns whether its own
+    text was refused.
     """
 
     def __init__(self, put: Callable[[list[dict[str, Any]]], Awaitable[object]]) -> None:

@@ -27,8 +27,9 @@ export interface TextSource {
 type Done = (count: number) => void;
 
 /**
- * TextRounds sends the text of all attempts of a worker together, in rounds, because a request costs the nodes far more than a
- * word. It is only an optimisation: after any error, each attempt repeats its own text, and so learns whether the error concerns it.
+ * TextRounds sends the text of all attempts of a worker together, in rounds, because a request costs the nodes far more
+ * than a word. It is only an optimisation: after any error, each attempt repeats its own text, and so learns whether its
+ * own text was refused.
  */
 export class TextRounds {
   #waiting = new Map<TextSource, Done>();
