@@ -8,19 +8,24 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/limpet-dev/limpet/bench/measure/peers"
 )
 
-// All answers share one replicated stream, and each has its own subject. The reader creates an ordered consumer of this
-// subject, which could continue at another node. Like a busy worker of Limpet, the writer publishes the first token at once,
-// and then the tokens of 80 ms in one message. It doesn't wait for acknowledgements until the end. Both run in this process, so
-// JetStream pays neither for a call nor for a worker in TypeScript.
+// All answers share one replicated stream, and each has its own subject. The stream publishes each message again when it has
+// stored it, and the reader subscribes to these copies. An ordered consumer for each answer carried fewer answers. Like a busy
+// worker of Limpet, the writer publishes the first token at once, and then the tokens of 80 ms in one message. It doesn't wait
+// for acknowledgements until the end. Both run in this process, so JetStream pays neither for a call nor for a worker in
+// TypeScript.
 
 const (
-	answersName      = "answers" // also the first part of its subjects
+	answersName  = "answers" // also the first part of its subjects
+	copiesPrefix = "stored."
+	// subscribeTime lets a subscription reach the other nodes before the answer begins. It counts for no token.
+	subscribeTime    = 100 * time.Millisecond
 	tokensPerMessage = 4
 	tokenSeparator   = "\n"
 )
@@ -40,6 +45,7 @@ func startJetStreamAnswers(ctx context.Context, urls []string) (_ peers.Answer, 
 	setup, cancel := context.WithTimeout(ctx, setupTimeout)
 	defer cancel()
 	config := jetstream.StreamConfig{Name: answersName, Subjects: []string{answersName + ".*"}, Storage: jetstream.FileStorage, Replicas: len(urls)}
+	config.RePublish = &jetstream.RePublish{Source: ">", Destination: copiesPrefix + ">"}
 	if _, err = writer.CreateOrUpdateStream(setup, config); err != nil {
 		return nil, err
 	}
@@ -52,21 +58,17 @@ func startJetStreamAnswers(ctx context.Context, urls []string) (_ peers.Answer, 
 	var answers atomic.Int64
 	return func(ctx context.Context, reader, tokens int, onToken func(string) error) error {
 		subject := answersName + "." + strconv.FormatInt(answers.Add(1), 10)
-		consumer, err := readers[reader%len(readers)].OrderedConsumer(ctx, answersName, jetstream.OrderedConsumerConfig{
-			FilterSubjects: []string{subject}, InactiveThreshold: 5 * time.Second,
-		})
+		messages, err := readers[reader%len(readers)].Conn().SubscribeSync(copiesPrefix + subject)
 		if err != nil {
 			return err
 		}
-		messages, err := consumer.Messages()
-		if err != nil {
-			return err
-		}
-		defer messages.Stop()
+		defer func() { _ = messages.Unsubscribe() }()
+		time.Sleep(subscribeTime)
+		ctx, cancel := context.WithTimeout(ctx, time.Minute)
+		defer cancel()
 		group, ctx := errgroup.WithContext(ctx)
-		defer context.AfterFunc(ctx, messages.Stop)()
 		group.Go(func() error { return writeAnswer(ctx, writer, subject, tokens) })
-		group.Go(func() error { return readAnswer(messages, tokens, onToken) })
+		group.Go(func() error { return readAnswer(ctx, messages, tokens, onToken) })
 		return group.Wait()
 	}, nil
 }
@@ -97,13 +99,13 @@ func writeAnswer(ctx context.Context, writer jetstream.JetStream, subject string
 	}
 }
 
-func readAnswer(messages jetstream.MessagesContext, tokens int, onToken func(string) error) error {
+func readAnswer(ctx context.Context, messages *nats.Subscription, tokens int, onToken func(string) error) error {
 	for tokens > 0 {
-		message, err := messages.Next(jetstream.NextMaxWait(time.Minute))
+		message, err := messages.NextMsgWithContext(ctx)
 		if err != nil {
 			return fmt.Errorf("read a token: %w", err)
 		}
-		for token := range strings.SplitSeq(string(message.Data()), tokenSeparator) {
+		for token := range strings.SplitSeq(string(message.Data), tokenSeparator) {
 			if err := onToken(token); err != nil {
 				return err
 			}
