@@ -44,47 +44,69 @@ type storedTrial struct {
 func measureStored(ctx context.Context, args []string) error {
 	t := &storedTrial{}
 	counters := &counterTrial{storedTrial: t}
+	size := &sizeTrial{counterTrial: counters}
 	program := []string{testbed.Python, testbed.Workers + "stored_cases.py"}
 	flags := newFlags()
-	parts := choiceFlag(flags, "parts", "calls", "timers", "size", "idle", "burst", "lists", "large", "sustained")
+	parts := choiceFlag(flags, "parts", "calls", "timers", "size", "outages", "idle", "burst", "lists", "large", "sustained")
 	*parts = []string{"calls", "timers", "size"} // the other parts take long
 	flags.Lookup("parts").Usage += " (default " + strings.Join(*parts, ",") + ")"
 	worker := flags.String("worker", strings.Join(program, " ")+" worker", "shell command of a worker with the classes of stored_cases.py")
 	flags.IntVar(&t.turns, "turns", 30, "number of turns in the part lists")
 	flags.IntVar(&t.items, "items", 1_000_000, "length of the long list in the part lists")
-	flags.IntVar(&t.keys, "keys", 200_000, "number of keys: of 20 kB in the parts size and sustained, and small ones in the parts idle and burst")
-	flags.StringVar(&t.memoryLimit, "memory-limit", "", "memory of each node (default 1GiB in the parts size, lists and sustained, and 2GiB in idle and burst)")
+	flags.IntVar(&t.keys, "keys", 200_000, "number of keys: of 20 kB in the parts size, outages and sustained, and small ones in the parts idle and burst")
+	flags.StringVar(&t.memoryLimit, "memory-limit", "", "memory of each node (default 1GiB in the parts size, outages, lists and sustained, and 2GiB in idle and burst)")
 	flags.IntVar(&counters.importRate, "import-rate", 15_000, "expected keys per second of the import, which sets the timers' date in the part burst")
 	flags.BoolVar(&counters.isWarm, "warm", false, "create the keys of the part burst with calls, so that they are on the worker")
 	flags.UintVar(&counters.maxKeys, "max-keys", 0, "option MaxKeys of the worker in the parts idle and burst (default: no limit), and sustained (default 5000)")
 	flags.DurationVar(&counters.rest, "rest", 30*time.Second, "pause between the import and the figures at rest in the parts idle and sustained")
 	flags.DurationVar(&counters.duration, "duration", 30*time.Minute, "duration of the load in the part sustained")
+	nodes := flags.Int("nodes", testbed.Nodes, "number of nodes in the part size: 1 or 3")
+	gibibytes := flags.Float64("gib", 0, "stored GiB in the parts size, outages and sustained, instead of -keys")
+	flags.UintVar(&size.callers, "callers", 8, "number of calls in flight in the part size")
+	flags.DurationVar(&size.calm, "calm", 10*time.Second, "duration of the calls before each operation of the part size")
+	size.operations = choiceFlag(flags, "operations", "erasure", "replace", "backup", "restore")
 	if err := parse(flags, args, "turns", "keys", "items", "import-rate"); err != nil {
 		return err
 	}
 	if counters.duration <= 0 {
 		return fmt.Errorf("-duration is %v: must be more than 0s", counters.duration)
 	}
+	if size.calm <= 0 {
+		return fmt.Errorf("-calm is %v: must be more than 0s", size.calm)
+	}
+	if *nodes != 1 && *nodes != testbed.Nodes {
+		return fmt.Errorf("-nodes is %d: must be 1 or 3", *nodes)
+	}
+	if *gibibytes < 0 {
+		return fmt.Errorf("-gib is %v: must be more than 0", *gibibytes)
+	}
+	t.keys = cmp.Or(int(math.Ceil(*gibibytes*(1<<30)/documentBytes)), t.keys)
 	t.program, t.workerCommand = program, []string{"sh", "-c", "exec " + *worker}
 	steps := map[string][]func(context.Context) error{
 		"calls":     {t.appendToStates},
 		"timers":    {t.fireSingleTimers},
-		"size":      {t.importLargeStates, t.callIdleKeys, t.startLoad, t.awaitSnapshot, t.loseNodes, t.saveAndRestore, t.erase, t.fillQuota},
+		"size":      {size.measureOperations},
+		"outages":   {t.importLargeStates, t.callIdleKeys, t.startLoad, t.awaitSnapshot, t.loseNodes, t.fillQuota},
 		"lists":     {t.compareLists, t.moveLongList},
 		"large":     {t.appendLargeItems},
 		"idle":      {counters.measureIdleKeys},
 		"burst":     {counters.fireBurst, counters.verifyCounters},
 		"sustained": {counters.importDocuments, counters.sustainLoad},
 	}
-	t.table = testbed.NewTable(os.Stdout, "Figure", "Value")
-	for _, part := range *parts {
+	for i, part := range *parts {
+		if part != "size" && (i == 0 || (*parts)[i-1] == "size") { // the part size has its own table
+			t.table = testbed.NewTable(os.Stdout, "Figure", "Value")
+		}
 		options, start := &devcluster.Cluster{Balanced: true}, t.startPrograms
 		switch part {
 		case "lists":
 			start = t.startListPrograms
 			fallthrough
-		case "size":
+		case "outages":
 			options.Settings = []string{"LIMPET_MEMORY_LIMIT=" + cmp.Or(t.memoryLimit, "1GiB")}
+		case "size":
+			options.Nodes = *nodes
+			fallthrough
 		case "sustained":
 			options.Balanced, options.Settings, start = false, []string{"LIMPET_MEMORY_LIMIT=" + cmp.Or(t.memoryLimit, "1GiB")}, counters.start
 		case "idle", "burst":
@@ -217,7 +239,7 @@ func (t *storedTrial) get(ctx context.Context, n int, path string) (string, bool
 
 // metrics returns a metric of each node. It is NaN if the node doesn't report it.
 func (t *storedTrial) metrics(ctx context.Context, name string) (values []float64) {
-	for n := range testbed.Nodes {
+	for n := range t.Nodes {
 		text, _ := t.get(ctx, n, "/metrics")
 		_, rest, _ := strings.Cut(text, "\n"+name+" ")
 		value := math.NaN()

@@ -162,12 +162,17 @@ func (t *counterTrial) dialLeader(ctx context.Context) (*grpc.ClientConn, error)
 	if err != nil {
 		return nil, err
 	}
+	return t.dial(leader)
+}
+
+// dial is like dialLeader for any node.
+func (t *counterTrial) dial(node int) (*grpc.ClientConn, error) {
 	asAdmin := func(ctx context.Context, method string, in, out any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
 		ctx, cancel := context.WithTimeout(metadata.AppendToOutgoingContext(ctx, "authorization", "bearer "+t.AdminToken), callTimeout)
 		defer cancel()
 		return invoke(ctx, method, in, out, conn, options...)
 	}
-	conn, err := grpc.NewClient(t.GRPC(leader), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithUnaryInterceptor(asAdmin))
+	conn, err := grpc.NewClient(t.GRPC(node), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithUnaryInterceptor(asAdmin))
 	if err == nil {
 		conn.Connect()
 		t.Site().AtClose(func() { _ = conn.Close() })

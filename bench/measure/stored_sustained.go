@@ -182,7 +182,7 @@ type nodeUsage struct {
 
 func (t *storedTrial) readUsage() nodeUsage {
 	usage := nodeUsage{at: time.Now()}
-	for n := range testbed.Nodes {
+	for n := range t.Nodes {
 		usage.processor += processorTime(t.PID(n))
 		usage.writtenBytes += testbed.ProcessFigure(t.PID(n), "io", "write_bytes")
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/devcluster"
 )
 
-// Nodes is the size of each cluster.
+// Nodes is the default size of a cluster.
 const Nodes = 3
 
 // Cluster is a running cluster of the measured program.
@@ -32,15 +32,15 @@ type Cluster struct {
 	workers    int // number of started workers
 }
 
-// StartCluster starts three nodes. In d, the caller sets only the options that differ from the defaults.
+// StartCluster starts the nodes. In d, the caller sets only the options that differ from the defaults.
 func (s *Site) StartCluster(ctx context.Context, d *devcluster.Cluster) (*Cluster, error) {
 	d.Dir, d.LogDir, d.Base = filepath.Join(s.Dir, "cluster"), s.Dir, devcluster.TestPort()
-	d.Nodes, d.Program, d.NoFaults = Nodes, cmp.Or(d.Program, Program()), true
+	d.Nodes, d.Program, d.NoFaults = cmp.Or(d.Nodes, Nodes), cmp.Or(d.Program, Program()), true
 	if _, err := d.Prepare(false); err != nil {
 		return nil, err
 	}
 	s.AtClose(func() {
-		for n := range Nodes {
+		for n := range d.Nodes {
 			_ = d.Signal(n, syscall.SIGKILL) // an orderly stop takes longer, and the data is deleted anyway
 		}
 		d.Stop()
@@ -70,7 +70,7 @@ func (c *Cluster) Site() *Site { return c.site }
 
 // Addresses returns the gRPC addresses of all nodes.
 func (c *Cluster) Addresses() (addresses []string) {
-	for n := range Nodes {
+	for n := range c.Nodes {
 		addresses = append(addresses, c.GRPC(n))
 	}
 	return addresses
