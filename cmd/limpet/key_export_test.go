@@ -1,6 +1,8 @@
 package main
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -180,6 +182,51 @@ func TestImportNamesTheLineAndTheField(t *testing.T) {
 		if got := errs.String(); code != exitUsage || !strings.Contains(got, "line 3") || !strings.Contains(got, want) {
 			t.Errorf("%.80s: got the exit code %d and %s, want %q", line, code, got, want)
 		}
+	}
+}
+
+// The command parses lines before their turn. That must not change which error comes first, or which keys are stored.
+func TestImportStopsAtTheFirstProblem(t *testing.T) {
+	t.Parallel()
+	_, want := startKeyCommands(t)
+	var lines []string
+	for i := range 20 { // a batch has room for two
+		lines = append(lines, fmt.Sprintf(`{"class":"chat","key":"%02d", "state": {"text":"%s"}}`, i+1, strings.Repeat("x", importBatchBytes*2/5)))
+	}
+	const withoutName = `{"class":"chat","key":"k","state":{"":1}}`
+	want(exitUsage, "line 21: state", strings.Join(append(lines, withoutName, "{"), "\n"), "key", "import")
+	want(exitUsage, "line 21: key", strings.Join(append(lines, lines[3], "{"), "\n"), "key", "import")
+
+	want(exitOK, "imported 1 key", lines[5], "key", "import")
+	want(exitConflict, "4 key(s) were imported, up to line 4;", strings.Join(lines, "\n"), "key", "import")
+	want(exitOK, "exported 5 key", "", "key", "export", "chat")
+
+	// The largest state fits into one call with the most items that need no upload.
+	items := strings.Repeat("1,", maxInlineItemBytes-1) + "1"
+	text := strings.Repeat("x", limpetv1.MaxStoredKeyBytes-100)
+	want(exitOK, "imported 1 key", `{"class":"chat","key":"full","state":{"text":"`+text+`"},"lists":{"l":[`+items+`]}}`, "key", "import")
+}
+
+func TestInterruptedImportReadsNoFurtherLine(t *testing.T) {
+	t.Parallel()
+	file, err := createUnnamedFile()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer closeUnnamedFile(file)
+	if _, err = file.WriteString(strings.Repeat(storedjson.ExampleLine+"\n", 4*importBatchBytes/len(storedjson.ExampleLine))); err != nil {
+		t.Fatal(err)
+	}
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	last := 0
+	err = (&keyImport{client: &client{}, file: file, firstLine: 7}).read(ctx, func(number int, _ storedjson.Line) error {
+		last = number
+		interrupt()
+		return nil
+	})
+	if !errors.Is(err, errInterrupted) || last != 7 {
+		t.Errorf("got %v after line %d", err, last)
 	}
 }
 

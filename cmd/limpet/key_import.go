@@ -24,9 +24,12 @@ import (
 const (
 	// maxImportLineBytes leaves room for white space and escapes in the largest key or item.
 	maxImportLineBytes = 8 * limpetv1.MaxCallItemBytes
-	// importBatchBytes is the size of a call, unless a single key is larger. Each write to a node's log file writes
-	// the last few entries again, so larger calls make an import slower.
-	importBatchBytes = 256 << 10
+	// importBatchBytes is the size of a call, unless a single key is larger. Four such entries fill one file of a node's
+	// journal. Each move of a file's entries to the log writes the last few entries again, so larger calls gain nothing.
+	importBatchBytes = 500 << 10
+	// maxInlineItemBytes limits the items that travel with their key, without an upload. Their encoding can triple their size,
+	// and they must fit into one call together with the largest state.
+	maxInlineItemBytes = 256 << 10
 )
 
 // keyImport is one execution of `limpet key import`.
@@ -153,27 +156,78 @@ func (r *progressReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// lineGroup contains successive lines of the file.
+type lineGroup struct {
+	lines     []storedjson.Line
+	numbers   []int
+	readBytes int64 // of the whole file so far
+}
+
 // read calls visit for each line of the file from --from-line on. It shows the progress with the text in k.step.
+//
+// Another goroutine parses the next lines meanwhile, so that a batch is ready when the cluster has confirmed the previous one. Only
+// one batch is ever in flight: otherwise, the cluster could store a batch after a refused one, and --from-line would meet its keys.
 func (k *keyImport) read(ctx context.Context, visit func(number int, line storedjson.Line) error) error {
 	defer k.progress.Clear()
 	info, err := k.file.Stat()
 	if err != nil {
 		return fmt.Errorf("read the file: %w", err)
 	}
-	from := &progressReader{reader: io.NewSectionReader(k.file, 0, math.MaxInt64), onRead: func(bytes int64) { k.progress.Set(k.step, bytes, info.Size()) }}
-	return textfile.ReadLines(from, maxImportLineBytes, func(line int, text []byte) error {
+	parsing, stopParsing := context.WithCancel(ctx)
+	defer stopParsing()
+	groups, firstLine := make(chan lineGroup, 1), k.firstLine
+	var parseErr error
+	go func() {
+		defer close(groups)
+		parseErr = parseLines(parsing, k.file, firstLine, groups)
+	}()
+	for group := range groups {
+		k.progress.Set(k.step, group.readBytes, info.Size())
+		for i, line := range group.lines {
+			if ctx.Err() != nil {
+				return errInterrupted
+			}
+			if err := visit(group.numbers[i], line); err != nil {
+				return err
+			}
+		}
+	}
+	return parseErr
+}
+
+// parseLines sends the lines from firstLine on to groups, in groups of about the size of a batch. It also sends the lines before an
+// error. If ctx ends, it returns errInterrupted.
+func parseLines(ctx context.Context, file io.ReaderAt, firstLine int, groups chan<- lineGroup) error {
+	var group lineGroup
+	groupBytes := 0
+	send := func() error {
+		select {
+		case groups <- group:
+			group.lines, group.numbers, groupBytes = nil, nil, 0
+			return nil
+		case <-ctx.Done():
+			return errInterrupted
+		}
+	}
+	from := &progressReader{reader: io.NewSectionReader(file, 0, math.MaxInt64), onRead: func(bytes int64) { group.readBytes = bytes }}
+	err := textfile.ReadLines(from, maxImportLineBytes, func(number int, text []byte) error {
 		if ctx.Err() != nil {
 			return errInterrupted
 		}
-		if line < k.firstLine {
+		if number >= firstLine {
+			line, err := storedjson.ParseLine(text)
+			if err != nil {
+				return lineError(number, err)
+			}
+			group.lines, group.numbers = append(group.lines, line), append(group.numbers, number)
+		}
+		groupBytes += len(text) // also for skipped lines, so that the progress shows them
+		if groupBytes < importBatchBytes {
 			return nil
 		}
-		parsed, err := storedjson.ParseLine(text)
-		if err != nil {
-			return lineError(line, err)
-		}
-		return visit(line, parsed)
+		return send()
 	})
+	return cmp.Or(send(), err)
 }
 
 func lineError(line int, err error) error {

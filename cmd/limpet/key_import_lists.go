@@ -77,7 +77,7 @@ func (c *listChecker) endKey() error {
 			return lineError(c.line, fmt.Errorf("the list %q has the length %d, but the file has %d of its items; %s", l.name, l.length, l.items, advice))
 		}
 	}
-	if c.bytes > importBatchBytes {
+	if c.bytes > maxInlineItemBytes {
 		c.longLists[c.line] = c.bytes
 	}
 	return nil

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/limpet-dev/limpet/internal/jsontext"
 )
 
 // MaxDepth is the maximum depth of nested lists and objects. Published SDKs fail at a depth of
@@ -14,12 +16,15 @@ import (
 const MaxDepth = 500
 
 // CompactJSON is like [JSON], and also removes the white space between the tokens.
-func CompactJSON(field string, text []byte) ([]byte, error) {
-	var out bytes.Buffer
-	if json.Compact(&out, bytes.TrimSpace(text)) == nil && utf8.Valid(text) && !exceedsDepth(text, MaxDepth) {
-		return out.Bytes(), nil
+func CompactJSON(field, text string) (string, error) {
+	if compact, ok := jsontext.Compact(strings.TrimSpace(text), MaxDepth); ok && utf8.ValidString(compact) {
+		if len(compact) < len(text) { // callers store the result, which must not keep the memory of the white space
+			compact = strings.Clone(compact)
+		}
+		return compact, nil
 	}
-	return JSON(field, text) // only an empty or invalid text is parsed twice
+	checked, err := JSON(field, []byte(text)) // only an empty or invalid text is parsed twice
+	return string(checked), err
 }
 
 // JSON validates a JSON text, and removes white space around it. It returns {} for an empty text.

@@ -16,8 +16,8 @@ func TestCompactJSON(t *testing.T) {
 		{"\"\xff\"", "", "valid UTF-8"},
 		{tooDeep, "", "nested"},
 	} {
-		got, err := input.CompactJSON("value", []byte(c.text))
-		if string(got) != c.want || (err == nil) != (c.wantError == "") || err != nil && !strings.Contains(err.Error(), c.wantError) {
+		got, err := input.CompactJSON("value", c.text)
+		if got != c.want || (err == nil) != (c.wantError == "") || err != nil && !strings.Contains(err.Error(), c.wantError) {
 			t.Errorf("%.30q: got %q and error %v, want %q and error %q", c.text, got, err, c.want, c.wantError)
 		}
 	}

@@ -1,4 +1,4 @@
-// Package jsontext takes JSON apart without decoding it, so that numbers and escapes stay exactly as they are.
+// Package jsontext checks JSON and takes it apart without decoding it, so that numbers and escapes stay exactly as they are.
 package jsontext
 
 import "strings"

@@ -9,6 +9,7 @@ import (
 	"io"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -21,6 +22,9 @@ import (
 
 // ExampleLine is the smallest kind of line in an import.
 const ExampleLine = `{"class":"chat","key":"17","state":{"lines":["hello"]}}`
+
+// maxLineDepth is the limit of encoding/json, which describes the errors. The limit for a value is lower, and is checked later.
+const maxLineDepth = 10_000
 
 var wholeNumber = regexp.MustCompile(`^-?[0-9]+$`)
 
@@ -60,15 +64,12 @@ func (l Line) Name() string { return l.Key.GetSpace() + "/" + l.Key.GetKey() }
 // ParseLine reads a line of an import, which must be valid UTF-8. It checks only the form; see class.CheckImportedKey for the
 // values. A member that is null counts as missing, because databases export empty columns so.
 func ParseLine(line []byte) (Line, error) {
-	var compact bytes.Buffer
-	if err := json.Compact(&compact, line); err != nil {
-		if errors.Is(json.NewDecoder(bytes.NewReader(line)).Decode(new(json.RawMessage)), io.ErrUnexpectedEOF) {
-			return Line{}, errors.New("the JSON is incomplete; each key needs one line of its own, and an interrupted export ends like this")
-		}
-		return Line{}, fmt.Errorf("not JSON: %w; each line must be an object like %s", err, ExampleLine)
+	compact, ok := jsontext.Compact(string(line), maxLineDepth)
+	if !ok {
+		return Line{}, explainSyntax(line)
 	}
 	// Answers of the HTTP API have the last two members, which have no meaning here.
-	m, err := readMembers("", compact.String(), []string{"class", "key", "state", "lists", "timers", "expires"}, "list", "start", "items", "bytes", "updated")
+	m, err := readMembers("", compact, []string{"class", "key", "state", "lists", "timers", "expires"}, "list", "start", "items", "bytes", "updated")
 	if err != nil {
 		return Line{}, err
 	}
@@ -105,6 +106,14 @@ func ParseLine(line []byte) (Line, error) {
 	return Line{Key: out, Lists: lists}, err
 }
 
+// explainSyntax returns the error for a line that isn't JSON.
+func explainSyntax(line []byte) error {
+	if errors.Is(json.NewDecoder(bytes.NewReader(line)).Decode(new(json.RawMessage)), io.ErrUnexpectedEOF) {
+		return errors.New("the JSON is incomplete; each key needs one line of its own, and an interrupted export ends like this")
+	}
+	return fmt.Errorf("not JSON: %w; each line must be an object like %s", json.Compact(&bytes.Buffer{}, line), ExampleLine)
+}
+
 // EnsureState adds a change without an effect if the key has no change. Otherwise, the cluster would store no state and no lists.
 func EnsureState(k *limpetv1.ImportedKey) {
 	if len(k.GetCommit().GetChanges()) == 0 {
@@ -133,7 +142,7 @@ func parseTimers(value string) (out []*limpetv1.TimerSetting, _ error) {
 		return nil, input.Invalid("timers", value, "must be a list", `for example [{"name":"nudge","method":"remind","due":"2030-01-31T12:00:00Z"}]`)
 	}
 	for i, item := range jsontext.Split(value) {
-		path := fmt.Sprintf("timers[%d].", i)
+		path := "timers[" + strconv.Itoa(i) + "]."
 		// Answers of the HTTP API also describe the tries of a timer. An imported timer begins again.
 		m, err := readMembers(path, item, []string{"name", "method", "argument", "hints", "due"}, "call_id", "run_id", "running", "failures", "retry", "problem")
 		if err != nil {
@@ -186,10 +195,14 @@ func readMembers(path, object string, usual []string, others ...string) (map[str
 	return out, nil
 }
 
-func parseText(field, value string) (text string, _ error) {
+func parseText(field, value string) (string, error) {
 	if !isSet(value) {
 		return "", fmt.Errorf("%s is missing", field)
 	}
+	if value[0] == '"' && !strings.Contains(value, `\`) {
+		return value[1 : len(value)-1], nil
+	}
+	var text string
 	if json.Unmarshal([]byte(value), &text) != nil {
 		return "", input.Invalid(field, value, "must be a text in double quotes", "")
 	}
@@ -207,8 +220,8 @@ func parseTime(field, value string) (int64, error) {
 	if !isSet(value) {
 		return 0, err
 	}
-	for _, zone := range []string{"Z07:00", "Z0700", "Z07"} {
-		if t, err := time.Parse("2006-01-02T15:04:05"+zone, strings.Replace(text, " ", "T", 1)); err == nil && t.UnixMilli() > 0 {
+	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05Z0700", "2006-01-02T15:04:05Z07"} {
+		if t, err := time.Parse(layout, strings.Replace(text, " ", "T", 1)); err == nil && t.UnixMilli() > 0 {
 			return t.UnixMilli(), nil
 		}
 	}

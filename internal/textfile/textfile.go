@@ -126,10 +126,26 @@ func (r fullReader) Read(p []byte) (n int, err error) {
 // splitLine is a [bufio.SplitFunc] for lines that end with LF, CRLF or CR.
 func splitLine(data []byte, atEOF bool) (advance int, line []byte, err error) {
 	// A final CR may be the first half of CRLF.
-	if i := bytes.IndexAny(data, "\r\n"); i >= 0 && i+1 < len(data) && data[i] == '\r' && data[i+1] != '\n' {
+	if i := indexLineEnd(data); i >= 0 && i+1 < len(data) && data[i] == '\r' && data[i+1] != '\n' {
 		return i + 1, data[:i], nil
 	}
 	return bufio.ScanLines(data, atEOF)
+}
+
+// indexLineEnd returns the index of the first CR or LF, or -1. bytes.IndexAny would read one byte at a time. The pieces keep the
+// search for one of the two bytes from passing over many lines that end with the other.
+func indexLineEnd(data []byte) int {
+	const pieceSize = 1024
+	for start := 0; start < len(data); start += pieceSize {
+		piece, _, hasLF := bytes.Cut(data[start:min(start+pieceSize, len(data))], []byte("\n"))
+		if i := bytes.IndexByte(piece, '\r'); i >= 0 {
+			return start + i
+		}
+		if hasLF {
+			return start + len(piece)
+		}
+	}
+	return -1
 }
 
 func checkLine(number int, line []byte) error {

@@ -288,6 +288,5 @@ func compactJSON(field, text string) (string, error) {
 	if strings.TrimSpace(text) == "" {
 		return "", nil
 	}
-	compact, err := input.CompactJSON(field, []byte(text))
-	return string(compact), err
+	return input.CompactJSON(field, text)
 }

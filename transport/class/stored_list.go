@@ -187,18 +187,21 @@ func describeLists(k *state.StoredKey, generationOf func(*state.StoredList) stri
 // CheckItems returns an error unless a list can have the name, and each of the items. start is the position of the first one.
 func CheckItems(name string, start int64, items []string) error {
 	for i, item := range items {
-		field := fmt.Sprintf("lists.%s[%d]", input.Shorten(name), start+int64(i))
-		if len(item) > limpetv1.MaxCallItemBytes {
-			return input.Invalid(field, fmt.Sprint(len(item), " bytes"), fmt.Sprintf("exceeds the limit for an item, which is %d bytes", limpetv1.MaxCallItemBytes), "")
-		}
-		if _, err := input.JSON(field, []byte(item)); err != nil {
-			return err
-		}
-		if err := checkSurrogates(field, item); err != nil {
-			return err
+		if checkItem("", item) != nil { // formatting the field takes longer than checking a short item
+			return checkItem(fmt.Sprintf("lists.%s[%d]", input.Shorten(name), start+int64(i)), item)
 		}
 	}
 	return checkListName(name)
+}
+
+func checkItem(field, item string) error {
+	if len(item) > limpetv1.MaxCallItemBytes {
+		return input.Invalid(field, fmt.Sprint(len(item), " bytes"), fmt.Sprintf("exceeds the limit for an item, which is %d bytes", limpetv1.MaxCallItemBytes), "")
+	}
+	if _, err := input.CompactJSON(field, item); err != nil {
+		return err
+	}
+	return checkSurrogates(field, item)
 }
 
 // surrogatePattern matches an escaped backslash, a surrogate pair, or half of a pair.
