@@ -47,17 +47,17 @@ func measureStored(ctx context.Context, args []string) error {
 	size := &sizeTrial{counterTrial: counters}
 	program := []string{testbed.Python, testbed.Workers + "stored_cases.py"}
 	flags := newFlags()
-	parts := choiceFlag(flags, "parts", "calls", "timers", "size", "outages", "idle", "burst", "lists", "large", "sustained")
+	parts := choiceFlag(flags, "parts", "calls", "timers", "size", "outages", "idle", "burst", "wake", "lists", "large", "sustained")
 	*parts = []string{"calls", "timers", "size"} // the other parts take long
 	flags.Lookup("parts").Usage += " (default " + strings.Join(*parts, ",") + ")"
 	worker := flags.String("worker", strings.Join(program, " ")+" worker", "shell command of a worker with the classes of stored_cases.py")
 	flags.IntVar(&t.turns, "turns", 30, "number of turns in the part lists")
 	flags.IntVar(&t.items, "items", 1_000_000, "length of the long list in the part lists")
-	flags.IntVar(&t.keys, "keys", 200_000, "number of keys: of 20 kB in the parts size, outages and sustained, and small ones in the parts idle and burst")
-	flags.StringVar(&t.memoryLimit, "memory-limit", "", "memory of each node (default 1GiB in the parts size, outages, lists and sustained, and 2GiB in idle and burst)")
-	flags.IntVar(&counters.importRate, "import-rate", 15_000, "expected keys per second of the import, which sets the timers' date in the part burst")
+	flags.IntVar(&t.keys, "keys", 200_000, "number of keys: of 20 kB in the parts size, outages and sustained, and small ones in the parts idle, burst and wake")
+	flags.StringVar(&t.memoryLimit, "memory-limit", "", "memory of each node (default 1GiB in the parts size, outages, lists and sustained, and 2GiB in idle, burst and wake)")
+	flags.IntVar(&counters.importRate, "import-rate", 15_000, "expected keys per second of the import, which sets the timers' date in the parts burst and wake")
 	flags.BoolVar(&counters.isWarm, "warm", false, "create the keys of the part burst with calls, so that they are on the worker")
-	flags.UintVar(&counters.maxKeys, "max-keys", 0, "option MaxKeys of the worker in the parts idle and burst (default: no limit), and sustained (default 5000)")
+	flags.UintVar(&counters.maxKeys, "max-keys", 0, "option MaxKeys of the worker in the parts idle, burst and wake (default: no limit), and sustained (default 5000)")
 	flags.DurationVar(&counters.rest, "rest", 30*time.Second, "pause between the import and the figures at rest in the parts idle and sustained")
 	flags.DurationVar(&counters.duration, "duration", 30*time.Minute, "duration of the load in the part sustained")
 	nodes := flags.Int("nodes", testbed.Nodes, "number of nodes in the part size: 1 or 3")
@@ -91,6 +91,7 @@ func measureStored(ctx context.Context, args []string) error {
 		"large":     {t.appendLargeItems},
 		"idle":      {counters.measureIdleKeys},
 		"burst":     {counters.fireBurst, counters.verifyCounters},
+		"wake":      {counters.wakeByTimers, counters.verifyCounters, counters.wakeByCalls},
 		"sustained": {counters.importDocuments, counters.sustainLoad},
 	}
 	for i, part := range *parts {
@@ -109,8 +110,11 @@ func measureStored(ctx context.Context, args []string) error {
 			fallthrough
 		case "sustained":
 			options.Balanced, options.Settings, start = false, []string{"LIMPET_MEMORY_LIMIT=" + cmp.Or(t.memoryLimit, "1GiB")}, counters.start
-		case "idle", "burst":
+		case "idle", "burst", "wake":
 			options, start = &devcluster.Cluster{Settings: []string{"LIMPET_MEMORY_LIMIT=" + cmp.Or(t.memoryLimit, "2GiB")}}, counters.start
+			if part == "wake" {
+				start = counters.startAtLeader
+			}
 		}
 		err := testbed.RunWithCluster(ctx, options, func(ctx context.Context, c *testbed.Cluster) error {
 			t.Cluster, t.term = c, 0

@@ -26,7 +26,7 @@ func (t *counterTrial) fireBurst(ctx context.Context) error {
 		return err
 	}
 	if time.Until(due) < margin {
-		return fmt.Errorf("the import was slower than %d keys/s, and has ended too late for the timers: lower -import-rate", t.importRate)
+		return t.slowImportError()
 	}
 	testbed.Sleep(ctx, time.Until(due)-calmTime)
 	if err := t.reportNodes(ctx); err != nil {
@@ -70,6 +70,10 @@ func (t *counterTrial) fireBurst(ctx context.Context) error {
 	t.row("elections without a kill", "%.0f", elections+t.countElections(ctx))
 	t.row("resident memory of the worker", "at most %.0f MiB", testbed.ProcessFigure(t.worker.PID(), "status", "VmHWM")/1024)
 	return errors.Join(err, t.reportNodes(ctx))
+}
+
+func (t *counterTrial) slowImportError() error {
+	return fmt.Errorf("the import was slower than %d keys/s, and has ended too late for the timers: lower -import-rate", t.importRate)
 }
 
 func (t *counterTrial) createBurstKeys(ctx context.Context, due time.Time) error {

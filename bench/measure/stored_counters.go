@@ -27,7 +27,7 @@ import (
 	limpet "github.com/limpet-dev/limpet/client"
 )
 
-// This file has the worker, the import and the reports of the parts "idle", "burst" and "sustained" of the
+// This file has the worker, the import and the reports of the parts "idle", "burst", "wake" and "sustained" of the
 // measurement "stored".
 
 const (
@@ -111,19 +111,24 @@ type counterTrial struct {
 }
 
 // start starts the worker, and loads the warm key of each counter class.
-func (t *counterTrial) start(ctx context.Context) error {
+func (t *counterTrial) start(ctx context.Context) error { return t.startAt(ctx, t.Addresses()...) }
+
+// startAt is like start, but the worker and the callers use only the given nodes.
+func (t *counterTrial) startAt(ctx context.Context, addresses ...string) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	if t.worker, err = t.StartWorker(ctx, nil, self, counterWorkerCommand, fmt.Sprint(t.maxKeys)); err != nil {
+	env := []string{"HATCHET_CLIENT_HOST_PORT=ipv4:" + strings.Join(addresses, ",")}
+	if t.worker, err = t.StartWorker(ctx, env, self, counterWorkerCommand, fmt.Sprint(t.maxKeys)); err != nil {
 		return err
 	}
 	t.Site().Require(t.worker.Name, t.worker.Process)
-	client, err := t.NewClient()
+	client, err := limpet.New(limpet.WithToken(t.AdminToken), limpet.WithEndpoints(addresses...))
 	if err != nil {
 		return err
 	}
+	t.Site().AtClose(func() { _ = client.Close() })
 	_, t.counterMethods = declareCounter(client, counterClass, 0)
 	_, t.other = declareCounter(client, otherClass, 0)
 	_, t.editDocument = declareDocument(client, 0)
