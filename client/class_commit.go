@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -38,7 +39,9 @@ func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, key
 	var fields statejson.Fields
 	var lists keystate.Lists
 	began := time.Now()
-	if e.state != nil || key.version != "" {
+	if sent := sentState(task, key); sent != nil && e.state == nil {
+		fields, lists, err = readState(sent, key)
+	} else if e.state != nil || key.version != "" {
 		fields, lists, err = s.loadState(task, e, key)
 	}
 	reading := time.Since(began)
@@ -93,6 +96,25 @@ func (s *instanceSet) fetchState(task *taskContext, key *assignedKey) (statejson
 	if err != nil {
 		return nil, nil, err
 	}
+	return readState(res, key)
+}
+
+// sentState returns the state that came with the assignment of a task, or nil. It can be older than the latest commit of an
+// existing instance, so it is only for a new one.
+func sentState(task *taskContext, key *assignedKey) *limpetv1.LoadStateResponse {
+	encoded := task.action.GetStoredState()
+	if len(encoded) == 0 {
+		return nil
+	}
+	sent := &limpetv1.LoadStateResponse{}
+	if proto.Unmarshal(encoded, sent) != nil || sent.GetVersion() != key.version {
+		return nil
+	}
+	return sent
+}
+
+// readState returns the fields and the lists of a state, and stores its version and its cursor in key.
+func readState(res *limpetv1.LoadStateResponse, key *assignedKey) (statejson.Fields, keystate.Lists, error) {
 	key.version, key.cursor = res.GetVersion(), res.GetCursor()
 	fields, err := fieldsOf(res.GetFields())
 	return fields, keystate.NewLists(res.GetLists()), err

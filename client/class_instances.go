@@ -144,6 +144,8 @@ type assignedKey struct {
 	hasVersion bool
 	// cursor is the position in the key's events that belongs to the version.
 	cursor string
+	// isLastCall is true if the key leaves the worker after this call; see [limpetv1.MetadataPinLast].
+	isLastCall bool
 }
 
 func (s *instanceSet) assignedKeyOf(ctx Context) (key assignedKey, _ error) {
@@ -152,6 +154,7 @@ func (s *instanceSet) assignedKeyOf(ctx Context) (key assignedKey, _ error) {
 	if raw := metadata[limpetv1.MetadataPinVersion]; raw != nil {
 		key.hasVersion = json.Unmarshal(raw, &key.version) == nil
 		_ = json.Unmarshal(metadata[limpetv1.MetadataPinCursor], &key.cursor) // Cursor reports a missing entry
+		key.isLastCall = metadata[limpetv1.MetadataPinLast] != nil
 	}
 	switch {
 	case key.Fence == 0:
@@ -176,6 +179,10 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 		switch {
 		case e.state != nil:
 			out, err = s.callAndCommit(task, e, key.cursor, method)
+			if err == nil && key.isLastCall && !hasHooks(e.instance) {
+				s.close(e) // if the commit doesn't count and the key stays, the next instance gets a higher fence
+				out.commit.HasDroppedInstance = true
+			}
 		case save:
 			out, err = s.callAndSave(task, e, method)
 		default:

@@ -55,7 +55,8 @@ func (w *Worker) listen(ctx context.Context) error {
 // receiveAssignments handles the assignments that a node sends. It returns the error that ended the
 // stream.
 func (w *Worker) receiveAssignments(ctx context.Context, conn *nodes.Conn, b *backoff) error {
-	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(w.withIncarnation(ctx), limpetv1.HeaderFiltersRepeats, "true"))
+	ctx = metadata.AppendToOutgoingContext(w.withIncarnation(ctx), limpetv1.HeaderFiltersRepeats, "true", limpetv1.HeaderAcceptsState, "true")
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := compat.NewDispatcherClient(conn.ClientConn).ListenV2(ctx, &compat.WorkerListenRequest{WorkerId: w.ID()})
 	if err != nil {

@@ -86,6 +86,7 @@ type Node struct {
 	history        *history.Store
 	historySearch  *history.Search
 	evaluator      triggerexpr.Evaluator
+	triggerLoader  parking.TriggerLoader
 
 	leader         atomic.Pointer[leader] // set while this node runs the leader's duties
 	refusedRuns    atomic.Int64           // number of runs that this node has refused as the leader
@@ -341,6 +342,7 @@ func (n *Node) ProposeWithin(ctx context.Context, maxWait time.Duration, cmd fsm
 		if keys := fsm.KeysToRead(cmd); len(keys) > 0 {
 			return parking.ProposeWithHeads(ctx, n, cmd, keys, func(cmd fsm.Command) (fsm.Result, error) { return n.forwarder.Propose(ctx, maxWait, cmd) })
 		}
+		n.triggerLoader.AddLoad(ctx, n, cmd)
 		return n.forwarder.Propose(ctx, maxWait, cmd)
 	})
 }

@@ -80,6 +80,9 @@ func (m *Machine) commitCall(t *state.TaskRun, report *limpetv1.ReportCompleted)
 		}
 		m.commitEvents(id, lastEvent, next, c, r.ID)
 		m.setStoredKey(id, next)
+		if c.GetHasDroppedInstance() && IsLastCall(s.View, r, t) {
+			m.keyWithoutInstance = id
+		}
 		m.completeTaskRun(t, bindFirstCursor(s.View, r, lastEvent, report.GetOutput()))
 		m.cancelRunsOfRemovedTimers(old, next)
 		if c.GetDestroy() {

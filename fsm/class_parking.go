@@ -1,10 +1,12 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -14,7 +16,7 @@ import (
 //	           ParkKeys, or an import
 //	resident ---------------------------> parked
 //	         <---------------------------
-//	           LoadKeys, or the heads in an import or a deletion
+//	           LoadKeys, or the heads in a trigger, an import or a deletion
 //
 // The leader decides when to park and to load; see package cluster/parking. This file only makes each such decision safe.
 //
@@ -22,7 +24,8 @@ import (
 //
 // In a class with parked keys, the state can't tell a parked key from a new one ([state.View.MayBeParked]). The runs of such a key
 // are deferred, and the key is awaited. The leader reads its disk, and proposes the head, or the key's absence. Then the runs become
-// ready in their order, behind the timers that were due before them.
+// ready in their order, behind the timers that were due before them. From level 10 on, the trigger itself can contain such a read,
+// from the disk of the node that has received the call.
 //
 // # Invariants
 //
@@ -187,6 +190,19 @@ func (m *Machine) loadKeys(c *limpetv1.LoadKeys) (Result, *Refusal) {
 		hasEffect = m.leaveBacklog(state.KeyID(id)) || hasEffect
 	}
 	return Result{Ignored: !hasEffect}, nil
+}
+
+// loadKeysOfTrigger applies the read in a trigger whose runs have started, like a separate command that follows it. c can be nil.
+func (m *Machine) loadKeysOfTrigger(c *limpetv1.LoadKeys) {
+	if c != nil && m.st.Has(feature.LoadsInTriggers) {
+		m.finishCommand()
+		_, _ = m.loadKeys(c) // after a refusal, the key stays awaited, and the leader loads it
+	}
+}
+
+// LoadOf returns the keys that a command loads by itself or for its calls, or nil.
+func LoadOf(c Command) *limpetv1.LoadKeys {
+	return cmp.Or(c.GetLoadKeys(), c.GetTriggerRuns().GetLoad())
 }
 
 // positionOfRun returns the Seq of a new run, which orders all queues. If its key may have parked timers, it leaves a free position

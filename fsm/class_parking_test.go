@@ -369,3 +369,30 @@ func TestKeyWithLargeStepsStaysResident(t *testing.T) {
 		p.playText("fail fired.a\nrelease-key c/1\nfree c/1\npark c/1\n? place c/1 => " + want)
 	}
 }
+
+func TestTriggerLoadsItsKey(t *testing.T) {
+	triggerWithRead := func(p *scenarioPlayer, name, key string, load fsm.Command) {
+		spec := &limpetv1.RunSpec{RunId: p.id(name), Workflow: "c.a", Input: []byte(`{"key":"` + key[2:] + `"}`), Verdict: p.stickyKeyVerdict("c.a", key, false)}
+		p.applyAll(&limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{
+			TenantId: testTenant, Runs: []*limpetv1.RunSpec{spec}, Load: load.GetLoadKeys(),
+		}}})
+		p.playText("sleep 1ms")
+	}
+	for name, c := range map[string]struct{ key, before, between, after string }{
+		"a parked key":     {key: "c/1", after: "commit r.a l+=[2]\n? state c/1 => l=[1,2] n=1"},
+		"a new key":        {key: "c/new", after: "? r.a => ASSIGNED..."},
+		"an earlier call":  {key: "c/1", before: "trigger q c.a sticky=c/1", after: "? q.a => ASSIGNED...\n? r.a => QUEUED..."},
+		"a due timer":      {key: "c/2", before: "import c/2 timer:t=a/1s\nsleep 2s", after: "name-timer c/2 t q\n? q.a => ASSIGNED...\n? r.a => QUEUED..."},
+		"an expired key":   {key: "c/2", before: "import c/2 n=1 keep=1s\nsleep 2s", after: "? state c/2 => none\n? r.a => ASSIGNED..."},
+		"an outdated head": {key: "c/1", between: "import c/1 replace n=5", after: "? place c/1 => awaited\nload c/1\n? state c/1 => n=5"},
+		"no longer new":    {key: "c/new", between: "import c/new n=5", after: "? place c/new => awaited"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := newStoredPlayer(t, parkedKey+c.before)
+			load := p.loadKeys(c.key)
+			p.playText(c.between)
+			triggerWithRead(p, "r", c.key, load)
+			p.playText(c.after)
+		})
+	}
+}

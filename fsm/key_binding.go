@@ -33,7 +33,7 @@ import (
 //	    +------------------------ Freeing               the free run saves the state, if the worker has one
 //
 // A key that closes as idle or evicted becomes Busy again if a run or traffic arrives before the worker has got the free run. The
-// loss of the worker can delete a binding in any phase.
+// loss of the worker can delete a binding in any phase. A key whose last call has dropped the instance needs no free run; see IsLastCall.
 //
 // # A run
 //
@@ -122,7 +122,7 @@ func (m *Machine) settleKeys() {
 		m.settleKey(id)
 	}
 	workers := m.workersToSettle
-	m.keysToSettle, m.keysWithAwaitedRuns, m.workersToSettle = emptied, nil, nil
+	m.keysToSettle, m.keysWithAwaitedRuns, m.workersToSettle, m.keyWithoutInstance = emptied, nil, nil, ""
 	for _, id := range workers {
 		m.freeDueKeys(id)
 		m.endLeaseIfDrained(id)

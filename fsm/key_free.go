@@ -132,7 +132,7 @@ func (m *Machine) continueClosing(b *state.Binding, options definition.KeyOption
 		}
 	case s.OldestKeyRun(b.ID, state.KeyStaying) != nil || b.Traffic != nil:
 		b.Phase = state.BindingFinishing
-	case options.Free == "":
+	case options.Free == "" || b.ID == m.keyWithoutInstance:
 		m.deleteBinding(b, false)
 		return false
 	case s.KeyHasRuns(b.ID):
@@ -141,6 +141,21 @@ func (m *Machine) continueClosing(b *state.Binding, options definition.KeyOption
 		b.Phase = state.BindingDue
 	}
 	return true
+}
+
+// IsLastCall reports whether the worker may drop the instance of a stored key when it commits t, a task run of r. The key then leaves
+// without a free run. That would be wrong if a shared call could load another instance before the commit is applied, or if the
+// instance holds more than memory.
+func IsLastCall(v state.View, r *state.Run, t *state.TaskRun) bool {
+	if !t.Commits || !r.Sticky.Release || !v.Has(feature.LastCalls) {
+		return false
+	}
+	w, isKnown := v.Worker(t.Worker)
+	if !isKnown || v.IsSharedCall(r) {
+		return false
+	}
+	c := w.Class(r.Sticky.ID.Space())
+	return len(c.SharedMethods) == 0 && c.Folder == nil && c.Ports == nil && c.Resource == nil
 }
 
 // freeDueKeys frees the keys that wait for nothing but their turn on a worker.

@@ -75,8 +75,10 @@ type Machine struct {
 	workersToSettle []state.WorkerID
 	// keysWithAwaitedRuns contains the keys in keysToSettle whose deferred runs admitAwaitedRuns must check.
 	keysWithAwaitedRuns []state.KeyID
-	keyOptions          state.KeyOptionsCache
-	lastPlannedRun      state.Run // memory for the result of plannedRun
+	// keyWithoutInstance is the key in keysToSettle whose worker has dropped the instance, or empty; see IsLastCall.
+	keyWithoutInstance state.KeyID
+	keyOptions         state.KeyOptionsCache
+	lastPlannedRun     state.Run // memory for the result of plannedRun
 	// requestedEvaluations contains the expressions that the leader must evaluate because of the current entry.
 	requestedEvaluations []*state.Case
 }

@@ -46,7 +46,9 @@ func (m *Machine) triggerRuns(c *limpetv1.TriggerRuns) (Result, *Refusal) {
 	if refusal != nil {
 		return Result{}, refusal
 	}
-	return m.startPlannedRuns(tenant, plans), nil
+	res := m.startPlannedRuns(tenant, plans)
+	m.loadKeysOfTrigger(c.GetLoad())
+	return res, nil
 }
 
 // planRuns is like planEachRun, but also refuses the runs if the idempotency key of one of them is in use. It is for the

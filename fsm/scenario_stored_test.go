@@ -102,6 +102,8 @@ func (b *testCluster) parseCommit(changes []string) *limpetv1.Commit {
 			c.Destroy = true
 		case name == "shared":
 			c.IsShared = true
+		case name == "dropped":
+			c.HasDroppedInstance = true
 		case name == "version":
 			c.Version = value
 		case name == "keep":

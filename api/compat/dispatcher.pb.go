@@ -1154,8 +1154,11 @@ type AssignedAction struct {
 	BatchStartPayload *BatchStartPayload     `protobuf:"bytes,27,opt,name=batchStartPayload,proto3,oneof" json:"batchStartPayload,omitempty"`
 	BatchKey          *string                `protobuf:"bytes,28,opt,name=batchKey,proto3,oneof" json:"batchKey,omitempty"`
 	TaskInsertedAt    *timestamppb.Timestamp `protobuf:"bytes,29,opt,name=task_inserted_at,json=taskInsertedAt,proto3,oneof" json:"task_inserted_at,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Limpet's own field: an encoded limpet.v1.LoadStateResponse with the version in the entry limpet.pin.version. Only a worker that
+	// has sent the header limpet-accepts-state gets it, and only for a small state of a key that it has just received.
+	StoredState   []byte `protobuf:"bytes,100,opt,name=stored_state,json=storedState,proto3" json:"stored_state,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AssignedAction) Reset() {
@@ -1387,6 +1390,13 @@ func (x *AssignedAction) GetBatchKey() string {
 func (x *AssignedAction) GetTaskInsertedAt() *timestamppb.Timestamp {
 	if x != nil {
 		return x.TaskInsertedAt
+	}
+	return nil
+}
+
+func (x *AssignedAction) GetStoredState() []byte {
+	if x != nil {
+		return x.StoredState
 	}
 	return nil
 }
@@ -2768,7 +2778,7 @@ const file_compat_dispatcher_proto_rawDesc = "" +
 	"\x12GetVersionResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\"2\n" +
 	"\x13WorkerListenRequest\x12\x1b\n" +
-	"\tworker_id\x18\x01 \x01(\tR\bworkerId\"\xc7\f\n" +
+	"\tworker_id\x18\x01 \x01(\tR\bworkerId\"\xea\f\n" +
 	"\x0eAssignedAction\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12&\n" +
 	"\x0fworkflow_run_id\x18\x02 \x01(\tR\rworkflowRunId\x12.\n" +
@@ -2806,7 +2816,8 @@ const file_compat_dispatcher_proto_rawDesc = "" +
 	"batchIndex\x88\x01\x01\x12E\n" +
 	"\x11batchStartPayload\x18\x1b \x01(\v2\x12.BatchStartPayloadH\fR\x11batchStartPayload\x88\x01\x01\x12\x1f\n" +
 	"\bbatchKey\x18\x1c \x01(\tH\rR\bbatchKey\x88\x01\x01\x12I\n" +
-	"\x10task_inserted_at\x18\x1d \x01(\v2\x1a.google.protobuf.TimestampH\x0eR\x0etaskInsertedAt\x88\x01\x01B\x16\n" +
+	"\x10task_inserted_at\x18\x1d \x01(\v2\x1a.google.protobuf.TimestampH\x0eR\x0etaskInsertedAt\x88\x01\x01\x12!\n" +
+	"\fstored_state\x18d \x01(\fR\vstoredStateB\x16\n" +
 	"\x14_additional_metadataB\x17\n" +
 	"\x15_child_workflow_indexB\x15\n" +
 	"\x13_child_workflow_keyB\x19\n" +

@@ -39,7 +39,12 @@ func isCrowdedForTimers(v state.View, class state.KeyID, lateLoads int) bool {
 
 // isCrowdedForCalls decides about step 2.
 func isCrowdedForCalls(v state.View, class state.KeyID) bool {
-	return fsm.FreeStoredMemory(v, class.Tenant()) < 2*memoryShare(v) && canEvict(v, class)
+	return isShortOfMemory(v, class) && canEvict(v, class)
+}
+
+// isShortOfMemory reports whether the tenant of a key or a class has reached step 2.
+func isShortOfMemory(v state.View, id state.KeyID) bool {
+	return fsm.FreeStoredMemory(v, id.Tenant()) < 2*memoryShare(v)
 }
 
 // canEvict is false for a class without workers, whose options are unknown.

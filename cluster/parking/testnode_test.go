@@ -232,6 +232,12 @@ func (n *testNode) loadKeys(class string, count int) {
 // call starts a call of chat.a for each key.
 func (n *testNode) call(keys ...string) {
 	n.t.Helper()
+	n.mustApply(n.newCalls(keys...))
+}
+
+// newCalls returns the command for call.
+func (n *testNode) newCalls(keys ...string) fsm.Command {
+	n.t.Helper()
 	c := &limpetv1.TriggerRuns{TenantId: n.tenant}
 	for _, key := range keys {
 		c.Runs = append(c.Runs, &limpetv1.RunSpec{RunId: uuid.NewString(), Workflow: "chat.a", Input: []byte(`{"key":"` + key + `"}`)})
@@ -240,7 +246,7 @@ func (n *testNode) call(keys ...string) {
 	if err := new(triggerexpr.Evaluator).FillWithin(n.t.Context(), n.View, cmd); err != nil {
 		n.t.Fatal(err)
 	}
-	n.mustApply(cmd)
+	return cmd
 }
 
 type counts struct{ resident, parked, awaited, backlog, calls int }

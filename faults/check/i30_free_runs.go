@@ -3,7 +3,7 @@ package check
 import "github.com/limpet-dev/limpet/faults/history"
 
 // FreeRuns checks invariant I30: while a worker holds the free run of a sticky key, no worker holds a HARD task of this key.
-// After the free run was assigned, the binding gets no more tasks. Unless its worker is lost or its claim is refused, a key
+// After the free run was assigned, the binding gets no more tasks. Unless its worker is lost or has no instance, a key
 // leaves a worker that has a free workflow only in the log entry in which a free run ends.
 func FreeRuns(h history.History) []Violation {
 	f := violationList{invariant: "I30"}
@@ -31,7 +31,7 @@ func FreeRuns(h history.History) []Violation {
 		case history.Lease:
 			losses.record(e)
 		case history.KeyUnbound:
-			if e.Run = x.freeRun; !losses.isLost(e) && e.Mode != history.RefusedClaim && k.bound[e.Key].Task != "" {
+			if e.Run = x.freeRun; !losses.isLost(e) && !hadNoInstance(e) && k.bound[e.Key].Task != "" {
 				left = append(left, e)
 			}
 		}

@@ -5,7 +5,7 @@ import "github.com/limpet-dev/limpet/faults/history"
 // SavedKeys checks invariant I33: a sticky key leaves a live worker only after the worker has executed its free run, unless a
 // deadline has passed, or an operator has asked to discard the state. A free run that has failed was executed, or has
 // missed a deadline. A worker whose drain completes counts as live, and so does a worker that restarts with its keys.
-// A key whose claim was refused has no state to save.
+// A key without an instance has no state to save.
 func SavedKeys(h history.History) []Violation {
 	f := violationList{invariant: "I33"}
 	freeRuns, statuses, mayBeCancelled, losses := map[string]string{}, map[string]string{}, map[string]bool{}, lossTracker{}
@@ -24,7 +24,7 @@ func SavedKeys(h history.History) []Violation {
 		case e.Kind == history.Lease:
 			handsOverWhileLost[e.Worker] = losses.beginsLostHandOver(e)
 			losses.record(e)
-		case e.Kind == history.KeyUnbound && k.bound[e.Key].Task != "" && e.Mode != history.RefusedClaim:
+		case e.Kind == history.KeyUnbound && k.bound[e.Key].Task != "" && !hadNoInstance(e):
 			lease := losses[e.Worker]
 			hasJustDrained := lease.Cause == history.Drained && lease.Index == e.Index && e.Mode != history.MayLeaveRestart && !handsOverWhileLost[e.Worker]
 			if !losses.isLost(e) || hasJustDrained || e.Mode == history.MustAwaitRestart {
@@ -41,4 +41,9 @@ func SavedKeys(h history.History) []Violation {
 		left = nil
 	})
 	return f.list
+}
+
+// hadNoInstance reports whether the key of a KeyUnbound event needed no free run.
+func hadNoInstance(e history.Event) bool {
+	return e.Mode == history.RefusedClaim || e.Mode == history.DroppedInstance
 }

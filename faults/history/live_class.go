@@ -16,6 +16,9 @@ const (
 	RemovedMethod = "removed method"
 )
 
+// DroppedInstance is the Mode of a KeyUnbound event if a call has completed in the same log entry, and its worker had dropped the instance.
+const DroppedInstance = "dropped instance"
+
 // OutdatedProcess is the Mode of a KeyUnbound event if the process that had the key has ended, and the worker's new process
 // has an older version of the class than another worker, or lacks the disk of the key's folder.
 const OutdatedProcess = "outdated process"

@@ -157,7 +157,7 @@ func (c *ParkingCounts) add(more ParkingCounts) {
 
 // applyAndCount applies a command, and calls count for each key that it has parked, loaded or refused.
 func applyAndCount(m *fsm.Machine, c fsm.Command, count func(state.KeyID, ParkingCounts)) {
-	ids := slices.Concat(c.GetParkKeys().GetIds(), c.GetLoadKeys().GetIds())
+	ids := slices.Concat(c.GetParkKeys().GetIds(), fsm.LoadOf(c).GetIds())
 	var before state.View
 	if len(ids) > 0 {
 		before = m.View()

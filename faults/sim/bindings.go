@@ -67,6 +67,8 @@ func (d *entryDiff) recordBindings() {
 		}
 		if d.refusedKeys[id] {
 			e.Mode = history.RefusedClaim
+		} else if d.hasDroppedInstance(id) {
+			e.Mode = history.DroppedInstance
 		}
 		d.bindings = append(d.bindings, e)
 		delete(d.previous.bindings, id)
@@ -316,4 +318,20 @@ func workerForNewKey(v state.View, t *state.TaskRun, diskWait time.Duration) sta
 		return ""
 	}
 	return evicting
+}
+
+// hasDroppedInstance reports whether the entry has completed a call of a key whose worker had dropped the instance.
+func (d *entryDiff) hasDroppedInstance(id state.KeyID) bool {
+	return slices.ContainsFunc(d.entry.Commands, func(c fsm.Command) bool {
+		report := c.GetReportCompleted()
+		if !report.GetCommit().GetHasDroppedInstance() {
+			return false
+		}
+		t, ok := d.view.TaskRun(state.TaskRunID(report.GetTaskRunId()))
+		if !ok || t.Status != state.Completed || t.Attempt != report.GetAttempt() {
+			return false
+		}
+		r := d.view.MustRun(t.Run)
+		return r.Sticky.ID == id && r.FinishedAt == d.instant
+	})
 }

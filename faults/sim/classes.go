@@ -171,9 +171,13 @@ func (w *world) startCall(ctx context.Context, host string, spec *limpetv1.RunSp
 		w.fail("%v", err)
 	}
 	e := history.Event{Op: history.OpTrigger, Task: spec.GetWorkflow(), Call: in.Call, Parent: spec.GetParentRunId()}
+	metadata := map[string]string{keySpace: in.Key}
+	if in.Key == releasedKey {
+		metadata[limpetv1.MetadataRelease] = "true"
+	}
 	res, _ := w.clients.propose(ctx, host, e, func() *limpetv1.Command {
 		return &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{TenantId: tenant, Runs: []*limpetv1.RunSpec{{
-			RunId: w.uuid(), Workflow: spec.GetWorkflow(), Input: input, Metadata: w.encodeMetadata(map[string]string{keySpace: in.Key}),
+			RunId: w.uuid(), Workflow: spec.GetWorkflow(), Input: input, Metadata: w.encodeMetadata(metadata),
 			CallerKey: spec.GetCallerKey(), CallerKeyTtl: spec.GetCallerKeyTtl(), ParentRunId: spec.GetParentRunId(), ParentTaskRunId: spec.GetParentTaskRunId(),
 		}}}}}
 	})

@@ -35,7 +35,7 @@ func (n latestState) storedKey(id state.KeyID) *state.StoredKey {
 
 // canParkOrLoad reports whether a command can change the rows of parked keys.
 func canParkOrLoad(c fsm.Command) bool {
-	return c.GetParkKeys() != nil || c.GetLoadKeys() != nil || c.GetImportStoredKeys() != nil || c.GetDeleteStoredKeys() != nil || c.GetForgetDisk() != nil
+	return c.GetParkKeys() != nil || fsm.LoadOf(c) != nil || c.GetImportStoredKeys() != nil || c.GetDeleteStoredKeys() != nil || c.GetForgetDisk() != nil
 }
 
 // followParkedKeys updates the observer's rows, and returns the keys that are parked after the entry.
@@ -85,6 +85,8 @@ func (d *entryDiff) applyAndRecordParking(m *fsm.Machine, c fsm.Command) fsm.Res
 		if res.Refusal.Why.Code == cause.HeadsOld {
 			d.recordParking("", history.StaleReadRefused)
 		}
+	case isOutdatedReadOfTrigger(before, c): // the trigger succeeds without it
+		d.recordParking("", history.StaleReadRefused)
 	case c.GetParkKeys() == nil:
 		d.recordLoadedKeys(before, m.View(), c, res)
 	case !res.Ignored && !c.GetRemember(): // clients set Remember
@@ -93,10 +95,15 @@ func (d *entryDiff) applyAndRecordParking(m *fsm.Machine, c fsm.Command) fsm.Res
 	return res
 }
 
+func isOutdatedReadOfTrigger(before state.View, c fsm.Command) bool {
+	load := c.GetTriggerRuns().GetLoad()
+	return load != nil && !before.AreRowsUnchanged([]state.KeyID{state.KeyID(load.GetIds()[0])}, load.GetRead().GetEra(), state.Seq(load.GetRead().GetSeq()))
+}
+
 // recordLoadedKeys records what a successful command has done with the keys whose heads it contains.
 func (d *entryDiff) recordLoadedKeys(before, after state.View, c fsm.Command, res fsm.Result) {
-	hasHead := map[string]bool{}
-	for _, h := range cmp.Or(c.GetLoadKeys().GetRead(), c.GetImportStoredKeys().GetRead(), c.GetDeleteStoredKeys().GetRead()).GetHeads() {
+	hasHead, isTrigger := map[string]bool{}, c.GetTriggerRuns() != nil
+	for _, h := range cmp.Or(fsm.LoadOf(c).GetRead(), c.GetImportStoredKeys().GetRead(), c.GetDeleteStoredKeys().GetRead()).GetHeads() {
 		id := state.KeyID(h.GetId())
 		hasHead[h.GetId()] = true
 		switch _, isResident := after.StoredKey(id); {
@@ -109,17 +116,17 @@ func (d *entryDiff) recordLoadedKeys(before, after state.View, c fsm.Command, re
 			d.recordParking(id.Name(), history.DeletedWhileParked)
 		case !isResident:
 			d.recordStored(history.Event{Kind: history.KeyExpired, Key: id.Name(), Cause: history.LoadedForExpiry})
-			if d.recordParking(id.Name(), history.LoadedForExpiry); before.KeyHasRuns(id) {
+			if d.recordParking(id.Name(), history.LoadedForExpiry); isTrigger || before.KeyHasRuns(id) {
 				d.recordParking(id.Name(), history.ExpiredBeforeCall)
 			}
-		case before.KeyHasRuns(id):
+		case isTrigger || before.KeyHasRuns(id):
 			d.recordParking(id.Name(), history.LoadedForCall)
 		case after.KeyHasRuns(id):
 			d.recordParking(id.Name(), history.LoadedForTimer)
 		}
 	}
-	for _, text := range c.GetLoadKeys().GetIds() {
-		if id := state.KeyID(text); !hasHead[text] && before.IsAwaited(id) {
+	for _, text := range fsm.LoadOf(c).GetIds() {
+		if id := state.KeyID(text); !hasHead[text] && (before.IsAwaited(id) || (isTrigger && before.MayBeParked(id))) {
 			d.recordParking(id.Name(), history.NewKeyAwaited)
 		}
 	}

@@ -18,6 +18,8 @@ const (
 	firstSeedWithQuietKeys = 60
 	// quietKeyCount is the number of keys that only the operations ParkOften and UseStoredLists use. The other keys are rarely without a worker.
 	quietKeyCount = 4
+	// releasedKey is the quiet key that leaves its worker after each call.
+	releasedKey = "quiet-3"
 )
 
 func quietKey(n int) string { return fmt.Sprintf("quiet-%d", n) }

@@ -254,6 +254,11 @@ func (b *execution) callStoredMethod(reported <-chan struct{}) (e history.Event)
 		x.pending = &stateCopy{b.commit.GetVersion(), slices.Concat(x.committed.list, e.Data.List), stored}
 	}
 	b.shareVersion(x.pending)
+	// The instances with an odd fence stand for classes with hooks.
+	if b.metadata()[limpetv1.MetadataPinLast] != "" && x.fence%2 == 0 {
+		x.close()
+		b.commit.HasDroppedInstance = true
+	}
 	x.reported, e.Kind, e.Detail = reported, history.MethodReturned, w.chooseFateOfReport(isCalm)
 	w.recorder.Add(e)
 	return e

@@ -319,6 +319,10 @@ var (
 	LargeTurns = Feature{10, "more than 1 MiB in the items of a call or the value of a step"}
 	// LongAnswers stores the chunks of a call in batches, and drops its text at a limit instead of refusing it.
 	LongAnswers = Feature{10, "dropping streamed text"}
+	// LoadsInTriggers lets a call bring the head of its parked key.
+	LoadsInTriggers = Feature{10, "calls that load their parked key"}
+	// LastCalls lets a key leave without a free run if its worker has dropped the instance in the last call.
+	LastCalls = Feature{10, "keys that leave without a free run"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -23,6 +23,8 @@ Its methods return {"lines": ...}: run, camelCase, retried (1 retry), short (tim
 1s), paused (2 retries, backoff 2s) and hasty (start timeout 1s). The caller's operation "state" returns the state of a
 key or null, and "keys" lists the keys of a class, optionally with prefix, after and limit. "delete" deletes a key,
 and returns whether it had data. With "twice" in the name of the class, the state also has the list "other".
+With "bare", the class has no hooks, and only the method run. It adds the text of each step to the lines, with a colon
+and the number of the call in its instance.
 
 The operation "watch" opens a watcher with after and with_calls, and returns a number. With this number in "watcher",
 "next" returns an update with the fields of Python's `Update`, and "unwatch" closes the watcher. The operation "ticket"

@@ -563,6 +563,18 @@ def define_stored_probe(state_type):
     return StoredProbe
 
 
+def define_bare_probe():
+    class BareProbe(limpet.Stored[State]):
+        calls = 0
+
+        async def run(self, steps: list[Any]) -> dict[str, Any]:
+            self.calls += 1
+            self.state.lines += [f"{step['text']}:{self.calls}" for step in steps]
+            return {"lines": self.state.lines}
+
+    return BareProbe
+
+
 def add_live_methods(base, version):
     """Returns a subclass with peek and once. The last release lacks their options."""
     has_options = "WITHOUT_OPTIONS" not in os.environ
@@ -670,6 +682,8 @@ def add_ring(base):
 
 @functools.cache
 def declare(name):
+    if "bare" in name:
+        return app.stateful(name=name)(type(name, (define_bare_probe(),), {}))
     if name.startswith("stored") and "NOT_STORED" not in os.environ:
         base = define_stored_probe(StateWithOther if "twice" in name else State)
         is_recorded = "unrecorded" not in name or "RECORDED" in os.environ

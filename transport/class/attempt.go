@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
@@ -42,21 +44,37 @@ func (s *Service) LoadState(ctx context.Context, r *limpetv1.LoadStateRequest) (
 		return nil, err
 	}
 	defer values.Close()
-	view, out := values.View, &limpetv1.LoadStateResponse{}
+	view := values.View
 	t, ok := view.TaskRun(state.TaskRunID(task))
 	if !ok || t.Worker != w.ID || !t.Status.Held() || !t.Commits {
 		return nil, &fsm.Refusal{Code: fsm.CodeConflict, Field: "task_run_id", Got: task, Want: "must be a call of a stored class that this worker holds"}
 	}
 	run := view.MustRun(t.Run)
-	out.Cursor = view.CursorForCall(run).String()
-	if k, ok := view.StoredKey(run.Sticky.ID); ok {
-		if k, err = values.Load(k); err != nil {
-			return nil, err
-		}
-		out.Version, out.Fields = k.Version, StateFields(k)
-		out.Lists = describeLists(k, func(l *state.StoredList) string { return l.Generation })
+	k, ok := view.StoredKey(run.Sticky.ID)
+	if !ok {
+		return describeState(view, run, &state.StoredKey{}), nil
 	}
-	return out, nil
+	if k, err = values.Load(k); err != nil {
+		return nil, err
+	}
+	return describeState(view, run, k), nil
+}
+
+// EncodeState returns the answer of LoadState as a field for the assignment of a call. loaded must contain its values, and have
+// the version that the key has in view.
+func EncodeState(view state.View, run *state.Run, loaded *state.StoredKey) []byte {
+	encoded, err := proto.Marshal(describeState(view, run, loaded))
+	if err != nil {
+		return nil // the worker calls LoadState, which reports the error
+	}
+	return encoded
+}
+
+func describeState(view state.View, run *state.Run, loaded *state.StoredKey) *limpetv1.LoadStateResponse {
+	return &limpetv1.LoadStateResponse{
+		Version: loaded.Version, Fields: StateFields(loaded), Cursor: view.CursorForCall(run).String(),
+		Lists: describeLists(loaded, func(l *state.StoredList) string { return l.Generation }),
+	}
 }
 
 // RenewFence gives the sticky key of a task run of the calling worker a higher fence.

@@ -155,7 +155,7 @@ func checkContents(c *limpetv1.Commit) error {
 func CheckImportedKey(x *limpetv1.ImportedKey) error {
 	c := x.GetCommit()
 	if c.GetBaseVersion()+c.GetVersion() != "" || c.GetDestroy() || c.GetIsShared() || len(c.GetCancelledTimers())+len(c.GetEvents()) > 0 ||
-		len(c.GetChanges())+len(c.GetTimers()) == 0 {
+		c.GetHasDroppedInstance() || len(c.GetChanges())+len(c.GetTimers()) == 0 {
 		return input.Invalid("commit", x.GetKey(), "must set fields or timers, and have no versions, destroy, cancelled_timers or events", "")
 	}
 	if slices.ContainsFunc(c.GetChanges(), (*limpetv1.FieldChange).IsCut) {

@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/session"
 )
@@ -70,6 +71,10 @@ func (d *dispatcherService) listen(r *compat.WorkerListenRequest, stream grpc.Se
 			isAlive, aliveInterval = netlimit.ConnOfCall(ctx).WatchReads(), pingCheckInterval
 		}
 	}
+	var encodeState func(state.View, *state.Run, *state.StoredKey) []byte
+	if request.Header(ctx, limpetv1.HeaderAcceptsState) != "" {
+		encodeState = class.EncodeState
+	}
 	return d.cfg.Hub.Serve(stream.Context(), session.Stream{
 		Worker:         w.ID,
 		Caller:         request.Caller(stream.Context()),
@@ -77,6 +82,7 @@ func (d *dispatcherService) listen(r *compat.WorkerListenRequest, stream grpc.Se
 		IsAlive:        isAlive,
 		AliveInterval:  aliveInterval,
 		FiltersRepeats: request.Header(ctx, limpetv1.HeaderFiltersRepeats) != "",
+		EncodeState:    encodeState,
 		Opened: func() {
 			// The headers tell the caller that the stream is open. If they can't be sent, the stream's context ends.
 			_ = stream.SendHeader(metadata.MD{})

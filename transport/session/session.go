@@ -66,6 +66,8 @@ type Stream struct {
 	AliveInterval time.Duration
 	// FiltersRepeats is true if the worker ignores an assignment that it has received before.
 	FiltersRepeats bool
+	// EncodeState returns the state of a key for the assignment of a call. It is nil unless the worker accepts state in assignments.
+	EncodeState func(view state.View, call *state.Run, loaded *state.StoredKey) []byte
 }
 
 // session serves one stream of a worker: it tells the worker which attempts to start and which to cancel.
@@ -100,7 +102,8 @@ type Stream struct {
 //   - It fails an attempt that is too large or not valid UTF-8, because the message would break every new stream.
 //
 // Three timers hold back a start, for the reasons at [DefaultRedeliverAfter], durableReconnectTime and
-// evictedTaskDelay. Each wakes the session when it expires.
+// evictedTaskDelay. Each wakes the session when it expires. The first call of a stored key also waits for its state; see
+// stored_state.go.
 //
 // A session has no lock. Only the goroutine of the stream changes its fields, and other goroutines only signal through
 // wake and superseded. The session holds no lock of the [Hub] while it sends or proposes.
@@ -130,6 +133,8 @@ type session struct {
 	durableTasksAt time.Time
 	// redeliverAfter is how long the session waits before it sends the attempts in maybeDelivered.
 	redeliverAfter time.Duration
+	// reading is nil unless a read of stored state is running, or its result is still unused.
+	reading *stateRead
 }
 
 // Serve sends a worker its tasks until the stream ends. It always returns an error, which is a status error, a refusal
@@ -298,8 +303,12 @@ func (s *session) sendTaskChanges(ctx context.Context) error {
 	if err := s.cancelEndedAttempts(view, w, ended); err != nil {
 		return err
 	}
+	read, waiting := s.readStates(ctx, view, unsent)
 	for _, t := range unsent {
-		if err := s.startAttempt(ctx, view, t); err != nil {
+		if t.Commits && len(waiting) > 0 && waiting[view.MustRun(t.Run).Sticky.ID] {
+			continue
+		}
+		if err := s.startAttempt(ctx, view, t, s.encodeState(view, t, read)); err != nil {
 			return err
 		}
 	}
@@ -318,8 +327,8 @@ func (s *session) clearAfterRestore(currentEra int64) {
 
 // startAttempt sends an attempt that this stream has not sent yet, unless the attempt must wait. Members of a batch are
 // not sent at once, but added to batchedTasks. If the attempt is running, it was delivered on an earlier stream, so
-// startAttempt only records it.
-func (s *session) startAttempt(ctx context.Context, view state.View, t *state.TaskRun) error {
+// startAttempt only records it. storedState can be nil.
+func (s *session) startAttempt(ctx context.Context, view state.View, t *state.TaskRun, storedState []byte) error {
 	if at, ok := s.evictedTasks[t.ID]; ok {
 		if time.Since(at) < evictedTaskDelay {
 			// The timer that cancelEndedAttempts has started calls notify.
@@ -339,7 +348,7 @@ func (s *session) startAttempt(ctx context.Context, view state.View, t *state.Ta
 	case t.Batch != nil:
 		s.batchedTasks = append(s.batchedTasks, t)
 	default:
-		if err := s.dispatch(ctx, view, t); err != nil {
+		if err := s.dispatch(ctx, view, t, storedState); err != nil {
 			return err
 		}
 	}
@@ -347,7 +356,7 @@ func (s *session) startAttempt(ctx context.Context, view state.View, t *state.Ta
 	return nil
 }
 
-func (s *session) dispatch(ctx context.Context, view state.View, t *state.TaskRun) error {
+func (s *session) dispatch(ctx context.Context, view state.View, t *state.TaskRun, storedState []byte) error {
 	if n := minStartMessageSize(view, t); n > s.hub.cfg.MaxMessage {
 		return s.failTooLarge(ctx, t, n)
 	}
@@ -356,8 +365,13 @@ func (s *session) dispatch(ctx context.Context, view state.View, t *state.TaskRu
 		// Nothing to send, because the run has been deleted.
 		return nil
 	}
-	if n := proto.Size(action); n > s.hub.cfg.MaxMessage {
-		return s.failTooLarge(ctx, t, n)
+	size := proto.Size(action)
+	if size > s.hub.cfg.MaxMessage {
+		return s.failTooLarge(ctx, t, size)
+	}
+	const maxFieldOverhead = 8 // the tag and the length
+	if size+len(storedState)+maxFieldOverhead <= s.hub.cfg.MaxMessage {
+		action.StoredState = storedState
 	}
 	if what := findInvalidUTF8(action); what != "" {
 		return s.failUndeliverable(ctx, t, invalidUTF8Text(what))

@@ -131,7 +131,7 @@ func newTaskMessage(view state.View, run *state.Run, task *definition.Task, t *s
 // taskMetadata returns the metadata of the run, with the entries of the sticky key and the user of a ticket. It leaves out limpet.key,
 // limpet.release and limpet.worker, because some SDKs copy the metadata to the children of the task.
 func taskMetadata(view state.View, run *state.Run, t *state.TaskRun) []byte {
-	const maxPinEntries = 9
+	const maxPinEntries = 10
 	pin := make([]keymeta.Entry, 0, maxPinEntries)
 	add := func(name, value string) { pin = append(pin, keymeta.Entry{Name: name, Value: value}) }
 	if run.UsesKey() && t.KeyState != 0 { // the entries are sorted by name
@@ -148,6 +148,9 @@ func taskMetadata(view state.View, run *state.Run, t *state.TaskRun) []byte {
 			add(limpetv1.MetadataPinFence, strconv.FormatInt(t.Fence, 10))
 		}
 		add(limpetv1.MetadataPinKey, run.Sticky.ID.Key())
+		if fsm.IsLastCall(view, run, t) {
+			add(limpetv1.MetadataPinLast, "true")
+		}
 		add(limpetv1.MetadataPinState, t.KeyState.String())
 		if view.CountMethodSteps(t.ID) > 0 {
 			add(limpetv1.MetadataPinSteps, "true")

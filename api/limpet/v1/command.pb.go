@@ -6137,7 +6137,10 @@ type TriggerRuns struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	TenantId string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
 	// Runs to start. If one of them is refused, none is started.
-	Runs          []*RunSpec `protobuf:"bytes,2,rep,name=runs,proto3" json:"runs,omitempty"`
+	Runs []*RunSpec `protobuf:"bytes,2,rep,name=runs,proto3" json:"runs,omitempty"`
+	// Applied after the runs have started, so that a call of a parked key needs no further entry. An outdated read is ignored, and
+	// the leader then loads the key. Since level 10.
+	Load          *LoadKeys `protobuf:"bytes,3,opt,name=load,proto3" json:"load,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6182,6 +6185,13 @@ func (x *TriggerRuns) GetTenantId() string {
 func (x *TriggerRuns) GetRuns() []*RunSpec {
 	if x != nil {
 		return x.Runs
+	}
+	return nil
+}
+
+func (x *TriggerRuns) GetLoad() *LoadKeys {
+	if x != nil {
+		return x.Load
 	}
 	return nil
 }
@@ -12077,10 +12087,11 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\tR\vincarnation\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\"R\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\"{\n" +
 	"\vTriggerRuns\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12&\n" +
-	"\x04runs\x18\x02 \x03(\v2\x12.limpet.v1.RunSpecR\x04runs\"\xde\x04\n" +
+	"\x04runs\x18\x02 \x03(\v2\x12.limpet.v1.RunSpecR\x04runs\x12'\n" +
+	"\x04load\x18\x03 \x01(\v2\x13.limpet.v1.LoadKeysR\x04load\"\xde\x04\n" +
 	"\aRunSpec\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x14\n" +
@@ -12896,51 +12907,52 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	11,  // 118: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
 	12,  // 119: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
 	62,  // 120: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
-	45,  // 121: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
-	3,   // 122: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
-	63,  // 123: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
-	64,  // 124: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
-	67,  // 125: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
-	13,  // 126: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
-	3,   // 127: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	63,  // 128: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	68,  // 129: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	14,  // 130: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	72,  // 131: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	74,  // 132: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 133: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	63,  // 134: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	129, // 135: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
-	130, // 136: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
-	130, // 137: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
-	89,  // 138: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	91,  // 139: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	94,  // 140: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	62,  // 141: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	54,  // 142: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	67,  // 143: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
-	131, // 144: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
-	132, // 145: limpet.v1.PutStep.late:type_name -> limpet.v1.LateStep
-	133, // 146: limpet.v1.MarkUnusedSteps.steps:type_name -> limpet.v1.StepName
-	133, // 147: limpet.v1.ForgetStep.step:type_name -> limpet.v1.StepName
-	67,  // 148: limpet.v1.ForgetStep.past:type_name -> limpet.v1.PastRuns
-	120, // 149: limpet.v1.ForgetStep.read:type_name -> limpet.v1.HeadsRead
-	134, // 150: limpet.v1.PutFolder.change:type_name -> limpet.v1.FolderChange
-	111, // 151: limpet.v1.ReportTraffic.keys:type_name -> limpet.v1.KeyTraffic
-	15,  // 152: limpet.v1.KeyTraffic.state:type_name -> limpet.v1.KeyTraffic.State
-	120, // 153: limpet.v1.ForgetDisk.read:type_name -> limpet.v1.HeadsRead
-	135, // 154: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
-	120, // 155: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	136, // 156: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
-	120, // 157: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	120, // 158: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
-	121, // 159: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
-	123, // 160: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	161, // [161:161] is the sub-list for method output_type
-	161, // [161:161] is the sub-list for method input_type
-	161, // [161:161] is the sub-list for extension type_name
-	161, // [161:161] is the sub-list for extension extendee
-	0,   // [0:161] is the sub-list for field type_name
+	119, // 121: limpet.v1.TriggerRuns.load:type_name -> limpet.v1.LoadKeys
+	45,  // 122: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
+	3,   // 123: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
+	63,  // 124: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
+	64,  // 125: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
+	67,  // 126: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
+	13,  // 127: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
+	3,   // 128: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	63,  // 129: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	68,  // 130: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	14,  // 131: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	72,  // 132: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	74,  // 133: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 134: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	63,  // 135: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	129, // 136: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
+	130, // 137: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
+	130, // 138: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
+	89,  // 139: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	91,  // 140: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	94,  // 141: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	62,  // 142: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	54,  // 143: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	67,  // 144: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
+	131, // 145: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
+	132, // 146: limpet.v1.PutStep.late:type_name -> limpet.v1.LateStep
+	133, // 147: limpet.v1.MarkUnusedSteps.steps:type_name -> limpet.v1.StepName
+	133, // 148: limpet.v1.ForgetStep.step:type_name -> limpet.v1.StepName
+	67,  // 149: limpet.v1.ForgetStep.past:type_name -> limpet.v1.PastRuns
+	120, // 150: limpet.v1.ForgetStep.read:type_name -> limpet.v1.HeadsRead
+	134, // 151: limpet.v1.PutFolder.change:type_name -> limpet.v1.FolderChange
+	111, // 152: limpet.v1.ReportTraffic.keys:type_name -> limpet.v1.KeyTraffic
+	15,  // 153: limpet.v1.KeyTraffic.state:type_name -> limpet.v1.KeyTraffic.State
+	120, // 154: limpet.v1.ForgetDisk.read:type_name -> limpet.v1.HeadsRead
+	135, // 155: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
+	120, // 156: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	136, // 157: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
+	120, // 158: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	120, // 159: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
+	121, // 160: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
+	123, // 161: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	162, // [162:162] is the sub-list for method output_type
+	162, // [162:162] is the sub-list for method input_type
+	162, // [162:162] is the sub-list for extension type_name
+	162, // [162:162] is the sub-list for extension extendee
+	0,   // [0:162] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }

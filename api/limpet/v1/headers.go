@@ -30,6 +30,8 @@ const (
 	// HeaderFiltersRepeats is sent with Listen or ListenV2 by a worker that ignores repeated assignments. The node then
 	// sends the attempts that may not have arrived at once, and doesn't wait for the reports of their starts.
 	HeaderFiltersRepeats = "limpet-filters-repeats"
+	// HeaderAcceptsState is sent with Listen or ListenV2 by a worker that reads the field stored_state of assignments.
+	HeaderAcceptsState = "limpet-accepts-state"
 	// HeaderPings is sent with Listen by a worker whose connection sends a ping at least every few seconds. The stream then
 	// counts as a heartbeat only while data arrives. Python's gRPC library sends pings even if the interpreter is blocked.
 	HeaderPings = "limpet-pings"
@@ -134,6 +136,9 @@ const (
 	// MetadataPinCursor is the cursor for watchers that belongs to this version. It ends with a dot and a decimal number, to
 	// which a library adds the number of events that the call has published. Only the calls of stored classes have this entry.
 	MetadataPinCursor = "limpet.pin.cursor"
+	// MetadataPinLast is "true" if the key of a stored class leaves its worker after this call, and needs its free run only to
+	// drop the instance. If the instance has no hooks, the library drops it at once, and reports that in the commit.
+	MetadataPinLast = "limpet.pin.last"
 	// MetadataPinUser is the user in the ticket that has started the call. It is missing for other calls.
 	MetadataPinUser = "limpet.pin.user"
 	// MetadataPinCall is a UUID that is the same in all tries of a timer, each of which is a new run. Only the calls of timers

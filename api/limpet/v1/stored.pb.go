@@ -727,9 +727,12 @@ type Commit struct {
 	// version is, and leaves the expiry of the key as it is.
 	IsShared bool `protobuf:"varint,8,opt,name=is_shared,json=isShared,proto3" json:"is_shared,omitempty"`
 	// The events for the key's watchers, as JSON. In the log, they have no white space between their tokens.
-	Events        []string `protobuf:"bytes,9,rep,name=events,proto3" json:"events,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Events []string `protobuf:"bytes,9,rep,name=events,proto3" json:"events,omitempty"`
+	// True if the worker has dropped the instance, so that the key needs no free run. It may be set only if the assignment has the
+	// entry limpet.pin.last. Since level 10.
+	HasDroppedInstance bool `protobuf:"varint,10,opt,name=has_dropped_instance,json=hasDroppedInstance,proto3" json:"has_dropped_instance,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Commit) Reset() {
@@ -823,6 +826,13 @@ func (x *Commit) GetEvents() []string {
 		return x.Events
 	}
 	return nil
+}
+
+func (x *Commit) GetHasDroppedInstance() bool {
+	if x != nil {
+		return x.HasDroppedInstance
+	}
+	return false
 }
 
 // FieldChange changes one top-level field of a state, or one stored list.
@@ -2027,7 +2037,7 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\x04DROP\x10\x02\x12\n" +
 	"\n" +
 	"\x06CREATE\x10\x03\x12\b\n" +
-	"\x04WAIT\x10\x04\"\xbb\x02\n" +
+	"\x04WAIT\x10\x04\"\xed\x02\n" +
 	"\x06Commit\x12!\n" +
 	"\fbase_version\x18\x01 \x01(\tR\vbaseVersion\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x18\n" +
@@ -2037,7 +2047,9 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\x10cancelled_timers\x18\x06 \x03(\tR\x0fcancelledTimers\x12\x17\n" +
 	"\akeep_ms\x18\a \x01(\x03R\x06keepMs\x12\x1b\n" +
 	"\tis_shared\x18\b \x01(\bR\bisShared\x12\x16\n" +
-	"\x06events\x18\t \x03(\tR\x06events\"\xcf\x02\n" +
+	"\x06events\x18\t \x03(\tR\x06events\x120\n" +
+	"\x14has_dropped_instance\x18\n" +
+	" \x01(\bR\x12hasDroppedInstance\"\xcf\x02\n" +
 	"\vFieldChange\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
 	"\toperation\x18\x02 \x01(\x0e2 .limpet.v1.FieldChange.OperationR\toperation\x12\x14\n" +

@@ -159,6 +159,7 @@ class Task(Protocol):
     is_last_attempt: bool
     stored_version: str | None  # of the key's state when the task was assigned; None unless the class is stored
     cursor: str  # belongs to `stored_version`
+    is_last_call: bool  # true if the key of a stored class leaves after this call, and an instance without hooks can go
     user: str | None  # from the ticket of the call
     times: CallTimes
     has_steps: bool  # true if earlier attempts have stored steps
@@ -197,6 +198,9 @@ class Task(Protocol):
 
     async def load_state(self) -> tuple[str, dict[str, bytes], Lists]:
         """Returns the current version, fields and lists of the key. `stored_version` and `cursor` follow."""
+
+    def read_sent_state(self) -> tuple[str, dict[str, bytes], Lists] | None:
+        """Returns `stored_version` with its fields and lists, if they came with the assignment."""
 
     async def load_items(self, name: str, generation: str, start: int, limit: int) -> list[bytes] | None:
         """Returns 1 to `limit` committed items of a list. If the attempt is over, it cancels it and returns None."""

@@ -18,7 +18,7 @@ class Task:
     run_id: str = "run"
     is_last_attempt: bool = False
     is_cancelled: bool = False
-    has_steps = has_children = False
+    has_steps = has_children = is_last_call = False
     times: CallTimes = field(default_factory=CallTimes)
 
     def enter(self, scope: object) -> None: ...
@@ -27,6 +27,8 @@ class Task:
         self.is_cancelled = True
 
     async def check_completion(self, output: object) -> None: ...
+
+    def read_sent_state(self) -> None: ...
 
     async def renew_fence(self, fence: int) -> int:
         return fence + 10

@@ -182,6 +182,10 @@ export interface TaskStore {
   readonly version: string;
   /** The cursor for watchers that belongs to this version. */
   readonly cursor: string;
+  /** True if the key leaves the worker after this call, so that an instance without hooks can be dropped at once. */
+  readonly isLastCall?: boolean;
+  /** Returns the state with this version, if it came with the assignment. */
+  readSent?(): LoadedState | undefined;
   /** Returns the current state. */
   load(): Promise<LoadedState>;
   /** Adds a commit to the completion. The result resolves when the cluster has applied or ignored it. */

@@ -85,6 +85,21 @@ func (p *twiceProbe) run(ctx limpet.Context, steps []step) (out storedResult, er
 	return out, err
 }
 
+// bareProbe has no hooks.
+type bareProbe struct {
+	limpet.Stored[storedState]
+
+	calls int
+}
+
+func (p *bareProbe) run(_ limpet.Context, steps []step) (storedResult, error) {
+	p.calls++
+	for _, s := range steps {
+		p.State.Lines = append(p.State.Lines, fmt.Sprint(s.Text, ":", p.calls))
+	}
+	return storedResult{Lines: p.State.Lines}, nil
+}
+
 // closingProbe executes the steps of the hook close in Save, because Close has no context.
 type closingProbe struct{ storedProbe }
 
@@ -242,6 +257,11 @@ func declareStored(c *limpet.Client, name string) limpet.AnyClass {
 	if strings.Contains(name, "twice") {
 		class := limpet.NewClass(c, qualify(name), func() *twiceProbe { return &twiceProbe{} }, limpet.ClassOptions{})
 		limpet.NewMethod(class, "run", (*twiceProbe).run)
+		return class
+	}
+	if strings.Contains(name, "bare") {
+		class := limpet.NewClass(c, qualify(name), func() *bareProbe { return &bareProbe{} }, limpet.ClassOptions{})
+		limpet.NewMethod(class, "run", (*bareProbe).run)
 		return class
 	}
 	if strings.Contains(name, "closing") {

@@ -47,7 +47,7 @@ from limpet._task import EarlierCalls, LockedFolder, OpenPorts, Scope, StepRecor
 from limpet._wire import steps, thread
 from limpet._wire.assignment import Assignment, DelayedStarts
 from limpet._wire.call_stream import Kind
-from limpet._wire.link import CANCEL, COMPLETED, FAILED, START, STARTED, Link
+from limpet._wire.link import CANCEL, COMPLETED, FAILED, START, STARTED, Link, read_state
 from limpet._wire.lists import load_items
 from limpet._wire.messages import Message, rpc
 
@@ -96,7 +96,7 @@ class Attempt:
     cursor = ""
     user: str | None = None
     commit: dict[str, Any] | None = None
-    has_steps = has_children = stores_errors = is_abandoned = False
+    has_steps = has_children = stores_errors = is_abandoned = is_last_call = False
     is_warning = False  # true while `warn` writes to the worker's log
 
     def __init__(self, executor: "Executor", assignment: Assignment, handler: Handler) -> None:
@@ -162,6 +162,12 @@ class Attempt:
         version, cursor, fields, lists = await thread.on_wire(self.executor.link.load_state(self.task_run_id))
         self.stored_version, self.cursor = version, cursor
         return version, fields, lists
+
+    def read_sent_state(self) -> tuple[str, dict[str, bytes], Lists] | None:
+        if not (encoded := self.assignment.action.stored_state):
+            return None
+        version, _, fields, lists = read_state(rpc("LoadState").response.FromString(encoded))
+        return (version, fields, lists) if version == self.stored_version else None
 
     async def load_items(self, name: str, generation: str, start: int, limit: int) -> list[bytes] | None:
         loading = load_items(self.executor.link.nodes, self.assignment.action, name, generation, start, limit)
@@ -435,6 +441,7 @@ class Executor:
         attempt.stored_version = metadata.get("limpet.pin.version")
         attempt.cursor, attempt.user = metadata.get("limpet.pin.cursor", ""), metadata.get("limpet.pin.user") or None
         attempt.has_steps, attempt.has_children = "limpet.pin.steps" in metadata, "limpet.pin.children" in metadata
+        attempt.is_last_call = "limpet.pin.last" in metadata
         attributes = {"limpet.run_id": attempt.run_id, "limpet.key": key}
         with _tracing.span(handler.workflow, metadata, attributes, is_recorded=handler.instances.is_recorded):
             if handler.method:

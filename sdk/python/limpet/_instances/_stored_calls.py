@@ -22,6 +22,8 @@ from limpet._threads import finish
 # Accepts an instance and the number of its call, which begins at 1. Reports whether to decode the state again.
 IsReloadDue = Callable[[Any, int], bool]
 
+_HOOKS = "load", "save", "rollback", "close"
+
 
 class StoredCalls:
     def __init__(self, cls: Class, hooks: Hooks) -> None:
@@ -44,7 +46,9 @@ class StoredCalls:
         fields: dict[str, bytes] = {}
         lists = NO_LISTS
         reading = Stopwatch()  # counts only if an instance is created
-        if state or version:
+        if not state and (sent := task.read_sent_state()):
+            version, fields, lists = sent
+        elif state or version:
             # The assignment can be older than the latest commit, so only a node can say that it hasn't counted.
             if state and state.wait_for_report:
                 await state.wait_for_report()
@@ -82,13 +86,23 @@ class StoredCalls:
             output = await self._hooks.run_method(entry, task, method, invoke)
             raise_if_cancelled(task)
             with task.times.save:
-                state.wait_for_report = task.attach_commit(state.end_call(self._class.keep, entry.instance))
+                commit = state.end_call(self._class.keep, entry.instance)
+                if task.is_last_call and not self._has_hooks(entry.instance):
+                    commit = commit._replace(has_dropped_instance=True)
+                state.wait_for_report = task.attach_commit(commit)
         except GeneratorExit:
             raise
         except BaseException:
             await self._roll_back(entry, state, task)
             raise
+        if commit.has_dropped_instance:  # if the commit doesn't count, the next instance gets a higher fence
+            await self._hooks.drop_for_reload(entry, task, "its key leaves")
         return output
+
+    @staticmethod
+    def _has_hooks(instance: Any) -> bool:
+        functions = ((getattr(getattr(instance, name), "__func__", None), name) for name in _HOOKS)
+        return any(function is not getattr(Stored, name) for function, name in functions)
 
     async def _roll_back(self, entry: Entry, state: KeyState, task: Task) -> None:
         """Returns to the committed state, and lets the instance follow. If that fails, it closes the instance."""

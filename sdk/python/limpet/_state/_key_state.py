@@ -76,6 +76,7 @@ class Commit(NamedTuple):
     events: Sequence[str] = ()  # as JSON
     list_changes: Sequence[ListChange] = ()
     is_shared: bool = False
+    has_dropped_instance: bool = False
 
     def as_message(self) -> dict[str, Any]:
         if self.is_shared:
@@ -94,6 +95,8 @@ class Commit(NamedTuple):
             message["cancelled_timers"] = [name for name, timer in self.timers.items() if timer is None]
         if self.events:
             message["events"] = self.events
+        if self.has_dropped_instance:
+            message["has_dropped_instance"] = True
         return message
 
 

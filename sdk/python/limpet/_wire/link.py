@@ -237,8 +237,7 @@ class Link:
     async def load_state(self, task_run_id: str) -> tuple[str, str, dict[str, bytes], Lists]:
         """Returns the version, the cursor, the fields and the lists of a task run's key."""
         answer = await self.call("LoadState", math.inf, task_run_id=task_run_id)  # the call's timeout ends the wait
-        lists = {one.name: ListVersion(one.generation, one.length) for one in answer.lists} or NO_LISTS
-        return answer.version, answer.cursor, {field.name: field.value.encode() for field in answer.fields}, lists
+        return read_state(answer)
 
     def log(self, task_run_id: str, attempt: int, level: str, line: str) -> None:
         """Stores a log line with a task run. It can be called from any thread, and doesn't wait."""
@@ -411,3 +410,9 @@ def _encode_labels(labels: Mapping[str, str | int]) -> Iterator[tuple[str, Messa
     label = type(rpc("Register").request().labels[""])
     for name, value in labels.items():
         yield name, label(str_value=value) if isinstance(value, str) else label(int_value=value)
+
+
+def read_state(answer: Message) -> tuple[str, str, dict[str, bytes], Lists]:
+    """Returns the version, the cursor, the fields and the lists in a LoadStateResponse."""
+    lists = {one.name: ListVersion(one.generation, one.length) for one in answer.lists} or NO_LISTS
+    return answer.version, answer.cursor, {field.name: field.value.encode() for field in answer.fields}, lists

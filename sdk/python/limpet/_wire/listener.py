@@ -75,7 +75,11 @@ class _Listener:
     ) -> None:
         self._connection, self._settings = connection, settings
         self._on_open, self._on_action = on_open, on_action
-        self._headers: Headers = [("limpet-incarnation", worker[1]), ("limpet-filters-repeats", "true")]
+        self._headers: Headers = [
+            ("limpet-incarnation", worker[1]),
+            ("limpet-filters-repeats", "true"),
+            ("limpet-accepts-state", "true"),
+        ]
         self._native_headers = [*self._headers, ("authorization", f"bearer {settings.token}"), ("limpet-pings", "true")]
         self._request = rpc("Listen").request(worker_id=worker[0]).SerializeToString()
         self._heartbeat = rpc("Heartbeat").request(worker_id=worker[0]).SerializeToString()

@@ -155,6 +155,7 @@ class _Attempt:
     is_cancelled: bool = False
     is_taken_back: bool = False  # true if the call starts again without using a retry, although its worker lives
     is_abandoned: bool = False
+    is_last_call: bool = False
     stores_errors: bool = True
     max_message: float = _MAX_MESSAGE_BYTES
     text_bytes: int = 0
@@ -220,6 +221,9 @@ class _Attempt:
         self.stored_version, self.cursor = row.version, self.events.cursor
         lists = {name: ListVersion(generation, len(items)) for name, (generation, items) in row.lists.items()}
         return row.version, row.fields, lists
+
+    def read_sent_state(self) -> None:
+        return None
 
     async def load_items(self, name: str, generation: str, start: int, limit: int) -> list[bytes] | None:
         await asyncio.sleep(0)

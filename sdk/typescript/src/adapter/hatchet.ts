@@ -344,5 +344,7 @@ export class Bridge {
 }
 
 function convert(action: AssignedAction): Actions.Action {
-  return sdk.actions.createAction(sdk.protocol.AssignedAction.decode(encode('AssignedAction', action)));
+  return sdk.actions.createAction(
+    sdk.protocol.AssignedAction.decode(encode('AssignedAction', { ...action, storedState: undefined })),
+  );
 }

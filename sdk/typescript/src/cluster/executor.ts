@@ -26,8 +26,9 @@ import {
   type TaskStore,
 } from '../scope.js';
 import { Assignment } from '../wire/assignment.js';
+import { decodeResponse } from '../wire/connection.js';
 import type { AssignedAction } from '../wire/generated.js';
-import { actionTypes, type Link, reportTypes } from '../wire/link.js';
+import { actionTypes, type Link, readState, reportTypes } from '../wire/link.js';
 import { ClusterItemStore } from './item-store.js';
 import { ClusterStepStore } from './step-store.js';
 import { workflowName } from './workflows.js';
@@ -309,7 +310,12 @@ export class Executor {
       const { assignment } = attempt;
       const load = () => untilAborted(this.link.loadState(action.taskRunExternalId, attempt.signal), [attempt.signal]);
       const cursor = metadata['limpet.pin.cursor'] ?? '';
-      attempt.store = { version, cursor, load, attach: (commit) => assignment.attach(commit) };
+      const isLastCall = metadata['limpet.pin.last'] === 'true';
+      const readSent = () => {
+        const sent = action.storedState?.length ? decodeResponse('LoadState', action.storedState) : undefined;
+        return sent?.version === version ? readState(sent) : undefined;
+      };
+      attempt.store = { version, cursor, isLastCall, readSent, load, attach: (commit) => assignment.attach(commit) };
     }
     const execute = async (envelope: Envelope) =>
       method

@@ -13,6 +13,8 @@ import { parseArgument } from '../validation.js';
 import type { Entries, Entry } from './entries.js';
 import type { Hooks } from './hooks.js';
 
+const hookNames = ['load', 'save', 'rollback', 'close'];
+
 /**
  * StoredCalls has the steps that a call of a stored class adds: it follows the stored version, and then commits or rolls
  * back. KeyState explains the versions. The caller must have the turn of the key.
@@ -53,6 +55,7 @@ export class StoredCalls {
     }
     task.times?.begin('load');
     try {
+      current ??= store.readSent?.();
       current ??= store.version ? await store.load() : { version: '', cursor: store.cursor, stored: new Map() };
       entry.state = this.#createState(task.key, current);
       return entry;
@@ -88,7 +91,11 @@ export class StoredCalls {
       }
       throwIfAborted(task);
       const commit = timed(task.times, 'save', () => state.endCall((this.definition.keepSeconds ?? 0) * 1000));
-      state.reported = storeOf(task, this.definition).attach(commit);
+      const store = storeOf(task, this.definition);
+      const isDropped = store.isLastCall && !hookNames.some((name) => name in (entry.instance as Stateful));
+      state.reported = store.attach(isDropped ? { ...commit, hasDroppedInstance: true } : commit);
+      // If the commit doesn't count and the key stays, the next instance gets a higher fence.
+      if (isDropped) await this.hooks.close(entry, task);
       return output;
     } catch (error) {
       await this.#rollBack(entry, state, task);

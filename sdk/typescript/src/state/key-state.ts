@@ -30,6 +30,7 @@ export const emptyCommit: Commit = {
   keepMs: 0,
   isShared: false,
   events: [],
+  hasDroppedInstance: false,
 };
 
 /** StoredState is the state of a key together with the heads of its lists. */
@@ -379,7 +380,7 @@ export class KeyState {
     this.#retireLiveCopy();
     this.#owner.endMethod();
     const events = this.events.take();
-    return { baseVersion, version, destroy, changes, timers, cancelledTimers, keepMs, isShared: false, events };
+    return { ...emptyCommit, baseVersion, version, destroy, changes, timers, cancelledTimers, keepMs, events };
   }
 
   /** read returns the snapshot of a new state. */

@@ -92,6 +92,7 @@ export interface AssignedAction {
   batchStartPayload?: BatchStartPayload;
   batchKey?: string;
   taskInsertedAt?: Timestamp;
+  storedState: Uint8Array;
 }
 
 export interface BatchStartPayload {
@@ -614,6 +615,7 @@ export interface Commit {
   keepMs: number;
   isShared: boolean;
   events: string[];
+  hasDroppedInstance: boolean;
 }
 
 export interface FieldChange {
@@ -1118,6 +1120,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [27, 'batchStartPayload', 'BatchStartPayload', 'optional'],
     [28, 'batchKey', 'string', 'optional'],
     [29, 'taskInsertedAt', 'Timestamp', 'optional'],
+    [100, 'storedState', 'bytes', 'single'],
   ],
   BatchStartPayload: [
     [1, 'triggerReason', 'string', 'single'],
@@ -1585,6 +1588,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [7, 'keepMs', 'int', 'single'],
     [8, 'isShared', 'bool', 'single'],
     [9, 'events', 'string', 'repeated'],
+    [10, 'hasDroppedInstance', 'bool', 'single'],
   ],
   FieldChange: [
     [1, 'name', 'string', 'single'],

@@ -19,7 +19,7 @@ import {
   RpcError,
 } from './connection.js';
 import type { Folders } from './folders.js';
-import type { AssignedAction, Commit, StepActionEvent, WorkerClass } from './generated.js';
+import type { AssignedAction, Commit, LoadStateResponse, StepActionEvent, WorkerClass } from './generated.js';
 import { Heartbeats } from './heartbeats.js';
 import { LogLines } from './log-lines.js';
 import { Nodes } from './nodes.js';
@@ -264,13 +264,7 @@ export class Link {
   /** loadState returns the state of a task run's key. It tries until the signal aborts. */
   async loadState(taskRunId: string, signal: AbortSignal): Promise<LoadedState> {
     const request = { workerId: this.workerId, taskRunId };
-    const { version, cursor, fields, lists } = await this.nodes.call(
-      'LoadState',
-      request,
-      { ...forever, signal },
-      this.#headers,
-    );
-    return { version, cursor, lists, stored: new Map(fields.map(({ name, value }) => [name, value])) };
+    return readState(await this.nodes.call('LoadState', request, { ...forever, signal }, this.#headers));
   }
 
   /**
@@ -396,7 +390,7 @@ export class Link {
 
   async #listen(connection: Connection, listener: Listener, calls: LateCalls): Promise<never> {
     const stream = connection.start('ListenV2', {
-      headers: { ...this.#headers, 'limpet-filters-repeats': 'true' },
+      headers: { ...this.#headers, 'limpet-filters-repeats': 'true', 'limpet-accepts-state': 'true' },
       onOpen: () => {
         this.isListening = true;
         listener.onOpen();
@@ -422,4 +416,9 @@ export class Link {
     this.#seen[0].add(key);
     return true;
   }
+}
+
+/** readState converts the answer of LoadState, or the state in an assignment. */
+export function readState({ version, cursor, fields, lists }: LoadStateResponse): LoadedState {
+  return { version, cursor, lists, stored: new Map(fields.map(({ name, value }) => [name, value])) };
 }

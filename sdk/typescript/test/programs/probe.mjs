@@ -509,6 +509,19 @@ const methods = {
 };
 const classes = new Map();
 
+/** bareClass returns a stored class without hooks, and its options. */
+function bareClass(name) {
+  class Bare extends limpet.Stored {
+    #calls = 0;
+    run(steps) {
+      this.#calls++;
+      this.state.lines.push(...steps.map(({ text }) => `${text}:${this.#calls}`));
+      return { lines: this.state.lines };
+    }
+  }
+  return [Bare, { name, state: { lines: [] } }];
+}
+
 /** liveClass returns the class and the options with the methods peek and once. */
 function liveClass(Base, options) {
   const hasLists = Base === StoredProbe && limpet.StoredList; // earlier releases lack them
@@ -596,6 +609,7 @@ function declare(name) {
   if (name.includes('ports')) declared[0] = withPorts(declared[0]);
   if (name.includes('portsidle')) declared[1].idle = '2s';
   if (name.includes('sized')) declared = sizedClass(...declared);
+  if (name.includes('bare')) declared = bareClass(name);
   classes.set(name, app.stateful(...(name.includes('guarded') ? guardedClass(...declared) : declared)));
   return classes.get(name);
 }

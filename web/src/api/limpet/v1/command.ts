@@ -1065,6 +1065,11 @@ export interface TriggerRuns {
   tenantId: string;
   /** Runs to start. If one of them is refused, none is started. */
   runs: RunSpec[];
+  /**
+   * Applied after the runs have started, so that a call of a parked key needs no further entry. An outdated read is ignored, and
+   * the leader then loads the key. Since level 10.
+   */
+  load?: LoadKeys | undefined;
 }
 
 export interface RunSpec {

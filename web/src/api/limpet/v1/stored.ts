@@ -145,6 +145,11 @@ export interface Commit {
   isShared: boolean;
   /** The events for the key's watchers, as JSON. In the log, they have no white space between their tokens. */
   events: string[];
+  /**
+   * True if the worker has dropped the instance, so that the key needs no free run. It may be set only if the assignment has the
+   * entry limpet.pin.last. Since level 10.
+   */
+  hasDroppedInstance: boolean;
 }
 
 /** FieldChange changes one top-level field of a state, or one stored list. */
