@@ -31,8 +31,6 @@ import (
 const (
 	// sampledKeys is the number of imported keys that get no calls, and are compared with the input at the end.
 	sampledKeys = 200
-	// minErasureAge is the age from which a node is late for an erase-within of 1m, so that one round erases everything.
-	minErasureAge = 52 * time.Second
 )
 
 // sizeTrial measures the operations on one store.
@@ -51,7 +49,6 @@ type sizeTrial struct {
 
 // measureOperations prints a table with a row for each operation.
 func (t *sizeTrial) measureOperations(ctx context.Context) error {
-	started := time.Now()
 	fmt.Fprintf(os.Stdout, "\n%d keys with %.2f GiB on %d node(s), %d calls in flight\n\n", t.keys, float64(t.keys)*documentBytes/(1<<30), t.Nodes, t.callers)
 	t.table = testbed.NewTable(os.Stdout, "Operation", "Time, s", "Memory of a node, highest MiB", "Calls/s", "Calls/s before", "Share",
 		"p99, ms", "p99 before, ms", "Longest, ms", "Failed", "Largest data directory, MiB", "Elections")
@@ -62,7 +59,7 @@ func (t *sizeTrial) measureOperations(ctx context.Context) error {
 	}
 	err := t.withCalls(ctx, func(ctx context.Context) error {
 		testbed.Sleep(ctx, 2*t.calm) // the worker loads the hot keys, and the compactions of the import end
-		return t.runOperations(ctx, started)
+		return t.runOperations(ctx)
 	})
 	if err != nil {
 		return err
@@ -72,12 +69,11 @@ func (t *sizeTrial) measureOperations(ctx context.Context) error {
 
 // runOperations measures the selected operations. The backup comes late, so that its file never needs room beside the files
 // that an erasure or a transfer keeps.
-func (t *sizeTrial) runOperations(ctx context.Context, started time.Time) error {
+func (t *sizeTrial) runOperations(ctx context.Context) error {
 	isSelected := func(name string) bool { return slices.Contains(*t.operations, name) }
 	backup := filepath.Join(t.Site().Dir, "backup")
 	var steps []func(context.Context) error
 	if isSelected("erasure") {
-		testbed.Sleep(ctx, minErasureAge-t.calm-time.Since(started))
 		steps = append(steps, t.afterCalm("round of erasure", t.erase))
 	}
 	if isSelected("replace") && t.Nodes > 1 {
@@ -244,24 +240,41 @@ func (t *sizeTrial) sampleUsage(ctx context.Context) (stop func() (memory, disk 
 	}
 }
 
-// erase shortens the deadline for deleted state until all nodes have begun a round. They finish it at the usual rate.
+// erase makes the first round of all nodes due together, and waits until they have finished it at the pace of the default deadline.
+// A late round would hurry, and a first round that is in time changes no metric. So erase watches the live databases, which a node
+// replaces just before the round's last snapshots.
 func (t *sizeTrial) erase(ctx context.Context) error {
-	const patience = 3 * time.Hour
-	began := float64(time.Now().Unix())
-	err := inOrder(ctx,
-		t.command("settings", "set", "erase-within=1m"),
-		func(ctx context.Context) error { testbed.Sleep(ctx, 6*time.Second); return nil }, // nodes check every 5 s
-		t.command("settings", "set", "erase-within=72h"))
-	if err != nil {
-		return err
-	}
-	return testbed.Retry(ctx, patience, func() error {
-		testbed.Sleep(ctx, metricsAge)
-		if slices.Min(t.metrics(ctx, "limpet_erased_until_seconds")) >= began {
-			return nil
+	listLive := func() (paths []string) {
+		for n := range t.Nodes {
+			found, _ := filepath.Glob(t.Path(t.Name(n), "state", "live-*"))
+			paths = append(paths, found...)
 		}
-		return errors.New("gave up waiting for the end of the round")
-	})
+		return paths
+	}
+	old := listLive()
+	// A few nodes draw a first round that isn't due with 30m. They follow after the time that the others can need.
+	patience := time.Minute + time.Duration(t.Nodes*t.keys*documentBytes/(4<<20))*time.Second
+	var err error
+	for _, deadline := range []string{"30m", "1m"} {
+		if err = inOrder(ctx,
+			t.command("settings", "set", "erase-within="+deadline),
+			func(ctx context.Context) error { testbed.Sleep(ctx, 6*time.Second); return nil }, // nodes check every 5 s
+			t.command("settings", "set", "erase-within=72h"),
+		); err != nil {
+			return err
+		}
+		if err = testbed.Retry(ctx, patience, func() error {
+			if slices.ContainsFunc(listLive(), func(path string) bool { return slices.Contains(old, path) }) {
+				return errors.New("gave up waiting for the end of the round")
+			}
+			return nil
+		}); err == nil {
+			break
+		}
+		fmt.Fprintln(os.Stderr, "a node has not finished its round, so the row includes idle time; measure again")
+	}
+	testbed.Sleep(ctx, 2*time.Second) // the snapshots, and the log
+	return err
 }
 
 // replaceFollower kills a follower, and starts it again without its data. It returns when the node has caught up.
