@@ -98,11 +98,11 @@ spec:
             {{- with include "limpet.browserPort" . }}
             - {name: browser, containerPort: {{ . }}}
             {{- end }}
-          # A node with a long log needs up to ten minutes to start.
+          # A start reads the whole log, which can grow to a quarter of the stored state while another node is down. It gets two hours.
           startupProbe:
             {{ $liveness }}
             periodSeconds: 2
-            failureThreshold: 300
+            failureThreshold: 3600
           livenessProbe:
             {{ $liveness }}
             periodSeconds: 10
