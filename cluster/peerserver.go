@@ -102,6 +102,8 @@ func (h peerHandler) Answer(ctx context.Context, from string, f *limpetv1.PeerFr
 		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_HistoryAnswer{HistoryAnswer: n.answerHistory(ctx, body.HistoryRequest)}}
 	case *limpetv1.PeerFrame_HistoryCopyRequest:
 		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_HistoryCopyAnswer{HistoryCopyAnswer: n.answerHistoryCopy(ctx, body.HistoryCopyRequest)}}
+	case *limpetv1.PeerFrame_ErasureTurnRequest:
+		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_ErasureTurnAnswer{ErasureTurnAnswer: n.answerErasureTurn()}}
 	default:
 		return &limpetv1.PeerFrame{} // the request comes from a newer build
 	}

@@ -113,8 +113,11 @@ func TestDamagedLeaderWithAReplacedFollowerNeedsNoOperator(t *testing.T) {
 
 func TestDamagedNodesRepairThemselves_Long(t *testing.T) {
 	for name, find := range map[string]func(b *testCluster){
-		"read":  func(b *testCluster) { b.findDamage("node-1", "node-2") },
-		"check": func(b *testCluster) { _ = b.nodes["node-1"].values.Check(b.t.Context()); b.findDamage("node-2") },
+		"read": func(b *testCluster) { b.findDamage("node-1", "node-2") },
+		"check": func(b *testCluster) {
+			_ = b.nodes["node-1"].values.Check(b.t.Context(), 64<<20)
+			b.findDamage("node-2")
+		},
 		"backup": func(b *testCluster) {
 			_, _ = b.leader().SaveSnapshot(b.t.Context(), io.Discard)
 			b.findDamage("node-2")
@@ -140,7 +143,7 @@ func TestDamagedNodesRepairThemselves_Long(t *testing.T) {
 }
 
 func (b *testCluster) eraseNow(name string) {
-	if _, err := b.nodes[name].values.Compact(b.t.Context(), func(int64) error { return nil }); err == nil {
+	if _, err := b.nodes[name].values.Compact(b.t.Context(), func(_, _ int64) error { return nil }); err == nil {
 		b.t.Error("the compaction hasn't met the damage")
 	}
 }
@@ -378,7 +381,7 @@ func TestRepairProblemFollowsTheOtherNodesDuringACopy(t *testing.T) {
 func TestRepairWithTwoFindingsCountsOnce(t *testing.T) {
 	testkit.Within(t, time.Minute, func(t *testing.T) {
 		b, _ := startDamagedCluster(t, nil, "node-1")
-		_ = b.nodes["node-1"].values.Check(t.Context())
+		_ = b.nodes["node-1"].values.Check(t.Context(), 64<<20)
 		time.Sleep(5 * time.Second)
 		if s := b.nodes["node-1"].Storage(); s.GetRepairs() != 1 || !s.GetWasRepairedLately() || s.GetDamage() != "" {
 			t.Errorf("got %v, want one finished repair", s)

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -274,6 +275,94 @@ func TestTransferSurvivesADisturbance(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestTransferContinuesAfterAnElection(t *testing.T) {
+	for name, elect := range map[string]func(b *testCluster, leader *Node){
+		"handover": func(b *testCluster, leader *Node) { leader.handOverLeadership(b.t.Context()) },
+		"crash":    func(b *testCluster, leader *Node) { b.kill(leader.cfg.Name); b.start(leader.cfg.Name) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.Within(t, 2*time.Minute, func(t *testing.T) {
+				const keys, length = 64, 64 << 10
+				disks := &faultyDisks{}
+				b := startTestCluster(t, 3, func(c *Config) {
+					withFrequentSnapshots(c)
+					disks.configure(c)
+				})
+				texts := b.storeTexts(1, keys, length)
+				for i := range 3 * minTrailingLogs {
+					mustApply(t, b.leader(), clustertest.RegisterWorker(i))
+				}
+				time.Sleep(3 * time.Second)
+				b.kill("node-3")
+				b.deleteData("node-3")
+				leader, reused := b.leader(), atomic.Bool{}
+				disks.set("node-3", func(op errorfs.Op) error {
+					isReceived := strings.Contains(filepath.Base(op.Path), "received-")
+					if isReceived && op.Kind == errorfs.OpFileWrite {
+						time.Sleep(100 * time.Millisecond)
+					}
+					if isReceived && op.Kind == errorfs.OpFileReadAt && strings.HasPrefix(filepath.Base(op.Path), "draft-") {
+						reused.Store(true)
+					}
+					return nil
+				})
+				b.start("node-3")
+				received := func() int64 { return b.nodes["node-3"].Storage().GetReceivedBytes() }
+				b.await(maxWait, func() error {
+					if got := received(); got < keys*length/4 {
+						return fmt.Errorf("received %d bytes", got)
+					}
+					return nil
+				})
+				texts["1"] = "new" // the next leader has other values
+				mustApply(t, leader, clustertest.ImportKey("1", "new"))
+				for _, name := range []string{"node-1", "node-2"} {
+					mustCatchUp(t, b.nodes[name])
+					if _, err := b.nodes[name].group.TakeSnapshot(t.Context()); err != nil {
+						t.Fatal(err)
+					}
+				}
+				elect(b, leader)
+				if b.checkTextsOfAll(texts); !reused.Load() {
+					t.Error("the transfer has begun anew")
+				}
+			})
+		})
+	}
+}
+
+func TestNodesEraseInTurnsWithTheLeaderLast(t *testing.T) {
+	testkit.Within(t, 10*time.Minute, func(t *testing.T) {
+		disks := &faultyDisks{}
+		b := startTestCluster(t, 3, disks.configure)
+		b.storeTexts(1, 3, 100)
+		b.takeSnapshots()
+		b.storeTexts(2, 3, 100)
+		time.Sleep(3 * time.Minute)
+		var mu sync.Mutex
+		var order []string
+		for name := range b.nodes {
+			disks.set(state.NodeID(name), func(op errorfs.Op) error {
+				if op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") {
+					mu.Lock()
+					order = slices.Compact(append(order, name))
+					mu.Unlock()
+					time.Sleep(100 * time.Millisecond)
+				}
+				return nil
+			})
+		}
+		leader := b.leader().cfg.Name
+		mustApply(t, b.leader(), eraseWithin(9*time.Minute))
+		time.Sleep(time.Minute)
+		mu.Lock()
+		defer mu.Unlock()
+		if want := append(slices.DeleteFunc(slices.Clone(b.names), func(s string) bool { return s == leader }), leader); !slices.Equal(order, want) {
+			t.Errorf("the nodes have written tables in the order %v, want %v", order, want)
+		}
+	})
 }
 
 // The log never has the last entry of a restored snapshot.

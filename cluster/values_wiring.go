@@ -102,15 +102,19 @@ func (n *Node) canContinueAfter(index uint64) bool {
 func (n *Node) sendValues(ctx context.Context, to raft.ServerAddress, id state.ValuesID) error {
 	release, _ := n.values.Hold(id)
 	defer release()
-	conn, err := n.peerPort.DialValues(ctx, to)
+	conn, canCompare, err := n.peerPort.DialValues(ctx, to)
 	if err == nil {
-		err = n.values.Send(ctx, conn, id)
+		err = n.values.Send(ctx, conn, id, canCompare)
 	}
 	if err != nil {
 		return fmt.Errorf("send the stored state to %s: %w", to, err)
 	}
 	return nil
 }
+
+// renewReceivedAfter is how often a restore repeats a finished transfer, which sends no rows. A node deletes received values after
+// an hour, and the slowest node can need hours longer for a large store.
+const renewReceivedAfter = 15 * time.Minute
 
 // sendValuesToVoters sends the values id to all other voters. It waits for all that answer, and returns an
 // error unless a majority has the values then.
@@ -120,11 +124,23 @@ func (n *Node) sendValuesToVoters(ctx context.Context, id state.ValuesID) error 
 	}
 	others := slices.DeleteFunc(n.nodes.Others(), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
 	errs := make([]error, len(others))
-	var all sync.WaitGroup
+	waiting, stopWaiting := context.WithCancel(ctx)
+	var all, renewals sync.WaitGroup
 	for i, s := range others {
-		all.Go(func() { errs[i] = n.sendValues(ctx, n.raftTarget(s.ID, s.Address), id) })
+		all.Go(func() {
+			if errs[i] = n.sendValues(ctx, n.raftTarget(s.ID, s.Address), id); errs[i] != nil {
+				return
+			}
+			renewals.Go(func() {
+				for range awake.Ticks(waiting, renewReceivedAfter) {
+					_ = n.sendValues(waiting, n.raftTarget(s.ID, s.Address), id) // the next try is still in time
+				}
+			})
+		})
 	}
 	all.Wait()
+	stopWaiting()
+	renewals.Wait()
 	errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 	if len(errs) > len(others)/2 {
 		return errors.Join(errs...)
@@ -146,9 +162,38 @@ func (n *Node) openEraser() (err error) {
 		Stable: n.storage.Stable, Values: n.values, View: n.View, AddEntry: n.addEmptyEntry,
 		TakeSnapshot: n.group.TakeSnapshot, Snapshots: n.cfg.Raft.SnapshotRetain, EraseLog: n.storage.Erase, Log: n.log.Named("state"),
 		DiskSpace: n.DiskSpace, DescribeDiskUse: func() string { return logstore.DescribeDiskUse(n.cfg.DataDir, history.Folder) },
+		Name: n.cfg.Name, IsLeader: n.Leading, AskTurns: n.askErasureTurns,
 		Offset: rand.Float64(), //nolint:gosec // the offset needs no secure source
 	})
 	return err
+}
+
+// askErasureTurns returns the turns of the other nodes that answer within a second. Nodes of release 0.3.0 send an empty answer.
+func (n *Node) askErasureTurns(ctx context.Context) []erasure.Turn {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	others := n.nodes.Others()
+	turns := make([]erasure.Turn, len(others))
+	var all sync.WaitGroup
+	for i, s := range others {
+		if m, isKnown := n.nodes.Member(string(s.ID)); isKnown && m.State != member.Alive { // each slice would wait for the timeout
+			continue
+		}
+		all.Go(func() {
+			request := &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_ErasureTurnRequest{ErasureTurnRequest: &limpetv1.ErasureTurnRequest{}}}
+			if f, _, err := n.peerCalls.Ask(ctx, string(s.ID), n.nodes.PeerAddrOf(s), request); err == nil {
+				a := f.GetErasureTurnAnswer()
+				turns[i] = erasure.Turn{Node: string(s.ID), IsWorking: a.GetIsWorking(), IsWaiting: a.GetIsWaiting(), IsLeader: a.GetIsLeader()}
+			}
+		})
+	}
+	all.Wait()
+	return turns
+}
+
+func (n *Node) answerErasureTurn() *limpetv1.ErasureTurnAnswer {
+	t := n.eraser.Turn()
+	return &limpetv1.ErasureTurnAnswer{IsWorking: t.IsWorking, IsWaiting: t.IsWaiting, IsLeader: t.IsLeader}
 }
 
 // addEmptyEntry commits a command that the leaders of all releases accept and ignore: a raise to the current level. It returns

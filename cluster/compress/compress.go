@@ -104,7 +104,7 @@ func (p *Packer) Decode(data []byte) (*fsm.Entry, error) {
 
 // Snapshot returns a writer that compresses a snapshot into w, as an S2 stream. The caller must close it to complete
 // the stream. This doesn't close w.
-func Snapshot(w io.Writer) io.WriteCloser {
+func Snapshot(w io.Writer) *s2.Writer {
 	return s2.NewWriter(w, s2.WriterConcurrency(1), s2.WriterBlockSize(snapshotBlockSize))
 }
 

@@ -2,7 +2,7 @@
 // state once a day.
 //
 // Deleted values stay in tables until a compaction, in checkpoints and snapshots until newer ones replace them, and in the log,
-// its free pages and its journal. Each node works alone, in rounds. A round begins every third of the deadline:
+// its free pages and its journal. Each node erases its own files, in rounds. A round begins every third of the deadline:
 //
 //  1. It notes the time, and the log index that contains all deletions until then.
 //  2. It compacts the values, and replaces all snapshots.
@@ -11,6 +11,8 @@
 //
 // A deletion is therefore gone at the end of the second round after it, which leaves a third of the deadline for delays. A
 // round that begins late erases the log up to its own index.
+//
+// pace.go uses a part of that third to protect calls: the nodes take turns with steps 2 and 3, and limit their rate.
 //
 // A disk that runs low can't wait for the next round. free_space.go then compacts the values at once.
 package erasure
@@ -37,6 +39,7 @@ const (
 	roundsPerDeadline = 3
 	checkInterval     = 24 * time.Hour
 	tick              = 5 * time.Second // a quarter of the shortest time between two rounds
+	checkRate         = 64 << 20        // bytes per second
 	maxOffset         = 12 * time.Hour
 	// A failure is followed by a pause of pausePerWork times its duration, and at least minRetryPause.
 	minRetryPause, pausePerWork = time.Minute, 10
@@ -48,9 +51,9 @@ const (
 
 // Values contains the methods of valuestore.Store that a round needs.
 type Values interface {
-	Compact(ctx context.Context, beforeSlice func(bytes int64) error) (isErased func() bool, err error)
+	Compact(ctx context.Context, beforeSlice func(bytes, remaining int64) error) (isErased func() bool, err error)
 	LimitCompactions(bytesPerSecond int64)
-	Check(ctx context.Context) error
+	Check(ctx context.Context, bytesPerSecond int64) error
 	TryPrune()
 	PruneOlderSnapshots()
 }
@@ -71,8 +74,13 @@ type Config struct {
 	// DiskSpace and DescribeDiskUse are the functions of [logstore] for the data directory.
 	DiskSpace       func() (free, size uint64)
 	DescribeDiskUse func() string
-	// Offset is between 0 and 1. The higher it is, the earlier the first round of a new node begins. Nodes with different offsets
-	// don't compact at the same time.
+	// Name is the name of this node, and IsLeader reports whether it leads.
+	Name     string
+	IsLeader func() bool
+	// AskTurns returns [Eraser.Turn] of the other nodes that answer soon.
+	AskTurns func(context.Context) []Turn
+	// Offset is between 0 and 1. The higher it is, the earlier the first round and the first check of a new node begin. So nodes
+	// seldom wait for their turn, and don't check at the same time.
 	Offset float64
 	Log    hclog.Logger
 }
@@ -87,21 +95,29 @@ type record struct {
 	// ErasedUntil is the time before which all deleted state is gone. It is zero if no round has proven that yet.
 	ErasedUntil time.Time `json:"erased_until"`
 	Checked     time.Time `json:"checked"`
+	// Worked is how long the latest complete round has needed for steps 2 and 3, without waiting for its turn.
+	Worked time.Duration `json:"worked"`
+	// Deadline is the latest known value of erase-within. GraceUntil is set when that value falls; see noteDeadline.
+	Deadline   time.Duration `json:"deadline"`
+	GraceUntil time.Time     `json:"grace_until"`
 }
 
 // age returns for how long deleted state may have stayed in the files.
-func (r *record) age() time.Duration {
+func (r *record) age() time.Duration { return time.Since(r.oldestDeletion()) }
+
+// oldestDeletion returns the time of the earliest deletion whose state may still be in the files.
+func (r *record) oldestDeletion() time.Time {
 	if r.ErasedUntil.IsZero() {
-		return time.Since(r.FirstStart)
+		return r.FirstStart
 	}
-	return time.Since(r.ErasedUntil)
+	return r.ErasedUntil
 }
 
 // Eraser runs the rounds of one node.
 type Eraser struct {
-	cfg     Config
-	record  atomic.Pointer[record]
-	isSaved bool // whether the stable store has a record; only Run uses it
+	cfg    Config
+	record atomic.Pointer[record]
+	phase  atomic.Int32 // of the current round
 	// compacting is full while the values are compacted, by a round or to free space.
 	compacting chan struct{}
 	// roundProblem and spaceProblem are the two parts of [Eraser.Problem]. Each is nil after a success.
@@ -111,7 +127,8 @@ type Eraser struct {
 // Open reads the progress of a node.
 func Open(cfg Config) (*Eraser, error) {
 	e, now := &Eraser{cfg: cfg, compacting: make(chan struct{}, 1)}, time.Now()
-	r := record{FirstStart: now, Began: now.Add(-time.Duration(cfg.Offset * float64(maxOffset))), Checked: now}
+	earlier := now.Add(-time.Duration(cfg.Offset * float64(maxOffset)))
+	r := record{FirstStart: now, Began: earlier, Checked: earlier}
 	raw, err := cfg.Stable.Get([]byte(recordKey))
 	switch {
 	case len(raw) > 0:
@@ -123,7 +140,6 @@ func Open(cfg Config) (*Eraser, error) {
 		return nil, fmt.Errorf("read when deleted state was last erased: %w", err)
 	}
 	e.record.Store(&r)
-	e.isSaved = len(raw) > 0
 	return e, nil
 }
 
@@ -160,7 +176,7 @@ func (e *Eraser) Run(ctx context.Context) {
 			continue
 		}
 		began := time.Now()
-		if err := errors.Join(e.eraseIfDue(ctx), e.checkIfDue(ctx)); err != nil && ctx.Err() == nil {
+		if err := e.runDueWork(ctx); err != nil && ctx.Err() == nil {
 			failedAt, wantedPause = time.Now(), max(minRetryPause, pausePerWork*time.Since(began))
 			e.cfg.Log.Warn("failed to maintain the files, retrying", "again_in", pause(), "error", err)
 		}
@@ -170,24 +186,44 @@ func (e *Eraser) Run(ctx context.Context) {
 // isDue reports whether an interval has passed since last. It is also true if the clock was set back by more than the interval.
 func isDue(last time.Time, interval time.Duration) bool { return time.Since(last).Abs() >= interval }
 
-// eraseIfDue runs a round if it is due.
-func (e *Eraser) eraseIfDue(ctx context.Context) error {
-	r, interval := *e.record.Load(), e.deadline()/roundsPerDeadline
-	if isDue(r.Began, interval) {
-		isLate := r.age() > e.deadline()-interval/2
-		if err := e.runRound(ctx, &r, isLate); err != nil {
-			e.roundProblem.Store(new(e.explain(err)))
-			return fmt.Errorf("erase deleted state: %w", err)
-		}
-		e.roundProblem.Store(nil)
-	} else if e.isSaved {
-		return nil
+// untilRound returns the time until the next round is due, or 0 if it is due.
+func (e *Eraser) untilRound() time.Duration {
+	began, interval := e.record.Load().Began, e.deadline()/roundsPerDeadline
+	if isDue(began, interval) {
+		return 0
 	}
+	return time.Until(began.Add(interval))
+}
+
+// runDueWork runs a round and a check, if they are due.
+func (e *Eraser) runDueWork(ctx context.Context) (err error) {
+	if r := *e.record.Load(); r.noteDeadline(e.deadline()) { // also stores the first record of a node
+		err = e.save(r)
+	}
+	isRoundDue := e.untilRound() == 0
+	if isRoundDue {
+		err = errors.Join(err, e.erase(ctx))
+	}
+	return errors.Join(err, e.checkIfDue(ctx, isRoundDue))
+}
+
+// erase runs a round, and records its result.
+func (e *Eraser) erase(ctx context.Context) error {
+	e.phase.Store(phaseWaiting)
+	defer e.phase.Store(phaseIdle)
+	r, deadline := *e.record.Load(), e.deadline()
+	isLate := r.age() > deadline-deadline/roundsPerDeadline/2
+	if err := e.runRound(ctx, &r, isLate); err != nil {
+		e.roundProblem.Store(new(e.explain(err)))
+		return fmt.Errorf("erase deleted state: %w", err)
+	}
+	e.roundProblem.Store(nil)
 	return e.save(r)
 }
 
-// checkIfDue checks the values if that is due.
-func (e *Eraser) checkIfDue(ctx context.Context) error {
+// checkIfDue checks the values if that is due. A check keeps old files, and can take hours, so it must not run into the next
+// round. If the time is too short, the check waits until it follows a round, and then reads as fast as necessary.
+func (e *Eraser) checkIfDue(ctx context.Context, followsRound bool) error {
 	r := *e.record.Load()
 	if !isDue(r.Checked, checkInterval) {
 		return nil
@@ -195,12 +231,36 @@ func (e *Eraser) checkIfDue(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
+	left := e.untilRound()
+	if left == 0 { // rounds fail, perhaps because of damage, or follow each other without a break
+		left = e.deadline() / roundsPerDeadline / 4
+	}
+	neededRate := rateFor(2*e.cfg.View().ValuesID().Bytes, left) // the keys of the rows count towards the rate too
+	if neededRate > checkRate && !followsRound {
+		return nil
+	}
+	checking, cancel := context.WithTimeout(ctx, left)
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	defer cancel()
+	deadline := e.deadline()
+	watcher.Go(func() {
+		for range awake.Ticks(checking, tick) {
+			if e.deadline() < deadline {
+				cancel()
+			}
+		}
+	})
 	r.Checked = time.Now()
-	// The store itself reports damage, and another check wouldn't change that.
-	if err := e.cfg.Values.Check(ctx); err != nil && !errors.Is(err, state.ErrWrongValues) && !errors.Is(err, logstore.ErrDamaged) {
+	switch err := e.cfg.Values.Check(checking, max(checkRate, neededRate)); {
+	case err == nil, errors.Is(err, state.ErrWrongValues), errors.Is(err, logstore.ErrDamaged):
+		return e.save(r) // the store itself reports damage, and another check wouldn't change that
+	case checking.Err() != nil && ctx.Err() == nil: // an error would delay the round
+		e.cfg.Log.Warn("stopped the daily check of the stored state for an erasure; if this repeats, lengthen the setting erase-within")
+		return nil
+	default:
 		return fmt.Errorf("check the stored state: %w", err)
 	}
-	return e.save(r)
 }
 
 func (e *Eraser) save(r record) error {
@@ -210,7 +270,6 @@ func (e *Eraser) save(r record) error {
 	}
 	if err == nil {
 		e.record.Store(&r)
-		e.isSaved = true
 	}
 	return err
 }
@@ -231,7 +290,14 @@ func (e *Eraser) runRound(ctx context.Context, r *record, isLate bool) error {
 			return err
 		}
 	}
-	isErased, err := e.compactValues(ctx)
+	p := &pacer{eraser: e, record: r, began: began}
+	if _, err := p.awaitTurn(ctx, e.cfg.View().ValuesID().Bytes); err != nil {
+		return err
+	}
+	isErased, err := e.compactValues(ctx, p.awaitTurn)
+	if err == nil {
+		_, err = p.awaitTurn(ctx, 0)
+	}
 	var snapshot uint64
 	if err == nil {
 		snapshot, err = e.replaceSnapshots(ctx)
@@ -242,7 +308,9 @@ func (e *Eraser) runRound(ctx context.Context, r *record, isLate bool) error {
 	if err != nil {
 		return err
 	}
+	e.phase.Store(phaseFinishing)
 	waitBegan := time.Now()
+	r.Worked = time.Since(began) - p.waited
 	for range awake.Ticks(ctx, time.Second) {
 		if !isErased() {
 			if time.Since(waitBegan) >= e.deadline()/roundsPerDeadline {
@@ -259,8 +327,9 @@ func (e *Eraser) runRound(ctx context.Context, r *record, isLate bool) error {
 	return context.Cause(ctx)
 }
 
-// compactValues takes snapshots on the way, because their checkpoints keep the old files beside the new ones.
-func (e *Eraser) compactValues(ctx context.Context) (isErased func() bool, err error) {
+// compactValues takes snapshots on the way, because their checkpoints keep the old files beside the new ones. Before
+// each slice with work, it calls pace with the size of the remaining files, and limits compactions to the returned rate.
+func (e *Eraser) compactValues(ctx context.Context, pace func(ctx context.Context, remaining int64) (rate int64, _ error)) (isErased func() bool, err error) {
 	select {
 	case e.compacting <- struct{}{}:
 		defer func() { <-e.compacting }()
@@ -272,12 +341,19 @@ func (e *Eraser) compactValues(ctx context.Context) (isErased func() bool, err e
 	}
 	var rewritten int64
 	defer e.cfg.Values.LimitCompactions(0)
-	return e.cfg.Values.Compact(ctx, func(bytes int64) (err error) {
-		e.cfg.Values.LimitCompactions(compactionRate(e.cfg.View().ValuesID().Bytes, e.deadline()))
+	return e.cfg.Values.Compact(ctx, func(bytes, remaining int64) error {
+		if bytes == 0 {
+			return nil
+		}
+		rate, err := pace(ctx, remaining)
+		if err != nil {
+			return err
+		}
+		e.cfg.Values.LimitCompactions(rate)
 		free, size := e.cfg.DiskSpace()
 		needed := uint64(2 * bytes) // rows can be rewritten at several levels
 		switch {
-		case bytes > 0 && logstore.IsLow(free-min(free, needed), size):
+		case logstore.IsLow(free-min(free, needed), size):
 			rewritten = 0
 			_, err = e.replaceSnapshots(ctx)
 		case rewritten >= max(minBytesPerSnapshot, e.cfg.View().ValuesID().Bytes/snapshotsPerRound):
@@ -287,13 +363,6 @@ func (e *Eraser) compactValues(ctx context.Context) (isErased func() bool, err e
 		rewritten += bytes
 		return err
 	})
-}
-
-// compactionRate returns how many bytes a round may write in a second. The pauses for this rate take at most a quarter of the
-// time between two rounds.
-func compactionRate(valueBytes int64, deadline time.Duration) int64 {
-	const gentleRate, writesPerByte = 32 << 20, 3
-	return max(gentleRate, int64(float64(writesPerByte*valueBytes)/(deadline/roundsPerDeadline/4).Seconds()))
 }
 
 // replaceSnapshots takes snapshots until all earlier ones are gone, and returns the index of the last one.

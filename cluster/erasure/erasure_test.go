@@ -41,6 +41,11 @@ type fakeNode struct {
 	deleted                int64 // space that the next compaction frees
 	compactions            int
 	erased, checks         []string
+
+	// cluster is nil for a single node. Otherwise, a slice takes the time for its rate, or for diskRate if that is lower.
+	cluster  *fakeCluster
+	name     string
+	diskRate int64
 }
 
 func startFakeNode(t *testing.T) *fakeNode {
@@ -76,6 +81,7 @@ func (n *fakeNode) start() {
 			n.locked(func() { free = uint64(max(0, (n.free-n.oldFiles)*1e9+int64(logstore.LogReserve(1000e9)))) })
 			return free, 1000e9
 		},
+		Name: n.name, IsLeader: func() bool { return n.cluster.isLeader(n) }, AskTurns: func(context.Context) []Turn { return n.cluster.askTurns(n) },
 		DescribeDiskUse: func() string { return "USE" },
 		TakeSnapshot: func(context.Context) (index uint64, _ error) {
 			n.locked(func() { n.snapshots, index = n.snapshots+1, uint64(len(n.entries)) })
@@ -124,17 +130,17 @@ func (n *fakeNode) TryPrune() {
 
 func (n *fakeNode) PruneOlderSnapshots() {}
 
-func (n *fakeNode) Compact(_ context.Context, beforeSlice func(int64) error) (func() bool, error) {
+func (n *fakeNode) Compact(ctx context.Context, beforeSlice func(_, _ int64) error) (func() bool, error) {
 	var count int64
 	n.locked(func() { n.snapshots, count, n.compactions = 0, n.slices, n.compactions+1 })
-	for range count {
-		if err := beforeSlice(1e9); err != nil {
+	for i := range count {
+		if err := beforeSlice(1e9, (count-i)*1e9); err != nil {
 			return nil, err
 		}
-		if n.rate == 0 {
-			n.t.Error("the compaction has no limit")
+		if n.rate == 0 && n.cluster == nil && n.eraser.record.Load().age() < n.eraser.deadline()*5/6 {
+			n.t.Error("the compaction has no limit, although the round isn't late")
 		}
-		var err error
+		err := n.cluster.rewriteSlice(ctx, n)
 		n.locked(func() {
 			if n.free-n.oldFiles < 1+n.neededBeyondSlice {
 				err = clusterapi.ErrNoRoom
@@ -153,7 +159,10 @@ func (n *fakeNode) Compact(_ context.Context, beforeSlice func(int64) error) (fu
 	}, nil
 }
 
-func (n *fakeNode) Check(context.Context) error {
+func (n *fakeNode) Check(ctx context.Context, rate int64) error {
+	if err := sleep(ctx, time.Duration(n.eraser.cfg.View().ValuesID().Bytes/rate)*time.Second); err != nil {
+		return err
+	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.checks = append(n.checks, fmt.Sprint(n.hours(time.Now())))
@@ -247,8 +256,8 @@ func TestCompactionHurriesOnlyForTheDeadline(t *testing.T) {
 		gibibytes          int64
 		deadline           time.Duration
 		mebibytesPerSecond int64
-	}{{10, 72 * time.Hour, 32}, {1000, 72 * time.Hour, 142}, {10, time.Hour, 102}} {
-		if got := compactionRate(c.gibibytes<<30, c.deadline) >> 20; got != c.mebibytesPerSecond {
+	}{{10, 72 * time.Hour, 16}, {1000, 72 * time.Hour, 142}, {10, time.Hour, 102}} {
+		if got := usualRate(c.gibibytes<<30, c.deadline) >> 20; got != c.mebibytesPerSecond {
 			t.Errorf("%+v: got %d MiB/s", c, got)
 		}
 	}

@@ -21,7 +21,8 @@ import (
 //  2. It replaces the snapshots. That frees the tables that only their checkpoints have kept, and lets the log shrink.
 //  3. It compacts the values in slices, and replaces the snapshots after each.
 //
-// Unlike a round, an attempt keeps the entries that other nodes still need, so it proves nothing about erasure.
+// Unlike a round, an attempt keeps the entries that other nodes still need, so it proves nothing about erasure. It waits for
+// no turn, because calls may be refused meanwhile.
 
 const (
 	// notableShare is the part of the disk's reserve that must be deleted or become free to end the pause after an attempt.
@@ -111,7 +112,9 @@ func (e *Eraser) freeSpace(ctx context.Context) error {
 	if _, err := e.replaceSnapshots(ctx); err != nil {
 		return err
 	}
-	_, compactErr := e.compactValues(ctx)
+	_, compactErr := e.compactValues(ctx, func(context.Context, int64) (int64, error) {
+		return max(lowDiskRate, usualRate(e.cfg.View().ValuesID().Bytes, e.deadline())), nil
+	})
 	if compactErr != nil && !errors.Is(compactErr, clusterapi.ErrNoRoom) {
 		return compactErr
 	}

@@ -37,7 +37,7 @@ type Config struct {
 	// that node.
 	Serve func(conn net.Conn, from string)
 	// ServeValues is like Serve, for a connection from [Port.DialValues] of a node of the same cluster.
-	ServeValues func(conn net.Conn, from string)
+	ServeValues func(conn net.Conn, from string, canCompare bool)
 	// ServeRepair is like ServeValues, for a connection from [Port.DialRepair].
 	ServeRepair func(conn net.Conn, from string)
 	// ServeRelay is like ServeValues, for a connection from [Port.DialRelay].
@@ -180,8 +180,8 @@ func (p *Port) handleAccepted(conn *trackedConn, end func()) {
 		return
 	}
 	switch s.purpose() {
-	case valuesProtocol:
-		p.cfg.ServeValues(conn, s.name)
+	case valuesProtocol, comparingProtocol:
+		p.cfg.ServeValues(conn, s.name, s.purpose() == comparingProtocol)
 		return
 	case repairProtocol:
 		p.cfg.ServeRepair(conn, s.name)
@@ -359,9 +359,14 @@ func (p *Port) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn,
 }
 
 // DialValues opens a connection for a transfer of stored values, so that the transfer delays no other messages. The address
-// must come from [Target].
-func (p *Port) DialValues(ctx context.Context, target raft.ServerAddress) (net.Conn, error) {
-	return p.dialTarget(ctx, target, valuesProtocol, handshakeTimeout)
+// must come from [Target]. canCompare reports whether both nodes can leave out the rows that the receiver has already.
+func (p *Port) DialValues(ctx context.Context, target raft.ServerAddress) (_ net.Conn, canCompare bool, _ error) {
+	conn, err := p.dialTarget(ctx, target, comparingProtocol, handshakeTimeout)
+	if t, ok := conn.(*trackedConn); ok {
+		s, isSecure := t.Conn.(*secureConn)
+		canCompare = isSecure && s.purpose() == comparingProtocol
+	}
+	return conn, canCompare, err
 }
 
 // DialRepair is like DialValues, for a transfer in the other direction: this node asks for the other node's values.

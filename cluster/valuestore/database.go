@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -146,11 +147,23 @@ func (d *database) newOptions() *pebble.Options {
 	}
 	// The sizes are for level 0, the first other level in use, and the levels below that.
 	o.TargetFileSizes = [...]int64{small, small, medium, large, large, large, large}
+	if d.role == asLive {
+		o.Experimental.SpanPolicyFunc = d.store.endOfTable
+		// A compaction of three levels at once would take a table to the bottom before cutAt has split it.
+		o.Experimental.MultiLevelCompactionHeuristic = pebble.NoMultiLevel{}
+	}
 	if d.role == asSource || d.role == asProbe {
 		o.ReadOnly, o.DisableTableStats, o.CacheSize = true, true, 1<<20
 	}
 	o.EnsureDefaults()
 	return o
+}
+
+// tableReaderOptions returns the settings for reading a table outside of a database.
+func tableReaderOptions() sstable.ReaderOptions {
+	o := &pebble.Options{}
+	o.EnsureDefaults()
+	return o.MakeReaderOptions()
 }
 
 // fail records an error that pebble has reported outside of a call.
@@ -403,7 +416,7 @@ func (f watchedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File
 	if err != nil || !strings.HasSuffix(name, tableSuffix) {
 		return file, err
 	}
-	return &tableFile{File: file, db: f.db, isOfCompaction: category == compactionCategory}, nil
+	return &tableFile{File: file, db: f.db, isOfCompaction: category == compactionCategory, pacedAt: time.Now()}, nil
 }
 
 // tableFile is a file with rows that is being written.
@@ -412,7 +425,8 @@ type tableFile struct {
 
 	db             *database
 	isOfCompaction bool
-	unpacedBytes   int // written since the last pause
+	pacedAt        time.Time // end of the last pause
+	unpacedBytes   int       // written since pacedAt
 }
 
 // Write implements vfs.File.
@@ -427,9 +441,10 @@ func (f *tableFile) Write(p []byte) (int, error) {
 		}
 		isBehind := f.db.layers.Load() > easyLayers/2
 		if rate := f.db.store.compactionRate.Load(); rate > 0 && !isBehind {
-			time.Sleep(time.Duration(f.unpacedBytes) * time.Second / time.Duration(rate))
+			// The time of the work counts, so a node that is slower than the rate never pauses.
+			time.Sleep(time.Duration(f.unpacedBytes)*time.Second/time.Duration(rate) - time.Since(f.pacedAt))
 		}
-		f.unpacedBytes = 0
+		f.pacedAt, f.unpacedBytes = time.Now(), 0
 	}
 	return f.File.Write(p)
 }

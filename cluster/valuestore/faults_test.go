@@ -51,7 +51,7 @@ var operations = map[string]func(n, other *testNode) error{
 		return errors.Join(err, n.Prune())
 	},
 	"erasure": func(n, _ *testNode) error {
-		_, err := n.Compact(n.t.Context(), func(int64) error { return n.trySnapshot() })
+		_, err := n.Compact(n.t.Context(), func(_, _ int64) error { return n.trySnapshot() })
 		return errors.Join(err, n.trySnapshot())
 	},
 	"repair": func(n, _ *testNode) error { // the node is its own source, because no other one has the same values
@@ -293,7 +293,7 @@ func TestFailedDeletionIsRepeated(t *testing.T) {
 	n := openNode(t, fs, &memorySnapshots{})
 	n.fill("a")
 	n.snapshot()
-	isErased, err := n.Compact(t.Context(), func(int64) error { return nil })
+	isErased, err := n.Compact(t.Context(), func(_, _ int64) error { return nil })
 	must(t, err)
 	fs.isBroken.Store(true)
 	if err := n.trySnapshot(); !errors.Is(err, syscall.EIO) || isErased() {
@@ -357,7 +357,7 @@ func TestStartWithReceivedValuesReportsNoOldDamage(t *testing.T) {
 	restart()
 	must(t, healthy.CopyTo(t.Context(), n.Store, healthy.state.ValuesID(), func(int64) {})) // no restore follows
 	n.snapshot()
-	must(t, n.Check(t.Context()))
+	must(t, n.Check(t.Context(), maxBytesPerSecond))
 	n.fill("b")
 	n.snapshot()
 	if restart(); n.severity() == Intact {

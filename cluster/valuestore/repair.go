@@ -88,7 +88,7 @@ func (s *Store) Fetch(ctx context.Context, conn net.Conn, await AwaitFunc) (err 
 	release, _ := s.Hold(id)
 	defer release()
 	if !id.IsZero() {
-		if err := s.receiveRows(id, compress.ReadSnapshot(in)); err != nil {
+		if err := s.receiveStream(id, compress.ReadSnapshot(in)); err != nil {
 			return err
 		}
 		s.files.expectNoSnapshot(id)
@@ -147,7 +147,7 @@ func (s *Store) ServeFetch(ctx context.Context, conn net.Conn, from string, awai
 	head := binary.BigEndian.AppendUint64([]byte(answerSend+"\n"), uint64(r.view.Now()))
 	if _, err = conn.Write(appendID(head, id)); err == nil && !id.IsZero() {
 		out := compress.Snapshot(conn)
-		err = writeStream(out, func(visit rowVisitor) error { return r.visitAll(limitRate(ctx, visit)) })
+		err = writeStream(out, func(visit rowVisitor) error { return r.visitAll(limitRate(ctx, maxBytesPerSecond, visit)) })
 		err = errors.Join(err, out.Close())
 	}
 	if err != nil {
@@ -373,7 +373,7 @@ func (s *Store) Verify(ctx context.Context) error {
 	defer s.removeDraft(dir, serial)
 	db, err := s.openDatabase(dir, id, asProbe)
 	if err == nil {
-		err = db.scan(id, limitRate(ctx, func(_, _ []byte) error { return nil }))
+		err = db.scan(id, limitRate(ctx, maxBytesPerSecond, func(_, _ []byte) error { return nil }))
 		db.release()
 	}
 	switch {

@@ -185,8 +185,10 @@ func TestStoreWithoutItsFolderIsRepaired(t *testing.T) {
 
 func TestBadSectorCountsAsDamage(t *testing.T) {
 	for name, read := range map[string]func(*testNode) error{
-		"read":  func(n *testNode) error { _, err := n.read(); return err },
-		"check": func(n *testNode) error { return errors.Join(n.Check(n.t.Context()), n.Verify(n.t.Context())) },
+		"read": func(n *testNode) error { _, err := n.read(); return err },
+		"check": func(n *testNode) error {
+			return errors.Join(n.Check(n.t.Context(), maxBytesPerSecond), n.Verify(n.t.Context()))
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -355,7 +357,7 @@ func TestCompactionThatMeetsABadSectorStopsNoNode(t *testing.T) {
 		n.snapshot()
 		synctest.Wait()
 		isBad.Store(true)
-		if _, err := n.Compact(t.Context(), func(int64) error { return nil }); err == nil || n.severity() != BrokenFile || n.Err() != nil {
+		if _, err := n.Compact(t.Context(), func(_, _ int64) error { return nil }); err == nil || n.severity() != BrokenFile || n.Err() != nil {
 			t.Fatalf("got %v and the severity %d, and the store reports %v", err, n.severity(), n.Err())
 		}
 		for i := range 40 { // pebble now starts compactions by itself, and virtual time passes only if they pause

@@ -70,9 +70,9 @@ func (d *smallDisk) fillAndDeleteHalf(room int64) {
 }
 
 func (n *testNode) compactWithSnapshots() error {
-	replace := func(int64) error { return errors.Join(n.trySnapshot(), n.trySnapshot()) }
+	replace := func(_, _ int64) error { return errors.Join(n.trySnapshot(), n.trySnapshot()) }
 	_, err := n.Compact(n.t.Context(), replace)
-	return errors.Join(err, replace(0))
+	return errors.Join(err, replace(0, 0))
 }
 
 func TestCompactionNeedsLessRoomThanTheRemainingValues(t *testing.T) {

@@ -31,6 +31,7 @@ import (
 // [state.ValuesID] that the rows must add up to.
 const (
 	idRow       = "i"
+	afterIDRow  = "j"
 	valueRows   = "v"
 	afterValues = "w"
 	indexBytes  = 4
@@ -181,12 +182,17 @@ func visitRows(rows *pebble.Iterator, id state.ValuesID, visit rowVisitor) error
 	return t.finish()
 }
 
+// appendRowHead appends the bytes that precede the value of a row in a stream.
+func appendRowHead(b, key, value []byte) []byte {
+	b = append(binary.AppendUvarint(b, uint64(len(key))), key...)
+	return binary.AppendUvarint(b, uint64(len(value)))
+}
+
 // writeStream writes the rows that source passes to its visitor. If source fails, the stream has no end, so no reader accepts it.
 func writeStream(w io.Writer, source func(rowVisitor) error) error {
 	var head []byte
 	err := source(func(key, value []byte) error {
-		head = append(binary.AppendUvarint(head[:0], uint64(len(key))), key...)
-		head = binary.AppendUvarint(head, uint64(len(value)))
+		head = appendRowHead(head[:0], key, value)
 		if _, err := w.Write(head); err != nil {
 			return err
 		}

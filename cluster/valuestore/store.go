@@ -72,8 +72,9 @@ type Store struct {
 	// diskSpace is [logstore.DiskSpace] for the data directory.
 	diskSpace func() (free, size uint64)
 
-	progress         atomic.Uint64 // rises with each batch and each write to a file
-	compactionRate   atomic.Int64  // see LimitCompactions
+	progress         atomic.Uint64         // rises with each batch and each write to a file
+	compactionRate   atomic.Int64          // see LimitCompactions
+	compactedSlice   atomic.Pointer[slice] // nil unless Compact runs
 	copyWarning      sync.Once
 	receipt          atomic.Pointer[receipt]    // the latest running call of Receive, or nil
 	tooLarge         atomic.Pointer[lackOfRoom] // the latest one, or nil
@@ -93,7 +94,8 @@ type Store struct {
 	hasRoom     chan struct{} // closed when queuedBytes falls; nil if no write waits
 	writerEnded chan struct{} // closed when the writer returns; nil while there is no writer
 
-	files fileIndex
+	files   fileIndex
+	inbound inboundTransfers
 }
 
 // queueItem contains either writes or a task.

@@ -50,7 +50,7 @@ func TestValuesFollowTheState(t *testing.T) {
 				case 8:
 					n.snapshot()
 				case 9:
-					_, err := n.Compact(t.Context(), func(int64) error { return nil })
+					_, err := n.Compact(t.Context(), func(_, _ int64) error { return nil })
 					must(t, err)
 				case 10:
 					fs = fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 50, RNG: r})
@@ -72,7 +72,7 @@ func TestReaderKeepsItsValues(t *testing.T) {
 		"restore":    func(n *testNode) { must(n.t, n.restore(n.snapshots.kept[0])) },
 		"compaction": func(n *testNode) {
 			n.fill("new")
-			_, err := n.Compact(n.t.Context(), func(int64) error { return nil })
+			_, err := n.Compact(n.t.Context(), func(_, _ int64) error { return nil })
 			must(n.t, err)
 		},
 		"shutdown": func(n *testNode) { n.Close() },
@@ -174,7 +174,7 @@ func TestWrongValuesAreReportedAndNotServed(t *testing.T) {
 				n.state.SetStoredKey(k)
 				n.Write(func() state.View { return n.state.View }, c.spoil(n.state.ValueWrites()))
 				n.snapshot()
-				if err := n.Check(t.Context()); !errors.Is(err, state.ErrWrongValues) || n.severity() == Intact {
+				if err := n.Check(t.Context(), maxBytesPerSecond); !errors.Is(err, state.ErrWrongValues) || n.severity() == Intact {
 					t.Errorf("check: got %v and the severity %d", err, n.severity())
 				}
 				r, err := n.Read(t.Context())
@@ -279,8 +279,11 @@ func TestTransferHasALimitedRateAndSendsNothingTwice(t *testing.T) {
 				t.Errorf("got the progress %+v after a quarter of a second", got)
 			}
 		})
-		if err := n.sendTo(ctx, follower, id); !errors.Is(err, context.DeadlineExceeded) || !slices.Equal(follower.directories(), nil) {
+		if err := n.sendTo(ctx, follower, id); !errors.Is(err, context.DeadlineExceeded) || !slices.Equal(follower.directories(), []string{"draft"}) {
 			t.Errorf("cancelled transfer: got %v and the directories %v", err, follower.directories())
+		}
+		if follower.DropReceived(); len(follower.directories()) > 0 {
+			t.Errorf("got the directories %v after the drop", follower.directories())
 		}
 		follower.checkValues()
 
@@ -342,7 +345,7 @@ func TestCompactionErasesTextsAndNames(t *testing.T) {
 	first, last, field, value := "a"+text(1), "z"+text(2)+text(2), text(3), text(4)
 	flush := func(n *testNode) { must(n.t, n.Flush(n.t.Context())) }
 	compact := func(n *testNode) func() bool {
-		isErased, err := n.Compact(n.t.Context(), func(int64) error { return nil })
+		isErased, err := n.Compact(n.t.Context(), func(_, _ int64) error { return nil })
 		must(n.t, err)
 		return isErased
 	}
@@ -420,7 +423,7 @@ func TestCompactionHasALimitedRate(t *testing.T) {
 					testkit.Takes(t, 0, func() { must(t, n.Flush(t.Context())) })
 				}
 				testkit.TakesBetween(t, c.duration, c.duration*101/100, func() {
-					_, err := n.Compact(t.Context(), func(int64) error { n.live.Load().layers.Store(c.layers); return nil })
+					_, err := n.Compact(t.Context(), func(_, _ int64) error { n.live.Load().layers.Store(c.layers); return nil })
 					must(t, err)
 				})
 				n.checkValues()

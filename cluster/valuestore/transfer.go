@@ -29,18 +29,22 @@ import (
 //	the compressed rows   -->
 //	                      <--  "have", when the checkpoint is verified and synced
 //
-// Each answer is a line. Any other line is the receiver's error.
+// Each answer is a line. Any other line is the receiver's error. If both nodes can compare rows, the receiver offers the rows
+// that it has already before it says "send"; see compare.go.
 const (
 	answerHave, answerSend = "have", "send"
-	maxAnswerBytes         = 4 << 10
+	maxAnswerBytes         = 64 << 10
 
-	// maxBytesPerSecond limits transfers and checks, which share the disk and the network with the log.
+	// maxBytesPerSecond limits transfers and repairs, which share the disk and the network with the log.
 	maxBytesPerSecond = 64 << 20
 	// maxSilence limits how long a transfer may make no progress. The receiver is silent while it syncs.
 	maxSilence = 30 * time.Second
+	// bytesPerSilentSecond lengthens the waits for the first and the last answer. Before them, the receiver deletes an older
+	// checkpoint, or opens and links each of the new tables.
+	bytesPerSilentSecond = 1 << 30
 	// progressLogInterval is the time between two log lines about a long transfer.
 	progressLogInterval = 10 * time.Second
-	// keepReceivedFor is how long a received checkpoint waits for its snapshot. A restore first waits for the slowest node.
+	// keepReceivedFor is how long a received checkpoint waits for its snapshot. Each call of Send renews it.
 	keepReceivedFor = time.Hour
 	// rememberTooLargeFor is how long a transfer that didn't fit determines the room that the next ones need.
 	rememberTooLargeFor = time.Hour
@@ -49,46 +53,64 @@ const (
 )
 
 // Send makes sure that the node at the other end of conn has a checkpoint with the values id. It closes conn. The deadlines
-// of conn must limit the time without progress, and not the whole time.
-func (s *Store) Send(ctx context.Context, conn net.Conn, id state.ValuesID) (err error) {
+// of conn must limit the time without progress, and not the whole time. canCompare must have the same value as in
+// [Store.Serve]; it is false if a node has release 0.3.0.
+func (s *Store) Send(ctx context.Context, conn net.Conn, id state.ValuesID, canCompare bool) (err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	defer func() {
 		if _ = conn.Close(); err != nil && ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
 	}()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	if err := conn.SetDeadline(time.Now().Add(maxSilence)); err != nil {
+	longSilence := maxSilence + time.Duration(id.Bytes/bytesPerSilentSecond)*time.Second
+	if err := conn.SetDeadline(time.Now().Add(longSilence)); err != nil {
 		return err
 	}
 	if _, err := conn.Write(appendID(nil, id)); err != nil {
 		return err
 	}
-	answers := bufio.NewReader(io.LimitReader(conn, maxAnswerBytes))
-	if isDone, err := readAnswer(answers); isDone || err != nil {
+	answers := bufio.NewReaderSize(conn, maxAnswerBytes)
+	first, err := readAnswer(answers)
+	if first.isDone || err != nil {
 		return err
 	}
-	outcome := make(chan error, 1)
+	_ = conn.SetReadDeadline(time.Now().Add(maxSilence)) // it fails only if conn is closed, which the next read reports
+	offers, outcome := make(chan *offer, 2*maxOpenOffers), make(chan error, 1)
 	go func() { // the receiver can refuse at any time
-		isDone, err := readAnswer(answers)
-		if err == nil && !isDone {
-			err = errors.New("the other node has asked for the rows twice")
-		}
-		outcome <- err
+		outcome <- readRemainingAnswers(ctx, answers, first, offers)
 		_ = conn.Close()
 	}()
-	out := compress.Snapshot(conn)
-	var writeErr error
-	err = writeStream(writerFunc(func(p []byte) (n int, _ error) {
-		n, writeErr = out.Write(p)
-		return n, writeErr
-	}), func(visit rowVisitor) error { return s.scanCheckpoint(ctx, id, visit) })
-	if err != nil && writeErr == nil { // the error is this node's own
+	out := newRowSender(ctx, conn, offers, canCompare)
+	if err = s.scanCheckpoint(ctx, id, maxComparedPerSecond, out.add); err != nil && out.err == nil { // the error is this node's own
 		return err
 	}
-	if err := out.Close(); err != nil {
-		_ = conn.SetReadDeadline(time.Now().Add(time.Second)) // the receiver's reason may be on its way
+	if out.close() != nil {
+		longSilence = time.Second // the receiver's reason may be on its way
 	}
+	_ = conn.SetReadDeadline(time.Now().Add(longSilence))
 	return <-outcome
+}
+
+// readRemainingAnswers passes the receiver's offers on, beginning with first, and closes offers after the last one. It returns nil
+// when the receiver has the values.
+func readRemainingAnswers(ctx context.Context, answers *bufio.Reader, first answer, offers chan<- *offer) (err error) {
+	a := first
+	for ; a.offer != nil && ctx.Err() == nil; a, err = readAnswer(answers) {
+		select {
+		case offers <- a.offer:
+		case <-ctx.Done():
+		}
+	}
+	close(offers)
+	if err == nil && !a.isDone {
+		a, err = readAnswer(answers)
+	}
+	if err == nil && !a.isDone {
+		err = errors.New("the other node has asked for the rows twice")
+	}
+	return err
 }
 
 // CopyTo is like Send, for the store of another data directory. It calls progress with the bytes that it has copied so far.
@@ -102,7 +124,7 @@ func (s *Store) CopyTo(ctx context.Context, other *Store, id state.ValuesID, pro
 		defer close(written)
 		var copied int64
 		out.CloseWithError(writeStream(out, func(visit rowVisitor) error {
-			return s.scanCheckpoint(ctx, id, func(key, value []byte) error {
+			return s.scanCheckpoint(ctx, id, maxBytesPerSecond, func(key, value []byte) error {
 				copied += int64(len(value))
 				progress(copied)
 				return visit(key, value)
@@ -115,27 +137,35 @@ func (s *Store) CopyTo(ctx context.Context, other *Store, id state.ValuesID, pro
 	return err
 }
 
-type writerFunc func([]byte) (int, error)
+// answer is a line of the receiver. The zero value means "send".
+type answer struct {
+	isDone bool // whether the receiver has the values
+	offer  *offer
+}
 
-// Write implements io.Writer.
-func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
-
-// readAnswer reads a line of the receiver. isDone is true if the receiver has the values.
-func readAnswer(answers *bufio.Reader) (isDone bool, err error) {
-	line, err := answers.ReadString('\n')
-	if line = strings.TrimSuffix(line, "\n"); err == nil && line != answerHave && line != answerSend {
-		err = fmt.Errorf("the other node reports: %s", line)
+// readAnswer reads a line of the receiver.
+func readAnswer(answers *bufio.Reader) (answer, error) {
+	raw, err := answers.ReadSlice('\n')
+	if err != nil {
+		return answer{}, err
 	}
-	return err == nil && line == answerHave, err
+	line := strings.TrimSuffix(string(raw), "\n")
+	if line == answerHave || line == answerSend {
+		return answer{isDone: line == answerHave}, nil
+	}
+	if o, ok := parseOffer(line); ok {
+		return answer{offer: o}, nil
+	}
+	return answer{}, fmt.Errorf("the other node reports: %s", line)
 }
 
 // scanCheckpoint passes the rows of the checkpoint with the values id to visit, at a limited rate, and verifies them.
-func (s *Store) scanCheckpoint(ctx context.Context, id state.ValuesID, visit rowVisitor) error {
+func (s *Store) scanCheckpoint(ctx context.Context, id state.ValuesID, bytesPerSecond int64, visit rowVisitor) error {
 	var visitErr error
 	db, err := s.openCheckpoint(id, asSource)
 	if err == nil {
 		defer db.release()
-		err = db.scan(id, limitRate(ctx, func(key, value []byte) error {
+		err = db.scan(id, limitRate(ctx, bytesPerSecond, func(key, value []byte) error {
 			visitErr = visit(key, value)
 			return visitErr
 		}))
@@ -161,13 +191,13 @@ func (d *database) scan(id state.ValuesID, visit rowVisitor) error {
 	return visitRows(rows, id, visit)
 }
 
-// limitRate returns a visitor that passes up to maxBytesPerSecond to visit, until ctx ends.
-func limitRate(ctx context.Context, visit rowVisitor) rowVisitor {
+// limitRate returns a visitor that passes up to bytesPerSecond to visit, until ctx ends.
+func limitRate(ctx context.Context, bytesPerSecond int64, visit rowVisitor) rowVisitor {
 	burstBegan, bytes := time.Now(), 0
 	return func(key, value []byte) error {
 		const burstBytes = 1 << 20
 		if bytes += len(key) + len(value); bytes >= burstBytes {
-			if err := sleep(ctx, time.Duration(bytes)*time.Second/maxBytesPerSecond-time.Since(burstBegan)); err != nil {
+			if err := sleep(ctx, time.Duration(bytes)*time.Second/time.Duration(bytesPerSecond)-time.Since(burstBegan)); err != nil {
 				return err
 			}
 			burstBegan, bytes = time.Now(), 0
@@ -188,7 +218,7 @@ func sleep(ctx context.Context, d time.Duration) error {
 }
 
 // Serve answers [Store.Send] of the node from, and closes conn.
-func (s *Store) Serve(conn net.Conn, from string) {
+func (s *Store) Serve(conn net.Conn, from string, canCompare bool) {
 	defer func() { _ = conn.Close() }()
 	var raw [idBytes]byte
 	if conn.SetDeadline(time.Now().Add(maxSilence)) != nil {
@@ -197,21 +227,65 @@ func (s *Store) Serve(conn net.Conn, from string) {
 	if _, err := io.ReadFull(conn, raw[:]); err != nil {
 		return
 	}
-	id, answer := parseID(raw), answerHave
+	id, line := parseID(raw), answerHave
 	if id.IsZero() { // see SendDrop
 		s.DropReceived()
-	} else if !s.awaitSnapshot(id) {
-		s.cfg.Log.Info("receiving stored state", "from", from, "bytes", id.Bytes)
-		_, err := io.WriteString(conn, answerSend+"\n")
-		if err == nil {
-			err = s.Receive(id, compress.ReadSnapshot(conn))
-		}
-		if err != nil {
-			s.cfg.Log.Warn("failed to receive stored state", "from", from, "error", err)
-			answer = strings.ReplaceAll(err.Error(), "\n", "; ")
-		}
+	} else if err := s.receiveTransfer(conn, from, id, canCompare); err != nil {
+		s.cfg.Log.Warn("failed to receive stored state", "from", from, "error", err)
+		line = strings.ReplaceAll(err.Error(), "\n", "; ")
 	}
-	_, _ = io.WriteString(conn, answer+"\n") // without an answer, the sender tries again
+	_, _ = io.WriteString(conn, line+"\n") // without an answer, the sender tries again
+}
+
+// receiveTransfer creates the checkpoint with the values id from the rows of a sender, unless it exists. If the connection breaks,
+// the rows stay for the next transfer.
+func (s *Store) receiveTransfer(conn net.Conn, from string, id state.ValuesID, canCompare bool) (err error) {
+	partial, end := s.beginTransfer(conn, from)
+	defer func() { end(err == nil) }()
+	var own *database
+	// The newest checkpoint may come from a transfer whose snapshot never followed. It must go first if the disk needs its room.
+	if canCompare && !s.files.newestValues().IsZero() && s.checkRoom(uint64(id.Bytes)+receivedTableBytes) == nil {
+		own = s.openNewestCheckpoint(id)
+	}
+	defer func() {
+		if own != nil {
+			own.release()
+		}
+	}()
+	if s.awaitSnapshot(id) {
+		return nil
+	}
+	s.cfg.Log.Info("receiving stored state", "from", from, "bytes", id.Bytes)
+	if err := s.makeRoomFor(id); err != nil { // before the answer, because the sender's writes can't wait for long
+		partial.removeTablesUpTo([]byte(afterValues))
+		return err
+	}
+	if !canCompare {
+		if _, err := io.WriteString(conn, answerSend+"\n"); err != nil {
+			return err
+		}
+		return s.receiveRows(id, compress.ReadSnapshot(conn), partial)
+	}
+	if own == nil {
+		own = s.openNewestCheckpoint(id)
+	}
+	in := newRowReceiver(conn, id, partial.rowsWith(own))
+	defer in.close()
+	if err = s.receiveRows(id, in, partial); err == nil && in.reusedBytes > 0 {
+		s.cfg.Log.Info("received stored state, and reused the unchanged part of this node's files", "bytes", id.Bytes, "reused_bytes", in.reusedBytes)
+	}
+	return err
+}
+
+// openNewestCheckpoint returns the newest checkpoint for reading. It returns nil without a checkpoint, with damage, or if the
+// checkpoint has the wanted values already.
+func (s *Store) openNewestCheckpoint(wanted state.ValuesID) *database {
+	id := s.files.newestValues()
+	if id.IsZero() || id == wanted || s.needsRepair() {
+		return nil
+	}
+	db, _ := s.openCheckpoint(id, asSource) // the sender has all rows anyway
+	return db
 }
 
 // awaitSnapshot reports whether there is a usable checkpoint with the values id, and keeps it until its snapshot arrives. Other
@@ -250,11 +324,20 @@ func (s *Store) Receive(id state.ValuesID, stream io.Reader) error {
 	if s.awaitSnapshot(id) {
 		return nil
 	}
-	return s.receiveRows(id, stream)
+	return s.receiveStream(id, stream)
 }
 
-// receiveRows is like Receive, but always reads the stream.
-func (s *Store) receiveRows(id state.ValuesID, stream io.Reader) error {
+// receiveStream is like Receive, but always reads the stream.
+func (s *Store) receiveStream(id state.ValuesID, stream io.Reader) error {
+	s.dropPartialCopy()
+	if err := s.makeRoomFor(id); err != nil {
+		return err
+	}
+	return s.receiveRows(id, stream, nil)
+}
+
+// makeRoomFor deletes older checkpoints before the values id arrive. It returns an error if they are known not to fit.
+func (s *Store) makeRoomFor(id state.ValuesID) error {
 	// After damage, an older checkpoint may be the only intact copy, and the stream may still fail.
 	if !s.needsRepair() || s.checkRoom(uint64(id.Bytes)+receivedTableBytes) != nil {
 		s.files.releaseOlderSnapshots()
@@ -262,29 +345,43 @@ func (s *Store) receiveRows(id state.ValuesID, stream io.Reader) error {
 	s.TryPrune()
 	// Only an attempt shows how well the values compress. But the next one shouldn't fill the disk again to no avail.
 	if last := s.tooLarge.Load(); last != nil && time.Since(last.at) < rememberTooLargeFor {
-		if err := s.checkRoom(uint64(last.diskPerByte*float64(id.Bytes)) + receivedTableBytes); err != nil {
-			return err
-		}
+		return s.checkRoom(uint64(last.diskPerByte*float64(id.Bytes)) + receivedTableBytes)
 	}
+	return nil
+}
+
+// receiveRows creates the checkpoint with the values id from a stream. The new tables replace those of partial, which may be nil,
+// step by step. If the stream breaks, the new tables move into partial.
+//
+//nolint:contextcheck,nolintlint // the caller ends it through the stream
+func (s *Store) receiveRows(id state.ValuesID, stream io.Reader, partial *partialCopy) error {
 	progress := &receipt{expected: id.Bytes}
 	s.receipt.Store(progress)
 	defer s.receipt.CompareAndSwap(progress, nil)
 	return s.build(state.ValuesID{}, id, func(db *database) error {
-		tables, loggedAt := &tableBuilder{db: db}, time.Now()
+		tables, loggedAt := &tableBuilder{db: db, replaced: partial}, time.Now()
+		var writeErr error
 		err := readStream(stream, id, func(key, value []byte) error {
 			if received := progress.received.Add(int64(len(value))); time.Since(loggedAt) >= progressLogInterval {
 				s.cfg.Log.Info("still receiving stored state", "received_bytes", received, "bytes", id.Bytes)
 				loggedAt = time.Now()
 			}
-			return tables.add(key, value)
+			writeErr = tables.add(key, value)
+			return writeErr
 		})
 		if errors.Is(err, clusterapi.ErrNoRoom) {
 			s.tooLarge.Store(&lackOfRoom{time.Now(), float64(tables.written) / float64(max(1, progress.received.Load()))})
 		}
-		if err = errors.Join(err, tables.closeTable()); err != nil || len(tables.paths) == 0 {
-			return err
+		closeErr := tables.closeTable()
+		switch {
+		case err == nil && closeErr == nil && len(tables.tables) > 0:
+			return db.Ingest(context.Background(), tables.paths())
+		case writeErr != nil || closeErr != nil || errors.Is(err, state.ErrWrongValues):
+			partial.removeTablesUpTo([]byte(afterValues))
+		default:
+			partial.addTables(tables.tables)
 		}
-		return db.Ingest(context.Background(), tables.paths)
+		return errors.Join(err, closeErr)
 	})
 }
 
@@ -330,12 +427,26 @@ func (s *Store) build(base, id state.ValuesID, fill func(*database) error) error
 
 // tableBuilder writes sorted rows straight into table files, which then need no compaction.
 type tableBuilder struct {
-	db    *database
-	paths []string
-	table *sstable.Writer // nil between two tables
-	bytes int             // size of the rows in table
+	db       *database
+	replaced *partialCopy // loses its tables as new ones cover their rows; may be nil
+	tables   []receivedTable
+	table    *sstable.Writer // nil between two tables
+	bytes    int             // size of the rows in table
 
 	written uint64 // size of the closed tables
+}
+
+// receivedTable is a file from a tableBuilder.
+type receivedTable struct {
+	path    string
+	lastKey []byte
+}
+
+func (b *tableBuilder) paths() (paths []string) {
+	for _, t := range b.tables {
+		paths = append(paths, t.path)
+	}
+	return paths
 }
 
 func (b *tableBuilder) add(key, value []byte) error {
@@ -347,6 +458,8 @@ func (b *tableBuilder) add(key, value []byte) error {
 	if err := b.table.Set(key, value); err != nil {
 		return err
 	}
+	last := &b.tables[len(b.tables)-1].lastKey
+	*last = append((*last)[:0], key...)
 	if b.bytes += len(key) + len(value); b.bytes >= receivedTableBytes {
 		return b.closeTable()
 	}
@@ -358,14 +471,14 @@ func (b *tableBuilder) openTable() error {
 	if err := cmp.Or(s.stop.err(), s.checkRoom(0)); err != nil {
 		return err
 	}
-	path := s.fs.PathJoin(b.db.dir, fmt.Sprintf("received-%d%s", len(b.paths), tableSuffix))
+	path := s.fs.PathJoin(b.db.dir, fmt.Sprintf("received-%d%s", len(b.tables), tableSuffix))
 	file, err := options.FS.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
 	}
 	file = vfs.NewSyncingFile(file, vfs.SyncingFileOptions{BytesPerSync: bytesPerSync})
 	b.table = sstable.NewWriter(objstorageprovider.NewFileWritable(file), options.MakeWriterOptions(bottomLevel, b.db.TableFormat()))
-	b.paths, b.bytes = append(b.paths, path), 0
+	b.tables, b.bytes = append(b.tables, receivedTable{path: path}), 0
 	return nil
 }
 
@@ -378,6 +491,7 @@ func (b *tableBuilder) closeTable() error {
 	if err := table.Close(); err != nil {
 		return err
 	}
+	b.replaced.removeTablesUpTo(b.tables[len(b.tables)-1].lastKey)
 	meta, err := table.Metadata()
 	if err == nil {
 		b.written += meta.Size

@@ -3,7 +3,6 @@ package valuestore
 import (
 	"bufio"
 	"context"
-	"io"
 	"net"
 	"time"
 
@@ -25,6 +24,7 @@ func (s *Store) DropReceived() {
 	s.files.mu.Lock()
 	s.files.droppedSerial = s.files.lastSerial
 	s.files.mu.Unlock()
+	s.dropPartialCopy()
 	s.awaitSnapshot(state.ValuesID{})
 	s.TryPrune()
 }
@@ -45,7 +45,7 @@ func SendDrop(ctx context.Context, conn net.Conn) error {
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	_, err := conn.Write(appendID(nil, state.ValuesID{}))
 	if err == nil {
-		_, err = readAnswer(bufio.NewReader(io.LimitReader(conn, maxAnswerBytes)))
+		_, err = readAnswer(bufio.NewReader(conn))
 	}
 	return err
 }

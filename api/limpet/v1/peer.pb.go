@@ -78,7 +78,7 @@ func (x PeerRefused_Reason) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use PeerRefused_Reason.Descriptor instead.
 func (PeerRefused_Reason) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{5, 0}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{7, 0}
 }
 
 type MembershipRequest_Action int32
@@ -128,7 +128,7 @@ func (x MembershipRequest_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MembershipRequest_Action.Descriptor instead.
 func (MembershipRequest_Action) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{23, 0}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{25, 0}
 }
 
 type MembershipAnswer_Fault int32
@@ -185,7 +185,7 @@ func (x MembershipAnswer_Fault) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MembershipAnswer_Fault.Descriptor instead.
 func (MembershipAnswer_Fault) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{24, 0}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{26, 0}
 }
 
 type ProbeAnswer_Verdict int32
@@ -240,7 +240,7 @@ func (x ProbeAnswer_Verdict) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ProbeAnswer_Verdict.Descriptor instead.
 func (ProbeAnswer_Verdict) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{26, 0}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{28, 0}
 }
 
 // GossipMeta is the data that each member publishes in gossip. A proof follows it (see internal/gossipnet). Together
@@ -419,6 +419,8 @@ type PeerFrame struct {
 	//	*PeerFrame_LeaseClocksRequest
 	//	*PeerFrame_LeaseClocksAnswer
 	//	*PeerFrame_Traced
+	//	*PeerFrame_ErasureTurnRequest
+	//	*PeerFrame_ErasureTurnAnswer
 	Body          isPeerFrame_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -700,6 +702,24 @@ func (x *PeerFrame) GetTraced() *PeerTraced {
 	return nil
 }
 
+func (x *PeerFrame) GetErasureTurnRequest() *ErasureTurnRequest {
+	if x != nil {
+		if x, ok := x.Body.(*PeerFrame_ErasureTurnRequest); ok {
+			return x.ErasureTurnRequest
+		}
+	}
+	return nil
+}
+
+func (x *PeerFrame) GetErasureTurnAnswer() *ErasureTurnAnswer {
+	if x != nil {
+		if x, ok := x.Body.(*PeerFrame_ErasureTurnAnswer); ok {
+			return x.ErasureTurnAnswer
+		}
+	}
+	return nil
+}
+
 type isPeerFrame_Body interface {
 	isPeerFrame_Body()
 }
@@ -804,6 +824,14 @@ type PeerFrame_Traced struct {
 	Traced *PeerTraced `protobuf:"bytes,40,opt,name=traced,proto3,oneof"`
 }
 
+type PeerFrame_ErasureTurnRequest struct {
+	ErasureTurnRequest *ErasureTurnRequest `protobuf:"bytes,50,opt,name=erasure_turn_request,json=erasureTurnRequest,proto3,oneof"`
+}
+
+type PeerFrame_ErasureTurnAnswer struct {
+	ErasureTurnAnswer *ErasureTurnAnswer `protobuf:"bytes,51,opt,name=erasure_turn_answer,json=erasureTurnAnswer,proto3,oneof"`
+}
+
 func (*PeerFrame_Hello) isPeerFrame_Body() {}
 
 func (*PeerFrame_Commands) isPeerFrame_Body() {}
@@ -854,6 +882,108 @@ func (*PeerFrame_LeaseClocksAnswer) isPeerFrame_Body() {}
 
 func (*PeerFrame_Traced) isPeerFrame_Body() {}
 
+func (*PeerFrame_ErasureTurnRequest) isPeerFrame_Body() {}
+
+func (*PeerFrame_ErasureTurnAnswer) isPeerFrame_Body() {}
+
+// ErasureTurnRequest asks whether a node rewrites its files to erase deleted state, or waits for its turn to do so.
+type ErasureTurnRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ErasureTurnRequest) Reset() {
+	*x = ErasureTurnRequest{}
+	mi := &file_limpet_v1_peer_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ErasureTurnRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ErasureTurnRequest) ProtoMessage() {}
+
+func (x *ErasureTurnRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_peer_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ErasureTurnRequest.ProtoReflect.Descriptor instead.
+func (*ErasureTurnRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{2}
+}
+
+// ErasureTurnAnswer is the answer to an ErasureTurnRequest.
+type ErasureTurnAnswer struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	IsWorking     bool                   `protobuf:"varint,1,opt,name=is_working,json=isWorking,proto3" json:"is_working,omitempty"`
+	IsWaiting     bool                   `protobuf:"varint,2,opt,name=is_waiting,json=isWaiting,proto3" json:"is_waiting,omitempty"`
+	IsLeader      bool                   `protobuf:"varint,3,opt,name=is_leader,json=isLeader,proto3" json:"is_leader,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ErasureTurnAnswer) Reset() {
+	*x = ErasureTurnAnswer{}
+	mi := &file_limpet_v1_peer_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ErasureTurnAnswer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ErasureTurnAnswer) ProtoMessage() {}
+
+func (x *ErasureTurnAnswer) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_peer_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ErasureTurnAnswer.ProtoReflect.Descriptor instead.
+func (*ErasureTurnAnswer) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ErasureTurnAnswer) GetIsWorking() bool {
+	if x != nil {
+		return x.IsWorking
+	}
+	return false
+}
+
+func (x *ErasureTurnAnswer) GetIsWaiting() bool {
+	if x != nil {
+		return x.IsWaiting
+	}
+	return false
+}
+
+func (x *ErasureTurnAnswer) GetIsLeader() bool {
+	if x != nil {
+		return x.IsLeader
+	}
+	return false
+}
+
 // PeerTraced contains the latest run whose traces the leader has sent, in the order in which runs end.
 type PeerTraced struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -865,7 +995,7 @@ type PeerTraced struct {
 
 func (x *PeerTraced) Reset() {
 	*x = PeerTraced{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[2]
+	mi := &file_limpet_v1_peer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -877,7 +1007,7 @@ func (x *PeerTraced) String() string {
 func (*PeerTraced) ProtoMessage() {}
 
 func (x *PeerTraced) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[2]
+	mi := &file_limpet_v1_peer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -890,7 +1020,7 @@ func (x *PeerTraced) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerTraced.ProtoReflect.Descriptor instead.
 func (*PeerTraced) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{2}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PeerTraced) GetInstant() int64 {
@@ -918,7 +1048,7 @@ type PeerHello struct {
 
 func (x *PeerHello) Reset() {
 	*x = PeerHello{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[3]
+	mi := &file_limpet_v1_peer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -930,7 +1060,7 @@ func (x *PeerHello) String() string {
 func (*PeerHello) ProtoMessage() {}
 
 func (x *PeerHello) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[3]
+	mi := &file_limpet_v1_peer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -943,7 +1073,7 @@ func (x *PeerHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerHello.ProtoReflect.Descriptor instead.
 func (*PeerHello) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{3}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PeerHello) GetNode() string {
@@ -973,7 +1103,7 @@ type PeerCommands struct {
 
 func (x *PeerCommands) Reset() {
 	*x = PeerCommands{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[4]
+	mi := &file_limpet_v1_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -985,7 +1115,7 @@ func (x *PeerCommands) String() string {
 func (*PeerCommands) ProtoMessage() {}
 
 func (x *PeerCommands) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[4]
+	mi := &file_limpet_v1_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -998,7 +1128,7 @@ func (x *PeerCommands) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerCommands.ProtoReflect.Descriptor instead.
 func (*PeerCommands) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{4}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *PeerCommands) GetCommands() [][]byte {
@@ -1032,7 +1162,7 @@ type PeerRefused struct {
 
 func (x *PeerRefused) Reset() {
 	*x = PeerRefused{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[5]
+	mi := &file_limpet_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1044,7 +1174,7 @@ func (x *PeerRefused) String() string {
 func (*PeerRefused) ProtoMessage() {}
 
 func (x *PeerRefused) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[5]
+	mi := &file_limpet_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1057,7 +1187,7 @@ func (x *PeerRefused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefused.ProtoReflect.Descriptor instead.
 func (*PeerRefused) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{5}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PeerRefused) GetReason() PeerRefused_Reason {
@@ -1104,7 +1234,7 @@ type PeerMemory struct {
 
 func (x *PeerMemory) Reset() {
 	*x = PeerMemory{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[6]
+	mi := &file_limpet_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1116,7 +1246,7 @@ func (x *PeerMemory) String() string {
 func (*PeerMemory) ProtoMessage() {}
 
 func (x *PeerMemory) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[6]
+	mi := &file_limpet_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1129,7 +1259,7 @@ func (x *PeerMemory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerMemory.ProtoReflect.Descriptor instead.
 func (*PeerMemory) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{6}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PeerMemory) GetLimit() uint64 {
@@ -1183,7 +1313,7 @@ type PeerVouchers struct {
 
 func (x *PeerVouchers) Reset() {
 	*x = PeerVouchers{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[7]
+	mi := &file_limpet_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1195,7 +1325,7 @@ func (x *PeerVouchers) String() string {
 func (*PeerVouchers) ProtoMessage() {}
 
 func (x *PeerVouchers) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[7]
+	mi := &file_limpet_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1208,7 +1338,7 @@ func (x *PeerVouchers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVouchers.ProtoReflect.Descriptor instead.
 func (*PeerVouchers) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PeerVouchers) GetVouchers() []*Voucher {
@@ -1250,7 +1380,7 @@ type Voucher struct {
 
 func (x *Voucher) Reset() {
 	*x = Voucher{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[8]
+	mi := &file_limpet_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1262,7 +1392,7 @@ func (x *Voucher) String() string {
 func (*Voucher) ProtoMessage() {}
 
 func (x *Voucher) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[8]
+	mi := &file_limpet_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1275,7 +1405,7 @@ func (x *Voucher) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Voucher.ProtoReflect.Descriptor instead.
 func (*Voucher) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Voucher) GetWorkerId() string {
@@ -1304,7 +1434,7 @@ type LeaseClocks struct {
 
 func (x *LeaseClocks) Reset() {
 	*x = LeaseClocks{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[9]
+	mi := &file_limpet_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1316,7 +1446,7 @@ func (x *LeaseClocks) String() string {
 func (*LeaseClocks) ProtoMessage() {}
 
 func (x *LeaseClocks) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[9]
+	mi := &file_limpet_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1329,7 +1459,7 @@ func (x *LeaseClocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseClocks.ProtoReflect.Descriptor instead.
 func (*LeaseClocks) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *LeaseClocks) GetReadAt() int64 {
@@ -1358,7 +1488,7 @@ type LeaseClock struct {
 
 func (x *LeaseClock) Reset() {
 	*x = LeaseClock{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[10]
+	mi := &file_limpet_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1370,7 +1500,7 @@ func (x *LeaseClock) String() string {
 func (*LeaseClock) ProtoMessage() {}
 
 func (x *LeaseClock) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[10]
+	mi := &file_limpet_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1383,7 +1513,7 @@ func (x *LeaseClock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseClock.ProtoReflect.Descriptor instead.
 func (*LeaseClock) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LeaseClock) GetWorkerId() string {
@@ -1420,7 +1550,7 @@ type LeaseClocksRequest struct {
 
 func (x *LeaseClocksRequest) Reset() {
 	*x = LeaseClocksRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[11]
+	mi := &file_limpet_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1432,7 +1562,7 @@ func (x *LeaseClocksRequest) String() string {
 func (*LeaseClocksRequest) ProtoMessage() {}
 
 func (x *LeaseClocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[11]
+	mi := &file_limpet_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1445,7 +1575,7 @@ func (x *LeaseClocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseClocksRequest.ProtoReflect.Descriptor instead.
 func (*LeaseClocksRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *LeaseClocksRequest) GetStore() *LeaseClocks {
@@ -1476,7 +1606,7 @@ type LeaseClocksAnswer struct {
 
 func (x *LeaseClocksAnswer) Reset() {
 	*x = LeaseClocksAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[12]
+	mi := &file_limpet_v1_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1488,7 +1618,7 @@ func (x *LeaseClocksAnswer) String() string {
 func (*LeaseClocksAnswer) ProtoMessage() {}
 
 func (x *LeaseClocksAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[12]
+	mi := &file_limpet_v1_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1501,7 +1631,7 @@ func (x *LeaseClocksAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseClocksAnswer.ProtoReflect.Descriptor instead.
 func (*LeaseClocksAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *LeaseClocksAnswer) GetStored() bool {
@@ -1540,7 +1670,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[13]
+	mi := &file_limpet_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1552,7 +1682,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[13]
+	mi := &file_limpet_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1565,7 +1695,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 // ReadIndexAnswer contains the cluster time of the latest committed entry. A linearizable read must wait until the node
@@ -1580,7 +1710,7 @@ type ReadIndexAnswer struct {
 
 func (x *ReadIndexAnswer) Reset() {
 	*x = ReadIndexAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[14]
+	mi := &file_limpet_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1592,7 +1722,7 @@ func (x *ReadIndexAnswer) String() string {
 func (*ReadIndexAnswer) ProtoMessage() {}
 
 func (x *ReadIndexAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[14]
+	mi := &file_limpet_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1605,7 +1735,7 @@ func (x *ReadIndexAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexAnswer.ProtoReflect.Descriptor instead.
 func (*ReadIndexAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ReadIndexAnswer) GetInstant() int64 {
@@ -1635,7 +1765,7 @@ type NodeStatusRequest struct {
 
 func (x *NodeStatusRequest) Reset() {
 	*x = NodeStatusRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[15]
+	mi := &file_limpet_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1647,7 +1777,7 @@ func (x *NodeStatusRequest) String() string {
 func (*NodeStatusRequest) ProtoMessage() {}
 
 func (x *NodeStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[15]
+	mi := &file_limpet_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1660,7 +1790,7 @@ func (x *NodeStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatusRequest.ProtoReflect.Descriptor instead.
 func (*NodeStatusRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *NodeStatusRequest) GetWaitInstant() int64 {
@@ -1738,7 +1868,7 @@ type NodeStatusAnswer struct {
 
 func (x *NodeStatusAnswer) Reset() {
 	*x = NodeStatusAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[16]
+	mi := &file_limpet_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1750,7 +1880,7 @@ func (x *NodeStatusAnswer) String() string {
 func (*NodeStatusAnswer) ProtoMessage() {}
 
 func (x *NodeStatusAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[16]
+	mi := &file_limpet_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1763,7 +1893,7 @@ func (x *NodeStatusAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatusAnswer.ProtoReflect.Descriptor instead.
 func (*NodeStatusAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *NodeStatusAnswer) GetState() string {
@@ -2004,7 +2134,7 @@ type ProgressReport struct {
 
 func (x *ProgressReport) Reset() {
 	*x = ProgressReport{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[17]
+	mi := &file_limpet_v1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2016,7 +2146,7 @@ func (x *ProgressReport) String() string {
 func (*ProgressReport) ProtoMessage() {}
 
 func (x *ProgressReport) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[17]
+	mi := &file_limpet_v1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2029,7 +2159,7 @@ func (x *ProgressReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProgressReport.ProtoReflect.Descriptor instead.
 func (*ProgressReport) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{17}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ProgressReport) GetClusterId() string {
@@ -2120,7 +2250,7 @@ type ProgressAnswer struct {
 
 func (x *ProgressAnswer) Reset() {
 	*x = ProgressAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[18]
+	mi := &file_limpet_v1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2132,7 +2262,7 @@ func (x *ProgressAnswer) String() string {
 func (*ProgressAnswer) ProtoMessage() {}
 
 func (x *ProgressAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[18]
+	mi := &file_limpet_v1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2145,7 +2275,7 @@ func (x *ProgressAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProgressAnswer.ProtoReflect.Descriptor instead.
 func (*ProgressAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{18}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ProgressAnswer) GetTerm() uint64 {
@@ -2195,7 +2325,7 @@ type NodeLimit struct {
 
 func (x *NodeLimit) Reset() {
 	*x = NodeLimit{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[19]
+	mi := &file_limpet_v1_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2207,7 +2337,7 @@ func (x *NodeLimit) String() string {
 func (*NodeLimit) ProtoMessage() {}
 
 func (x *NodeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[19]
+	mi := &file_limpet_v1_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2220,7 +2350,7 @@ func (x *NodeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLimit.ProtoReflect.Descriptor instead.
 func (*NodeLimit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{19}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *NodeLimit) GetName() string {
@@ -2260,7 +2390,7 @@ type ServerHealth struct {
 
 func (x *ServerHealth) Reset() {
 	*x = ServerHealth{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[20]
+	mi := &file_limpet_v1_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2272,7 +2402,7 @@ func (x *ServerHealth) String() string {
 func (*ServerHealth) ProtoMessage() {}
 
 func (x *ServerHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[20]
+	mi := &file_limpet_v1_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2285,7 +2415,7 @@ func (x *ServerHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerHealth.ProtoReflect.Descriptor instead.
 func (*ServerHealth) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{20}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ServerHealth) GetName() string {
@@ -2327,7 +2457,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[21]
+	mi := &file_limpet_v1_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2339,7 +2469,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[21]
+	mi := &file_limpet_v1_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2352,7 +2482,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{21}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *BootstrapRequest) GetNames() []string {
@@ -2380,7 +2510,7 @@ type BootstrapAnswer struct {
 
 func (x *BootstrapAnswer) Reset() {
 	*x = BootstrapAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[22]
+	mi := &file_limpet_v1_peer_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2392,7 +2522,7 @@ func (x *BootstrapAnswer) String() string {
 func (*BootstrapAnswer) ProtoMessage() {}
 
 func (x *BootstrapAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[22]
+	mi := &file_limpet_v1_peer_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2405,7 +2535,7 @@ func (x *BootstrapAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapAnswer.ProtoReflect.Descriptor instead.
 func (*BootstrapAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{22}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *BootstrapAnswer) GetPromised() bool {
@@ -2435,7 +2565,7 @@ type MembershipRequest struct {
 
 func (x *MembershipRequest) Reset() {
 	*x = MembershipRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[23]
+	mi := &file_limpet_v1_peer_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2447,7 +2577,7 @@ func (x *MembershipRequest) String() string {
 func (*MembershipRequest) ProtoMessage() {}
 
 func (x *MembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[23]
+	mi := &file_limpet_v1_peer_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2460,7 +2590,7 @@ func (x *MembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipRequest.ProtoReflect.Descriptor instead.
 func (*MembershipRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{23}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MembershipRequest) GetAction() MembershipRequest_Action {
@@ -2495,7 +2625,7 @@ type MembershipAnswer struct {
 
 func (x *MembershipAnswer) Reset() {
 	*x = MembershipAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[24]
+	mi := &file_limpet_v1_peer_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2507,7 +2637,7 @@ func (x *MembershipAnswer) String() string {
 func (*MembershipAnswer) ProtoMessage() {}
 
 func (x *MembershipAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[24]
+	mi := &file_limpet_v1_peer_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2520,7 +2650,7 @@ func (x *MembershipAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipAnswer.ProtoReflect.Descriptor instead.
 func (*MembershipAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{24}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MembershipAnswer) GetError() string {
@@ -2547,7 +2677,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[25]
+	mi := &file_limpet_v1_peer_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2559,7 +2689,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[25]
+	mi := &file_limpet_v1_peer_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2572,7 +2702,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{25}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ProbeRequest) GetMember() string {
@@ -2591,7 +2721,7 @@ type ProbeAnswer struct {
 
 func (x *ProbeAnswer) Reset() {
 	*x = ProbeAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[26]
+	mi := &file_limpet_v1_peer_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2603,7 +2733,7 @@ func (x *ProbeAnswer) String() string {
 func (*ProbeAnswer) ProtoMessage() {}
 
 func (x *ProbeAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[26]
+	mi := &file_limpet_v1_peer_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2616,7 +2746,7 @@ func (x *ProbeAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeAnswer.ProtoReflect.Descriptor instead.
 func (*ProbeAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{26}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ProbeAnswer) GetVerdict() ProbeAnswer_Verdict {
@@ -2642,7 +2772,7 @@ type HistoryRequest struct {
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[27]
+	mi := &file_limpet_v1_peer_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2654,7 +2784,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[27]
+	mi := &file_limpet_v1_peer_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2667,7 +2797,7 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{27}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *HistoryRequest) GetId() string {
@@ -2705,7 +2835,7 @@ type HistoryAnswer struct {
 
 func (x *HistoryAnswer) Reset() {
 	*x = HistoryAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[28]
+	mi := &file_limpet_v1_peer_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2717,7 +2847,7 @@ func (x *HistoryAnswer) String() string {
 func (*HistoryAnswer) ProtoMessage() {}
 
 func (x *HistoryAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[28]
+	mi := &file_limpet_v1_peer_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2730,7 +2860,7 @@ func (x *HistoryAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryAnswer.ProtoReflect.Descriptor instead.
 func (*HistoryAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{28}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *HistoryAnswer) GetRecord() []byte {
@@ -2773,7 +2903,7 @@ type HistoryCopyRequest struct {
 
 func (x *HistoryCopyRequest) Reset() {
 	*x = HistoryCopyRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[29]
+	mi := &file_limpet_v1_peer_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2785,7 +2915,7 @@ func (x *HistoryCopyRequest) String() string {
 func (*HistoryCopyRequest) ProtoMessage() {}
 
 func (x *HistoryCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[29]
+	mi := &file_limpet_v1_peer_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2798,7 +2928,7 @@ func (x *HistoryCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryCopyRequest.ProtoReflect.Descriptor instead.
 func (*HistoryCopyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{29}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *HistoryCopyRequest) GetWaitInstant() int64 {
@@ -2883,7 +3013,7 @@ type HistoryCopyAnswer struct {
 
 func (x *HistoryCopyAnswer) Reset() {
 	*x = HistoryCopyAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[30]
+	mi := &file_limpet_v1_peer_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2895,7 +3025,7 @@ func (x *HistoryCopyAnswer) String() string {
 func (*HistoryCopyAnswer) ProtoMessage() {}
 
 func (x *HistoryCopyAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[30]
+	mi := &file_limpet_v1_peer_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2908,7 +3038,7 @@ func (x *HistoryCopyAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryCopyAnswer.ProtoReflect.Descriptor instead.
 func (*HistoryCopyAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{30}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *HistoryCopyAnswer) GetError() string {
@@ -2964,7 +3094,7 @@ type HistoryPosition struct {
 
 func (x *HistoryPosition) Reset() {
 	*x = HistoryPosition{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[31]
+	mi := &file_limpet_v1_peer_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2976,7 +3106,7 @@ func (x *HistoryPosition) String() string {
 func (*HistoryPosition) ProtoMessage() {}
 
 func (x *HistoryPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[31]
+	mi := &file_limpet_v1_peer_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2989,7 +3119,7 @@ func (x *HistoryPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryPosition.ProtoReflect.Descriptor instead.
 func (*HistoryPosition) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{31}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *HistoryPosition) GetInstant() int64 {
@@ -3017,7 +3147,7 @@ type HistoryDigest struct {
 
 func (x *HistoryDigest) Reset() {
 	*x = HistoryDigest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[32]
+	mi := &file_limpet_v1_peer_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3029,7 +3159,7 @@ func (x *HistoryDigest) String() string {
 func (*HistoryDigest) ProtoMessage() {}
 
 func (x *HistoryDigest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[32]
+	mi := &file_limpet_v1_peer_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3042,7 +3172,7 @@ func (x *HistoryDigest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryDigest.ProtoReflect.Descriptor instead.
 func (*HistoryDigest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{32}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HistoryDigest) GetCount() uint64 {
@@ -3070,7 +3200,7 @@ type HistoryCopyRequest_Digests struct {
 
 func (x *HistoryCopyRequest_Digests) Reset() {
 	*x = HistoryCopyRequest_Digests{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[34]
+	mi := &file_limpet_v1_peer_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3082,7 +3212,7 @@ func (x *HistoryCopyRequest_Digests) String() string {
 func (*HistoryCopyRequest_Digests) ProtoMessage() {}
 
 func (x *HistoryCopyRequest_Digests) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[34]
+	mi := &file_limpet_v1_peer_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3095,7 +3225,7 @@ func (x *HistoryCopyRequest_Digests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryCopyRequest_Digests.ProtoReflect.Descriptor instead.
 func (*HistoryCopyRequest_Digests) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{29, 0}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{31, 0}
 }
 
 func (x *HistoryCopyRequest_Digests) GetShift() uint32 {
@@ -3118,7 +3248,7 @@ type HistoryCopyRequest_Records struct {
 
 func (x *HistoryCopyRequest_Records) Reset() {
 	*x = HistoryCopyRequest_Records{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[35]
+	mi := &file_limpet_v1_peer_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3130,7 +3260,7 @@ func (x *HistoryCopyRequest_Records) String() string {
 func (*HistoryCopyRequest_Records) ProtoMessage() {}
 
 func (x *HistoryCopyRequest_Records) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[35]
+	mi := &file_limpet_v1_peer_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3143,7 +3273,7 @@ func (x *HistoryCopyRequest_Records) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryCopyRequest_Records.ProtoReflect.Descriptor instead.
 func (*HistoryCopyRequest_Records) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{29, 1}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{31, 1}
 }
 
 func (x *HistoryCopyRequest_Records) GetKnown() []uint64 {
@@ -3181,7 +3311,7 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	" \x01(\rR\x06format\x12\x14\n" +
 	"\x05level\x18\v \x01(\rR\x05level\x12\x1f\n" +
 	"\vleft_behind\x18\f \x01(\bR\n" +
-	"leftBehind\"\x81\x0e\n" +
+	"leftBehind\"\xa4\x0f\n" +
 	"\tPeerFrame\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\rR\x05group\x12,\n" +
@@ -3210,8 +3340,17 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\fwaits_answer\x18% \x01(\v2\x1e.limpet.v1.ReportWaitsResponseH\x00R\vwaitsAnswer\x12Q\n" +
 	"\x14lease_clocks_request\x18& \x01(\v2\x1d.limpet.v1.LeaseClocksRequestH\x00R\x12leaseClocksRequest\x12N\n" +
 	"\x13lease_clocks_answer\x18' \x01(\v2\x1c.limpet.v1.LeaseClocksAnswerH\x00R\x11leaseClocksAnswer\x12/\n" +
-	"\x06traced\x18( \x01(\v2\x15.limpet.v1.PeerTracedH\x00R\x06tracedB\x06\n" +
-	"\x04body\"=\n" +
+	"\x06traced\x18( \x01(\v2\x15.limpet.v1.PeerTracedH\x00R\x06traced\x12Q\n" +
+	"\x14erasure_turn_request\x182 \x01(\v2\x1d.limpet.v1.ErasureTurnRequestH\x00R\x12erasureTurnRequest\x12N\n" +
+	"\x13erasure_turn_answer\x183 \x01(\v2\x1c.limpet.v1.ErasureTurnAnswerH\x00R\x11erasureTurnAnswerB\x06\n" +
+	"\x04body\"\x14\n" +
+	"\x12ErasureTurnRequest\"n\n" +
+	"\x11ErasureTurnAnswer\x12\x1d\n" +
+	"\n" +
+	"is_working\x18\x01 \x01(\bR\tisWorking\x12\x1d\n" +
+	"\n" +
+	"is_waiting\x18\x02 \x01(\bR\tisWaiting\x12\x1b\n" +
+	"\tis_leader\x18\x03 \x01(\bR\bisLeader\"=\n" +
 	"\n" +
 	"PeerTraced\x12\x18\n" +
 	"\ainstant\x18\x01 \x01(\x03R\ainstant\x12\x15\n" +
@@ -3433,7 +3572,7 @@ func file_limpet_v1_peer_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_peer_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_limpet_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_limpet_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_limpet_v1_peer_proto_goTypes = []any{
 	(PeerRefused_Reason)(0),            // 0: limpet.v1.PeerRefused.Reason
 	(MembershipRequest_Action)(0),      // 1: limpet.v1.MembershipRequest.Action
@@ -3441,96 +3580,100 @@ var file_limpet_v1_peer_proto_goTypes = []any{
 	(ProbeAnswer_Verdict)(0),           // 3: limpet.v1.ProbeAnswer.Verdict
 	(*GossipMeta)(nil),                 // 4: limpet.v1.GossipMeta
 	(*PeerFrame)(nil),                  // 5: limpet.v1.PeerFrame
-	(*PeerTraced)(nil),                 // 6: limpet.v1.PeerTraced
-	(*PeerHello)(nil),                  // 7: limpet.v1.PeerHello
-	(*PeerCommands)(nil),               // 8: limpet.v1.PeerCommands
-	(*PeerRefused)(nil),                // 9: limpet.v1.PeerRefused
-	(*PeerMemory)(nil),                 // 10: limpet.v1.PeerMemory
-	(*PeerVouchers)(nil),               // 11: limpet.v1.PeerVouchers
-	(*Voucher)(nil),                    // 12: limpet.v1.Voucher
-	(*LeaseClocks)(nil),                // 13: limpet.v1.LeaseClocks
-	(*LeaseClock)(nil),                 // 14: limpet.v1.LeaseClock
-	(*LeaseClocksRequest)(nil),         // 15: limpet.v1.LeaseClocksRequest
-	(*LeaseClocksAnswer)(nil),          // 16: limpet.v1.LeaseClocksAnswer
-	(*ReadIndexRequest)(nil),           // 17: limpet.v1.ReadIndexRequest
-	(*ReadIndexAnswer)(nil),            // 18: limpet.v1.ReadIndexAnswer
-	(*NodeStatusRequest)(nil),          // 19: limpet.v1.NodeStatusRequest
-	(*NodeStatusAnswer)(nil),           // 20: limpet.v1.NodeStatusAnswer
-	(*ProgressReport)(nil),             // 21: limpet.v1.ProgressReport
-	(*ProgressAnswer)(nil),             // 22: limpet.v1.ProgressAnswer
-	(*NodeLimit)(nil),                  // 23: limpet.v1.NodeLimit
-	(*ServerHealth)(nil),               // 24: limpet.v1.ServerHealth
-	(*BootstrapRequest)(nil),           // 25: limpet.v1.BootstrapRequest
-	(*BootstrapAnswer)(nil),            // 26: limpet.v1.BootstrapAnswer
-	(*MembershipRequest)(nil),          // 27: limpet.v1.MembershipRequest
-	(*MembershipAnswer)(nil),           // 28: limpet.v1.MembershipAnswer
-	(*ProbeRequest)(nil),               // 29: limpet.v1.ProbeRequest
-	(*ProbeAnswer)(nil),                // 30: limpet.v1.ProbeAnswer
-	(*HistoryRequest)(nil),             // 31: limpet.v1.HistoryRequest
-	(*HistoryAnswer)(nil),              // 32: limpet.v1.HistoryAnswer
-	(*HistoryCopyRequest)(nil),         // 33: limpet.v1.HistoryCopyRequest
-	(*HistoryCopyAnswer)(nil),          // 34: limpet.v1.HistoryCopyAnswer
-	(*HistoryPosition)(nil),            // 35: limpet.v1.HistoryPosition
-	(*HistoryDigest)(nil),              // 36: limpet.v1.HistoryDigest
-	nil,                                // 37: limpet.v1.NodeStatusAnswer.ServersEntry
-	(*HistoryCopyRequest_Digests)(nil), // 38: limpet.v1.HistoryCopyRequest.Digests
-	(*HistoryCopyRequest_Records)(nil), // 39: limpet.v1.HistoryCopyRequest.Records
-	(*ReportWaitsRequest)(nil),         // 40: limpet.v1.ReportWaitsRequest
-	(*ReportWaitsResponse)(nil),        // 41: limpet.v1.ReportWaitsResponse
-	(*NodeStorage)(nil),                // 42: limpet.v1.NodeStorage
+	(*ErasureTurnRequest)(nil),         // 6: limpet.v1.ErasureTurnRequest
+	(*ErasureTurnAnswer)(nil),          // 7: limpet.v1.ErasureTurnAnswer
+	(*PeerTraced)(nil),                 // 8: limpet.v1.PeerTraced
+	(*PeerHello)(nil),                  // 9: limpet.v1.PeerHello
+	(*PeerCommands)(nil),               // 10: limpet.v1.PeerCommands
+	(*PeerRefused)(nil),                // 11: limpet.v1.PeerRefused
+	(*PeerMemory)(nil),                 // 12: limpet.v1.PeerMemory
+	(*PeerVouchers)(nil),               // 13: limpet.v1.PeerVouchers
+	(*Voucher)(nil),                    // 14: limpet.v1.Voucher
+	(*LeaseClocks)(nil),                // 15: limpet.v1.LeaseClocks
+	(*LeaseClock)(nil),                 // 16: limpet.v1.LeaseClock
+	(*LeaseClocksRequest)(nil),         // 17: limpet.v1.LeaseClocksRequest
+	(*LeaseClocksAnswer)(nil),          // 18: limpet.v1.LeaseClocksAnswer
+	(*ReadIndexRequest)(nil),           // 19: limpet.v1.ReadIndexRequest
+	(*ReadIndexAnswer)(nil),            // 20: limpet.v1.ReadIndexAnswer
+	(*NodeStatusRequest)(nil),          // 21: limpet.v1.NodeStatusRequest
+	(*NodeStatusAnswer)(nil),           // 22: limpet.v1.NodeStatusAnswer
+	(*ProgressReport)(nil),             // 23: limpet.v1.ProgressReport
+	(*ProgressAnswer)(nil),             // 24: limpet.v1.ProgressAnswer
+	(*NodeLimit)(nil),                  // 25: limpet.v1.NodeLimit
+	(*ServerHealth)(nil),               // 26: limpet.v1.ServerHealth
+	(*BootstrapRequest)(nil),           // 27: limpet.v1.BootstrapRequest
+	(*BootstrapAnswer)(nil),            // 28: limpet.v1.BootstrapAnswer
+	(*MembershipRequest)(nil),          // 29: limpet.v1.MembershipRequest
+	(*MembershipAnswer)(nil),           // 30: limpet.v1.MembershipAnswer
+	(*ProbeRequest)(nil),               // 31: limpet.v1.ProbeRequest
+	(*ProbeAnswer)(nil),                // 32: limpet.v1.ProbeAnswer
+	(*HistoryRequest)(nil),             // 33: limpet.v1.HistoryRequest
+	(*HistoryAnswer)(nil),              // 34: limpet.v1.HistoryAnswer
+	(*HistoryCopyRequest)(nil),         // 35: limpet.v1.HistoryCopyRequest
+	(*HistoryCopyAnswer)(nil),          // 36: limpet.v1.HistoryCopyAnswer
+	(*HistoryPosition)(nil),            // 37: limpet.v1.HistoryPosition
+	(*HistoryDigest)(nil),              // 38: limpet.v1.HistoryDigest
+	nil,                                // 39: limpet.v1.NodeStatusAnswer.ServersEntry
+	(*HistoryCopyRequest_Digests)(nil), // 40: limpet.v1.HistoryCopyRequest.Digests
+	(*HistoryCopyRequest_Records)(nil), // 41: limpet.v1.HistoryCopyRequest.Records
+	(*ReportWaitsRequest)(nil),         // 42: limpet.v1.ReportWaitsRequest
+	(*ReportWaitsResponse)(nil),        // 43: limpet.v1.ReportWaitsResponse
+	(*NodeStorage)(nil),                // 44: limpet.v1.NodeStorage
 }
 var file_limpet_v1_peer_proto_depIdxs = []int32{
-	7,  // 0: limpet.v1.PeerFrame.hello:type_name -> limpet.v1.PeerHello
-	8,  // 1: limpet.v1.PeerFrame.commands:type_name -> limpet.v1.PeerCommands
-	11, // 2: limpet.v1.PeerFrame.vouchers:type_name -> limpet.v1.PeerVouchers
-	9,  // 3: limpet.v1.PeerFrame.refused:type_name -> limpet.v1.PeerRefused
-	17, // 4: limpet.v1.PeerFrame.read_index_request:type_name -> limpet.v1.ReadIndexRequest
-	18, // 5: limpet.v1.PeerFrame.read_index_answer:type_name -> limpet.v1.ReadIndexAnswer
-	19, // 6: limpet.v1.PeerFrame.node_status_request:type_name -> limpet.v1.NodeStatusRequest
-	20, // 7: limpet.v1.PeerFrame.node_status_answer:type_name -> limpet.v1.NodeStatusAnswer
-	25, // 8: limpet.v1.PeerFrame.bootstrap_request:type_name -> limpet.v1.BootstrapRequest
-	26, // 9: limpet.v1.PeerFrame.bootstrap_answer:type_name -> limpet.v1.BootstrapAnswer
-	27, // 10: limpet.v1.PeerFrame.membership_request:type_name -> limpet.v1.MembershipRequest
-	28, // 11: limpet.v1.PeerFrame.membership_answer:type_name -> limpet.v1.MembershipAnswer
-	29, // 12: limpet.v1.PeerFrame.probe_request:type_name -> limpet.v1.ProbeRequest
-	30, // 13: limpet.v1.PeerFrame.probe_answer:type_name -> limpet.v1.ProbeAnswer
-	31, // 14: limpet.v1.PeerFrame.history_request:type_name -> limpet.v1.HistoryRequest
-	32, // 15: limpet.v1.PeerFrame.history_answer:type_name -> limpet.v1.HistoryAnswer
-	21, // 16: limpet.v1.PeerFrame.progress_report:type_name -> limpet.v1.ProgressReport
-	22, // 17: limpet.v1.PeerFrame.progress_answer:type_name -> limpet.v1.ProgressAnswer
-	33, // 18: limpet.v1.PeerFrame.history_copy_request:type_name -> limpet.v1.HistoryCopyRequest
-	34, // 19: limpet.v1.PeerFrame.history_copy_answer:type_name -> limpet.v1.HistoryCopyAnswer
-	40, // 20: limpet.v1.PeerFrame.waits_request:type_name -> limpet.v1.ReportWaitsRequest
-	41, // 21: limpet.v1.PeerFrame.waits_answer:type_name -> limpet.v1.ReportWaitsResponse
-	15, // 22: limpet.v1.PeerFrame.lease_clocks_request:type_name -> limpet.v1.LeaseClocksRequest
-	16, // 23: limpet.v1.PeerFrame.lease_clocks_answer:type_name -> limpet.v1.LeaseClocksAnswer
-	6,  // 24: limpet.v1.PeerFrame.traced:type_name -> limpet.v1.PeerTraced
-	0,  // 25: limpet.v1.PeerRefused.reason:type_name -> limpet.v1.PeerRefused.Reason
-	10, // 26: limpet.v1.PeerRefused.memory:type_name -> limpet.v1.PeerMemory
-	12, // 27: limpet.v1.PeerVouchers.vouchers:type_name -> limpet.v1.Voucher
-	10, // 28: limpet.v1.PeerVouchers.memory:type_name -> limpet.v1.PeerMemory
-	14, // 29: limpet.v1.LeaseClocks.clocks:type_name -> limpet.v1.LeaseClock
-	13, // 30: limpet.v1.LeaseClocksRequest.store:type_name -> limpet.v1.LeaseClocks
-	13, // 31: limpet.v1.LeaseClocksAnswer.copy:type_name -> limpet.v1.LeaseClocks
-	11, // 32: limpet.v1.LeaseClocksAnswer.heartbeats:type_name -> limpet.v1.PeerVouchers
-	37, // 33: limpet.v1.NodeStatusAnswer.servers:type_name -> limpet.v1.NodeStatusAnswer.ServersEntry
-	24, // 34: limpet.v1.NodeStatusAnswer.health:type_name -> limpet.v1.ServerHealth
-	23, // 35: limpet.v1.NodeStatusAnswer.limits:type_name -> limpet.v1.NodeLimit
-	42, // 36: limpet.v1.NodeStatusAnswer.storage:type_name -> limpet.v1.NodeStorage
-	1,  // 37: limpet.v1.MembershipRequest.action:type_name -> limpet.v1.MembershipRequest.Action
-	2,  // 38: limpet.v1.MembershipAnswer.fault:type_name -> limpet.v1.MembershipAnswer.Fault
-	3,  // 39: limpet.v1.ProbeAnswer.verdict:type_name -> limpet.v1.ProbeAnswer.Verdict
-	35, // 40: limpet.v1.HistoryCopyRequest.before:type_name -> limpet.v1.HistoryPosition
-	38, // 41: limpet.v1.HistoryCopyRequest.digests:type_name -> limpet.v1.HistoryCopyRequest.Digests
-	39, // 42: limpet.v1.HistoryCopyRequest.records:type_name -> limpet.v1.HistoryCopyRequest.Records
-	36, // 43: limpet.v1.HistoryCopyAnswer.digests:type_name -> limpet.v1.HistoryDigest
-	35, // 44: limpet.v1.HistoryCopyAnswer.skipped:type_name -> limpet.v1.HistoryPosition
-	35, // 45: limpet.v1.HistoryCopyAnswer.next:type_name -> limpet.v1.HistoryPosition
-	46, // [46:46] is the sub-list for method output_type
-	46, // [46:46] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	9,  // 0: limpet.v1.PeerFrame.hello:type_name -> limpet.v1.PeerHello
+	10, // 1: limpet.v1.PeerFrame.commands:type_name -> limpet.v1.PeerCommands
+	13, // 2: limpet.v1.PeerFrame.vouchers:type_name -> limpet.v1.PeerVouchers
+	11, // 3: limpet.v1.PeerFrame.refused:type_name -> limpet.v1.PeerRefused
+	19, // 4: limpet.v1.PeerFrame.read_index_request:type_name -> limpet.v1.ReadIndexRequest
+	20, // 5: limpet.v1.PeerFrame.read_index_answer:type_name -> limpet.v1.ReadIndexAnswer
+	21, // 6: limpet.v1.PeerFrame.node_status_request:type_name -> limpet.v1.NodeStatusRequest
+	22, // 7: limpet.v1.PeerFrame.node_status_answer:type_name -> limpet.v1.NodeStatusAnswer
+	27, // 8: limpet.v1.PeerFrame.bootstrap_request:type_name -> limpet.v1.BootstrapRequest
+	28, // 9: limpet.v1.PeerFrame.bootstrap_answer:type_name -> limpet.v1.BootstrapAnswer
+	29, // 10: limpet.v1.PeerFrame.membership_request:type_name -> limpet.v1.MembershipRequest
+	30, // 11: limpet.v1.PeerFrame.membership_answer:type_name -> limpet.v1.MembershipAnswer
+	31, // 12: limpet.v1.PeerFrame.probe_request:type_name -> limpet.v1.ProbeRequest
+	32, // 13: limpet.v1.PeerFrame.probe_answer:type_name -> limpet.v1.ProbeAnswer
+	33, // 14: limpet.v1.PeerFrame.history_request:type_name -> limpet.v1.HistoryRequest
+	34, // 15: limpet.v1.PeerFrame.history_answer:type_name -> limpet.v1.HistoryAnswer
+	23, // 16: limpet.v1.PeerFrame.progress_report:type_name -> limpet.v1.ProgressReport
+	24, // 17: limpet.v1.PeerFrame.progress_answer:type_name -> limpet.v1.ProgressAnswer
+	35, // 18: limpet.v1.PeerFrame.history_copy_request:type_name -> limpet.v1.HistoryCopyRequest
+	36, // 19: limpet.v1.PeerFrame.history_copy_answer:type_name -> limpet.v1.HistoryCopyAnswer
+	42, // 20: limpet.v1.PeerFrame.waits_request:type_name -> limpet.v1.ReportWaitsRequest
+	43, // 21: limpet.v1.PeerFrame.waits_answer:type_name -> limpet.v1.ReportWaitsResponse
+	17, // 22: limpet.v1.PeerFrame.lease_clocks_request:type_name -> limpet.v1.LeaseClocksRequest
+	18, // 23: limpet.v1.PeerFrame.lease_clocks_answer:type_name -> limpet.v1.LeaseClocksAnswer
+	8,  // 24: limpet.v1.PeerFrame.traced:type_name -> limpet.v1.PeerTraced
+	6,  // 25: limpet.v1.PeerFrame.erasure_turn_request:type_name -> limpet.v1.ErasureTurnRequest
+	7,  // 26: limpet.v1.PeerFrame.erasure_turn_answer:type_name -> limpet.v1.ErasureTurnAnswer
+	0,  // 27: limpet.v1.PeerRefused.reason:type_name -> limpet.v1.PeerRefused.Reason
+	12, // 28: limpet.v1.PeerRefused.memory:type_name -> limpet.v1.PeerMemory
+	14, // 29: limpet.v1.PeerVouchers.vouchers:type_name -> limpet.v1.Voucher
+	12, // 30: limpet.v1.PeerVouchers.memory:type_name -> limpet.v1.PeerMemory
+	16, // 31: limpet.v1.LeaseClocks.clocks:type_name -> limpet.v1.LeaseClock
+	15, // 32: limpet.v1.LeaseClocksRequest.store:type_name -> limpet.v1.LeaseClocks
+	15, // 33: limpet.v1.LeaseClocksAnswer.copy:type_name -> limpet.v1.LeaseClocks
+	13, // 34: limpet.v1.LeaseClocksAnswer.heartbeats:type_name -> limpet.v1.PeerVouchers
+	39, // 35: limpet.v1.NodeStatusAnswer.servers:type_name -> limpet.v1.NodeStatusAnswer.ServersEntry
+	26, // 36: limpet.v1.NodeStatusAnswer.health:type_name -> limpet.v1.ServerHealth
+	25, // 37: limpet.v1.NodeStatusAnswer.limits:type_name -> limpet.v1.NodeLimit
+	44, // 38: limpet.v1.NodeStatusAnswer.storage:type_name -> limpet.v1.NodeStorage
+	1,  // 39: limpet.v1.MembershipRequest.action:type_name -> limpet.v1.MembershipRequest.Action
+	2,  // 40: limpet.v1.MembershipAnswer.fault:type_name -> limpet.v1.MembershipAnswer.Fault
+	3,  // 41: limpet.v1.ProbeAnswer.verdict:type_name -> limpet.v1.ProbeAnswer.Verdict
+	37, // 42: limpet.v1.HistoryCopyRequest.before:type_name -> limpet.v1.HistoryPosition
+	40, // 43: limpet.v1.HistoryCopyRequest.digests:type_name -> limpet.v1.HistoryCopyRequest.Digests
+	41, // 44: limpet.v1.HistoryCopyRequest.records:type_name -> limpet.v1.HistoryCopyRequest.Records
+	38, // 45: limpet.v1.HistoryCopyAnswer.digests:type_name -> limpet.v1.HistoryDigest
+	37, // 46: limpet.v1.HistoryCopyAnswer.skipped:type_name -> limpet.v1.HistoryPosition
+	37, // 47: limpet.v1.HistoryCopyAnswer.next:type_name -> limpet.v1.HistoryPosition
+	48, // [48:48] is the sub-list for method output_type
+	48, // [48:48] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_peer_proto_init() }
@@ -3566,9 +3709,11 @@ func file_limpet_v1_peer_proto_init() {
 		(*PeerFrame_LeaseClocksRequest)(nil),
 		(*PeerFrame_LeaseClocksAnswer)(nil),
 		(*PeerFrame_Traced)(nil),
+		(*PeerFrame_ErasureTurnRequest)(nil),
+		(*PeerFrame_ErasureTurnAnswer)(nil),
 	}
-	file_limpet_v1_peer_proto_msgTypes[16].OneofWrappers = []any{}
-	file_limpet_v1_peer_proto_msgTypes[29].OneofWrappers = []any{
+	file_limpet_v1_peer_proto_msgTypes[18].OneofWrappers = []any{}
+	file_limpet_v1_peer_proto_msgTypes[31].OneofWrappers = []any{
 		(*HistoryCopyRequest_Digests_)(nil),
 		(*HistoryCopyRequest_Records_)(nil),
 	}
@@ -3578,7 +3723,7 @@ func file_limpet_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_peer_proto_rawDesc), len(file_limpet_v1_peer_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   36,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

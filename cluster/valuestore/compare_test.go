@@ -1,0 +1,208 @@
+package valuestore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/limpet-dev/limpet/cluster/clustertest"
+)
+
+// breakingConn is the sender's end of a connection that breaks after some bytes.
+type breakingConn struct {
+	net.Conn
+
+	written, limit int
+	onBreak        func() // may be nil
+}
+
+func (c *breakingConn) Write(p []byte) (int, error) {
+	if c.written += len(p); c.written <= c.limit {
+		return c.Conn.Write(p)
+	}
+	if c.onBreak != nil {
+		c.onBreak()
+	}
+	return 0, errors.Join(io.ErrClosedPipe, c.Close())
+}
+
+const noLimit = 1 << 30
+
+// sendPart takes a snapshot, and sends its values until the connection breaks. It returns the number of bytes on the connection.
+func (n *testNode) sendPart(to *testNode, limit int, canCompare bool) int {
+	n.t.Helper()
+	n.snapshot()
+	ours, theirs := net.Pipe()
+	conn := &breakingConn{Conn: ours, limit: limit}
+	var serving sync.WaitGroup
+	serving.Go(func() { to.Serve(theirs, "sender", canCompare) })
+	err := n.Send(n.t.Context(), conn, n.state.ValuesID(), canCompare)
+	if serving.Wait(); (err != nil) != (conn.written > limit) {
+		n.t.Fatalf("got %v after %d of %d bytes", err, conn.written, limit)
+	}
+	return conn.written
+}
+
+// fillMebibytes stores 64 keys for each mebibyte.
+func (n *testNode) fillMebibytes(mebibytes int) {
+	text := clustertest.RandomText(1, 1<<20)
+	for i := range 64 * mebibytes {
+		n.set(numberedKey(i), "f", text[i%64<<14:][:1<<14])
+	}
+}
+
+func (n *testNode) checkInstalled(from *testNode) {
+	n.t.Helper()
+	must(n.t, n.install(from, from.snapshots.copy().kept[0]))
+	if n.checkValues(); slices.Contains(n.directories(), "draft") {
+		n.t.Errorf("got the directories %v", n.directories())
+	}
+}
+
+func TestTransferSendsOnlyWhatTheReceiverLacks(t *testing.T) {
+	const mebibyte = 1 << 20
+	// The sender has 4 MiB, and changes three keys after each of these cases.
+	for name, c := range map[string]struct {
+		before func(from, to *testNode)
+		sent   int // in MiB
+	}{
+		"new node":             {func(_, _ *testNode) {}, 4},
+		"broken transfer":      {func(from, to *testNode) { from.sendPart(to, 3*mebibyte, true) }, 1},
+		"broken older release": {func(from, to *testNode) { from.sendPart(to, 3*mebibyte, false) }, 1},
+		"broken again, before the earlier end": {func(from, to *testNode) {
+			from.sendPart(to, 3*mebibyte, true)
+			from.set(numberedKey(70), "f", clustertest.RandomText(2, mebibyte/4))
+			from.sendPart(to, mebibyte/8, true)
+			from.set(numberedKey(70), "f", "short")
+		}, 1},
+		"no snapshot has followed": {func(from, to *testNode) { from.sendPart(to, noLimit, true) }, 0},
+		"returning node":           {func(from, to *testNode) { must(to.t, to.install(from, from.snapshot())) }, 0},
+		"an hour later": {func(from, to *testNode) {
+			from.sendPart(to, 3*mebibyte, true)
+			time.Sleep(keepReceivedFor + time.Second)
+		}, 4},
+		"erasure": {func(from, to *testNode) {
+			from.sendPart(to, 3*mebibyte, true)
+			if isErased, err := to.Compact(to.t.Context(), func(_, _ int64) error { return nil }); err != nil || !isErased() {
+				to.t.Errorf("the erasure waits for the partial copy, or has failed: %v", err)
+			}
+		}, 4},
+		"restart": {func(from, to *testNode) {
+			from.sendPart(to, 3*mebibyte, true)
+			to.Close()
+			*to = *openNode(to.t, to.fs, to.snapshots)
+		}, 4},
+		"damaged copy": {func(from, to *testNode) {
+			from.sendPart(to, 3*mebibyte, true)
+			for path, content := range readFiles(to.t, to.fs) {
+				content[len(content)/3] ^= 1
+				f, err := to.fs.Create(path, vfs.WriteCategoryUnspecified)
+				must(to.t, err)
+				_, err = f.Write(content)
+				must(to.t, errors.Join(err, f.Close()))
+			}
+		}, 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				from, to := newNode(t), newNode(t)
+				from.fillMebibytes(4)
+				secret := clustertest.RandomText(3, 40)
+				from.set(numberedKey(9), "secret", secret)
+				c.before(from, to)
+				from.remove(numberedKey(9), "secret")
+				from.deleteKey(numberedKey(50))
+				from.appendItem(numberedKey(100), "lines", "1")
+				if sent := from.sendPart(to, noLimit, true); (sent+mebibyte/2)/mebibyte != c.sent {
+					t.Errorf("sent %d kB, want about %d MiB", sent>>10, c.sent)
+				}
+				to.checkInstalled(from)
+				for path, content := range readFiles(t, to.fs) {
+					if strings.Contains(path, livePrefix) && clustertest.ContainsPiece(content, secret) {
+						t.Errorf("%s has the deleted text", path)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestTransferEndsWithTheRightValuesAfterAnyBreaks(t *testing.T) {
+	for seed := range uint64(10) {
+		synctest.Test(t, func(t *testing.T) {
+			r, from, to := rand.New(rand.NewPCG(2, seed)), newNode(t), newNode(t)
+			from.fill("stays")
+			text := clustertest.RandomText(seed, 200<<10)
+			for range 8 {
+				for range r.IntN(30) {
+					switch key := fmt.Sprint(r.IntN(40)); r.IntN(4) {
+					case 0:
+						from.deleteKey(key)
+					case 1:
+						from.appendItem(key, "lines", "1")
+					default:
+						from.set(key, "f", text[:1+r.IntN(len(text))])
+					}
+				}
+				limit := idBytes + r.IntN(1<<20)
+				if from.sendPart(to, limit, r.IntN(4) > 0) <= limit && r.IntN(2) == 0 {
+					to.checkInstalled(from)
+				}
+			}
+			to.checkInstalled(from)
+		})
+	}
+}
+
+func TestNewSenderNeedNotWaitForASilentOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		from, to := newNode(t), newNode(t)
+		from.fillMebibytes(4)
+		from.snapshot()
+		ours, theirs := net.Pipe()
+		ctx, cancel := context.WithCancel(t.Context())
+		var former sync.WaitGroup
+		defer former.Wait()
+		defer cancel()
+		id := from.state.ValuesID()
+		former.Go(func() { to.Serve(theirs, "former leader", true) })
+		former.Go(func() {
+			_ = from.Send(ctx, &breakingConn{Conn: ours, limit: 3 << 20, onBreak: func() { <-ctx.Done() }}, id, true)
+		})
+		time.Sleep(time.Second)
+		from.set("new", "f", "1")
+		began := time.Now()
+		if sent := from.sendPart(to, noLimit, true); sent > 5<<20/4 || time.Since(began) > 50*time.Millisecond {
+			t.Errorf("sent %d kB in %s", sent>>10, time.Since(began))
+		}
+		to.checkInstalled(from)
+	})
+}
+
+func TestContinuedTransferIsQuickAndNeedsRoomForOneCopy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		from, to := newNode(t), newNode(t)
+		from.fillMebibytes(70)
+		from.sendPart(to, 66<<20, true)
+		var most int64
+		to.checkRoom = func(uint64) error { most = max(most, (&smallDisk{node: to}).used()); return nil }
+		from.set("new", "f", "1")
+		began := time.Now()
+		from.sendPart(to, noLimit, true)
+		if took := time.Since(began); most > 68<<20 || took > 350*time.Millisecond {
+			t.Errorf("the tables have taken %d MiB, and the transfer %s", most>>20, took)
+		}
+		to.checkInstalled(from)
+	})
+}
