@@ -77,7 +77,7 @@ class DelayedStarts:
 
 
 class Assignment:
-    """Any thread can create it. `flush` and `next_text` are for the connections' thread, the rest for the user's loop."""
+    """Any thread can create it. `flush` and `next_text` are for the connections' thread, the rest for the user's."""
 
     def __init__(self, link: Link, starts: DelayedStarts, action: Message) -> None:
         self.action = action
