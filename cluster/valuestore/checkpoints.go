@@ -291,6 +291,13 @@ func (s *Store) openWritable(dir string, id state.ValuesID, r role) (*database, 
 	return db, nil
 }
 
+// moveToDraft moves a file into the draft directory dir, under a name that includes its former directory. It needs no sync, because
+// a start deletes all drafts.
+func (s *Store) moveToDraft(file, dir string) (path string, err error) {
+	path = s.fs.PathJoin(dir, s.fs.PathBase(s.fs.PathDir(file))+"-"+s.fs.PathBase(file))
+	return path, s.fs.Rename(file, path)
+}
+
 // createDir creates a directory in the store's directory, and the store's directory too.
 func (s *Store) createDir(dir string) error {
 	if err := s.fs.MkdirAll(dir, 0o700); err != nil {

@@ -110,11 +110,9 @@ func (p *partialCopy) addTables(tables []receivedTable) {
 	if p == nil || len(tables) == 0 || p.store.createDir(p.dir) != nil {
 		return
 	}
-	fs := p.store.fs
 	var moved []receivedTable
 	for _, t := range tables {
-		path := fs.PathJoin(p.dir, fs.PathBase(fs.PathDir(t.path))+"-"+fs.PathBase(t.path))
-		if fs.Rename(t.path, path) == nil {
+		if path, err := p.store.moveToDraft(t.path, p.dir); err == nil {
 			moved = append(moved, receivedTable{path, t.lastKey})
 		}
 	}
@@ -154,6 +152,8 @@ func (p *partialCopy) rowsWith(own *database) func(rowVisitor) error {
 }
 
 // scanTable passes the rows of a received table to visit, beginning at the key from.
+//
+//nolint:contextcheck,nolintlint // visit ends the scan
 func (s *Store) scanTable(path string, from []byte, visit rowVisitor) (err error) {
 	file, err := s.fs.Open(path)
 	if err != nil {
