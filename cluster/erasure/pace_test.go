@@ -97,6 +97,20 @@ func (c *fakeCluster) setWorking(name string, isWorking bool) {
 	}
 }
 
+// setStore sets the size of the values in the node's state, and the deadline.
+func (n *fakeNode) setStore(gigabytes int64, deadline time.Duration) {
+	s := state.New()
+	s.SetClusterID("c")
+	s.SetLevel(state.NewestLevel)
+	s.SetSettings(settings.Settings{Disk: settings.Disk{EraseWithin: deadline}})
+	for i := range int(gigabytes) {
+		s.SetStoredKey(&state.StoredKey{ID: state.NewKeyID("tenant", "chat", strings.Repeat("k", i+1)), Version: "v", Values: []state.StoredField{
+			{Name: "f", Disk: state.DiskParts{Count: 1, Bytes: 1e9, Sum: 1}},
+		}})
+	}
+	n.locked(func() { n.view = s.View })
+}
+
 func sleep(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d):
@@ -127,10 +141,10 @@ func TestNodesTakeTurnsUnlessTheDeadlineIsInDanger(t *testing.T) {
 			c.change(func() { c.silent = "" })
 		}), "b c a b"},
 		"the first node is slow": {5, func(c *fakeCluster) { c.change(func() { c.nodes["b"].diskRate = 1e6 }) }, "b abc b"},
-		"a low disk": {5, during(time.Minute, func(c *fakeCluster) {
+		"a low disk": {5, during(time.Minute+time.Second/2, func(c *fakeCluster) { // not at the instant of a tick
 			n := c.nodes["a"]
 			n.locked(func() { n.free, n.deleted = 2, 900 })
-		}), "b ab a ab ac c"},
+		}), "b ab a b c a"}, // a frees its space at once, and its round then waits again
 		"a large store": {1000, func(*fakeCluster) {}, "abc"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -141,6 +155,7 @@ func TestNodesTakeTurnsUnlessTheDeadlineIsInDanger(t *testing.T) {
 				}
 				time.Sleep(2*interval + time.Minute)
 				for _, n := range cluster.nodes {
+					n.setStore(c.gigabytes, deadline)
 					n.locked(func() { n.slices = c.gigabytes })
 				}
 				c.disturb(cluster)
@@ -217,18 +232,7 @@ func TestShorterDeadlineLeavesTimeForTurns(t *testing.T) {
 func TestCheckOfALargeStoreDelaysNoRound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startFakeNode(t)
-		n.locked(func() {
-			s := state.New()
-			s.SetClusterID("c")
-			s.SetLevel(state.NewestLevel)
-			s.SetSettings(settings.Settings{Disk: settings.Disk{EraseWithin: 3 * time.Hour}})
-			for i := range 1000 { // a terabyte, which takes over four hours at the usual rate
-				s.SetStoredKey(&state.StoredKey{ID: state.NewKeyID("tenant", "chat", strings.Repeat("k", i+1)), Version: "v", Values: []state.StoredField{
-					{Name: "f", Disk: state.DiskParts{Count: 1, Bytes: 1e9, Sum: 1}},
-				}})
-			}
-			n.view = s.View
-		})
+		n.setStore(1000, 3*time.Hour) // over four hours at the usual rate
 		for range 30 * 6 {
 			time.Sleep(10 * time.Minute)
 			if _, isOverdue := n.eraser.Status(); isOverdue {

@@ -168,6 +168,8 @@ type rowReceiver struct {
 }
 
 // newRowReceiver begins to offer the rows that source passes to its visitor. id is the values of the transfer.
+//
+//nolint:contextcheck,nolintlint // close ends the offers
 func newRowReceiver(conn net.Conn, id state.ValuesID, source func(rowVisitor) error) *rowReceiver {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
