@@ -163,7 +163,9 @@ func (d *database) chooseSlice(from []byte) (slice, error) {
 	if string(from) == idRow {
 		next.end = []byte(afterIDRow)
 	} else {
-		for ; len(bottom) > 0 && hasNoDeletions(&bottom[0]) && bytes.Compare(bottom[0].Largest.UserKey, firstChanged) < 0; bottom = bottom[1:] {
+		// The last table stays in the slice, where it costs no rewrite. pebble compacts a range only down to the lowest level that has a
+		// table in it at first, and its own compactions could move an overwritten value below that level meanwhile.
+		for ; len(bottom) > 1 && hasNoDeletions(&bottom[0]) && bytes.Compare(bottom[0].Largest.UserKey, firstChanged) < 0; bottom = bottom[1:] {
 			next.from = successor(bottom[0].Largest.UserKey)
 		}
 	}

@@ -3,11 +3,13 @@ package valuestore
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/limpet-dev/limpet/cluster/clustertest"
@@ -133,5 +135,61 @@ func TestCompactionOfChangedSlicesErasesEverything(t *testing.T) {
 			}
 		}
 		n.checkValues()
+	})
+}
+
+// The ends of slices are derived from the last rows of tables, and cutAt writes them.
+func TestCompactionErasesTheNamesAtTheEndsOfTables(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t)
+		n.diskSpace = func() (free, size uint64) { return smallDiskBytes, smallDiskBytes }
+		text := clustertest.RandomText(1, 64<<10)
+		for i := range manyKeys / 2 {
+			n.set(numberedKey(i), clustertest.RandomText(uint64(100+i), 12), text)
+			synctest.Wait()
+		}
+		must(t, n.compactWithSnapshots())
+		for round := range 4 {
+			levels, err := n.live.Load().SSTables()
+			must(t, err)
+			var secrets []string
+			for _, table := range levels[bottomLevel] {
+				if key, field, index := parseRowKey(table.Largest.UserKey); index >= 0 && field != "g" {
+					secrets = append(secrets, field)
+					n.remove(key.Key(), field)
+				}
+			}
+			_, err = n.Compact(t.Context(), func(_, _ int64) error {
+				n.set("0", "g", "during")
+				n.set("zzzzz", "g", "during")
+				return n.trySnapshot()
+			})
+			must(t, err)
+			n.snapshot()
+			n.snapshot()
+			synctest.Wait()
+			for path, content := range readFiles(t, n.fs) {
+				for _, secret := range secrets {
+					if strings.Contains(string(content), secret) {
+						t.Errorf("round %d: %s has a deleted name", round, path)
+					}
+				}
+			}
+		}
+	})
+}
+
+// pebble compacts a range only down to the lowest level that had a table in it at the beginning. Its own compactions can move an old
+// value below that level meanwhile, so each slice must include a table at the bottom.
+func TestCompactionMovesRowsAfterTheLastTableToTheBottom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, _ := newNodeWithManyTables(t)
+		n.set(numberedKey(manyKeys), "f", "1")
+		must(t, n.compactWithSnapshots())
+		levels, err := n.live.Load().SSTables(pebble.WithKeyRangeFilter([]byte(valueRows), []byte(afterValues)))
+		must(t, err)
+		if upper := slices.Concat(levels[:bottomLevel]...); len(upper) > 0 {
+			t.Errorf("got %d tables above the bottom, want none", len(upper))
+		}
 	})
 }
