@@ -206,3 +206,20 @@ func TestContinuedTransferIsQuickAndNeedsRoomForOneCopy(t *testing.T) {
 		to.checkInstalled(from)
 	})
 }
+
+// A node can catch up from the next leader's log instead. Its partial copy must not take the room that a compaction needs.
+func TestCompactionBeginsByDeletingThePartialCopy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		from, to := newNode(t), newNode(t)
+		from.fillMebibytes(2)
+		to.fill("a")
+		from.sendPart(to, 1<<20, true)
+		_, err := to.Compact(t.Context(), func(_, _ int64) error {
+			if slices.Contains(to.directories(), "draft") {
+				return errors.New("the partial copy still exists")
+			}
+			return nil
+		})
+		must(t, err)
+	})
+}

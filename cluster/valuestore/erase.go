@@ -38,6 +38,8 @@ const (
 //
 // Checkpoints and readers keep the old files. The returned function reports whether the last of them is gone.
 func (s *Store) Compact(ctx context.Context, beforeSlice func(bytes, remaining int64) error) (isErased func() bool, err error) {
+	// A node that has caught up needs no partial copy, and the slices may need its room.
+	s.dropPartialCopy()
 	if err := s.useLive(ctx, func(db *database) error { return db.flush(ctx) }); err != nil { // chooseSlice sees only tables
 		return nil, err
 	}
@@ -77,7 +79,7 @@ func (s *Store) Compact(ctx context.Context, beforeSlice func(bytes, remaining i
 	if skipped > 0 {
 		return nil, errCompactionLacksRoom
 	}
-	s.dropPartialCopy() // a node that has caught up needs none, and the erasure would wait for it
+	s.dropPartialCopy() // isErased would wait for a copy that has arrived meanwhile
 	x := &s.files
 	var lastOld uint64
 	if err := s.startTask(func(view state.View) error {
