@@ -11,6 +11,7 @@ import (
 	"io"
 	"net"
 	"strings"
+	"sync/atomic"
 
 	"github.com/klauspost/compress/s2"
 
@@ -38,8 +39,9 @@ const (
 	offerFormat = offerPrefix + "%x %d %x"
 	// pieceBytes is the length from which a piece ends. One changed row makes the sender send its whole piece.
 	pieceBytes = 64 << 10
-	// maxOpenOffers limits the pieces that the receiver keeps in memory until the sender has decided.
-	maxOpenOffers = 32
+	// maxOpenOffers and maxOpenBytes limit the pieces that the receiver keeps in memory until the sender has decided. A row can have
+	// many megabytes, and the last piece may exceed maxOpenBytes.
+	maxOpenOffers, maxOpenBytes = 32, 8 << 20
 	// maxComparedPerSecond limits how fast both nodes read their rows. Only the rows that are sent count for maxBytesPerSecond.
 	maxComparedPerSecond = 4 * maxBytesPerSecond
 )
@@ -157,8 +159,10 @@ func (s *rowSender) close() error {
 
 // rowReceiver offers a node's own rows, and reads the stream of rows that results from the sender's instructions.
 type rowReceiver struct {
-	in     *bufio.Reader
-	pieces chan []byte // of the open offers
+	in        *bufio.Reader
+	pieces    chan []byte   // of the open offers
+	openBytes atomic.Int64  // size of pieces
+	decided   chan struct{} // full after openBytes has fallen
 	// close ends the offers, and waits until the connection is free for the last answer.
 	close func()
 
@@ -173,7 +177,7 @@ type rowReceiver struct {
 func newRowReceiver(conn net.Conn, id state.ValuesID, source func(rowVisitor) error) *rowReceiver {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
-	r := &rowReceiver{pieces: make(chan []byte, maxOpenOffers), close: func() { cancel(); <-ended }}
+	r := &rowReceiver{pieces: make(chan []byte, maxOpenOffers), decided: make(chan struct{}, 1), close: func() { cancel(); <-ended }}
 	go func() {
 		defer close(ended)
 		if r.offerRows(ctx, conn, id, source); ctx.Err() == nil {
@@ -192,6 +196,14 @@ func (r *rowReceiver) offerRows(ctx context.Context, conn net.Conn, id state.Val
 		if len(line) > maxAnswerBytes {
 			return io.ErrShortBuffer
 		}
+		for r.openBytes.Load() >= maxOpenBytes {
+			select {
+			case <-r.decided:
+			case <-ctx.Done():
+				return context.Cause(ctx)
+			}
+		}
+		r.openBytes.Add(int64(len(piece)))
 		select {
 		case r.pieces <- piece:
 		case <-ctx.Done():
@@ -244,10 +256,21 @@ func (r *rowReceiver) readInstruction() error {
 	case len(r.pieces) == 0 || instruction != keepOffer && instruction != skipOffer: // a piece is queued before its offer is written
 		err = fmt.Errorf("%w: the sender's instruction %q is invalid", state.ErrWrongValues, instruction)
 	case instruction == keepOffer:
-		r.kept = <-r.pieces
+		r.kept = r.takePiece()
 		r.reusedBytes += int64(len(r.kept))
 	default:
-		<-r.pieces
+		r.takePiece()
 	}
 	return err
+}
+
+// takePiece closes the oldest open offer, and returns its rows.
+func (r *rowReceiver) takePiece() []byte {
+	piece := <-r.pieces
+	r.openBytes.Add(-int64(len(piece)))
+	select {
+	case r.decided <- struct{}{}:
+	default:
+	}
+	return piece
 }

@@ -223,3 +223,28 @@ func TestCompactionBeginsByDeletingThePartialCopy(t *testing.T) {
 		must(t, err)
 	})
 }
+
+func TestOpenOffersOfLargeRowsNeedLittleMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		from, to := newNode(t), newNode(t)
+		text := strings.Repeat("x", maxOpenBytes/2)
+		for i := range 5 {
+			from.set(numberedKey(i), "f", text)
+		}
+		must(t, to.install(from, from.snapshot()))
+
+		ours, theirs := net.Pipe()
+		var offers []byte
+		var reading sync.WaitGroup
+		reading.Go(func() { offers, _ = io.ReadAll(theirs) }) // a sender that never decides
+		time.AfterFunc(time.Second, func() { _ = theirs.Close() })
+		newRowReceiver(ours, to.state.ValuesID(), (*partialCopy)(nil).rowsWith(to.live.Load())).close()
+		if reading.Wait(); strings.Count(string(offers), offerPrefix) != 2 {
+			t.Errorf("got the lines %q, want two offers", offers)
+		}
+
+		from.set("new", "f", "1")
+		from.sendPart(to, noLimit, true) // each decision makes room for the next offer
+		to.checkInstalled(from)
+	})
+}
