@@ -388,6 +388,14 @@ func (s *durableStream) checkLife() {
 	}
 }
 
+// isRestarting reports whether restart is working on an attempt.
+func (s *durableStream) isRestarting(i *invocation) bool {
+	s.life.mu.Lock()
+	defer s.life.mu.Unlock()
+	d := s.life.doubts[i.task]
+	return d != nil && d.restarting && d.attempt == i.attempt
+}
+
 // restart evicts an attempt in doubt in the background, so that the task is queued at once, and stops its function. It
 // tries until the stream ends. The caller must hold life.mu.
 func (s *durableStream) restart(task state.TaskRunID, d *doubt, reason string) {

@@ -365,7 +365,9 @@ func (s *durableStream) sendResults(id state.TaskRunID) {
 			// The worker has asked for the eviction since the check above.
 			return
 		}
-		s.sendStop(i, "a later attempt of the task has replaced this one")
+		if !s.isRestarting(i) { // a restart sends the stop itself, after its answer to the eviction
+			s.sendStop(i, "a later attempt of the task has replaced this one")
+		}
 		s.forget(i)
 		return
 	}
