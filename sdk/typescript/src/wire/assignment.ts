@@ -71,6 +71,7 @@ export class Assignment implements TextSource {
 
   /** flush waits until the cluster has accepted or refused all text. */
   async flush(): Promise<void> {
+    if (!this.#sending) return;
     this.#flushes++;
     this.link.texts.leave(this);
     while (this.#sending) await this.#sending;
