@@ -176,7 +176,7 @@ measure: ## run one measurement: NAME=sdks; without NAME, list them
 	go build -o $(CACHE)/bin/measure ./bench/measure
 	exec $(CACHE)/bin/measure -install "$(NAME)" $(ARGS)
 
-peer-bench: ## compare with Restate, NATS JetStream and nginx (Linux; 37 min)
+peer-bench: ## compare with Restate, NATS JetStream and nginx (Linux; 50 min)
 	$(MAKE) measure NAME=peers
 	$(if $(ARGS),,$(MAKE) measure NAME=ports)
 

@@ -40,7 +40,7 @@ func measurements() []measurement {
 	return []measurement{
 		{"workloads", "the workloads of limpet bench, into bench/results (10 min)", "", measureWorkloads},
 		{"release", `runs per second beside a release: ARGS="-release 0.1.0"`, "", measureBesideRelease},
-		{"peers", "calls beside Restate and NATS JetStream (35 min)", "peers", measurePeers},
+		{"peers", "calls beside Restate and NATS JetStream (50 min)", "peers", measurePeers},
 		{"ports", "requests to a port, beside two nginx proxies (2 min)", "nginx=nginx-light", measurePorts},
 		{"sdks", "runs and calls with the Python and TypeScript SDKs (2 min)", "libraries", measureSDKs},
 		{"stored", "stored classes: calls, timers, large states (30 min, 45 GB)", "libraries", measureStored},

@@ -39,7 +39,11 @@ func (t *turn) startLimpetAnswers(ctx context.Context) (Answer, Call, error) {
 
 // startLimpetNodes returns a new cluster, and the HTTP addresses of its nodes.
 func (t *turn) startLimpetNodes(ctx context.Context) (cluster *testbed.Cluster, urls []string, err error) {
-	if cluster, err = t.StartCluster(ctx, &devcluster.Cluster{}); err != nil {
+	settings := &devcluster.Cluster{}
+	if t.system == baseline {
+		settings.Program = testbed.Abs(t.baseline)
+	}
+	if cluster, err = t.StartCluster(ctx, settings); err != nil {
 		return nil, nil, err
 	}
 	for n := range nodes {

@@ -24,6 +24,7 @@ type options struct {
 	rounds           int
 	warmup, duration time.Duration
 	syncDelay        time.Duration
+	baseline         string // a program, or empty
 }
 
 // parseOptions reads the command line. After an unknown flag, it writes all flags to usage. For -help, it then returns
@@ -43,6 +44,7 @@ func parseOptions(args []string, usage io.Writer) (*options, error) {
 	flags.DurationVar(&o.warmup, "warmup", 30*time.Second, "minimum duration of the warm-up after each start; it also lasts until each key was called")
 	flags.DurationVar(&o.duration, "duration", 4*time.Second, "duration of each measurement")
 	flags.DurationVar(&o.syncDelay, "sync-delay", 0, "time to add to each sync of each system, as on a slower disk")
+	flags.StringVar(&o.baseline, "baseline", "", "also measure the nodes of this other limpet program, with the libraries of the work tree")
 	keys := flags.Int("keys", 0, "number of keys (default 10000, and 1000 for stored classes and steps)")
 	pathList := flags.String("paths", strings.Join(pathNames, ","), "comma-separated paths to measure")
 	systemList := flags.String("systems", strings.Join(systemNames, ","), "comma-separated systems to measure")
@@ -75,6 +77,11 @@ func parseOptions(args []string, usage io.Writer) (*options, error) {
 	}
 	if o.paths = selectPaths(paths, systems, *keys, loads); len(o.paths) == 0 {
 		return nil, &bench.OptionError{Option: "paths", Got: *pathList, Want: "a list with a path of the systems: jetstream has only go and streams, and restate lacks streams"}
+	}
+	for i := range o.paths {
+		if o.baseline != "" {
+			o.paths[i].systems = append(o.paths[i].systems, baseline)
+		}
 	}
 	return o, nil
 }

@@ -53,6 +53,13 @@ func TestFlagsSelectPathsSystemsAndLoads(t *testing.T) {
 	}
 }
 
+func TestBaselineJoinsEachPath(t *testing.T) {
+	o, err := parseOptions(strings.Fields("-paths python -systems limpet -baseline old/limpet"), io.Discard)
+	if err != nil || !slices.Equal(systemsOf(o.paths), []string{limpet, baseline}) {
+		t.Errorf("got the options %+v and the error %v", o, err)
+	}
+}
+
 func TestTheOrderOfSystemsAlternates(t *testing.T) {
 	systems := allSystems()
 	for round, want := range []string{"Limpet Restate JetStream", "JetStream Restate Limpet", "Limpet Restate JetStream"} {

@@ -13,6 +13,8 @@ const (
 	limpet    = "Limpet"
 	restate   = "Restate"
 	jetStream = "JetStream"
+	// baseline is another build of Limpet, which only the flag -baseline adds.
+	baseline = "Baseline"
 )
 
 // Languages of workers.

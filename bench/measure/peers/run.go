@@ -78,7 +78,7 @@ func measureRounds(ctx context.Context, o *options, sdks SDKs, measured results,
 // describeSetting returns a paragraph with the machine, the versions of the selected systems, and the options. It fails
 // if the program of a system doesn't run.
 func describeSetting(ctx context.Context, o *options) (string, error) {
-	programs := map[string]string{limpet: testbed.Program(), restate: restateServer, jetStream: natsServer}
+	programs := map[string]string{limpet: testbed.Program(), restate: restateServer, jetStream: natsServer, baseline: o.baseline}
 	var versions []string
 	for _, system := range systemsOf(o.paths) {
 		version, err := exec.CommandContext(ctx, programs[system], "--version").Output()
@@ -96,7 +96,7 @@ func describeSetting(ctx context.Context, o *options) (string, error) {
 
 // systemsOf returns the systems that have at least one of the paths.
 func systemsOf(paths []path) []string {
-	return slices.DeleteFunc(allSystems(), func(system string) bool {
+	return slices.DeleteFunc(append(allSystems(), baseline), func(system string) bool {
 		return !slices.ContainsFunc(paths, func(p path) bool { return slices.Contains(p.systems, system) })
 	})
 }
