@@ -1,6 +1,7 @@
 // A worker sends the text of its attempts in rounds.
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
+import { Attempt } from '../dist/cluster/executor.js';
 import { Assignment } from '../dist/wire/assignment.js';
 import { RpcError } from '../dist/wire/connection.js';
 import { decode } from '../dist/wire/protobuf.js';
@@ -66,4 +67,19 @@ test('a large round is split, and the next one follows after 80 ms', async (t) =
   const requests = await play(t, ['a 10 b', ...Array(60).fill(`a 20${' b'.repeat(20)} 60 c`)]);
   const sizes = requests.slice(62).map((request) => `${Number.parseInt(request, 10)}:${request.split('+').length}`);
   assert.deepEqual(sizes, ['50:50', '50:10', '130:60']);
+});
+
+test('a method that only streams lets the event loop run after every second chunk', async () => {
+  const nodes = { callQuickly: async () => {} };
+  const texts = new TextRounds(async () => {});
+  const link = { nodes, texts, reportStartIfBlocked() {}, sendLater() {}, report() {} };
+  const attempt = new Attempt({ link } as Loose, {} as Loose, {} as Loose);
+  for (const word of 'abc') await attempt.stream(word).then(settle);
+  let [turns, isStreaming] = [0, true];
+  const count = () => isStreaming && ++turns && setImmediate(count);
+  setImmediate(count);
+  for (let i = 0; i < 100; i++) await attempt.stream('word');
+  isStreaming = false;
+  assert.ok(turns >= 50, `the event loop has run ${turns} times`);
+  await attempt.assignment.flush();
 });

@@ -37,6 +37,21 @@ import { workflowName } from './workflows.js';
 const maxUnconfirmedLength = 1 << 20;
 const freeRunPriority = 3;
 
+let loopTurn = 0;
+let isCountingTurn = false;
+
+/** currentLoopTurn returns the same number until the event loop has run. */
+function currentLoopTurn(): number {
+  if (!isCountingTurn) {
+    isCountingTurn = true;
+    setImmediate(() => {
+      isCountingTurn = false;
+      loopTurn++;
+    });
+  }
+  return loopTurn;
+}
+
 /** Handler maps an action to a method, or to the free run of the class. */
 export interface Handler {
   readonly space: string;
@@ -58,6 +73,7 @@ export class Attempt implements Task {
   #context: Context<unknown> | undefined;
   #controller: AbortController | undefined;
   #unconfirmed = 0;
+  #loopTurn = -1;
 
   constructor(
     private readonly executor: Executor,
@@ -133,10 +149,12 @@ export class Attempt implements Task {
     if (this.signal.aborted) return;
     if (text) this.assignment.addText(text, isJson);
     this.#unconfirmed += Math.max(text.length, maxUnconfirmedLength / 1000);
-    // The text leaves only when the event loop runs, and a loop that only streams must not starve the other keys.
-    await (this.#unconfirmed >= maxUnconfirmedLength || this.assignment.textError
-      ? this.#confirmText()
-      : yieldToLoop());
+    if (this.#unconfirmed >= maxUnconfirmedLength || this.assignment.textError) return this.#confirmText();
+    // Text leaves only when the event loop runs, and a loop that only streams must not starve the other keys. Neither
+    // matters if the text waits for a round, and the event loop has run since the previous chunk.
+    const previousTurn = this.#loopTurn;
+    this.#loopTurn = currentLoopTurn();
+    if (this.#loopTurn === previousTurn || !this.assignment.waitsForRound) await yieldToLoop();
   }
 
   dropText(): void {

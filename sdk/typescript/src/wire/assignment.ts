@@ -52,6 +52,10 @@ export class Assignment implements TextSource {
     return this.attempt.signal;
   }
 
+  get waitsForRound(): boolean {
+    return this.link.texts.has(this);
+  }
+
   takeIndex(): number {
     return this.#nextIndex++;
   }

@@ -46,6 +46,10 @@ export class TextRounds {
     return undefined;
   }
 
+  has(source: TextSource): boolean {
+    return this.#waiting.has(source);
+  }
+
   /** leave ends the wait of an attempt, unless its text is on its way. */
   leave(source: TextSource): void {
     this.#waiting.get(source)?.(0);
