@@ -8,12 +8,12 @@ import (
 // `measure peers` starts the program in a network namespace that has only loopback. At each start, Restate asks GitHub for
 // its latest release, even with telemetry off, and no setting prevents that. In the namespace, all ports are free too.
 
-// Ports of the peers. Nodes use the first port, and the two after it.
+// Ports of the peers. Nodes use the first port, and the two after it. Limpet's nodes begin at 20000.
 const (
-	clientPort  = 20000
-	clusterPort = 20010
-	adminPort   = 20020
-	workerPort  = 20030
+	clientPort  = 19000
+	clusterPort = 19010
+	adminPort   = 19020
+	workerPort  = 19030
 )
 
 // checkIsolation returns an error if this process could reach another machine.
