@@ -58,8 +58,8 @@ class TextRounds:
         if not self._is_running:
             self._plan_round(0)
             return 0
-        stored = self._waiting[source] = asyncio.get_running_loop().create_future()
-        return await stored
+        self._waiting[source] = asyncio.get_running_loop().create_future()
+        return await self._waiting[source]
 
     def leave(self, source: TextSource) -> None:
         """Ends the wait of an attempt, unless its text is on its way."""
