@@ -297,13 +297,20 @@ func TestTransferContinuesAfterAnElection(t *testing.T) {
 				time.Sleep(3 * time.Second)
 				b.kill("node-3")
 				b.deleteData("node-3")
-				leader, reused := b.leader(), atomic.Bool{}
+				leader, reused, tables := b.leader(), atomic.Bool{}, atomic.Int32{}
 				disks.set("node-3", func(op errorfs.Op) error {
 					isReceived := strings.Contains(filepath.Base(op.Path), "received-")
 					if isReceived && op.Kind == errorfs.OpFileWrite {
 						time.Sleep(100 * time.Millisecond)
 					}
-					if isReceived && op.Kind == errorfs.OpFileReadAt && strings.HasPrefix(filepath.Base(op.Path), "draft-") {
+					if isReceived && op.Kind == errorfs.OpCreate {
+						tables.Add(1)
+					}
+					isPartialCopy := isReceived && strings.HasPrefix(filepath.Base(op.Path), "draft-")
+					// If the crashed leader wins again, its first transfer goes on with the rows that the network has buffered, and
+					// ends in a checkpoint. The second transfer, which creates the second table, must then read this checkpoint.
+					isFirstCheckpoint := tables.Load() == 2 && strings.HasPrefix(filepath.Base(filepath.Dir(op.Path)), "checkpoint-")
+					if op.Kind == errorfs.OpFileReadAt && (isPartialCopy || isFirstCheckpoint) {
 						reused.Store(true)
 					}
 					return nil

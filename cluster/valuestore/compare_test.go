@@ -165,29 +165,32 @@ func TestTransferEndsWithTheRightValuesAfterAnyBreaks(t *testing.T) {
 	}
 }
 
-func TestNewSenderNeedNotWaitForASilentOne(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		from, to := newNode(t), newNode(t)
-		from.fillMebibytes(4)
-		from.snapshot()
-		ours, theirs := net.Pipe()
-		ctx, cancel := context.WithCancel(t.Context())
-		var former sync.WaitGroup
-		defer former.Wait()
-		defer cancel()
-		id := from.state.ValuesID()
-		former.Go(func() { to.Serve(theirs, "former leader", true) })
-		former.Go(func() {
-			_ = from.Send(ctx, &breakingConn{Conn: ours, limit: 3 << 20, onBreak: func() { <-ctx.Done() }}, id, true)
+func TestNewSenderContinuesTheTransferOfASilentOne(t *testing.T) {
+	// The new sender has the name "sender". With the same name, the earlier transfer could still be alive.
+	for name, wait := range map[string]time.Duration{"former leader": 0, "sender": 10 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			from, to := newNode(t), newNode(t)
+			from.fillMebibytes(4)
+			from.snapshot()
+			ours, theirs := net.Pipe()
+			ctx, cancel := context.WithCancel(t.Context())
+			var former sync.WaitGroup
+			defer former.Wait()
+			defer cancel()
+			id := from.state.ValuesID()
+			former.Go(func() { to.Serve(theirs, name, true) })
+			former.Go(func() {
+				_ = from.Send(ctx, &breakingConn{Conn: ours, limit: 3 << 20, onBreak: func() { <-ctx.Done() }}, id, true)
+			})
+			time.Sleep(time.Second)
+			from.set("new", "f", "1")
+			began := time.Now()
+			if sent := from.sendPart(to, noLimit, true); sent > 5<<20/4 || (time.Since(began)-wait).Abs() > 50*time.Millisecond {
+				t.Errorf("sent %d kB in %s", sent>>10, time.Since(began))
+			}
+			to.checkInstalled(from)
 		})
-		time.Sleep(time.Second)
-		from.set("new", "f", "1")
-		began := time.Now()
-		if sent := from.sendPart(to, noLimit, true); sent > 5<<20/4 || time.Since(began) > 50*time.Millisecond {
-			t.Errorf("sent %d kB in %s", sent>>10, time.Since(began))
-		}
-		to.checkInstalled(from)
-	})
+	}
 }
 
 func TestContinuedTransferIsQuickAndNeedsRoomForOneCopy(t *testing.T) {

@@ -4,9 +4,10 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"io"
+	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/sstable"
@@ -27,9 +28,40 @@ type inboundTransfers struct {
 
 type inboundTransfer struct {
 	from      string
-	conn      io.Closer
+	conn      *watchedConn
 	ended     chan struct{}
 	isDropped bool // whether its tables must not stay; guarded by inboundTransfers.mu
+}
+
+// awaitEnd reports whether the transfer has ended within maxHandoverTime.
+func (t *inboundTransfer) awaitEnd() bool {
+	select {
+	case <-t.ended:
+		return true
+	case <-time.After(maxHandoverTime):
+		return false
+	}
+}
+
+// watchedConn records for how long a read has been waiting for the sender.
+type watchedConn struct {
+	net.Conn
+
+	readBegan atomic.Pointer[time.Time] // nil between two reads
+}
+
+func (c *watchedConn) Read(p []byte) (int, error) {
+	c.readBegan.Store(new(time.Now()))
+	defer c.readBegan.Store(nil)
+	return c.Conn.Read(p)
+}
+
+// silence returns the duration of the current read, or 0 without one.
+func (c *watchedConn) silence() time.Duration {
+	if began := c.readBegan.Load(); began != nil {
+		return time.Since(*began)
+	}
+	return 0
 }
 
 // partialCopy contains the first rows of some values. Later tables can come from earlier transfers, and can overlap the tables
@@ -44,7 +76,7 @@ type partialCopy struct {
 
 // beginTransfer returns the partial copy for a transfer on conn. The caller must call end, which keeps the copy unless the transfer
 // is complete. The copy is nil if another transfer keeps using it.
-func (s *Store) beginTransfer(conn io.Closer, from string) (_ *partialCopy, end func(isComplete bool)) {
+func (s *Store) beginTransfer(conn *watchedConn, from string) (_ *partialCopy, end func(isComplete bool)) {
 	x := &s.inbound
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -54,9 +86,10 @@ func (s *Store) beginTransfer(conn io.Closer, from string) (_ *partialCopy, end 
 		if earlier.from != from {
 			_ = earlier.conn.Close()
 		}
-		select {
-		case <-earlier.ended:
-		case <-time.After(maxHandoverTime):
+		// One leader can send twice at a time, for a snapshot and for a restore. But it can also have crashed, and lead again.
+		if !earlier.awaitEnd() && earlier.conn.silence() >= maxHandoverTime/2 {
+			_ = earlier.conn.Close()
+			earlier.awaitEnd()
 		}
 		x.mu.Lock()
 	}

@@ -225,7 +225,7 @@ func (n *testNode) sendTo(ctx context.Context, other *testNode, id state.ValuesI
 	ours, theirs := net.Pipe()
 	var serving sync.WaitGroup
 	defer serving.Wait()
-	serving.Go(func() { other.Serve(theirs, "sender", true) }) //nolint:contextcheck // the end of the connection stops the receiver
+	serving.Go(func() { other.Serve(theirs, "sender", true) })
 	return n.Send(ctx, ours, id, true)
 }
 

@@ -239,7 +239,8 @@ func (s *Store) Serve(conn net.Conn, from string, canCompare bool) {
 
 // receiveTransfer creates the checkpoint with the values id from the rows of a sender, unless it exists. If the connection breaks,
 // the rows stay for the next transfer.
-func (s *Store) receiveTransfer(conn net.Conn, from string, id state.ValuesID, canCompare bool) (err error) {
+func (s *Store) receiveTransfer(sender net.Conn, from string, id state.ValuesID, canCompare bool) (err error) {
+	conn := &watchedConn{Conn: sender}
 	partial, end := s.beginTransfer(conn, from)
 	defer func() { end(err == nil) }()
 	var own *database
