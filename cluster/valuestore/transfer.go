@@ -351,8 +351,8 @@ func (s *Store) makeRoomFor(id state.ValuesID) error {
 	return nil
 }
 
-// receiveRows creates the checkpoint with the values id from a stream. The new tables replace those of partial, which may be nil,
-// step by step. If the stream breaks, the new tables move into partial.
+// receiveRows creates the checkpoint with the values id from a stream. It deletes each table of partial when new tables cover its
+// rows. If the stream breaks, the new tables move into partial. partial may be nil.
 //
 //nolint:contextcheck,nolintlint // the caller ends it through the stream
 func (s *Store) receiveRows(id state.ValuesID, stream io.Reader, partial *partialCopy) error {

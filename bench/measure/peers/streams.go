@@ -16,7 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/bench/measure/testbed"
 )
 
-// The path "streams" measures answers like those of a language model. A load is a number of readers, which each ask for one
+// The path "streams" imitates the answers of a language model. A load is a number of readers, which each ask for one
 // answer after another. A turn raises the load until the tokens are too late.
 //
 // The first token of an answer is the time of the answer's start, and each later token is its own number. A token's delay
