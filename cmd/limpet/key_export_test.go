@@ -23,9 +23,9 @@ func (w *writeLog) Write(p []byte) (int, error) {
 }
 
 // startKeyCommands starts a node. want runs a command there, checks its exit code and a part of its output, and returns the output.
-func startKeyCommands(t *testing.T) (flags []string, want func(code int, text, stdin string, args ...string) string) {
+func startKeyCommands(t *testing.T, env ...string) (flags []string, want func(code int, text, stdin string, args ...string) string) {
 	t.Helper()
-	d := startTestCluster(t, 1)
+	d := startTestCluster(t, 1, env...)
 	flags = []string{"--addr", d.GRPC(0), "--token-file", d.Path("node-1", "admin.token")}
 	return flags, func(code int, text, stdin string, args ...string) string {
 		t.Helper()
@@ -205,6 +205,17 @@ func TestImportStopsAtTheFirstProblem(t *testing.T) {
 	items := strings.Repeat("1,", maxInlineItemBytes-1) + "1"
 	text := strings.Repeat("x", limpetv1.MaxStoredKeyBytes-100)
 	want(exitOK, "imported 1 key", `{"class":"chat","key":"full","state":{"text":"`+text+`"},"lists":{"l":[`+items+`]}}`, "key", "import")
+}
+
+func TestImportFitsIntoSmallMessages(t *testing.T) {
+	t.Parallel()
+	_, want := startKeyCommands(t, "LIMPET_MAX_MESSAGE=400000")
+	var lines []string
+	for i := range 50 {
+		lines = append(lines, fmt.Sprintf(`{"class":"chat","key":"%02d","state":{"text":"%s"}}`, i, strings.Repeat("x", 20_000)))
+	}
+	lines = append(lines, `{"class":"chat","key":"long","lists":{"l":[`+strings.Repeat(`"some words",`, 80_000)+`"end"]}}`)
+	want(exitOK, "imported 51 key", strings.Join(lines, "\n"), "key", "import")
 }
 
 func TestInterruptedImportReadsNoFurtherLine(t *testing.T) {

@@ -24,12 +24,12 @@ import (
 const (
 	// maxImportLineBytes leaves room for white space and escapes in the largest key or item.
 	maxImportLineBytes = 8 * limpetv1.MaxCallItemBytes
-	// importBatchBytes is the size of a call, unless a single key is larger. Four such entries fill one file of a node's
-	// journal. Each move of a file's entries to the log writes the last few entries again, so larger calls gain nothing.
-	importBatchBytes = 500 << 10
+	// importBatchBytes is the size of a call, unless a single key is larger. Nodes with a small max-message would refuse
+	// larger calls, and the command may lack the permission to ask for this limit.
+	importBatchBytes = 256 << 10
 	// maxInlineItemBytes limits the items that travel with their key, without an upload. Their encoding can triple their size,
 	// and they must fit into one call together with the largest state.
-	maxInlineItemBytes = 256 << 10
+	maxInlineItemBytes = importBatchBytes
 )
 
 // keyImport is one execution of `limpet key import`.
