@@ -17,6 +17,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/limpet-dev/limpet/cluster/clustertest"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // breakingConn is the sender's end of a connection that breaks after some bytes.
@@ -208,6 +209,32 @@ func TestContinuedTransferIsQuickAndNeedsRoomForOneCopy(t *testing.T) {
 		}
 		to.checkInstalled(from)
 	})
+}
+
+// After damage, the older checkpoint may be the only intact copy.
+func TestContinuedTransferKeepsTheOlderCheckpointIfTheRestFits(t *testing.T) {
+	for missing, want := range map[uint64]int{2 << 20: 2, 0: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			from, to := newNode(t), newNode(t)
+			from.fillMebibytes(4)
+			for _, text := range []string{"older", "newer"} {
+				to.fill(text)
+				to.snapshot()
+			}
+			to.noteDamage(BrokenFile, errIncomplete)
+			from.sendPart(to, 3<<20, true)
+			to.checkRoom = func(more uint64) error {
+				if more > missing+receivedTableBytes {
+					return clusterapi.ErrNoRoom
+				}
+				return nil
+			}
+			from.sendPart(to, 1<<10, true)
+			if got := strings.Count(fmt.Sprint(to.directories()), "checkpoint"); got != want {
+				t.Errorf("with room for %d bytes: got %d checkpoints, want %d", missing, got, want)
+			}
+		})
+	}
 }
 
 // A node can catch up from the next leader's log instead. Its partial copy must not take the room that a compaction needs.

@@ -130,6 +130,14 @@ func (s *Store) dropPartialCopy() {
 	}
 }
 
+// size returns the bytes of the copy's tables.
+func (p *partialCopy) size() uint64 {
+	if p == nil {
+		return 0
+	}
+	return sizeOf(p.tables)
+}
+
 // removeTablesUpTo deletes the tables that have no row after key. A file that can't be deleted goes with the directory.
 func (p *partialCopy) removeTablesUpTo(key []byte) {
 	for p != nil && len(p.tables) > 0 && bytes.Compare(p.tables[0].lastKey, key) <= 0 {
@@ -146,7 +154,7 @@ func (p *partialCopy) addTables(tables []receivedTable) {
 	var moved []receivedTable
 	for _, t := range tables {
 		if path, err := p.store.moveToDraft(t.path, p.dir); err == nil {
-			moved = append(moved, receivedTable{path, t.lastKey})
+			moved = append(moved, receivedTable{path, t.lastKey, t.size})
 		}
 	}
 	p.tables = slices.Concat(moved, p.tables)

@@ -245,7 +245,7 @@ func (s *Store) receiveTransfer(sender net.Conn, from string, id state.ValuesID,
 	defer func() { end(err == nil) }()
 	var own *database
 	// The newest checkpoint may come from a transfer whose snapshot never followed. It must go first if the disk needs its room.
-	if canCompare && !s.files.newestValues().IsZero() && s.checkRoom(uint64(id.Bytes)+receivedTableBytes) == nil {
+	if canCompare && !s.files.newestValues().IsZero() && s.checkRoomBeside(partial, uint64(id.Bytes)) == nil {
 		own = s.openNewestCheckpoint(id)
 	}
 	defer func() {
@@ -257,7 +257,7 @@ func (s *Store) receiveTransfer(sender net.Conn, from string, id state.ValuesID,
 		return nil
 	}
 	s.cfg.Log.Info("receiving stored state", "from", from, "bytes", id.Bytes)
-	if err := s.makeRoomFor(id); err != nil { // before the answer, because the sender's writes can't wait for long
+	if err := s.makeRoomFor(id, partial); err != nil { // before the answer, because the sender's writes can't wait for long
 		partial.removeTablesUpTo([]byte(afterValues))
 		return err
 	}
@@ -331,24 +331,29 @@ func (s *Store) Receive(id state.ValuesID, stream io.Reader) error {
 // receiveStream is like Receive, but always reads the stream.
 func (s *Store) receiveStream(id state.ValuesID, stream io.Reader) error {
 	s.dropPartialCopy()
-	if err := s.makeRoomFor(id); err != nil {
+	if err := s.makeRoomFor(id, nil); err != nil {
 		return err
 	}
 	return s.receiveRows(id, stream, nil)
 }
 
-// makeRoomFor deletes older checkpoints before the values id arrive. It returns an error if they are known not to fit.
-func (s *Store) makeRoomFor(id state.ValuesID) error {
+// makeRoomFor deletes older checkpoints before the values id arrive. It returns an error if they are known not to fit. partial may be nil.
+func (s *Store) makeRoomFor(id state.ValuesID, partial *partialCopy) error {
 	// After damage, an older checkpoint may be the only intact copy, and the stream may still fail.
-	if !s.needsRepair() || s.checkRoom(uint64(id.Bytes)+receivedTableBytes) != nil {
+	if !s.needsRepair() || s.checkRoomBeside(partial, uint64(id.Bytes)) != nil {
 		s.files.releaseOlderSnapshots()
 	}
 	s.TryPrune()
 	// Only an attempt shows how well the values compress. But the next one shouldn't fill the disk again to no avail.
 	if last := s.tooLarge.Load(); last != nil && time.Since(last.at) < rememberTooLargeFor {
-		return s.checkRoom(uint64(last.diskPerByte*float64(id.Bytes)) + receivedTableBytes)
+		return s.checkRoomBeside(partial, uint64(last.diskPerByte*float64(id.Bytes)))
 	}
 	return nil
+}
+
+// checkRoomBeside returns an error unless new tables with these bytes fit. They take over the room of partial, which may be nil.
+func (s *Store) checkRoomBeside(partial *partialCopy, bytes uint64) error {
+	return s.checkRoom(bytes - min(bytes, partial.size()) + receivedTableBytes)
 }
 
 // receiveRows creates the checkpoint with the values id from a stream. It deletes each table of partial when new tables cover its
@@ -371,7 +376,7 @@ func (s *Store) receiveRows(id state.ValuesID, stream io.Reader, partial *partia
 			return writeErr
 		})
 		if errors.Is(err, clusterapi.ErrNoRoom) {
-			s.tooLarge.Store(&lackOfRoom{time.Now(), float64(tables.written) / float64(max(1, progress.received.Load()))})
+			s.tooLarge.Store(&lackOfRoom{time.Now(), float64(sizeOf(tables.tables)) / float64(max(1, progress.received.Load()))})
 		}
 		closeErr := tables.closeTable()
 		switch {
@@ -433,14 +438,20 @@ type tableBuilder struct {
 	tables   []receivedTable
 	table    *sstable.Writer // nil between two tables
 	bytes    int             // size of the rows in table
-
-	written uint64 // size of the closed tables
 }
 
 // receivedTable is a file from a tableBuilder.
 type receivedTable struct {
 	path    string
 	lastKey []byte
+	size    uint64 // in bytes; 0 until the table is closed
+}
+
+func sizeOf(tables []receivedTable) (bytes uint64) {
+	for _, t := range tables {
+		bytes += t.size
+	}
+	return bytes
 }
 
 func (b *tableBuilder) paths() (paths []string) {
@@ -495,7 +506,7 @@ func (b *tableBuilder) closeTable() error {
 	b.replaced.removeTablesUpTo(b.tables[len(b.tables)-1].lastKey)
 	meta, err := table.Metadata()
 	if err == nil {
-		b.written += meta.Size
+		b.tables[len(b.tables)-1].size = meta.Size
 	}
 	return err
 }
