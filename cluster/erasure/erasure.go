@@ -23,6 +23,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -122,6 +123,8 @@ type Eraser struct {
 	compacting chan struct{}
 	// roundProblem and spaceProblem are the two parts of [Eraser.Problem]. Each is nil after a success.
 	roundProblem, spaceProblem atomic.Pointer[string]
+	// wasCheckStopped is true if the latest check has given way to a round. Only Run uses it.
+	wasCheckStopped bool
 }
 
 // Open reads the progress of a node.
@@ -223,6 +226,9 @@ func (e *Eraser) erase(ctx context.Context) error {
 
 // checkIfDue checks the values if that is due. A check keeps old files, and can take hours, so it must not run into the next
 // round. If the time is too short, the check waits until it follows a round, and then reads as fast as necessary.
+//
+// A stopped check begins at the first row again, and would be stopped at the same place. So the second try reads at full speed and
+// to its end. If that makes the round late, [Eraser.Status] reports it.
 func (e *Eraser) checkIfDue(ctx context.Context, followsRound bool) error {
 	r := *e.record.Load()
 	if !isDue(r.Checked, checkInterval) {
@@ -239,6 +245,10 @@ func (e *Eraser) checkIfDue(ctx context.Context, followsRound bool) error {
 	if neededRate > checkRate && !followsRound {
 		return nil
 	}
+	rate := max(checkRate, neededRate)
+	if e.wasCheckStopped {
+		rate, left = math.MaxInt64, math.MaxInt64
+	}
 	checking, cancel := context.WithTimeout(ctx, left)
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
@@ -252,11 +262,13 @@ func (e *Eraser) checkIfDue(ctx context.Context, followsRound bool) error {
 		}
 	})
 	r.Checked = time.Now()
-	switch err := e.cfg.Values.Check(checking, max(checkRate, neededRate)); {
+	switch err := e.cfg.Values.Check(checking, rate); {
 	case err == nil, errors.Is(err, state.ErrWrongValues), errors.Is(err, logstore.ErrDamaged):
+		e.wasCheckStopped = false
 		return e.save(r) // the store itself reports damage, and another check wouldn't change that
 	case checking.Err() != nil && ctx.Err() == nil: // an error would delay the round
-		e.cfg.Log.Warn("stopped the daily check of the stored state for an erasure; if this repeats, lengthen the setting erase-within")
+		e.wasCheckStopped = true
+		e.cfg.Log.Warn("stopped the daily check of the stored state for an erasure, and will repeat it at full speed; if this happens often, lengthen the setting erase-within")
 		return nil
 	default:
 		return fmt.Errorf("check the stored state: %w", err)

@@ -34,6 +34,7 @@ type fakeNode struct {
 	noLeaderUntil time.Time
 	backupUntil   time.Time
 	checkErr      error
+	readRate      int64 // bytes per second that a check can reach; 0 for any rate
 	rate          int64 // only the eraser changes it
 	// A compaction has slices of 1 GB. The old files need room until two snapshots have followed, and Prune.
 	slices, free, oldFiles int64
@@ -160,6 +161,9 @@ func (n *fakeNode) Compact(ctx context.Context, beforeSlice func(_, _ int64) err
 }
 
 func (n *fakeNode) Check(ctx context.Context, rate int64) error {
+	if n.readRate > 0 {
+		rate = min(rate, n.readRate)
+	}
 	if err := sleep(ctx, time.Duration(n.eraser.cfg.View().ValuesID().Bytes/rate)*time.Second); err != nil {
 		return err
 	}

@@ -244,3 +244,19 @@ func TestCheckOfALargeStoreDelaysNoRound(t *testing.T) {
 		}
 	})
 }
+
+// The first try, after 24 hours, gives way to the next round. The second one takes over two hours.
+func TestCheckEndsOnADiskThatIsTooSlowForTheTimeBetweenRounds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := startFakeNode(t)
+		n.readRate = 10e9 / 8000
+		n.setStore(10, 3*time.Hour)
+		n.sleepUntil(30)
+		if n.stop(); !slices.Equal(n.checks, []string{"27"}) {
+			t.Errorf("got the checks %q, want one after 27 hours", n.checks)
+		}
+		if _, isOverdue := n.eraser.Status(); isOverdue {
+			t.Error("the rounds haven't caught up")
+		}
+	})
+}
