@@ -124,7 +124,6 @@ func (p *pacer) awaitTurn(ctx context.Context, remaining int64) (rate int64, _ e
 			return rate, nil
 		}
 		e.phase.Store(phaseWaiting)
-		e.cfg.Values.LimitCompactions(0) // the limit also applies to pebble's own compactions
 		select {
 		case <-time.After(turnInterval):
 		case <-ctx.Done():

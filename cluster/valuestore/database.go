@@ -75,6 +75,8 @@ type database struct {
 	isDamaged  atomic.Bool
 	tableBytes atomic.Int64
 	layers     atomic.Int32 // number of overlapping layers of new files
+	// isErasing is true if the latest compaction rewrites the current slice of an erasure. pebble runs one compaction at a time.
+	isErasing atomic.Bool
 	// nextLack ends when a compaction next runs out of room, and compactions then wait until pauseEnd, which may be nil.
 	nextLack atomic.Pointer[stopSignal]
 	pauseEnd atomic.Pointer[time.Time]
@@ -143,6 +145,7 @@ func (d *database) newOptions() *pebble.Options {
 		EventListener: &pebble.EventListener{
 			BackgroundError: d.failUnlessOutOfRoom, // pebble would repeat a failed flush without end
 			DataCorruption:  d.reportCorruption,
+			CompactionBegin: d.noteCompaction,
 		},
 	}
 	// The sizes are for level 0, the first other level in use, and the levels below that.
@@ -440,7 +443,7 @@ func (f *tableFile) Write(p []byte) (int, error) {
 			return 0, err
 		}
 		isBehind := f.db.layers.Load() > easyLayers/2
-		if rate := f.db.store.compactionRate.Load(); rate > 0 && !isBehind {
+		if rate := f.db.store.compactionRate.Load(); rate > 0 && f.db.isErasing.Load() && !isBehind {
 			// The time of the work counts, so a node that is slower than the rate never pauses.
 			time.Sleep(time.Duration(f.unpacedBytes)*time.Second/time.Duration(rate) - time.Since(f.pacedAt))
 		}

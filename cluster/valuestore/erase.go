@@ -102,9 +102,20 @@ func (s *Store) Compact(ctx context.Context, beforeSlice func(bytes, remaining i
 	}, nil
 }
 
-// LimitCompactions sets how many bytes compactions write in a second, so that [Store.Compact] leaves the disk to the log. 0
+// LimitCompactions sets how many bytes [Store.Compact] writes to the bottom in a second, so that it leaves the disk to the log. 0
 // means no limit. The limit doesn't apply while compactions fall behind new writes.
 func (s *Store) LimitCompactions(bytesPerSecond int64) { s.compactionRate.Store(bytesPerSecond) }
+
+// noteCompaction decides whether the limit applies to a compaction that begins. It must not apply to the compactions that new writes
+// cause, because pebble runs them first. In a large store, a few MiB of writes a second would use up the rate, and Compact would starve.
+func (d *database) noteCompaction(info pebble.CompactionInfo) {
+	c := d.store.compactedSlice.Load()
+	d.isErasing.Store(c != nil && info.Output.Level == bottomLevel && slices.ContainsFunc(info.Input, func(level pebble.LevelInfo) bool {
+		return slices.ContainsFunc(level.Tables, func(t pebble.TableInfo) bool {
+			return bytes.Compare(t.Smallest.UserKey, c.end) <= 0 && bytes.Compare(t.Largest.UserKey, c.from) >= 0
+		})
+	}))
+}
 
 // slice is a range of rows for one step of Compact.
 type slice struct {
@@ -141,9 +152,13 @@ func (s *Store) useLive(ctx context.Context, work func(*database) error) error {
 	if err != nil || r.db == nil {
 		return err
 	}
-	return r.db.run(func() error {
-		defer r.Close()
-		return work(r.db)
+	// The reader's iterator would keep all tables that compactions replace meanwhile.
+	db := r.db
+	db.users.Add(1)
+	r.Close()
+	return db.run(func() error {
+		defer db.release()
+		return work(db)
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -191,5 +192,50 @@ func TestCompactionMovesRowsAfterTheLastTableToTheBottom(t *testing.T) {
 		if upper := slices.Concat(levels[:bottomLevel]...); len(upper) > 0 {
 			t.Errorf("got %d tables above the bottom, want none", len(upper))
 		}
+	})
+}
+
+// The writes alone need more than the rate for their compactions, because each byte passes through several levels.
+func TestLimitedCompactionEndsDuringSteadyWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const rate, writesPerSecond = 1 << 20, 8
+		n, _ := newNodeWithManyTables(t)
+		text, random := clustertest.RandomText(2, 64<<10), rand.New(rand.NewPCG(1, 2))
+		write := func() {
+			n.set(numberedKey(random.IntN(manyKeys)), "f", text)
+			time.Sleep(time.Second / writesPerSecond)
+		}
+		for range 20 * writesPerSecond {
+			write()
+		}
+		n.snapshot()
+		n.LimitCompactions(rate)
+		ended, began := make(chan error, 1), time.Now()
+		go func() {
+			_, err := n.Compact(t.Context(), func(_, _ int64) error { return nil })
+			ended <- err
+		}()
+		for len(ended) == 0 && time.Since(began) < 2*time.Minute {
+			write()
+		}
+		if took := time.Since(began); took < 20*time.Second || took > time.Minute {
+			t.Errorf("rewriting 32 MiB has taken %s or more", took)
+		}
+		must(t, <-ended)
+		n.checkValues()
+	})
+}
+
+func TestCompactionKeepsNoReplacedTables(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, _ := newNodeWithManyTables(t)
+		n.set(numberedKey(0), "f", "new")
+		must(t, n.useLive(t.Context(), func(db *database) error {
+			err := db.Compact(t.Context(), []byte(idRow), []byte(afterValues), false)
+			if synctest.Wait(); db.Metrics().Table.ZombieCount > 0 {
+				t.Error("replaced tables are still in use")
+			}
+			return err
+		}))
 	})
 }
