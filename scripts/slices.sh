@@ -24,7 +24,8 @@ table() {
 	shards 1 dashboard "$sdks" 'make suite NAME=dashboard ; make suite NAME=pages'
 	shards 1 examples "$sdks" 'make suite NAME=examples ; make suite NAME=tabs'
 	shards 1 language-model "$sdks" 'make suite NAME=examples ARGS=--model'
-	shards 1 conversation "$sdks" 'make suite NAME=conversation'
+	shards 1 conversation-python "$sdks" 'make suite NAME=conversation ARGS="-k python"'
+	shards 1 conversation-typescript "$sdks" 'make suite NAME=conversation ARGS="-k typescript"'
 	shards 1 agents "$sdks" 'make suite NAME=agents-cluster ; make trial NAME=agents ARGS="--language python --kills 40" ; make trial NAME=agents ARGS="--language typescript --kills 40"'
 	shards 1 deploy debian 'make suite NAME=deploy'
 	for release in $(scripts/older-libraries.sh --list); do
