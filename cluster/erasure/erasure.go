@@ -118,13 +118,13 @@ func (r *record) oldestDeletion() time.Time {
 type Eraser struct {
 	cfg    Config
 	record atomic.Pointer[record]
-	phase  atomic.Int32 // of the current round
+	phase  atomic.Int32
 	// compacting is full while the values are compacted, by a round or to free space.
 	compacting chan struct{}
 	// roundProblem and spaceProblem are the two parts of [Eraser.Problem]. Each is nil after a success.
 	roundProblem, spaceProblem atomic.Pointer[string]
-	// wasCheckStopped is true if the latest check has given way to a round. Only Run uses it.
-	wasCheckStopped bool
+	// wasCheckTooSlow is true if the latest check has run out of time before a round. Only Run uses it.
+	wasCheckTooSlow bool
 }
 
 // Open reads the progress of a node.
@@ -227,8 +227,8 @@ func (e *Eraser) erase(ctx context.Context) error {
 // checkIfDue checks the values if that is due. A check keeps old files, and can take hours, so it must not run into the next
 // round. If the time is too short, the check waits until it follows a round, and then reads as fast as necessary.
 //
-// A stopped check begins at the first row again, and would be stopped at the same place. So the second try reads at full speed and
-// to its end. If that makes the round late, [Eraser.Status] reports it.
+// A check that has run out of time begins at the first row again, and would be stopped at the same place. So the second try reads at
+// full speed and to its end. If that makes the round late, [Eraser.Status] reports it.
 func (e *Eraser) checkIfDue(ctx context.Context, followsRound bool) error {
 	r := *e.record.Load()
 	if !isDue(r.Checked, checkInterval) {
@@ -246,7 +246,7 @@ func (e *Eraser) checkIfDue(ctx context.Context, followsRound bool) error {
 		return nil
 	}
 	rate := max(checkRate, neededRate)
-	if e.wasCheckStopped {
+	if e.wasCheckTooSlow {
 		rate, left = math.MaxInt64, math.MaxInt64
 	}
 	checking, cancel := context.WithTimeout(ctx, left)
@@ -262,13 +262,15 @@ func (e *Eraser) checkIfDue(ctx context.Context, followsRound bool) error {
 		}
 	})
 	r.Checked = time.Now()
+	e.phase.Store(phaseChecking)
+	defer e.phase.Store(phaseIdle)
 	switch err := e.cfg.Values.Check(checking, rate); {
 	case err == nil, errors.Is(err, state.ErrWrongValues), errors.Is(err, logstore.ErrDamaged):
-		e.wasCheckStopped = false
+		e.wasCheckTooSlow = false
 		return e.save(r) // the store itself reports damage, and another check wouldn't change that
 	case checking.Err() != nil && ctx.Err() == nil: // an error would delay the round
-		e.wasCheckStopped = true
-		e.cfg.Log.Warn("stopped the daily check of the stored state for an erasure, and will repeat it at full speed; if this happens often, lengthen the setting erase-within")
+		e.wasCheckTooSlow = errors.Is(checking.Err(), context.DeadlineExceeded)
+		e.cfg.Log.Warn("stopped the daily check of the stored state for an erasure, and will repeat it; if this happens often, lengthen the setting erase-within")
 		return nil
 	default:
 		return fmt.Errorf("check the stored state: %w", err)

@@ -36,12 +36,13 @@ const (
 	turnInterval = time.Second
 )
 
-// The phases of a round.
+// The phases of an Eraser.
 const (
 	phaseIdle      int32 = iota // no round runs
 	phaseWaiting                // for the round's first entries, or for its turn
 	phaseWorking                // steps 2 and 3
 	phaseFinishing              // step 4
+	phaseChecking               // the daily check runs, so a due round can't begin
 )
 
 // Turn is a node's position in the order of rounds.

@@ -260,3 +260,38 @@ func TestCheckEndsOnADiskThatIsTooSlowForTheTimeBetweenRounds(t *testing.T) {
 		}
 	})
 }
+
+// The second try of b's check lasts from hour 25 until after hour 27, so b's round of hour 26 can't begin.
+func TestNobodyWaitsForANodeThatChecks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := startFakeCluster(t, 0)
+		for _, n := range cluster.nodes {
+			n.setDeadline(3 * time.Hour)
+		}
+		cluster.nodes["b"].readRate = 10e9 / 8000
+		cluster.nodes["b"].setStore(10, 3*time.Hour)
+		cluster.nodes["b"].sleepUntil(27)
+		time.Sleep(5 * time.Minute)
+		for name, want := range map[string]int{"a": 26, "b": 24, "c": 26} {
+			n := cluster.nodes[name]
+			if until, _ := n.eraser.Status(); n.hours(until) != want {
+				t.Errorf("%s has erased until hour %d, want %d", name, n.hours(until), want)
+			}
+		}
+	})
+}
+
+// The check begins after 24 hours, and would take 13 hours. Only a try that has run out of time may delay the round of hour 26.
+func TestShorterDeadlineDoesNotRemoveTheTimeLimitOfACheck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := startFakeNode(t)
+		n.readRate = 10e9 / 50000
+		n.setStore(10, 72*time.Hour)
+		n.sleepUntil(25)
+		n.setStore(10, 6*time.Hour)
+		n.sleepUntil(27)
+		if until, _ := n.eraser.Status(); n.hours(until) != 26 {
+			t.Errorf("the node has erased until hour %d, want 26", n.hours(until))
+		}
+	})
+}
