@@ -27,6 +27,7 @@ func TestSlicesHaveEachSuiteBugAndRelease(t *testing.T) {
 	want := []string{
 		"make suite NAME=examples ARGS=--model\n", "make suite NAME=older-libraries ARGS=--table\n",
 		`ARGS="--no-table 0.1.0"`, `ARGS="--no-table 7.0.0"`,
+		`NAME=conversation ARGS="-k python"`, `NAME=conversation ARGS="-k typescript"`,
 	}
 	shards := max(1, strings.Count(listed, "make bugs "))
 	for k := range shards {
@@ -41,8 +42,8 @@ func TestSlicesHaveEachSuiteBugAndRelease(t *testing.T) {
 	calls := listed + readFile(t, filepath.Join(dir, "Makefile"))
 	suites := regexp.MustCompile(`(?m)^([a-z-]+)\) # `).FindAllStringSubmatch(readFile(t, filepath.Join(dir, "scripts/suite.sh")), -1)
 	for _, suite := range suites {
-		// The step features/contracts runs sdk-gaps, and older-libraries is checked above.
-		if name := suite[1]; name != "sdk-gaps" && name != "older-libraries" {
+		// The step features/contracts runs sdk-gaps, and the other two suites are checked above.
+		if name := suite[1]; name != "sdk-gaps" && name != "older-libraries" && name != "conversation" {
 			if times := len(regexp.MustCompile(`make suite NAME=`+name+`(\n| ;)`).FindAllString(calls, -1)); times != 1 {
 				t.Errorf("the tiers and the slices run the suite %s %d times, want once", name, times)
 			}
