@@ -106,8 +106,9 @@ func (s *Store) Compact(ctx context.Context, beforeSlice func(bytes, remaining i
 // means no limit. The limit doesn't apply while compactions fall behind new writes.
 func (s *Store) LimitCompactions(bytesPerSecond int64) { s.compactionRate.Store(bytesPerSecond) }
 
-// noteCompaction decides whether the limit applies to a compaction that begins. It must not apply to the compactions that new writes
-// cause, because pebble runs them first. In a large store, a few MiB of writes a second would use up the rate, and Compact would starve.
+// noteCompaction decides whether the limit applies to a compaction that begins. pebble runs the compactions of new writes first, so
+// in a large store, a few MiB of writes a second would use up the rate, and Compact would starve. pebble doesn't report whether a
+// compaction is manual, so the limit applies to each one that writes a part of the current slice to the bottom.
 func (d *database) noteCompaction(info pebble.CompactionInfo) {
 	c := d.store.compactedSlice.Load()
 	d.isErasing.Store(c != nil && info.Output.Level == bottomLevel && slices.ContainsFunc(info.Input, func(level pebble.LevelInfo) bool {

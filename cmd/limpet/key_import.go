@@ -25,7 +25,7 @@ const (
 	// maxImportLineBytes leaves room for white space and escapes in the largest key or item.
 	maxImportLineBytes = 8 * limpetv1.MaxCallItemBytes
 	// importBatchBytes is the size of a call, unless a single key is larger. Nodes with a small max-message would refuse
-	// larger calls, and the command may lack the permission to ask for this limit.
+	// larger calls, and the command may lack the permission to read that setting.
 	importBatchBytes = 256 << 10
 	// maxInlineItemBytes limits the items that travel with their key, without an upload. Their encoding can triple their size,
 	// and they must fit into one call together with the largest state.
