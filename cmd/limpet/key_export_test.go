@@ -275,3 +275,18 @@ func TestCheckWarnsAboutOldBackupOfStoredState(t *testing.T) {
 		}
 	}
 }
+
+func TestUnconfirmedBatchNamesBothLinesToContinueFrom(t *testing.T) {
+	t.Parallel()
+	progress := importProgress{imported: 10, batch: make([]*limpetv1.ImportedKey, 5), firstLine: 11, lastLine: 15}
+	cause := &exitError{code: exitUnavailable, err: errors.New("no answer")}
+	err := progress.explain(cause)
+	if exitCodeOf(err) != exitUnavailable || !strings.HasPrefix(err.Error(), cause.Error()) {
+		t.Errorf("got %q with the exit code %d, want the cause first, and its code", err, exitCodeOf(err))
+	}
+	for _, part := range []string{"up to line 10,", "lines 11 to 15 ", "with --from-line 11;", "use --from-line 16 "} {
+		if !strings.Contains(err.Error(), part) {
+			t.Errorf("%q lacks %q", err, part)
+		}
+	}
+}

@@ -185,8 +185,8 @@ func (p *importProgress) explain(err error) error {
 		if p.imported == 0 {
 			done = "no batch was confirmed"
 		}
-		return fmt.Errorf("%s, and the lines %d to %d may have been stored; to continue, repeat the command with --from-line %[2]d, "+
-			"or with --from-line %[4]d if it then finds stored data: %w", done, p.firstLine, p.lastLine, p.lastLine+1, err)
+		return fmt.Errorf("%w; %s, and the lines %d to %d may have been stored; to continue, repeat the command with --from-line %[3]d; "+
+			"if that command finds stored data, use --from-line %[5]d instead", err, done, p.firstLine, p.lastLine, p.lastLine+1)
 	case p.imported > 0:
 		return fmt.Errorf("%s; to continue, repeat the command with --from-line %d: %w", done, p.firstLine, err)
 	}
