@@ -38,7 +38,7 @@ const (
 
 // The phases of an Eraser.
 const (
-	phaseIdle      int32 = iota // no round runs
+	phaseIdle      int32 = iota // neither a round nor a check runs
 	phaseWaiting                // for the round's first entries, or for its turn
 	phaseWorking                // steps 2 and 3
 	phaseFinishing              // step 4
