@@ -37,7 +37,7 @@ on this worker, unless the worker is away. STARTED and WAITING count its unfinis
 necessary.
 
 With --recent, list the most recently used keys first, as the dashboard does. With the role client, the list then also has the
-stored keys that no worker holds, in the state stored. Their time is that of the last completed call or import.
+stored keys that no worker holds, in the state stored. For these keys, LAST-USED shows the last completed call or import.
 
 With --stored, list the keys of a stored class that have state, lists or timers instead, also if no worker holds them.`,
 		example: "  limpet key list --space chat --worker gpu-1\n  limpet key list --recent\n  limpet key list --state unbound\n  limpet key list --stored chat/user-",
@@ -60,8 +60,9 @@ With --stored, list the keys of a stored class that have state, lists or timers 
 	cmd.Flags().StringVar(&req.Prefix, "prefix", "", "list only keys whose name begins with this text, such as chat/1")
 	cmd.Flags().StringVar(&req.Space, "space", "", "list only keys of this space")
 	cmd.Flags().StringVar(&req.Worker, "worker", "", "list only keys of this worker: name, ID or the start of an ID")
-	cmd.Flags().StringVar(&req.State, "state", "", "list only keys that are "+choice.Or(admin.KeyStates()))
-	_ = cmd.RegisterFlagCompletionFunc("state", cobra.FixedCompletions(admin.KeyStates(), cobra.ShellCompDirectiveNoFileComp)) // fails only for an unknown flag
+	cmd.Flags().StringVar(&req.State, "state", "", "list only keys that are "+choice.Or(admin.KeyStates())+"; with --recent also "+admin.StoredKey)
+	states := append(admin.KeyStates(), admin.StoredKey)
+	_ = cmd.RegisterFlagCompletionFunc("state", cobra.FixedCompletions(states, cobra.ShellCompDirectiveNoFileComp)) // fails only for an unknown flag
 	return cmd
 }
 
@@ -110,6 +111,9 @@ func listKeys(ctx context.Context, a limpetv1.AdminClient, of *limpetv1.ListStic
 			note := "stored keys without recent calls are not listed, because there are too many to sort; to find them, use --prefix or --stored"
 			if res.GetHidesStoredKeys() {
 				note = "stored keys without a worker are not listed, because listing them requires the role client"
+			}
+			if len(keys) == 0 {
+				return nil, "no keys found; " + note, nil
 			}
 			return keys, strings.TrimPrefix(moreNote(res.GetMore(), "keys")+"; "+note, "; "), nil
 		case len(keys) == 0 && of.GetSpace()+of.GetWorker()+of.GetState()+of.GetPrefix() != "":

@@ -51,7 +51,7 @@ func (s *Service) ListStickyKeys(ctx context.Context, r *limpetv1.ListStickyKeys
 	}
 	states := KeyStates()
 	if r.GetByLastUse() {
-		states = append(states, storedKeyState)
+		states = append(states, StoredKey)
 	}
 	if f.state != "" && !slices.Contains(states, f.state) {
 		return nil, input.Invalid("state", r.GetState(), "must be "+choice.Or(states), "")

@@ -26,8 +26,8 @@ import (
 //	stored data                         its latest commit or import
 
 const (
-	// storedKeyState is the state of a key that has stored data, but no worker and no unfinished run.
-	storedKeyState = "stored"
+	// StoredKey is the state of a key that has stored data, but no worker and no unfinished run.
+	StoredKey = "stored"
 	// inUse is the time of the keys that are being used, which come before all others.
 	inUse = math.MaxInt64
 	// maxSortedParkedKeys limits the keys that one page reads from the disk.
@@ -98,7 +98,7 @@ func (s *Service) listKeysByLastUse(ctx context.Context, f keyFilter, cursor str
 	for _, k := range l.best {
 		info := stickyKeyInfo(v, k.id, reasons)
 		if !v.HasStickyKey(k.id) {
-			info.State = storedKeyState
+			info.State = StoredKey
 		}
 		if k.wall != inUse {
 			info.LastUseMs = nanosToMillis(k.wall)
@@ -134,7 +134,7 @@ func (l *recentKeys) hasPrefix(id state.KeyID) bool {
 }
 
 func (l *recentKeys) wantsStoredKeys() bool {
-	return !l.hidesStored && l.filter.worker == nil && (l.filter.state == "" || l.filter.state == storedKeyState)
+	return !l.hidesStored && l.filter.worker == nil && (l.filter.state == "" || l.filter.state == StoredKey)
 }
 
 // addKeysInMemory adds the keys with a worker, the keys that wait for one, and the resident stored keys. It checks a key's time
