@@ -3,13 +3,14 @@
 # `limpet dev`, which gives it a process group of its own, and ends the whole group.
 cd "$(dirname "${BASH_SOURCE[0]}")" || exit
 trap 'wait; exit 0' TERM
+trap 'trap "" TERM; kill 0; wait; exit 1' USR1 # The backend has failed.
 
 if ! python -c 'import coder'; then
 	echo "The worker can't start. If CODER_MODEL, its API key or CODER_IDLE is wrong, press Ctrl-C, and start again."
 	exit 1
 fi
 
-{ python backend.py || kill 0; } &
+{ python backend.py || kill -USR1 $$; } &
 while true; do
 	python coder.py &
 	echo "The worker is starting. To see the project survive a crash, run this during an answer: kill -9 $!"

@@ -228,6 +228,7 @@ def test_make_coder_starts_everything(bed: Testbed, chromium: Browser) -> None:
 
         # With --data-dir, the project survives the whole cluster.
         press_ctrl_c(make)
+        assert "ended with status" not in bed.log("make")
         make = start_example()
         tab.reload()
         tab.expect_preview("A new site", ["Opening hours"], GRAY)
@@ -247,6 +248,8 @@ def test_make_coder_reports_a_port_that_is_taken(bed: Testbed) -> None:
         until("the advice", 600, lambda: "set CODER_PORT" in bed.log("make"))
         worker = int(re.findall(r"kill -9 (\d+)", bed.log("make"))[-1])
         until("the end of the worker", PATIENCE, lambda: not is_ours(worker, "coder.py"))
+        until("the report of the end", PATIENCE, lambda: "no code serves" in bed.log("make"))
+        assert "ended with status 1" in bed.log("make")
     finally:
         signal_group(make, signal.SIGINT)
         make.wait(PATIENCE)

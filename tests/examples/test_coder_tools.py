@@ -81,6 +81,18 @@ def test_a_slow_command_is_killed(coder, tmp_path: Path) -> None:
     until("the end of sleep", PATIENCE, lambda: not processes_in(tmp_path))
 
 
+def test_a_stop_kills_a_command_that_is_starting(coder, tmp_path: Path) -> None:
+    async def stop_during_the_start() -> None:
+        command = asyncio.create_task(coder.run_shell("sleep 3600", tmp_path, seconds=PATIENCE, name="starting"))
+        await asyncio.sleep(0)  # The task runs until it waits for its new process.
+        coder.stop_shell("starting")
+        await command
+
+    with pytest.raises(OSError, match="was stopped"):
+        asyncio.run(stop_during_the_start())
+    until("the end of sleep", PATIENCE, lambda: not processes_in(tmp_path))
+
+
 def test_a_stop_prevents_a_command_that_has_not_started(coder, tmp_path: Path) -> None:
     coder.stop_shell("late")
     with pytest.raises(OSError, match="was stopped"):
