@@ -3,10 +3,10 @@ package main
 import (
 	"encoding/json"
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -131,6 +131,9 @@ type payload struct {
 	} `json:"content"`
 }
 
+// httpMethods are the fields of a path in OpenAPI that describe operations.
+var httpMethods = []string{"get", "put", "post", "delete", "options", "head", "patch", "trace"}
+
 type operation struct {
 	Parameters []parameter        `json:"parameters"`
 	Body       payload            `json:"requestBody"`
@@ -156,8 +159,10 @@ func readLimpet(dir string) (*contract, error) {
 	}
 	c.Schemas = file.Components.Schemas
 	for path, item := range file.Paths {
-		maps.DeleteFunc(item, func(key string, _ json.RawMessage) bool { return key == "parameters" }) // of the path
 		for method, text := range item {
+			if !slices.Contains(httpMethods, method) {
+				continue // a field of the path, such as its summary or its parameters
+			}
 			var op operation
 			if err := json.Unmarshal(text, &op); err != nil {
 				return nil, fmt.Errorf("openapi.yaml: %s %s: %w", method, path, err)
