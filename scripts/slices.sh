@@ -15,7 +15,7 @@ table() {
 	local sdks="debian libraries sdks" release
 	shards 4 conformance "$sdks" 'make conformance ARGS="--shard K/N"'
 	shards 2 sdk-scenarios "$sdks" 'make sdk-test ARGS="--release scenarios K/N"'
-	shards 3 sdk-contract "$sdks" 'make sdk-test ARGS="--release contract K/N"'
+	shards 4 sdk-contract "$sdks" 'make sdk-test ARGS="--release contract K/N"'
 	shards 2 sdk-alone "$sdks" 'make sdk-test ARGS="--release alone K/N"'
 	shards 5 go "$sdks minio" 'make go-test ARGS="--release --except alone --shard K/N"'
 	shards 1 attacks-and-packages "$sdks package-tools" 'make go-test ARGS="--release --only alone --shard K/N"'

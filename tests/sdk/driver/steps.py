@@ -29,10 +29,11 @@ LONG = [
     "check/programs",
 ]
 
-# The slow scenarios in these files have their own step, because all together would need more than a step's time limit.
+# The slow scenarios in these files have their own steps, because all together would need more than a step's time limit.
 STATE_FILES = " or ".join(
     f"test_{name}.py" for name in ("attempts", "lists", "parking", "saves", "steps", "stored", "stored_promises")
 )
+REPLAY_FILES = "test_inner_steps.py or test_yielding_steps.py or test_step_"
 
 # The scenarios of the fault lab, and how often they repeat their faults.
 LIVENESS = {
@@ -81,7 +82,8 @@ def all_steps() -> list[Step]:
             for language in ("python", "typescript", "go")
             for suffix, selection in [
                 ("", ["-m", "not slow and not slow_link and not last_release"]),
-                ("-slow", ["-m", "slow", "-k", f"not test_live.py and not ({STATE_FILES})"]),
+                ("-slow", ["-m", "slow", "-k", f"not (test_live.py or {STATE_FILES} or {REPLAY_FILES})"]),
+                ("-slow-replay", ["-m", "slow", "-k", f"({REPLAY_FILES}) and not (test_live.py or {STATE_FILES})"]),
                 ("-slow-state", ["-m", "slow", "-k", STATE_FILES]),
                 ("-slow-live", ["-m", "slow", "-k", "test_live.py"]),
             ]
