@@ -37,7 +37,8 @@ on this worker, unless the worker is away. STARTED and WAITING count its unfinis
 necessary.
 
 With --recent, list the most recently used keys first, as the dashboard does. With the role client, the list then also has the
-stored keys that no worker holds, in the state stored. For these keys, LAST-USED shows the last completed call or import.
+stored keys that no worker holds, in the state stored. For these keys, LAST-USED shows the last completed call or import;
+calls of shared methods don't count.
 
 With --stored, list the keys of a stored class that have state, lists or timers instead, also if no worker holds them.`,
 		example: "  limpet key list --space chat --worker gpu-1\n  limpet key list --recent\n  limpet key list --state unbound\n  limpet key list --stored chat/user-",
