@@ -167,7 +167,7 @@ func (w *world) call(ctx context.Context, from, node string, do func(context.Con
 	inside, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(p.ctx, cancel)()
-	err := do(inside, p)
+	err := w.executeCall(inside, p, do)
 	p.endCall()
 	if p.ctx.Err() != nil {
 		return errNodeDown
@@ -176,6 +176,14 @@ func (w *world) call(ctx context.Context, from, node string, do func(context.Con
 		return back
 	}
 	return err
+}
+
+// executeCall executes do at the node p. A call reads the node's state, which a bug may have damaged. So a panic fails
+// only this scenario, and the caller gets errNodeDown, as after the crash of a real node.
+func (w *world) executeCall(ctx context.Context, p *nodeProcess, do func(context.Context, *nodeProcess) error) (err error) {
+	defer w.observer.failOnPanic()
+	err = errNodeDown // the result if do panics
+	return do(ctx, p)
 }
 
 // sleep sleeps for d. It returns the error of the context if the context ends earlier.
