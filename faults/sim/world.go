@@ -180,10 +180,13 @@ func (w *world) call(ctx context.Context, from, node string, do func(context.Con
 
 // executeCall executes do at the node p. A call reads the node's state, which a bug may have damaged. So a panic fails
 // only this scenario, and the caller gets errNodeDown, as after the crash of a real node.
-func (w *world) executeCall(ctx context.Context, p *nodeProcess, do func(context.Context, *nodeProcess) error) (err error) {
-	defer w.observer.failOnPanic()
-	err = errNodeDown // the result if do panics
-	return do(ctx, p)
+func (w *world) executeCall(ctx context.Context, p *nodeProcess, do func(context.Context, *nodeProcess) error) error {
+	err := errNodeDown // the result if do panics
+	func() {
+		defer w.observer.failOnPanic()
+		err = do(ctx, p)
+	}()
+	return err
 }
 
 // sleep sleeps for d. It returns the error of the context if the context ends earlier.

@@ -131,9 +131,6 @@ type payload struct {
 	} `json:"content"`
 }
 
-// httpMethods are the fields of a path in OpenAPI that describe operations.
-var httpMethods = []string{"get", "put", "post", "delete", "options", "head", "patch", "trace"}
-
 type operation struct {
 	Parameters []parameter        `json:"parameters"`
 	Body       payload            `json:"requestBody"`
@@ -158,6 +155,7 @@ func readLimpet(dir string) (*contract, error) {
 		return nil, err
 	}
 	c.Schemas = file.Components.Schemas
+	httpMethods := []string{"get", "put", "post", "delete", "options", "head", "patch", "trace"}
 	for path, item := range file.Paths {
 		for method, text := range item {
 			if !slices.Contains(httpMethods, method) {
