@@ -400,7 +400,7 @@ func (w *worker) setUsualServer() {
 // caller sends requests byte by byte to an HTTP server with the timeouts of a node.
 type caller struct {
 	f        *fixture
-	listener *bufconn.Listener
+	listener transporttest.HTTPListener
 }
 
 func (f *fixture) callerOf(n *transporttest.Node) *caller {
@@ -418,7 +418,7 @@ func (f *fixture) callerWith(g *port.Gateway, to port.Request) *caller {
 }
 
 func (f *fixture) callerFor(h http.Handler) *caller {
-	c := &caller{f: f, listener: bufconn.Listen(16 << 10)}
+	c := &caller{f: f, listener: transporttest.ListenForHTTP(16 << 10)}
 	server := netlimit.NewHTTP(h, hclog.NewNullLogger())
 	go func() { _ = server.Serve(c.listener) }()
 	f.t.Cleanup(func() { _ = server.Close() })

@@ -6,8 +6,6 @@ import (
 	"net"
 	"net/http"
 	"testing"
-
-	"google.golang.org/grpc/test/bufconn"
 )
 
 // ServeHTTP starts an HTTP server that listens in memory, so that it works in virtual time. The returned client sends
@@ -15,7 +13,7 @@ import (
 func ServeHTTP(tb testing.TB, h http.Handler) *http.Client {
 	tb.Helper()
 	const buffer = 1 << 16
-	listener := bufconn.Listen(buffer)
+	listener := ListenForHTTP(buffer)
 	server := &http.Server{Handler: h, ReadHeaderTimeout: Timeout}
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(listener) }()

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/rest"
@@ -54,7 +53,7 @@ func TestIdleBrowserIsCountedAndHardlyDelaysTheStop(t *testing.T) {
 		node := transporttest.New(t, transporttest.Config{}).Nodes[0]
 		p := &program{settings: &Settings{Browser: "on"}, log: hclog.NewNullLogger(), metrics: node.Metrics}
 		p.browser = p.newBrowserPort(rest.Config{Backend: node, Hub: node.Hub, Verifier: node.Verifier, Metrics: node.Metrics})
-		l := bufconn.Listen(1024)
+		l := transporttest.ListenForHTTP(1024)
 		go func() { _ = p.serveBrowsers(l) }()
 		idle, err := l.Dial()
 		if err != nil {
