@@ -11,9 +11,9 @@ import (
 
 // HTTPListener is a listener in memory for an HTTP server.
 //
-// A plain [bufconn.Listener] won't do, because the timer of a read deadline can fire after the deadline has been removed. After
-// each request, net/http sets a deadline in the past and removes it. It would take the late timeout for a caller that has
-// left, and cancel the next request on the connection.
+// A plain [bufconn.Listener] is unsuitable, because the timer of a read deadline can fire after the deadline has been removed. After
+// each request, net/http sets a deadline in the past and removes it. net/http would treat the late timeout as a closed
+// connection, and cancel the next request. Write deadlines need no such care, because net/http sets none in the past.
 type HTTPListener struct{ *bufconn.Listener }
 
 // ListenForHTTP returns a listener whose connections buffer bufferBytes in each direction.
@@ -45,7 +45,7 @@ func (c *exactDeadlineConn) Read(b []byte) (int, error) {
 	}
 }
 
-// clearFalseTimeout returns false if the deadline has really passed.
+// clearFalseTimeout sets the current deadline again, which clears the timeout. It returns false if the deadline has really passed.
 func (c *exactDeadlineConn) clearFalseTimeout() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
