@@ -80,7 +80,7 @@ linters:
       excludes:
         - G204 # which program is started is for the operator or the user to say, and no caller of a node names one
         - G304 # so is which file is read
-        - G115 # lengths and numbers are bounded where they come in (internal/input); the others are kept bit by bit
+        - G115 # lengths and numbers are bounded where they come in (internal/text/input); the others are kept bit by bit
 
     # In tables for people, fmt.Sprint reads better than four strconv functions.
     perfsprint: {integer-format: false, bool-format: false, hex-format: false}
@@ -112,7 +112,7 @@ linters:
         linters: [forbidigo]
         text: only main exits|use the logger
       # A process outlives the call that starts it, and stops after the context of that call.
-      - path: '^(bench/measure|cmd|tests|faults/(lab|sim)|internal/devcluster)/'
+      - path: '^(bench/measure|cmd|tests|faults/(lab|sim)|internal/dev/devcluster)/'
         linters: [contextcheck]
       # Tests keep tables and fakes in package variables, print when they are
       # the program under test, and need no comment on what they export.

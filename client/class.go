@@ -23,8 +23,8 @@ import (
 	"github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
-	"github.com/limpet-dev/limpet/internal/naming"
-	"github.com/limpet-dev/limpet/internal/workerport"
+	"github.com/limpet-dev/limpet/internal/text/naming"
+	"github.com/limpet-dev/limpet/internal/worker/workerport"
 )
 
 // The limits of the cluster for the options of a class.

@@ -24,8 +24,8 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/client/internal/nodes"
-	"github.com/limpet-dev/limpet/internal/taskerror"
+	"github.com/limpet-dev/limpet/internal/text/taskerror"
+	"github.com/limpet-dev/limpet/internal/worker/nodes"
 )
 
 // maxKeyBytes is the cluster's limit for a sticky key.

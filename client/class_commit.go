@@ -20,7 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/client/internal/keystate"
 	"github.com/limpet-dev/limpet/client/internal/keystate/guesses"
 	"github.com/limpet-dev/limpet/client/internal/statejson"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // This file executes the calls of stored classes. Package keystate explains how an instance follows the stored version. The

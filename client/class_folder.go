@@ -13,8 +13,8 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/jsontype"
-	"github.com/limpet-dev/limpet/client/internal/member"
-	"github.com/limpet-dev/limpet/internal/workerdisk"
+	"github.com/limpet-dev/limpet/internal/worker/member"
+	"github.com/limpet-dev/limpet/internal/worker/workerdisk"
 )
 
 // This file gives an instance the folder of its key. Package workerdisk has the locks and all rules.

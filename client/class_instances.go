@@ -14,7 +14,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
-	"github.com/limpet-dev/limpet/internal/workerport"
+	"github.com/limpet-dev/limpet/internal/worker/workerport"
 )
 
 const (

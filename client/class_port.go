@@ -13,8 +13,8 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/jsontype"
-	"github.com/limpet-dev/limpet/client/internal/member"
-	"github.com/limpet-dev/limpet/internal/workerport"
+	"github.com/limpet-dev/limpet/internal/worker/member"
+	"github.com/limpet-dev/limpet/internal/worker/workerport"
 )
 
 // This file gives an instance its ports. Package workerport has the numbers, the processes and all rules.

@@ -25,9 +25,9 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/client/internal/nodetest"
 	"github.com/limpet-dev/limpet/client/limpettest"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/internal/worker/nodetest"
 )
 
 // preview calls the service's action with the same name in each of its hooks and methods.

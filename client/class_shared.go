@@ -13,7 +13,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
 	"github.com/limpet-dev/limpet/client/internal/statejson"
-	"github.com/limpet-dev/limpet/internal/naming"
+	"github.com/limpet-dev/limpet/internal/text/naming"
 )
 
 const (

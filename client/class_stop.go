@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/api/compat"
-	"github.com/limpet-dev/limpet/client/internal/member"
+	"github.com/limpet-dev/limpet/internal/worker/member"
 )
 
 // This file has the end of a worker's instances.

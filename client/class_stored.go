@@ -21,7 +21,7 @@ import (
 	"github.com/limpet-dev/limpet/client/internal/keystate"
 	"github.com/limpet-dev/limpet/client/internal/keystate/guesses"
 	"github.com/limpet-dev/limpet/client/internal/statejson"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // This file has the API of stored classes. class_commit.go executes their calls, and class_watch.go has their events.

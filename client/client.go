@@ -20,9 +20,9 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/limpet-dev/limpet/client/internal/callstream"
-	"github.com/limpet-dev/limpet/client/internal/nodes"
-	"github.com/limpet-dev/limpet/internal/devenv"
-	"github.com/limpet-dev/limpet/internal/tlsfiles"
+	"github.com/limpet-dev/limpet/internal/dev/devenv"
+	"github.com/limpet-dev/limpet/internal/net/tlsfiles"
+	"github.com/limpet-dev/limpet/internal/worker/nodes"
 )
 
 const maxMessageBytes = 64 << 20

@@ -10,7 +10,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/api/compat/v1"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // durableAttempt is a running attempt of a durable task. It sends the steps of the task over the [stepStream] of the worker.

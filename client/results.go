@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/limpet-dev/limpet/api/compat"
-	"github.com/limpet-dev/limpet/client/internal/nodes"
+	"github.com/limpet-dev/limpet/internal/worker/nodes"
 )
 
 // Result contains the outputs of a completed run.

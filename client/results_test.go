@@ -10,9 +10,9 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/client/internal/nodes"
-	"github.com/limpet-dev/limpet/client/internal/nodetest"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/internal/worker/nodes"
+	"github.com/limpet-dev/limpet/internal/worker/nodetest"
 )
 
 // answerWithInputAsRunID answers a call that starts runs. The id of each run is its input.

@@ -20,7 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/naming"
+	"github.com/limpet-dev/limpet/internal/text/naming"
 )
 
 // Context is the context of one attempt of a task. It ends when the attempt must stop, and

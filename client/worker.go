@@ -21,11 +21,11 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/client/internal/member"
-	"github.com/limpet-dev/limpet/client/internal/nodes"
-	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/workerdisk"
-	"github.com/limpet-dev/limpet/internal/workerport"
+	"github.com/limpet-dev/limpet/internal/text/input"
+	"github.com/limpet-dev/limpet/internal/worker/member"
+	"github.com/limpet-dev/limpet/internal/worker/nodes"
+	"github.com/limpet-dev/limpet/internal/worker/workerdisk"
+	"github.com/limpet-dev/limpet/internal/worker/workerport"
 )
 
 const (

@@ -12,7 +12,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/client/internal/nodes"
+	"github.com/limpet-dev/limpet/internal/worker/nodes"
 )
 
 const heartbeatInterval = 4 * time.Second

@@ -12,8 +12,8 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/client/internal/member"
-	"github.com/limpet-dev/limpet/client/internal/nodes"
+	"github.com/limpet-dev/limpet/internal/worker/member"
+	"github.com/limpet-dev/limpet/internal/worker/nodes"
 )
 
 const (

@@ -15,7 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/recovery"
 	"github.com/limpet-dev/limpet/cluster/valuestore"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // saveTimeout limits how long SaveSnapshot waits until the node has applied all committed entries. It is longer than the

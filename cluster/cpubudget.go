@@ -9,7 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/forward"
 	"github.com/limpet-dev/limpet/cluster/group"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/host/cpubudget"
 )
 
 // The requests of another node share a few goroutines with its reads and probes, so they must not wait long for a permit.

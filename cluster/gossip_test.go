@@ -10,7 +10,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/cluster/workergossip"
-	"github.com/limpet-dev/limpet/internal/gossipnet"
+	"github.com/limpet-dev/limpet/internal/net/gossipnet"
 	"github.com/limpet-dev/limpet/internal/testtools/gossiptest"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )

@@ -22,7 +22,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/valuestore"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/runindex"
+	"github.com/limpet-dev/limpet/internal/node/runindex"
 	"github.com/limpet-dev/limpet/internal/testtools/nettest"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )

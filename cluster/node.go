@@ -32,8 +32,8 @@ import (
 	"github.com/limpet-dev/limpet/cluster/valuestore"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/triggerexpr"
+	"github.com/limpet-dev/limpet/internal/expr/triggerexpr"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // Node is a coordinator node. Its methods are safe for concurrent use.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/peer"
 	"github.com/limpet-dev/limpet/cluster/valuestore"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // This file decides what a node does about damaged values. valuestore/repair.go has the mechanics.

@@ -10,7 +10,7 @@ COPY go.mod go.sum ./
 RUN go mod download
 COPY . .
 RUN CGO_ENABLED=0 go build -trimpath -tags grpcnotrace -ldflags "-s -w" -o /out/limpet ./cmd/limpet \
-	&& install -D -m 0644 LICENSE /out/doc/LICENSE && go run ./internal/notices -o /out/doc/THIRD-PARTY-NOTICES \
+	&& install -D -m 0644 LICENSE /out/doc/LICENSE && go run ./scripts/tools/notices -o /out/doc/THIRD-PARTY-NOTICES \
 	&& install -d -m 0700 /out/state && install -d -m 1777 /out/tmp
 
 FROM scratch

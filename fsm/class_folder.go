@@ -11,7 +11,7 @@ import (
 
 // A key of a stored class can have a folder on the disk of a worker. The cluster never sees its files. It only records which folder
 // is the key's current one ([state.KeyFolder]), so that no instance gets older files. This file changes that record, and
-// class_disk.go sends keys to their disks. The worker's side is in internal/workerdisk.
+// class_disk.go sends keys to their disks. The worker's side is in internal/worker/workerdisk.
 //
 // # A load
 //

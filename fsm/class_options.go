@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/callinput"
+	"github.com/limpet-dev/limpet/internal/text/callinput"
 )
 
 // During a deploy, the workers of one class run different code. So each worker declares some options of its classes itself

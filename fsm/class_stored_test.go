@@ -10,7 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/callinput"
+	"github.com/limpet-dev/limpet/internal/text/callinput"
 )
 
 const (

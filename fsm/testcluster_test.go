@@ -16,7 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
-	verdicts "github.com/limpet-dev/limpet/internal/triggerexpr"
+	verdicts "github.com/limpet-dev/limpet/internal/expr/triggerexpr"
 	"github.com/limpet-dev/limpet/scheduler"
 )
 

@@ -3,7 +3,7 @@ package scheduler
 import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/expression"
+	"github.com/limpet-dev/limpet/internal/expr/expression"
 )
 
 // The next log entry has to wait while the scheduler evaluates expressions, so it evaluates only cheap ones. Package

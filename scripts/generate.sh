@@ -31,7 +31,7 @@ mkdir -p $into/api $into/$types
 protoc -I api --plugin=.tools/bin/protoc-gen-go --plugin=.tools/bin/protoc-gen-go-grpc \
 	--go_out=$into/api --go_opt=paths=source_relative --go-grpc_out=$into/api --go-grpc_opt=paths=source_relative "${protos[@]#api/}"
 protoc -I api --plugin=web/node_modules/.bin/protoc-gen-ts_proto --ts_proto_out=$into/$types --ts_proto_opt=$options limpet/v1/admin.proto
-go run ./internal/libraryproto $into
+go run ./scripts/tools/libraryproto $into
 if [ $into = . ]; then exit; fi
 
 status=0

@@ -29,7 +29,7 @@ central='/limpet/((fsm|scheduler)(/.*)?|cluster(/lease|/propose)?|transport(/adm
 
 # The tests of these packages start processes or use real time. All other packages are the group virtual-time, which
 # runs beside them only with a low priority.
-real_time='/(cmd/limpet|cmd/limpet/internal/server|tests/.*|faults/lab|client/agent|client/companion|client/internal/member|bench/ceiling|bench/measure/ports|internal/(devcluster|gossipnet|tlsfiles|workerport))$'
+real_time='/(cmd/limpet|cmd/limpet/internal/server|tests/.*|faults/lab|bench/ceiling|bench/measure/ports|internal/(dev/devcluster|net/(gossipnet|tlsfiles)|worker/(agent|companion|member|workerport)))$'
 
 # These packages use real time too, but their floods of calls or their builds fill all cores. They run alone.
 alone='/tests/(attack|packages)$'
@@ -42,7 +42,7 @@ slowest='/(fsm|faults/sim|cluster|cmd/limpet|tests/documents)$'
 
 # The race detector makes tests up to ten times slower. It can find nothing in these packages, because they start no
 # goroutines, or because their tests start nodes as separate processes.
-without_race='/(fsm|scheduler|tests|cmd|faults/bugs|faults/lab|internal/testtools/lint|internal/cronexpr)(/|$)'
+without_race='/(fsm|scheduler|tests|cmd|faults/bugs|faults/lab|internal/testtools/lint|internal/expr/cronexpr)(/|$)'
 
 flags=(-json -vet=off -timeout 30m)
 if [ -n "${CI:-}" ]; then flags+=(-shuffle=on); fi # without -shuffle, go test doesn't repeat the tests of unchanged packages

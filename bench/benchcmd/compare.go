@@ -9,7 +9,7 @@ import (
 	"text/tabwriter"
 
 	"github.com/limpet-dev/limpet/bench"
-	"github.com/limpet-dev/limpet/internal/textfile"
+	"github.com/limpet-dev/limpet/internal/host/textfile"
 )
 
 // Comparison is the result of measuring two targets alternately.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/limpet-dev/limpet/bench"
 	"github.com/limpet-dev/limpet/bench/gosdk"
-	"github.com/limpet-dev/limpet/internal/choice"
+	"github.com/limpet-dev/limpet/internal/text/choice"
 )
 
 // simpleWorkload is a workload that doesn't kill or restart nodes.

@@ -17,7 +17,7 @@ import (
 
 	"github.com/limpet-dev/limpet/bench/measure/testbed"
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 )
 
 // This file measures what folders cost. It needs Linux. The workers of all languages have two stored classes, and only

@@ -27,7 +27,7 @@ import (
 
 	"github.com/limpet-dev/limpet/bench/measure/ports"
 	"github.com/limpet-dev/limpet/bench/measure/testbed"
-	"github.com/limpet-dev/limpet/internal/choice"
+	"github.com/limpet-dev/limpet/internal/text/choice"
 )
 
 type measurement struct {

@@ -23,7 +23,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/bench/measure/testbed"
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 )
 
 // storedTrial measures the classes of workers/stored_cases.py, on Linux. That program is also the caller.

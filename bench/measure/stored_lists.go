@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/bench/measure/testbed"
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 )
 
 // This file has the part "lists" of the measurement "stored". It compares a long list with a short one in a second cluster, in

@@ -10,7 +10,7 @@ import (
 	"slices"
 
 	"github.com/limpet-dev/limpet/bench"
-	"github.com/limpet-dev/limpet/internal/chart"
+	"github.com/limpet-dev/limpet/internal/dev/chart"
 )
 
 // Results maps workloads to their results, sorted by batch size, runs in flight and rate.

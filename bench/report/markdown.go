@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/bench"
-	"github.com/limpet-dev/limpet/internal/chart"
+	"github.com/limpet-dev/limpet/internal/dev/chart"
 )
 
 // Lines before and after the part of a Markdown file that [Insert] replaces.

@@ -6,7 +6,7 @@ import (
 	"strconv"
 
 	"github.com/limpet-dev/limpet/bench"
-	"github.com/limpet-dev/limpet/internal/chart"
+	"github.com/limpet-dev/limpet/internal/dev/chart"
 )
 
 type plot struct {

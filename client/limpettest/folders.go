@@ -8,7 +8,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/workerdisk"
+	"github.com/limpet-dev/limpet/internal/worker/workerdisk"
 )
 
 // This file has the folders of the fake cluster. The worker uses the same code as in production, on one temporary disk.

@@ -54,8 +54,8 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/client/internal/member"
-	"github.com/limpet-dev/limpet/internal/workerdisk"
+	"github.com/limpet-dev/limpet/internal/worker/member"
+	"github.com/limpet-dev/limpet/internal/worker/workerdisk"
 )
 
 // Cluster is a fake cluster with one worker. Call its methods from the goroutine of the test.

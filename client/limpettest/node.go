@@ -16,9 +16,9 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/taskerror"
-	"github.com/limpet-dev/limpet/internal/tunnel"
-	"github.com/limpet-dev/limpet/internal/workerdisk"
+	"github.com/limpet-dev/limpet/internal/net/tunnel"
+	"github.com/limpet-dev/limpet/internal/text/taskerror"
+	"github.com/limpet-dev/limpet/internal/worker/workerdisk"
 )
 
 const (

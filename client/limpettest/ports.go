@@ -12,7 +12,7 @@ import (
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/tunnel"
+	"github.com/limpet-dev/limpet/internal/net/tunnel"
 )
 
 // This file has the ports of the fake cluster. The worker uses the same code as in production. Tests connect to the servers directly,

@@ -21,7 +21,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/client/internal/member"
+	"github.com/limpet-dev/limpet/internal/worker/member"
 )
 
 // This file translates the gRPC calls of the client into changes of the node.

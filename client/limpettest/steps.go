@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // This file has the steps of methods, with the rules and limits of a real cluster. The worker checks the limits of single steps,

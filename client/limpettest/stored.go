@@ -14,7 +14,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/statejson"
-	"github.com/limpet-dev/limpet/internal/taskerror"
+	"github.com/limpet-dev/limpet/internal/text/taskerror"
 )
 
 // This file has the stored keys of the fake cluster, with the rules and limits of a real one.

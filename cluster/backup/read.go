@@ -12,8 +12,8 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/host/files"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // Reasons why a file can't be read as a backup.

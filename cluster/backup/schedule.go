@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/limpet-dev/limpet/cluster/awake"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // Schedule writes a backup whenever the newest one in a store is too old and this node is the leader. It deletes old

@@ -6,7 +6,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // This file keeps a directory that hangs, such as a network mount whose server is gone, from blocking its caller. No

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/backup"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // A restore uses the newest backup if no name is given. If there are backups of several clusters, the operator must

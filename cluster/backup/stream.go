@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // Stream writes a backup to w, with zeros in place of the header, which is known only at the end. The caller must

@@ -12,8 +12,8 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/internal/expression"
+	"github.com/limpet-dev/limpet/internal/expr/expression"
+	"github.com/limpet-dev/limpet/internal/host/cpubudget"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 const initialBatchCapacity = 256

@@ -13,7 +13,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/propose"
 	"github.com/limpet-dev/limpet/cluster/raftnet"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // dutiesRetryPause is the pause before a leader restarts its duties after an error.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // errProposalsPaused is the error with which the leader's duties end while proposals are paused, for example to replace

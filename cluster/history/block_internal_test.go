@@ -15,7 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/runindex"
+	"github.com/limpet-dev/limpet/internal/node/runindex"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 

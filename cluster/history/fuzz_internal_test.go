@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/limpet-dev/limpet/internal/runindex"
+	"github.com/limpet-dev/limpet/internal/node/runindex"
 )
 
 // A damaged disk can return any data. The test adds a correct checksum, so that the data is also decoded.

@@ -22,9 +22,9 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/limpet-dev/limpet/cluster/boltfile"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/boltfile"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/runindex"
+	"github.com/limpet-dev/limpet/internal/node/runindex"
 )
 
 // # Searches by sticky key

@@ -11,7 +11,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/runindex"
+	"github.com/limpet-dev/limpet/internal/node/runindex"
 )
 
 // This file encodes the values of the index. Each value begins with a checksum. Numbers are varints.

@@ -8,7 +8,7 @@ import (
 	bolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/runindex"
+	"github.com/limpet-dev/limpet/internal/node/runindex"
 )
 
 // indexWriter collects changes of a file's index, and stores them at the end of a transaction.

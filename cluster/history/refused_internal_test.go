@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/runindex"
+	"github.com/limpet-dev/limpet/internal/node/runindex"
 )
 
 func TestTheIndexKeepsRefusals(t *testing.T) {

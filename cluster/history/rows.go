@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/runindex"
+	"github.com/limpet-dev/limpet/internal/node/runindex"
 )
 
 // VisitRows calls visit for the latest end of each run until visit returns false. The run that ended last comes first.

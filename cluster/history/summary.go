@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/runindex"
+	"github.com/limpet-dev/limpet/internal/node/runindex"
 )
 
 // Summary returns the counts of the runs that q selects, for the minutes from q.Since on.

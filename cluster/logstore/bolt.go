@@ -11,8 +11,8 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
 
-	"github.com/limpet-dev/limpet/internal/boltfile"
-	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/cluster/boltfile"
+	"github.com/limpet-dev/limpet/internal/host/files"
 )
 
 // boltStore passes Raft's log, terms and votes to raft-boltdb. For compactions, it notes which entries

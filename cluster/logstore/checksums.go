@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 	"go.etcd.io/bbolt"
 
-	"github.com/limpet-dev/limpet/internal/boltfile"
-	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/cluster/boltfile"
+	"github.com/limpet-dev/limpet/internal/host/files"
 )
 
 // checkedStore adds checksums to a boltStore. It returns either the data that was written or [ErrDamaged]. bbolt

@@ -13,8 +13,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/limpet-dev/limpet/cluster/configcheck"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/host/files"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // ErrDisk means that the node stopped because it could not write or read its log.

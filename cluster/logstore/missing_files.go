@@ -13,7 +13,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/logstore/journal"
 	"github.com/limpet-dev/limpet/cluster/logstore/syncsink"
-	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/host/files"
 )
 
 // This file finds out whether files of a data directory were deleted. Raft would start with the remaining files, and

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // This file divides the last free space of a disk. As it shrinks, these things happen:

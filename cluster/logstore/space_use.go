@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // DescribeDiskUse lists what fills the disk of the data directory dir, the largest part first. It tells an operator whether

@@ -18,8 +18,8 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/logstore/journal"
 	"github.com/limpet-dev/limpet/cluster/logstore/syncsink"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/host/files"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 const (

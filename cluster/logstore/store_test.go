@@ -16,9 +16,9 @@ import (
 	"github.com/hashicorp/raft"
 	bbolterrors "go.etcd.io/bbolt/errors"
 
+	"github.com/limpet-dev/limpet/cluster/boltfile"
 	"github.com/limpet-dev/limpet/cluster/configcheck"
-	"github.com/limpet-dev/limpet/internal/boltfile"
-	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/host/files"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 

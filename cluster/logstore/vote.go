@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/host/files"
 )
 
 // Raft's keys in the stable store.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/configcheck"
-	"github.com/limpet-dev/limpet/internal/gossipnet"
+	"github.com/limpet-dev/limpet/internal/net/gossipnet"
 )
 
 // Keys stores the cluster keys of this node: the primary key, which the node proves to others, and the other keys that

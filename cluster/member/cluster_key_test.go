@@ -13,7 +13,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/configcheck"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/gossipnet"
+	"github.com/limpet-dev/limpet/internal/net/gossipnet"
 )
 
 // While an operator replaces the cluster key, nodes have different primary keys. They must continue to exchange gossip.

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/gossipnet"
+	"github.com/limpet-dev/limpet/internal/net/gossipnet"
 )
 
 // FuzzGossip passes arbitrary gossip about a node to the code that reads it, with and without a valid proof of the

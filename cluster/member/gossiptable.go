@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/gossipnet"
+	"github.com/limpet-dev/limpet/internal/net/gossipnet"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // roleNode is the role that nodes publish in their gossip metadata.

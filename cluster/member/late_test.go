@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/gossipnet"
+	"github.com/limpet-dev/limpet/internal/net/gossipnet"
 )
 
 // TestGossipFromBeforeRestartIsIgnored delivers the gossip of two nodes that each started four times. The messages come

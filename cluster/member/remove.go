@@ -13,7 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // Remove removes a node from the cluster permanently. It returns an error that wraps [ErrRefused] and says what to do

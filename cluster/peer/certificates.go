@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/secret"
+	"github.com/limpet-dev/limpet/internal/node/secret"
 )
 
 // With the TLS application protocol, a dialer tells the listener what the connection is for. The names end with the

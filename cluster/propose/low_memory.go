@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/forward"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // memoryReserve determines how much memory must stay free when a command is accepted, see maxUsedPercent.
@@ -110,7 +110,7 @@ func StateBytes(v state.View) int {
 // free memory limits the cluster. The leader refuses work before it gets into the log, because the effect of an entry
 // must not depend on a machine.
 //
-// Each node measures its memory use (internal/memlimit), and sends it to the leader with its limit and its heartbeats,
+// Each node measures its memory use (internal/host/memlimit), and sends it to the leader with its limit and its heartbeats,
 // every half second. The leader uses a report for 5 s. It adds the growth of the state since the report, and the queued
 // commands. The result for each node decides which commands are accepted:
 //

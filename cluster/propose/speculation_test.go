@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/compress"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // The leader computes the result of each entry in advance. It must report this result before it proposes the entry, so

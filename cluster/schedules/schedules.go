@@ -16,7 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/cronexpr"
+	"github.com/limpet-dev/limpet/internal/expr/cronexpr"
 )
 
 const (

@@ -20,7 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/schedules"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/triggerexpr"
+	"github.com/limpet-dev/limpet/internal/expr/triggerexpr"
 )
 
 const (

@@ -24,8 +24,8 @@ import (
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/logstore/syncsink"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/host/files"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // operations change the files of a node that has two snapshots and newer writes. other has other values in a snapshot.

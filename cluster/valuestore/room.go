@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/logstore"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // This file keeps compactions within the free space of the disk.

@@ -18,7 +18,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // This file creates checkpoints from rows, and sends rows to other nodes. A transfer has a connection of its own:

@@ -12,9 +12,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/limpet-dev/limpet/client/agent"
-	"github.com/limpet-dev/limpet/client/companion"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/server"
+	"github.com/limpet-dev/limpet/internal/worker/agent"
+	"github.com/limpet-dev/limpet/internal/worker/companion"
 )
 
 // agentLogLevels lists the levels of log/slog. Only nodes also have the level trace.

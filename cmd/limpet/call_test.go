@@ -20,7 +20,7 @@ import (
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 

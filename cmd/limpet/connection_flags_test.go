@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/limpet-dev/limpet/internal/devcluster"
-	"github.com/limpet-dev/limpet/internal/tlsfiles"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
+	"github.com/limpet-dev/limpet/internal/net/tlsfiles"
 )
 
 // If there is no cluster, the error must say how to start one, and not that a token is missing.

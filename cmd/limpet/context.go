@@ -13,10 +13,10 @@ import (
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/limpet-dev/limpet/internal/choice"
-	"github.com/limpet-dev/limpet/internal/files"
-	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/textfile"
+	"github.com/limpet-dev/limpet/internal/host/files"
+	"github.com/limpet-dev/limpet/internal/host/textfile"
+	"github.com/limpet-dev/limpet/internal/text/choice"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 func newContext(c *client) *cobra.Command {

@@ -16,8 +16,8 @@ import (
 
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/demo"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/server"
-	"github.com/limpet-dev/limpet/internal/devcluster"
-	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
+	"github.com/limpet-dev/limpet/internal/host/files"
 )
 
 // devCommand implements `limpet dev`.

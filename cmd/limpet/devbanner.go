@@ -9,7 +9,7 @@ import (
 	"runtime"
 	"strings"
 
-	"github.com/limpet-dev/limpet/internal/shell"
+	"github.com/limpet-dev/limpet/internal/text/shell"
 	"github.com/limpet-dev/limpet/transport/handbook"
 )
 

@@ -15,11 +15,11 @@ import (
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/client/agent"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/reload"
-	"github.com/limpet-dev/limpet/internal/agentdev"
-	"github.com/limpet-dev/limpet/internal/devcluster"
-	"github.com/limpet-dev/limpet/internal/devenv"
+	"github.com/limpet-dev/limpet/internal/dev/agentdev"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devenv"
+	"github.com/limpet-dev/limpet/internal/worker/agent"
 )
 
 const devProgramHelp = `With CMD, the command also runs your program, with the variables for this cluster, as "limpet agent" does. When a source file

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/logs"
+	"github.com/limpet-dev/limpet/internal/host/logs"
 )
 
 // staleClientFinder finds worker processes and programs that still use the token or the worker ID of an earlier cluster, for

@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/limpet-dev/limpet/internal/logs"
+	"github.com/limpet-dev/limpet/internal/host/logs"
 )
 
 // Workers of an earlier cluster get no tasks, so `limpet dev` must print a warning.

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/limpet-dev/limpet/internal/textfile"
+	"github.com/limpet-dev/limpet/internal/host/textfile"
 )
 
 // readText reads a text file, or standard input if file is "-". It returns an error if the text is empty or contains

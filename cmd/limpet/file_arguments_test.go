@@ -16,9 +16,9 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/backup/bucket"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/server"
-	"github.com/limpet-dev/limpet/internal/devenv"
+	"github.com/limpet-dev/limpet/internal/dev/devenv"
+	"github.com/limpet-dev/limpet/internal/net/tlsfiles"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
-	"github.com/limpet-dev/limpet/internal/tlsfiles"
 )
 
 // userFile describes a kind of file that users write.

@@ -14,7 +14,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/cluster/logstore"
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 

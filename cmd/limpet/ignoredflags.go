@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // A flag can be valid and still have no effect: it is empty, it is repeated, or it doesn't apply in combination with

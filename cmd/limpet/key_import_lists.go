@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/storedjson"
+	"github.com/limpet-dev/limpet/internal/text/input"
+	"github.com/limpet-dev/limpet/internal/text/storedjson"
 	"github.com/limpet-dev/limpet/transport/class"
 )
 

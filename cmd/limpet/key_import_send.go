@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/storedjson"
+	"github.com/limpet-dev/limpet/internal/text/storedjson"
 	"github.com/limpet-dev/limpet/transport/class"
 )
 

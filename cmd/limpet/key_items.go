@@ -12,7 +12,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
-	"github.com/limpet-dev/limpet/internal/storedjson"
+	"github.com/limpet-dev/limpet/internal/text/storedjson"
 )
 
 // This file reads and shows the items of stored lists.

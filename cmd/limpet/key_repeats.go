@@ -7,7 +7,7 @@ import (
 	"os"
 	"slices"
 
-	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/host/files"
 )
 
 const (

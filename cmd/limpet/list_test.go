@@ -19,7 +19,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 

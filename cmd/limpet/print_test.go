@@ -19,10 +19,10 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/storedjson"
 	"github.com/limpet-dev/limpet/internal/testtools/badinput"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/internal/text/input"
+	"github.com/limpet-dev/limpet/internal/text/storedjson"
 )
 
 // fakeNode is a fake node that answers all calls. All strings in its responses have the value of the field text.

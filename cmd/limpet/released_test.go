@@ -313,7 +313,7 @@ func withoutParameterNames(line string) string {
 
 func exportedDeclarations(t *testing.T, root string) (out []string) {
 	t.Helper()
-	for _, dir := range []string{"client", "client/agent", "client/limpettest", "api", "api/limpet/v1", "api/compat", "api/compat/v1"} {
+	for _, dir := range []string{"client", "internal/worker/agent", "client/limpettest", "api", "api/limpet/v1", "api/compat", "api/compat/v1"} {
 		files, err := filepath.Glob(filepath.Join(root, dir, "*.go"))
 		if err != nil || len(files) == 0 {
 			t.Fatal(dir, files, err)

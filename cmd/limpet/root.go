@@ -11,7 +11,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/flagvalue"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // stdio contains the input and output of a command. Tests replace them.

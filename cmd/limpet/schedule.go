@@ -11,8 +11,8 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/say"
-	"github.com/limpet-dev/limpet/internal/cronexpr"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/expr/cronexpr"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 func newSchedule(c *client) *cobra.Command {

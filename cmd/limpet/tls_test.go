@@ -17,10 +17,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/server"
-	"github.com/limpet-dev/limpet/internal/devcluster"
-	"github.com/limpet-dev/limpet/internal/netlimit"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
+	"github.com/limpet-dev/limpet/internal/net/netlimit"
+	"github.com/limpet-dev/limpet/internal/net/tlsfiles"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
-	"github.com/limpet-dev/limpet/internal/tlsfiles"
 )
 
 // hideClusters makes sure that commands find no cluster in the environment or the current directory.

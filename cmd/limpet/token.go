@@ -15,8 +15,8 @@ import (
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/files"
-	"github.com/limpet-dev/limpet/internal/textfile"
+	"github.com/limpet-dev/limpet/internal/host/files"
+	"github.com/limpet-dev/limpet/internal/host/textfile"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 

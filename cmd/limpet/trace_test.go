@@ -23,7 +23,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/flagvalue"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // checkAllArgs makes a command and its subcommands reject wrong arguments with exitUsage. For an unknown subcommand,

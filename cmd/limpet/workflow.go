@@ -14,8 +14,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/choice"
-	"github.com/limpet-dev/limpet/internal/shell"
+	"github.com/limpet-dev/limpet/internal/text/choice"
+	"github.com/limpet-dev/limpet/internal/text/shell"
 )
 
 func newWorkflow(c *client) *cobra.Command {

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/chart"
+	"github.com/limpet-dev/limpet/internal/dev/chart"
 )
 
 func itoa[T ~int | ~int64 | ~uint64](n T) string { return strconv.FormatInt(int64(n), 10) }

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/faults/lab"
-	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/host/files"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 

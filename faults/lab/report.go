@@ -10,7 +10,7 @@ import (
 
 	"github.com/limpet-dev/limpet/faults/check"
 	"github.com/limpet-dev/limpet/faults/history"
-	"github.com/limpet-dev/limpet/internal/chart"
+	"github.com/limpet-dev/limpet/internal/dev/chart"
 )
 
 // Report is the result of a run of the lab.

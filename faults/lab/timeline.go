@@ -7,7 +7,7 @@ import (
 
 	"github.com/limpet-dev/limpet/faults/check"
 	"github.com/limpet-dev/limpet/faults/history"
-	"github.com/limpet-dev/limpet/internal/chart"
+	"github.com/limpet-dev/limpet/internal/dev/chart"
 )
 
 // newTimeline returns a chart of the recorded events: the runs per second, and below them a row for each node, each

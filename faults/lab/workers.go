@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/faults/history"
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 )
 
 // workerProcess is a process with one or more workers. Its host has the same name.

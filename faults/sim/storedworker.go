@@ -12,7 +12,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/workerdisk"
+	"github.com/limpet-dev/limpet/internal/worker/workerdisk"
 )
 
 // This file executes the calls of the stored class with the protocol of the libraries. A worker doesn't learn whether its

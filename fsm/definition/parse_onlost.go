@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/choice"
+	"github.com/limpet-dev/limpet/internal/text/choice"
 )
 
 // OnLost is what happens to a run that is pinned HARD when its worker can't continue it, usually because the worker's

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
-	"github.com/limpet-dev/limpet/internal/shell"
+	"github.com/limpet-dev/limpet/internal/text/shell"
 )
 
 // Reason returns the text of a reason for people.

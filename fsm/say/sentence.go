@@ -3,7 +3,7 @@ package say
 import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
-	"github.com/limpet-dev/limpet/internal/choice"
+	"github.com/limpet-dev/limpet/internal/text/choice"
 )
 
 // sentence is the template of a reason's text. Refusals also have a hint, which suggests the next step.

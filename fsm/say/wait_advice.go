@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
-	"github.com/limpet-dev/limpet/internal/shell"
+	"github.com/limpet-dev/limpet/internal/text/shell"
 )
 
 // Urgency says whether the reason for a wait disappears by itself, or whether users must act. The API calls it

@@ -9,7 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
-	"github.com/limpet-dev/limpet/internal/taskerror"
+	"github.com/limpet-dev/limpet/internal/text/taskerror"
 )
 
 // This file is the only definition of a class. The state has no table of classes, but recognizes them by their workflows:

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/limpet-dev/limpet/fsm/state/codec"
-	"github.com/limpet-dev/limpet/internal/naming"
+	"github.com/limpet-dev/limpet/internal/text/naming"
 )
 
 // WorkerClass contains the options that a class has in the code of one worker. fsm/class_options.go explains the rules.

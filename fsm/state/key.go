@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
-	"github.com/limpet-dev/limpet/internal/naming"
+	"github.com/limpet-dev/limpet/internal/text/naming"
 )
 
 // This file contains the sticky keys of runs, and key_binding.go their workers. fsm/key_binding.go explains the rules.

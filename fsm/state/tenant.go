@@ -6,7 +6,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 	"github.com/limpet-dev/limpet/fsm/trigger"
-	"github.com/limpet-dev/limpet/internal/naming"
+	"github.com/limpet-dev/limpet/internal/text/naming"
 )
 
 // Tenant is a namespace of workflows, workers and runs. Every token belongs to one tenant.

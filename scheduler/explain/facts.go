@@ -13,7 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/taskerror"
+	"github.com/limpet-dev/limpet/internal/text/taskerror"
 )
 
 // factsForReason returns a few facts which show that a reason for waiting applies to a task run, such as the unfinished

@@ -24,7 +24,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/tlsfiles"
+	"github.com/limpet-dev/limpet/internal/net/tlsfiles"
 )
 
 // securedClusterStart contains a cluster whose gRPC ports require client certificates. Its HTTP ports also accept clients without a

@@ -11,10 +11,10 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classstats"
-	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/naming"
+	"github.com/limpet-dev/limpet/internal/host/cpubudget"
+	"github.com/limpet-dev/limpet/internal/node/classstats"
+	"github.com/limpet-dev/limpet/internal/text/input"
+	"github.com/limpet-dev/limpet/internal/text/naming"
 	"github.com/limpet-dev/limpet/transport/call"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classstats"
+	"github.com/limpet-dev/limpet/internal/node/classstats"
 )
 
 // This file finds the classes and workflows whose work has waited for long, and the reason. The problems contain only the code of

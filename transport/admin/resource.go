@@ -7,7 +7,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classstats"
+	"github.com/limpet-dev/limpet/internal/node/classstats"
 )
 
 // This file describes the resources of classes, workers and keys.

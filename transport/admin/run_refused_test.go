@@ -6,8 +6,8 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/taskerror"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/internal/text/taskerror"
 )
 
 // newRefusingClass returns a class with one completed call, three refused calls, a crash with the same message, and a save

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/host/cpubudget"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // ErrUnknownOutcome means that a command was sent, but its result has not arrived.

@@ -14,7 +14,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/secret"
+	"github.com/limpet-dev/limpet/internal/node/secret"
 )
 
 // AttemptProver creates and verifies proofs that a worker was assigned an attempt of a task run. A worker receives the

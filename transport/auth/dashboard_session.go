@@ -6,7 +6,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/secret"
+	"github.com/limpet-dev/limpet/internal/node/secret"
 )
 
 // SessionIssuer is the `iss` claim of dashboard sessions. A session is signed like a token, but the APIs accept only

@@ -2,8 +2,8 @@ package auth
 
 import (
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/fairshare"
-	"github.com/limpet-dev/limpet/internal/netlimit"
+	"github.com/limpet-dev/limpet/internal/net/fairshare"
+	"github.com/limpet-dev/limpet/internal/net/netlimit"
 )
 
 // operatorGroup is the key of the fair-share group of all cluster operators: see [Claims.Groups].

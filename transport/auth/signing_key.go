@@ -12,7 +12,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/secret"
+	"github.com/limpet-dev/limpet/internal/node/secret"
 )
 
 // keyPurpose is the purpose with which signing keys are encrypted. The cluster key also encrypts other secrets, and an

@@ -10,8 +10,8 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/secret"
+	"github.com/limpet-dev/limpet/internal/node/secret"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // TicketIssuer is the `iss` claim of tickets. A ticket is signed like a token, but only the port for browsers accepts it.

@@ -9,7 +9,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/secret"
+	"github.com/limpet-dev/limpet/internal/node/secret"
 )
 
 // Grant describes a token to be issued.

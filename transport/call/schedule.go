@@ -12,11 +12,11 @@ import (
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/internal/cronexpr"
-	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/keymeta"
-	"github.com/limpet-dev/limpet/internal/triggerexpr"
+	"github.com/limpet-dev/limpet/internal/expr/cronexpr"
+	"github.com/limpet-dev/limpet/internal/expr/keymeta"
+	"github.com/limpet-dev/limpet/internal/expr/triggerexpr"
+	"github.com/limpet-dev/limpet/internal/host/cpubudget"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // CheckDeclaredCron checks a cron expression in the definition of a workflow. It accepts dates that don't exist, such

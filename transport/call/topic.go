@@ -12,8 +12,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/host/cpubudget"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // uploadPartSize is the size of the parts of an upload in bytes. Each part is a command, and other commands can come

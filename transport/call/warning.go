@@ -7,7 +7,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/keymeta"
+	"github.com/limpet-dev/limpet/internal/expr/keymeta"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 

@@ -14,9 +14,9 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
-	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/secret"
-	"github.com/limpet-dev/limpet/internal/weborigin"
+	"github.com/limpet-dev/limpet/internal/net/weborigin"
+	"github.com/limpet-dev/limpet/internal/node/secret"
+	"github.com/limpet-dev/limpet/internal/text/input"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
 )

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/netlimit"
+	"github.com/limpet-dev/limpet/internal/net/netlimit"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 

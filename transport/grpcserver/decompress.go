@@ -7,7 +7,7 @@ import (
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/encoding/gzip" // three of the four SDKs compress all calls
 
-	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/host/cpubudget"
 )
 
 // init registers the decompressor, because gRPC requires that compressors are registered before the first call.

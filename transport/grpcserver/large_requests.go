@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/netlimit"
+	"github.com/limpet-dev/limpet/internal/net/netlimit"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/limpet-dev/limpet/internal/fairshare"
-	"github.com/limpet-dev/limpet/internal/netlimit"
+	"github.com/limpet-dev/limpet/internal/net/fairshare"
+	"github.com/limpet-dev/limpet/internal/net/netlimit"
 )
 
 // maxUnreadBytes limits the total size of the responses that clients have requested but not read, in bytes. A response can

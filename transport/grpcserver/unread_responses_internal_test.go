@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/mem"
 
 	"github.com/limpet-dev/limpet/api/compat"
-	"github.com/limpet-dev/limpet/internal/fairshare"
+	"github.com/limpet-dev/limpet/internal/net/fairshare"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 

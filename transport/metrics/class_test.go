@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classstats"
-	"github.com/limpet-dev/limpet/internal/netlimit"
+	"github.com/limpet-dev/limpet/internal/net/netlimit"
+	"github.com/limpet-dev/limpet/internal/node/classstats"
 )
 
 func endedRun(tenant state.TenantID, class string, status state.Status, age time.Duration) *state.Run {

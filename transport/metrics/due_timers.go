@@ -11,8 +11,8 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classstats"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/classstats"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // This file adds the due timers that have no run yet to the metrics of the queue and of the classes. They count as the queued

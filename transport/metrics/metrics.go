@@ -14,8 +14,8 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/netlimit"
+	"github.com/limpet-dev/limpet/internal/net/netlimit"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // Metrics contains the metrics of one node. It is safe for concurrent use.

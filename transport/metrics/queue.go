@@ -13,7 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classstats"
+	"github.com/limpet-dev/limpet/internal/node/classstats"
 )
 
 const (

@@ -3,7 +3,7 @@ package metrics
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/limpet-dev/limpet/internal/classstats"
+	"github.com/limpet-dev/limpet/internal/node/classstats"
 )
 
 // resourceUse contains the figures of the classes with a resource that have the same label. Amounts are in the user's unit.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classstats"
+	"github.com/limpet-dev/limpet/internal/node/classstats"
 )
 
 // Tenant returns the metrics of a tenant in the text format of Prometheus: its runs, workers, slots, pins, keys, queue and limits.

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/tunnel"
+	"github.com/limpet-dev/limpet/internal/net/tunnel"
 	"github.com/limpet-dev/limpet/transport/metrics"
 )
 

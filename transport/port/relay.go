@@ -8,7 +8,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/tunnel"
+	"github.com/limpet-dev/limpet/internal/net/tunnel"
 )
 
 // A worker behind a load balancer or an agent may have a tunnel to only one node. The other nodes find that node by asking, because

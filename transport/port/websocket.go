@@ -8,7 +8,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/tunnel"
+	"github.com/limpet-dev/limpet/internal/net/tunnel"
 	"github.com/limpet-dev/limpet/transport/metrics"
 )
 

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/logs"
+	"github.com/limpet-dev/limpet/internal/host/logs"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // A request can contain something that has no effect, such as a misspelled key or a field of a newer SDK. If earlier

@@ -11,9 +11,9 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/cronexpr"
-	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/keymeta"
+	"github.com/limpet-dev/limpet/internal/expr/cronexpr"
+	"github.com/limpet-dev/limpet/internal/expr/keymeta"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // Keys of metadata and labels that begin with "limpet." are instructions for the cluster. The functions in this file

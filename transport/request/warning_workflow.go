@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // A filter with a misspelled workflow selects nothing, and an empty result looks like good news. Such a filter can't be

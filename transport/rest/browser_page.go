@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/weborigin"
+	"github.com/limpet-dev/limpet/internal/net/weborigin"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/port"

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/taskerror"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/internal/text/taskerror"
 )
 
 func wantCodeOfCall(t *testing.T, w *httptest.ResponseRecorder, code, message string) {

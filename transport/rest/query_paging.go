@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/internal/choice"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/text/choice"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 const (

@@ -19,9 +19,9 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/textfile"
+	"github.com/limpet-dev/limpet/internal/host/cpubudget"
+	"github.com/limpet-dev/limpet/internal/host/textfile"
+	"github.com/limpet-dev/limpet/internal/text/input"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 

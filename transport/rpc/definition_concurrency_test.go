@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
-	"github.com/limpet-dev/limpet/internal/expression"
+	"github.com/limpet-dev/limpet/internal/expr/expression"
 )
 
 // Mistakes in a limit are reported when the worker starts, and not when the first run fails.

@@ -7,8 +7,8 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/naming"
+	"github.com/limpet-dev/limpet/internal/text/input"
+	"github.com/limpet-dev/limpet/internal/text/naming"
 )
 
 // convertDefinitionV0 converts a registration in the first format. The steps of all its jobs become one list of tasks.

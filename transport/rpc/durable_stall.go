@@ -11,9 +11,9 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/host/cpubudget"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // This file contains the cases in which the node ends an attempt that the worker wants to continue. A task can catch any

@@ -13,8 +13,8 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/definition"
-	"github.com/limpet-dev/limpet/internal/expression"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/expr/expression"
+	"github.com/limpet-dev/limpet/internal/text/input"
 	"github.com/limpet-dev/limpet/transport/call"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/fairshare"
+	"github.com/limpet-dev/limpet/internal/net/fairshare"
 	"github.com/limpet-dev/limpet/transport/apierror"
 )
 

@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/runindex"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/runindex"
 )
 
 // latestRecords returns the latest record of each run in the history, beginning with the run that ended last.

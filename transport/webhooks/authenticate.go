@@ -20,7 +20,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/trigger"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // Call is a call to a webhook. Body contains the received bytes, because signatures are computed from them.

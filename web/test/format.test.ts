@@ -27,7 +27,7 @@ test('rounding hides neither the only failure nor the only success', () => {
 
 // For a worker with the name --help, the dashboard once suggested a command that shows the help.
 test('names are quoted in suggested commands', () => {
-  const names = JSON.parse(readFileSync('internal/shell/testdata/names.json', 'utf8')) as string[];
+  const names = JSON.parse(readFileSync('internal/text/shell/testdata/names.json', 'utf8')) as string[];
   const calls = names.flatMap((name): [string, string[]][] => [
     [cli('get', [name], { limit: '7', wait: true }), name.startsWith('-') ? ['get', '--limit', '7', '--wait', '--', name] : ['get', name, '--limit', '7', '--wait']],
     [cli('list', [], { worker: name }), !name ? ['list'] : name.startsWith('-') ? ['list', `--worker=${name}`] : ['list', '--worker', name]],

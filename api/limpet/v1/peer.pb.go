@@ -243,7 +243,7 @@ func (ProbeAnswer_Verdict) EnumDescriptor() ([]byte, []int) {
 	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{28, 0}
 }
 
-// GossipMeta is the data that each member publishes in gossip. A proof follows it (see internal/gossipnet). Together
+// GossipMeta is the data that each member publishes in gossip. A proof follows it (see internal/net/gossipnet). Together
 // they must be shorter than 512 bytes.
 type GossipMeta struct {
 	state protoimpl.MessageState `protogen:"open.v1"`

@@ -9,7 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/bench"
 	"github.com/limpet-dev/limpet/bench/gosdk"
 	"github.com/limpet-dev/limpet/bench/measure/testbed"
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 )
 
 // startLimpet starts the nodes with their default settings, and the worker of the path.

@@ -18,7 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/bench"
 	"github.com/limpet-dev/limpet/bench/measure/testbed"
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 )
 
 // The names of the routes.

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 )
 
 // Nodes is the default size of a cluster.

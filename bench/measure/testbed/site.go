@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 )
 
 // Paths of the workers and callers in other languages, and of the programs that run them.

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/outbox"
+	"github.com/limpet-dev/limpet/internal/net/outbox"
 )
 
 // idleInterval is the time between two checks whether a stream is used. A stream that has received no answer since the

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/limpet-dev/limpet/client/internal/jsontype"
-	"github.com/limpet-dev/limpet/internal/jsontext"
+	"github.com/limpet-dev/limpet/internal/text/jsontext"
 )
 
 // Decoding is stricter than in encoding/json, which would drop stored data without an error: null fits only types that can be

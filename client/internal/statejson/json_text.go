@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/limpet-dev/limpet/internal/jsontext"
+	"github.com/limpet-dev/limpet/internal/text/jsontext"
 )
 
 // The functions in this file need valid JSON without white space. Their results share the memory of the text.

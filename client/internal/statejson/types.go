@@ -11,7 +11,7 @@ import (
 	"sync"
 
 	"github.com/limpet-dev/limpet/client/internal/jsontype"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // maxDepth limits the nesting of a value, so that a value that contains itself causes an error.

@@ -20,8 +20,8 @@ import (
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
-	"github.com/limpet-dev/limpet/internal/textfile"
-	"github.com/limpet-dev/limpet/internal/tlsfiles"
+	"github.com/limpet-dev/limpet/internal/host/textfile"
+	"github.com/limpet-dev/limpet/internal/net/tlsfiles"
 )
 
 // Scheme is the beginning of each location.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/cluster/logstore"
-	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/host/files"
 )
 
 // Fetch downloads a backup to a temporary file and verifies it. If name is empty, it downloads the newest automatic

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // writeRandom writes the content of a backup that has size bytes with its header.

@@ -24,7 +24,7 @@ import (
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
-	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/host/files"
 )
 
 // Files is the number of files of a journal.

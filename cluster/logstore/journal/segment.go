@@ -10,8 +10,8 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/host/files"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // pageSize is the alignment of frames, so that a write never touches a page of an earlier frame.

@@ -16,7 +16,7 @@ const program = process.platform === 'win32' ? 'bin/limpet.exe' : 'bin/limpet';
 const flags = ['-trimpath', '-tags=grpcnotrace', '-ldflags', '-s -w', '-o', program];
 for (const args of [
   ['build', ...flags, './cmd/limpet'],
-  ['run', './internal/notices', '-o', 'bin/THIRD-PARTY-NOTICES'],
+  ['run', './scripts/tools/notices', '-o', 'bin/THIRD-PARTY-NOTICES'],
 ]) {
   const go = spawnSync('go', args, { cwd: root, env, stdio: 'inherit' });
   if (go.error?.code === 'ENOENT') {

@@ -63,7 +63,7 @@ class ProgramHook(BuildHookInterface):  # type: ignore[misc]
         if go is None:
             raise RuntimeError("Go is needed to collect the licences; install it, or name their file in LIMPET_NOTICES")
         notices = self._temporary_path("THIRD-PARTY-NOTICES")
-        command = [go, "run", "-trimpath", "./internal/notices", "-o", notices]
+        command = [go, "run", "-trimpath", "./scripts/tools/notices", "-o", notices]
         subprocess.check_call(command, cwd=ROOT, env=_go_environment(go))
         return notices
 

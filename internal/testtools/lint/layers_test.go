@@ -35,59 +35,62 @@ var layers = []layer{
 	{dir: "api", deniedLibs: []string{raftLib, memberlistLib}},
 	// Scenario tests apply the decisions of the scheduler to the state machine, like the leader
 	// does.
-	{dir: "fsm", allowedDirs: []string{"api", "internal/callinput", "internal/choice", "internal/invariant", "internal/naming", "internal/shell", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}, testOnlyDirs: []string{"scheduler", "scheduler/explain", "internal/triggerexpr"}},
+	{dir: "fsm", allowedDirs: []string{"api", "internal/text"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}, testOnlyDirs: []string{"scheduler", "scheduler/explain", "internal/expr/triggerexpr"}},
 	// The scheduler also explains its decisions with types of the API.
-	{dir: "scheduler", allowedDirs: []string{"api", "fsm", "internal/expression", "internal/invariant", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
+	{dir: "scheduler", allowedDirs: []string{"api", "fsm", "internal/expr/expression", "internal/text/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster", allowedDirs: []string{"api", "fsm", "cluster", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
 	// A package below cluster that has its own row can't import the package cluster, or other packages with such a row.
-	{dir: "cluster/lostdata", allowedDirs: []string{"api", "cluster/logstore", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
-	{dir: "cluster/forward", allowedDirs: []string{"api", "fsm", "internal/clusterapi"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
-	{dir: "cluster/group", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/logstore", "cluster/compress", "cluster/propose", "cluster/quorum", "cluster/raftnet", "cluster/valuestore", "cluster/configcheck", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/lostdata", allowedDirs: []string{"api", "cluster/logstore", "internal/node/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/forward", allowedDirs: []string{"api", "fsm", "internal/node/clusterapi"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/group", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/logstore", "cluster/compress", "cluster/propose", "cluster/quorum", "cluster/raftnet", "cluster/valuestore", "cluster/configcheck", "internal/node/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/lease", allowedDirs: []string{"api", "fsm", "cluster/awake", "cluster/clustertest", "cluster/configcheck"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
-	{dir: "cluster/logstore", allowedDirs: []string{"cluster/configcheck", "internal/files", "internal/boltfile", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/logstore", allowedDirs: []string{"cluster/configcheck", "internal/host/files", "cluster/boltfile", "internal/node/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/member", allowedDirs: []string{"api", "fsm", "cluster/awake", "cluster/levels", "cluster/configcheck", "cluster/workergossip", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
-	{dir: "cluster/propose", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/forward", "cluster/compress", "internal/clusterapi"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
-	{dir: "cluster/raftnet", allowedDirs: []string{"cluster/awake", "cluster/quorum", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/propose", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/forward", "cluster/compress", "internal/node/clusterapi"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/raftnet", allowedDirs: []string{"cluster/awake", "cluster/quorum", "internal/node/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	// The external tests of transport need the explanations of the scheduler, and the leader's search for circles.
 	{dir: "transport", allowedDirs: []string{"api", "fsm", "web", "docs", "internal", "transport/metrics"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}, testOnlyDirs: []string{"scheduler", "scheduler/explain", "cluster/circles"}},
 	// All other packages of transport import transport/metrics, so it can't import them.
 	// Its external tests create runs and workers through the API.
 	{dir: "transport/metrics", allowedDirs: []string{"api", "fsm", "internal"}, deniedLibs: []string{raftLib, memberlistLib}, testOnlyDirs: []string{"transport/auth", "transport/transporttest"}},
 	// The client checks values with the same rules as a node, before it sends them. Some of its tests use the real services.
-	{dir: "client", allowedDirs: []string{"api", "internal/agentdev", "internal/devenv", "internal/files", "internal/frozennode", "internal/gossipnet", "internal/input", "internal/jsontext", "internal/naming", "internal/netlimit", "internal/outbox", "internal/taskerror", "internal/tlsfiles", "internal/tunnel", "internal/workerdisk", "internal/workerport"}, deniedLibs: []string{raftLib, metricsLib}, testOnlyDirs: []string{"transport/transporttest"}},
+	{dir: "client", allowedDirs: []string{"api", "internal/dev/devenv", "internal/net", "internal/text", "internal/worker"}, deniedLibs: []string{raftLib, metricsLib}, testOnlyDirs: []string{"transport/transporttest"}},
 	{dir: "web"},
 	{dir: "docs"},
 	{dir: "examples", allowedDirs: []string{"api", "client"}, deniedLibs: []string{raftLib}},
-	{dir: "internal", allowedDirs: []string{"api"}, deniedLibs: []string{raftLib, metricsLib}},
+	{dir: "internal", allowedDirs: []string{"api", "internal/text"}, deniedLibs: []string{raftLib, metricsLib}},
 	// This package runs the program limpet and uses its API.
-	{dir: "internal/devcluster", allowedDirs: []string{"api", "internal/devenv", "internal/files", "internal/textfile", "internal/tlsfiles", "internal/shell", "internal/workerdisk"}, deniedLibs: []string{raftLib, memberlistLib}},
-	{dir: "internal/invariant"},
+	{dir: "internal/dev/devcluster", allowedDirs: []string{"api", "internal/dev/devenv", "internal/host/files", "internal/host/textfile", "internal/net/tlsfiles", "internal/text/shell", "internal/worker/workerdisk"}, deniedLibs: []string{raftLib, memberlistLib}},
+	// The state machine imports these packages, so they must not import any other part.
+	{dir: "internal/text", deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
+	{dir: "internal/worker", allowedDirs: []string{"api", "internal/dev/agentdev", "internal/host/files", "internal/net", "internal/text"}, deniedLibs: []string{raftLib, metricsLib}, testOnlyDirs: []string{"client", "transport/transporttest"}},
+	{dir: "scripts/tools", allowedDirs: []string{"api"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}},
 	{dir: testTools, allowedDirs: []string{"api"}, deniedLibs: []string{raftLib, metricsLib}},
 	{dir: testTools + "/memvalues", allowedDirs: []string{"api", "fsm"}, deniedLibs: []string{raftLib, metricsLib}},
-	// The packages cluster and transport both import internal/clusterapi, which uses the types of the state.
-	{dir: "internal/clusterapi", allowedDirs: []string{"api", "fsm", "internal/runindex"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
-	{dir: "internal/runindex", allowedDirs: []string{"fsm", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
+	// The packages cluster and transport both import internal/node/clusterapi, which uses the types of the state.
+	{dir: "internal/node/clusterapi", allowedDirs: []string{"api", "fsm", "internal/node/runindex"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
+	{dir: "internal/node/runindex", allowedDirs: []string{"fsm", "internal/text/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
 	// The admin service and the metrics describe classes with this package.
-	{dir: "internal/classstats", allowedDirs: []string{"fsm", "internal/cpubudget", "internal/runindex", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
+	{dir: "internal/node/classstats", allowedDirs: []string{"fsm", "internal/host/cpubudget", "internal/node/runindex", "internal/text/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
 	// Nodes and tests evaluate the expressions in the state with this package.
-	{dir: "internal/triggerexpr", allowedDirs: []string{"api", "fsm", "internal/cpubudget", "internal/expression", "internal/keymeta"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
+	{dir: "internal/expr/triggerexpr", allowedDirs: []string{"api", "fsm", "internal/host/cpubudget", "internal/expr/expression", "internal/expr/keymeta"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	// This package checks sticky keys with the rules of the state machine.
-	{dir: "internal/keymeta", allowedDirs: []string{"api", "fsm", "internal/input"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
+	{dir: "internal/expr/keymeta", allowedDirs: []string{"api", "fsm", "internal/text/input"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	// These tests use only the ports of the program and the Go SDK.
 	{dir: "tests", allowedDirs: []string{"api", "client"}, deniedLibs: []string{raftLib, memberlistLib}},
 	// These tests send forged gossip messages.
-	{dir: "tests/attack", allowedDirs: []string{"api", "client", "internal/gossipnet", "internal/tlsfiles"}, deniedLibs: []string{raftLib, memberlistLib}},
+	{dir: "tests/attack", allowedDirs: []string{"api", "client", "internal/net/gossipnet", "internal/net/tlsfiles"}, deniedLibs: []string{raftLib, memberlistLib}},
 	// Its test reads the recorded backup, because the API hides some stored fields.
-	{dir: "tests/record", allowedDirs: []string{"api", "client", "cluster/backup", "fsm/state", "internal/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
+	{dir: "tests/record", allowedDirs: []string{"api", "client", "cluster/backup", "fsm/state", "internal/dev/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
 	// The benchmark can measure any server with the same API, so it imports only the API.
 	// bench/ceiling compares it with a plain replicated log, and bench/gosdk measures with the Go SDK.
-	{dir: "bench", allowedDirs: []string{"api", "bench/ceiling", "bench/gosdk", "internal/chart", "internal/choice", "internal/textfile"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}},
+	{dir: "bench", allowedDirs: []string{"api", "bench/ceiling", "bench/gosdk", "internal/dev/chart", "internal/text/choice", "internal/host/textfile"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}},
 	{dir: "bench/gosdk", allowedDirs: []string{"bench", "client"}, deniedLibs: []string{raftLib, memberlistLib}},
-	{dir: "bench/measure", allowedDirs: []string{"api", "bench", "client", "faults/lab", "internal/choice", "internal/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
+	{dir: "bench/measure", allowedDirs: []string{"api", "bench", "client", "faults/lab", "internal/text/choice", "internal/dev/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "bench/ceiling", allowedDirs: []string{"api"}, deniedLibs: []string{memberlistLib}, testOnlyDirs: []string{"bench"}},
 	{dir: "cmd", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", "bench", "faults/lab", "cmd"}, deniedLibs: []string{raftLib, metricsLib}},
 	// The demo uses a development cluster like any program of a user.
-	{dir: "cmd/limpet/internal/demo", allowedDirs: []string{"api", "client", "internal/devcluster", "internal/files"}, deniedLibs: []string{raftLib, memberlistLib}},
+	{dir: "cmd/limpet/internal/demo", allowedDirs: []string{"api", "client", "internal/dev/devcluster", "internal/host/files"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "faults", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", testTools, "cmd"}},
 	// The lab is part of the program. It sends the same invalid values as the tests of the APIs.
 	{dir: "faults/lab", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", testTools + "/badinput", "faults"}},
@@ -126,7 +129,7 @@ func TestLayersRuleFindsMistakes(t *testing.T) {
 		{"same layer in an external test", pkg{ImportPath: m + "scheduler", XTestImports: []string{m + "cluster"}}, "scheduler may not import cluster"},
 		{"scheduler in external tests of fsm", pkg{ImportPath: m + "fsm", XTestImports: []string{m + "scheduler"}}, ""},
 		{"lower layer imports higher layer", pkg{ImportPath: m + "fsm", Imports: []string{m + "scheduler"}}, "fsm may not import scheduler"},
-		{"row of the longest directory", pkg{ImportPath: m + "internal/invariant", Imports: []string{m + "api/limpet/v1"}}, "may not import"},
+		{"row of the longest directory", pkg{ImportPath: m + "internal/text/shell", Imports: []string{m + "api/limpet/v1"}}, "may not import"},
 		{"raft in fsm", pkg{ImportPath: m + "fsm", Imports: []string{raftLib}}, "fsm may not import " + raftLib},
 		{"raft in transport", pkg{ImportPath: m + "transport/rest", Imports: []string{raftLib}}, "may not import " + raftLib},
 		{"metrics library in another package", pkg{ImportPath: m + "cluster", Imports: []string{metricsLib + "/client_golang/prometheus"}}, "may not import " + metricsLib},
@@ -145,9 +148,9 @@ func TestLayersRuleFindsMistakes(t *testing.T) {
 		{"test helper in a test", pkg{ImportPath: m + "fsm", TestImports: []string{m + "internal/testtools/testkit"}}, ""},
 		{"test helper in the program", pkg{ImportPath: m + "fsm", Imports: []string{m + "internal/testtools/testkit"}}, "may not import"},
 		{"test tool in a layer that may import internal", pkg{ImportPath: m + "cluster", Imports: []string{m + testTools + "/nettest"}}, "cluster may not import " + testTools},
-		{"test tool in internal", pkg{ImportPath: m + "internal/files", Imports: []string{m + testTools + "/golden"}}, "internal/files may not import " + testTools},
+		{"test tool in internal", pkg{ImportPath: m + "internal/host/files", Imports: []string{m + testTools + "/golden"}}, "internal/host/files may not import " + testTools},
 		{"test tool in the test helpers of a layer", pkg{ImportPath: m + "transport/transporttest", Imports: []string{m + testTools + "/testkit"}}, ""},
-		{"internal imports client", pkg{ImportPath: m + "internal/devcluster", Imports: []string{m + "client"}}, "internal/devcluster may not import client"},
+		{"internal imports client", pkg{ImportPath: m + "internal/dev/devcluster", Imports: []string{m + "client"}}, "internal/dev/devcluster may not import client"},
 		{"indirect import of a test library", pkg{ImportPath: m + "cmd/limpet", Name: "main", Deps: []string{"go.uber.org/goleak"}}, "reaches the binary"},
 		{"unknown directory", pkg{ImportPath: m + "misc"}, "has no row"},
 	} {

@@ -7,7 +7,7 @@ import (
 )
 
 // unsafeWriteReason is the reason why os.WriteFile and os.Rename are not allowed.
-const unsafeWriteReason = "the file may be empty after a power failure: use internal/files"
+const unsafeWriteReason = "the file may be empty after a power failure: use internal/host/files"
 
 // restrictedCalls contains methods and functions that only some files below a directory can call.
 // If another file needs the call, move the code into one of these files.
@@ -34,13 +34,13 @@ var restrictedCalls = []struct {
 	{"WriteFile", "client", nil, unsafeWriteReason},
 	{"WriteFile", "cluster", nil, unsafeWriteReason},
 	{"WriteFile", "cmd", nil, unsafeWriteReason},
-	{"WriteFile", "internal/devcluster", nil, unsafeWriteReason},
-	{"WriteFile", "internal/tlsfiles", nil, unsafeWriteReason},
+	{"WriteFile", "internal/dev/devcluster", nil, unsafeWriteReason},
+	{"WriteFile", "internal/net/tlsfiles", nil, unsafeWriteReason},
 	{"Rename", "client", nil, unsafeWriteReason},
 	{"Rename", "cluster", []string{"cluster/valuestore/checkpoints.go", "cluster/valuestore/prune.go"}, unsafeWriteReason}, // these rename directories
 	{"Rename", "cmd", nil, unsafeWriteReason},
-	{"Rename", "internal/devcluster", nil, unsafeWriteReason},
-	{"Rename", "internal/tlsfiles", nil, unsafeWriteReason},
+	{"Rename", "internal/dev/devcluster", nil, unsafeWriteReason},
+	{"Rename", "internal/net/tlsfiles", nil, unsafeWriteReason},
 	{"Sentence", "fsm", []string{"fsm/refusal/refusal.go"}, "only package say creates texts for people"},
 }
 

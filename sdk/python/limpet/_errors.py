@@ -145,7 +145,7 @@ def describe_dropped_text(call_id: str, reason: str) -> str:
     return f"the remaining streamed text of the call {call_id} is dropped, and the call goes on: {reason}"
 
 
-# Package internal/taskerror of the node describes this format.
+# Package internal/text/taskerror of the node describes this format.
 _MARK = "\n    at limpet: code={} bytes={}+{}"
 _MARK_PATTERN = re.compile(r"\n    at limpet: code=([\w.-]{1,64}) bytes=(\d{1,9})\+(\d{1,9})\Z")
 # Nodes cut off a longer error, and its mark with it.

@@ -170,7 +170,7 @@ export function describeLargeArgument(size: number, limit: string): string {
   );
 }
 
-// Package internal/taskerror of the node describes the mark. Nodes cut off a longer error, and its mark with it.
+// Package internal/text/taskerror of the node describes the mark. Nodes cut off a longer error, and its mark with it.
 const markPattern = /\n {4}at limpet: code=([\w.-]{1,64}) bytes=(\d{1,9})\+(\d{1,9})$/;
 const maxMessageBytes = 256 << 10;
 const maxStackBytes = 32 << 10;

@@ -3,7 +3,7 @@
 // Control characters and invisible characters, except the joiners that emoji and some scripts need.
 const hidden = /[\p{Cc}\p{Zl}\p{Zp}]|(?![\u200c\u200d])\p{Cf}/u;
 
-/** Returns text as one word for sh, as Quote of internal/shell does. */
+/** Returns text as one word for sh, as Quote of internal/text/shell does. */
 export function quote(text: string): string {
   if (/^[\w@%+=:,./-]+$/.test(text)) return text;
   if (!hidden.test(text)) return `'${text.replace(/'/g, `'\\''`)}'`;

@@ -10,7 +10,7 @@ import (
 
 	"github.com/limpet-dev/limpet/client/internal/jsontype"
 	"github.com/limpet-dev/limpet/client/internal/statejson"
-	"github.com/limpet-dev/limpet/internal/jsontext"
+	"github.com/limpet-dev/limpet/internal/text/jsontext"
 )
 
 // KeepUnknownMembers returns the JSON changed with the stored members that the type t doesn't know. seen is stored as t reads it.

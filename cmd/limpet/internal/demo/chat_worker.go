@@ -11,8 +11,8 @@ import (
 	"sync"
 
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/internal/devcluster"
-	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
+	"github.com/limpet-dev/limpet/internal/host/files"
 )
 
 // chatWorkflow is the name of the workflow that answers messages, and of the space of its sticky keys.

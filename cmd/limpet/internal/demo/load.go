@@ -10,7 +10,7 @@ import (
 	"time"
 
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 )
 
 // Options configure the runs of the demo.

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 )
 
 // Report counts the runs and steps of the demo.

@@ -6,7 +6,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 )
 
 // Play kills and restarts the leader, kills and restarts a worker of the runs, and replaces a worker of the

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 )
 
 // Steps is the number of steps of a run.

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/shell"
-	"github.com/limpet-dev/limpet/internal/taskerror"
+	"github.com/limpet-dev/limpet/internal/text/shell"
+	"github.com/limpet-dev/limpet/internal/text/taskerror"
 )
 
 // quotedLineBreaks matches the line breaks that [shell.Quote] puts at the end of a word.

@@ -12,9 +12,9 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
-	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/taskerror"
 	"github.com/limpet-dev/limpet/internal/testtools/badinput"
+	"github.com/limpet-dev/limpet/internal/text/input"
+	"github.com/limpet-dev/limpet/internal/text/taskerror"
 )
 
 func firstControlCharacter(text string) string {

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/text/width"
 
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // maxCellLength is the maximum number of characters in a cell. The output formats for programs contain the full text.

@@ -14,8 +14,8 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/fsm/feature"
-	"github.com/limpet-dev/limpet/internal/files"
-	"github.com/limpet-dev/limpet/internal/secret"
+	"github.com/limpet-dev/limpet/internal/host/files"
+	"github.com/limpet-dev/limpet/internal/node/secret"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/netlimit"
-	"github.com/limpet-dev/limpet/internal/tlsfiles"
-	"github.com/limpet-dev/limpet/internal/weborigin"
+	"github.com/limpet-dev/limpet/internal/net/netlimit"
+	"github.com/limpet-dev/limpet/internal/net/tlsfiles"
+	"github.com/limpet-dev/limpet/internal/net/weborigin"
 	"github.com/limpet-dev/limpet/transport/rest"
 )
 

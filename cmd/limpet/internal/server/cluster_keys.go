@@ -11,8 +11,8 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/limpet-dev/limpet/internal/files"
-	"github.com/limpet-dev/limpet/internal/textfile"
+	"github.com/limpet-dev/limpet/internal/host/files"
+	"github.com/limpet-dev/limpet/internal/host/textfile"
 )
 
 // ClusterKeys returns the primary cluster key, and the other keys that the node accepts. There are none if the node is

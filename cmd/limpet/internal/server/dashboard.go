@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/demo"
-	"github.com/limpet-dev/limpet/internal/choice"
-	"github.com/limpet-dev/limpet/internal/devcluster"
-	"github.com/limpet-dev/limpet/internal/textfile"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
+	"github.com/limpet-dev/limpet/internal/host/textfile"
+	"github.com/limpet-dev/limpet/internal/text/choice"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/dashboard"

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/limpet-dev/limpet/internal/files"
-	"github.com/limpet-dev/limpet/internal/textfile"
+	"github.com/limpet-dev/limpet/internal/host/files"
+	"github.com/limpet-dev/limpet/internal/host/textfile"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 

@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/tlsfiles"
+	"github.com/limpet-dev/limpet/internal/net/tlsfiles"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // checkTLS returns an error if TLS settings contradict each other. It also returns an error if other machines can reach

@@ -16,9 +16,9 @@ import (
 	"github.com/limpet-dev/limpet/cluster/backup/bucket"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/flagvalue"
 	replicated "github.com/limpet-dev/limpet/fsm/settings"
-	"github.com/limpet-dev/limpet/internal/choice"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/weborigin"
+	"github.com/limpet-dev/limpet/internal/net/weborigin"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
+	"github.com/limpet-dev/limpet/internal/text/choice"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
 )

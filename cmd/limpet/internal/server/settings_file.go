@@ -15,8 +15,8 @@ import (
 	"github.com/spf13/pflag"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/textfile"
+	"github.com/limpet-dev/limpet/internal/host/textfile"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // loadSettingsFile passes each setting in file to set, with its line in the file. It skips settings that a flag or an

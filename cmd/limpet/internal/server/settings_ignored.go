@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	replicated "github.com/limpet-dev/limpet/fsm/settings"
-	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 // This file finds settings and environment variables that have no effect. Nodes with them must keep starting, so they

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
 
 // superviseInterval is the time between two checks that the node makes of its own state.

@@ -1,4 +1,4 @@
-"""Keeps `limpet companion` running beside a worker. The Go package client/companion describes its job and its lines.
+"""Keeps `limpet companion` running beside a worker. The Go package internal/worker/companion describes its job and its lines.
 
 A program may call `os.wait()` until it has no child left, so the companion detaches itself: the started process starts
 the real companion, and ends. The program of release 0.3.0 doesn't know that, and remains a child. In both cases, the

@@ -34,7 +34,7 @@ export interface Jobs {
 }
 
 /**
- * Companion is the main thread's side of `limpet companion`. The Go package client/companion describes its job and its
+ * Companion is the main thread's side of `limpet companion`. The Go package internal/worker/companion describes its job and its
  * lines. The thread of the heartbeats runs the process, so that it restarts while a method blocks the event loop.
  * A worker with a disk or with ports can't work without its companion, which has the locks, the processes and the tunnels.
  */
