@@ -27,7 +27,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
-// tests/contract/test_lists.py has the behaviour that all languages share.
+// tests/libraries/contract/test_lists.py has the behaviour that all languages share.
 
 type diaryEntry struct {
 	Tags  []string `json:"tags"`

@@ -82,7 +82,7 @@ func wantInstance[Out any](t *testing.T, call *limpet.Call[Out], isNew bool) str
 	return got.ID
 }
 
-// Several calls use one instance at once, so this test repeats a scenario of tests/contract, which runs
+// Several calls use one instance at once, so this test repeats a scenario of tests/libraries/contract, which runs
 // without the race detector and without synctest's check for leaked goroutines.
 func TestSharedCallsRunBesideOtherCallsWithTheirOwnContext(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {

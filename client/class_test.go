@@ -721,7 +721,7 @@ func TestMethodCanStartCallOfItsOwnKey(t *testing.T) {
 	})
 }
 
-// A key loads while its worker stops, so this test repeats a scenario of tests/contract, which runs
+// A key loads while its worker stops, so this test repeats a scenario of tests/libraries/contract, which runs
 // without the race detector and without synctest's check for leaked goroutines.
 func TestSaveCanCallAnotherKeyWhileWorkerStops(t *testing.T) {
 	testkit.Within(t, time.Second, func(t *testing.T) {

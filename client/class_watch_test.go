@@ -128,7 +128,7 @@ func TestWrongEventsAreRefused(t *testing.T) {
 	})
 }
 
-// Several watchers read while a call streams, so this test repeats a scenario of tests/contract, which runs
+// Several watchers read while a call streams, so this test repeats a scenario of tests/libraries/contract, which runs
 // without the race detector and without synctest's check for leaked goroutines.
 func TestWatcherFollowsCallsAndTheirText(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {

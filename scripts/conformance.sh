@@ -12,11 +12,11 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-scripts/install-sdks.sh tests/sdk/typescript
-# shellcheck source=../tests/sdk/driver/env.sh
-. tests/sdk/driver/env.sh
+scripts/install-sdks.sh tests/hatchet/typescript
+# shellcheck source=../tests/hatchet/driver/env.sh
+. tests/hatchet/driver/env.sh
 if [ ! -x "$LIMPET_BIN" ]; then
 	echo "no $LIMPET_BIN: build it first (make build), or name one in LIMPET_BIN" >&2
 	exit 1
 fi
-exec "$python" tests/conformance/conformance.py "$@"
+exec "$python" tests/hatchet/conformance/conformance.py "$@"

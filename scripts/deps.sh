@@ -32,14 +32,14 @@ install() {
 		libraries) # the TypeScript library and the SDKs, for the fault lab
 			install typescript python ip=iproute2
 			scripts/install-sdks.sh ;;
-		sdks) # the published SDKs, for tests/sdk and the examples
+		sdks) # the published SDKs, for tests/hatchet and the examples
 			install node python
-			scripts/install-sdks.sh examples/typescript tests/sdk/typescript ;;
-		probes) # the workers and callers of tests/contract
+			scripts/install-sdks.sh examples/typescript tests/hatchet/typescript ;;
+		probes) # the workers and callers of tests/libraries/contract
 			install typescript
-			go build -o .cache/probe ./tests/contract/probe ;;
+			go build -o .cache/probe ./tests/libraries/contract/probe ;;
 		agent-libraries) # Pydantic AI and the other agent libraries for Python, in .cache/venv-agents
-			install_venv .cache/venv-agents tests/agents/requirements.txt ;;
+			install_venv .cache/venv-agents tests/libraries/ai/requirements.txt ;;
 		coder) # the libraries and the page of examples/coder
 			install_venv .cache/venv-coder examples/coder/requirements.txt pyproject.toml
 			build_coder_page ;;

@@ -7,8 +7,8 @@
 #	scripts/example-test.sh --tabs [ARGUMENT ...]          the test of three tabs under faults
 #	scripts/example-test.sh --coder [ARGUMENT ...]         the tests of examples/coder
 #	scripts/example-test.sh --conversation [ARGUMENT ...]  the test of examples/conversation, with its agent libraries
-#	scripts/example-test.sh --agents [ARGUMENT ...]        the tests in tests/agents that use a fake cluster
-#	scripts/example-test.sh --agents-cluster [ARGUMENT ...]  the other tests in tests/agents
+#	scripts/example-test.sh --agents [ARGUMENT ...]        the tests in tests/libraries/ai that use a fake cluster
+#	scripts/example-test.sh --agents-cluster [ARGUMENT ...]  the other tests in tests/libraries/ai
 #	scripts/example-test.sh --trial FLAG ...               the trial with the model; --help lists the flags
 #	scripts/example-test.sh --agents-trial FLAG ...        the trial of the adapters, with killed workers
 #	scripts/example-test.sh --models-trial                 the trial of examples/models, which needs llama.cpp on the PATH
@@ -30,7 +30,7 @@ elif [ "${1:-}" = --models-trial ]; then
 fi
 venv=$PWD/.cache/venv-$part
 
-export LIMPET_BIN=${LIMPET_BIN:-$PWD/bin/limpet} PYTHONPATH=$PWD/sdk/python:$PWD/tests/sdk/python
+export LIMPET_BIN=${LIMPET_BIN:-$PWD/bin/limpet} PYTHONPATH=$PWD/sdk/python:$PWD/tests/hatchet/python
 unset PYTHONDONTWRITEBYTECODE # Each worker would compile its libraries again.
 
 # On Linux, PyTorch needs 5 GB with its libraries for GPUs. uv installs them in a fraction of pip's time.
@@ -49,13 +49,13 @@ install() {
 if [ ${#requirements[@]} -gt 0 ]; then install; fi
 case ${1:-} in
 --trial) exec "$venv/bin/python" tests/examples/trial.py "${@:2}" ;;
---agents-trial) exec "$venv/bin/python" tests/agents/kill_trial.py "${@:2}" ;;
+--agents-trial) exec "$venv/bin/python" tests/libraries/ai/kill_trial.py "${@:2}" ;;
 --models-trial) exec "$venv/bin/python" tests/examples/models_trial.py "${@:2}" ;;
 --model) shift ;;
 --coder) part=coder tests=(tests/examples/test_coder*.py) selection=coder && shift ;;
 --conversation) part=conversation tests=(tests/examples/test_{conversation,support}.py) selection=conversation && shift ;;
---agents) tests=(tests/agents) selection="not cluster" && shift ;;
---agents-cluster) part=agents-cluster tests=(tests/agents) selection=cluster && shift ;;
+--agents) tests=(tests/libraries/ai) selection="not cluster" && shift ;;
+--agents-cluster) part=agents-cluster tests=(tests/libraries/ai) selection=cluster && shift ;;
 --tabs) part=tabs selection=tabs && shift ;;
 esac
 

@@ -8,7 +8,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-requirements=tests/sdk/python
+requirements=tests/hatchet/python
 
 # fresh STAMP FILE...: succeeds if the files have not changed since the stamp was written.
 fresh() {

@@ -71,7 +71,7 @@ typescript) # Biome and tsc, on the library and its tests
 	rm -rf $stamp sdk/typescript/dist
 	npm run --prefix sdk/typescript --silent lint
 	touch $stamp # the type checker has also built the library
-	lint_typescript_files examples/coder/page/*.{js,tsx} examples/conversation/*.{mts,tsx} tests/agents/*.mts
+	lint_typescript_files examples/coder/page/*.{js,tsx} examples/conversation/*.{mts,tsx} tests/libraries/ai/*.mts
 	;;
 web) # the types of the dashboard, and that web/dist is current
 	need web-tools

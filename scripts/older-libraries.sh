@@ -61,7 +61,7 @@ test_release() {
 	case $1 in
 	0.1.0) unfit="(since_0_2_0 or 0_3_0)" ;;
 	0.2.0) unfit="(of_0_1_0 or 0_3_0)" ;;
-	*) go build -trimpath -o .cache/probe ./tests/contract/probe ;; # today's probe doesn't compile with an older SDK
+	*) go build -trimpath -o .cache/probe ./tests/libraries/contract/probe ;; # today's probe doesn't compile with an older SDK
 	esac
 	[ "$1" != 0.3.0 ] || unfit=of_0_1_0
 	go build -trimpath -ldflags "-s -w" -o limpet ./cmd/limpet
@@ -70,7 +70,7 @@ test_release() {
 	cd "$older/sdk/typescript"
 	"$root/scripts/node-test.sh" "older-typescript-$1" --import tsx --test-timeout 240000 test/cluster.test.mts || status=1
 	cd "$root"
-	LIMPET_RELEASE=$older run_pytest "older-contract-$1" "$root/sdk/python" tests/contract -m last_release -k "not $unfit"
+	LIMPET_RELEASE=$older run_pytest "older-contract-$1" "$root/sdk/python" tests/libraries/contract -m last_release -k "not $unfit"
 }
 
 rm -rf "$folder" && mkdir -p "$folder" "$counts"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests clusters of three nodes on this machine with the published SDKs: the example programs, and tests with many
-# runs while nodes and workers are killed. tests/sdk/driver/steps.py lists the steps and their groups.
+# runs while nodes and workers are killed. tests/hatchet/driver/steps.py lists the steps and their groups.
 #
 #	scripts/sdk-test.sh             all steps
 #	scripts/sdk-test.sh --short     the steps of `make test`: the Python library, and one cluster whose leader is killed
@@ -18,7 +18,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-sdks=(examples/typescript tests/sdk/typescript)
+sdks=(examples/typescript tests/hatchet/typescript)
 if [ "${1:-}" = --short ]; then sdks=(--newest); fi # these steps need no Node.js
 scripts/install-sdks.sh "${sdks[@]}" &
 installation=$!
@@ -28,10 +28,10 @@ if [ -z "${LIMPET_BIN:-}" ]; then
 fi
 wait "$installation"
 
-# shellcheck source=../tests/sdk/driver/env.sh
-. tests/sdk/driver/env.sh
+# shellcheck source=../tests/hatchet/driver/env.sh
+. tests/hatchet/driver/env.sh
 case ${1:-} in
 --set-up) ;;
---programs) exec "$python" tests/sdk/programs/driver.py "${@:2}" ;;
-*) exec "$python" tests/sdk/driver/steps.py "$@" ;;
+--programs) exec "$python" tests/hatchet/programs/driver.py "${@:2}" ;;
+*) exec "$python" tests/hatchet/driver/steps.py "$@" ;;
 esac

@@ -78,9 +78,9 @@ models) # examples/models with llama.cpp and OpenAI's client (2 min)
 folders) # 200 git checkouts under faults, and cleaning up (4 min)
 	need limpet python git=git
 	scripts/install-sdks.sh --newest
-	# shellcheck source=../tests/sdk/driver/env.sh
-	. tests/sdk/driver/env.sh
-	PYTHONPATH=$PYTHONPATH:$cache/pytest "$python" -m pytest -v -p no:cacheprovider --basetemp "$cache/folders" tests/contract/folder_trial.py "$@"
+	# shellcheck source=../tests/hatchet/driver/env.sh
+	. tests/hatchet/driver/env.sh
+	PYTHONPATH=$PYTHONPATH:$cache/pytest "$python" -m pytest -v -p no:cacheprovider --basetemp "$cache/folders" tests/libraries/contract/folder_trial.py "$@"
 	;;
 ports) # Vite, Jupyter, Playwright, git and OpenAI's client at ports
 	need limpet uv node chromium git=git

@@ -31,7 +31,7 @@ const (
 )
 
 // lossTrial measures the time from a signal to a worker until its stored key answers on another worker. The workers are the
-// probes of tests/contract. It needs Linux.
+// probes of tests/libraries/contract. It needs Linux.
 type lossTrial struct {
 	*testbed.Cluster
 
@@ -290,7 +290,7 @@ func (t *lossTrial) finish(l *loss, prefix string) {
 func (t *lossTrial) startWorker(ctx context.Context, l *loss) (*testbed.Worker, error) {
 	const drainSeconds = "40"
 	command := map[string][]string{
-		"python":     {testbed.Python, "tests/contract/probe.py"},
+		"python":     {testbed.Python, "tests/libraries/contract/probe.py"},
 		"typescript": {"node", "sdk/typescript/test/programs/probe.mjs"},
 		"go":         {".cache/probe"},
 	}[l.language]

@@ -23,8 +23,8 @@ import (
 // The scenarios in this file also start programs with the published SDKs for TypeScript and Python. Run these scenarios
 // in the root directory of the repository, after `scripts/sdk-test.sh --set-up`.
 const (
-	typeScriptDir = "tests/sdk/typescript"
-	pythonDir     = "tests/sdk/python"
+	typeScriptDir = "tests/hatchet/typescript"
+	pythonDir     = "tests/hatchet/python"
 	sdk2Python    = ".cache/venv/bin/python"
 	sdk1Python    = ".cache/venv-1/bin/python"
 )
@@ -143,7 +143,7 @@ func runMixed(ctx context.Context, c *client, ms int64) (worker string, err erro
 }
 
 // pythonReport describes what happened to a report that a Python worker sent: a node acknowledged it, or the SDK
-// dropped it. See tests/sdk/python/reports.py.
+// dropped it. See tests/hatchet/python/reports.py.
 type pythonReport struct {
 	Event   string `json:"event"`
 	Run     string `json:"run"`

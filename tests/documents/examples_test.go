@@ -23,7 +23,7 @@ var examples = []struct {
 }
 
 // agentRecipes maps the recipes for agent libraries to their programs. They exist only in Python, and need libraries that
-// the environment of these tests lacks, so tests/agents runs them.
+// the environment of these tests lacks, so tests/libraries/ai runs them.
 var agentRecipes = map[string]string{
 	"docs/classes/recipes/openai-agents.md": "examples/agent-recipes/openai_agents.py",
 	"docs/classes/recipes/langgraph.md":     "examples/agent-recipes/langgraph_agent.py",

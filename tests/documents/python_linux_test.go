@@ -181,7 +181,7 @@ func TestEveryPythonBlockIsTested(t *testing.T) {
 		hasExample[e.page] = true // TestPagesShowTheExamples compares all blocks of the page with the files
 	}
 	for page := range agentRecipes {
-		hasExample[page] = true // tests/agents runs its program
+		hasExample[page] = true // tests/libraries/ai runs its program
 	}
 	for _, page := range userDocuments(t) {
 		for i := range programBlocks(readPage(t, page), "python") {

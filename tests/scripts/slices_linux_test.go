@@ -19,7 +19,7 @@ func sliceNames(t *testing.T, dir string) []string {
 	return strings.Fields(mustRun(t, dir, "scripts/slices.sh list | cut -d ' ' -f 1"))
 }
 
-// tests/sdk/driver/test_slices.py checks the steps of the SDKs and of the conformance table.
+// tests/hatchet/driver/test_slices.py checks the steps of the SDKs and of the conformance table.
 func TestSlicesHaveEachSuiteBugAndRelease(t *testing.T) {
 	t.Parallel()
 	dir := newCheckout(t, map[string]string{releasesPage: releasesTable("c")})

@@ -183,7 +183,7 @@ func checkLayers(list []pkg) (out []string) {
 			}
 		}
 		isFaultTest := strings.HasPrefix(p.rel(), "faults") && row.dir != "faults/lab"
-		isProbe := isWithin(p.rel(), "tests/contract") // its programs pass a testing.TB to the fake cluster of package limpettest
+		isProbe := isWithin(p.rel(), "tests/libraries/contract") // its programs pass a testing.TB to the fake cluster of package limpettest
 		test := isFaultTest || isProbe || hasTestHelpers(p.rel())
 		for _, imp := range p.Imports {
 			if slices.ContainsFunc(row.deniedLibs, func(d string) bool { return isWithin(imp, d) }) {

@@ -1,4 +1,4 @@
-"""Events, watchers and tickets in the fake cluster. tests/contract has the scenarios with a real cluster."""
+"""Events, watchers and tickets in the fake cluster. tests/libraries/contract has the scenarios with a real cluster."""
 
 import asyncio
 import math

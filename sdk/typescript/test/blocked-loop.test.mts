@@ -1,4 +1,4 @@
-// tests/contract/test_blocked_loop.py has the scenarios that a probe can play. These tests need an exact moment for the block.
+// tests/libraries/contract/test_blocked_loop.py has the scenarios that a probe can play. These tests need an exact moment for the block.
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';

@@ -1,5 +1,5 @@
 // Sends each value through the client for browsers and through the library for Node.js, which must agree.
-// tests/contract/test_browser.py uses real workers of all languages.
+// tests/libraries/contract/test_browser.py uses real workers of all languages.
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { runInNewContext } from 'node:vm';

@@ -1,4 +1,4 @@
-// Inner and yielding steps. step-kills.test.mts kills the worker inside both, and tests/contract has the cases of all languages.
+// Inner and yielding steps. step-kills.test.mts kills the worker inside both, and tests/libraries/contract has the cases of all languages.
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { currentCall, StepInterrupted, step, stepId, yieldingStep } from 'limpet';

@@ -1,4 +1,4 @@
-// tests/contract/test_lists.py has the behaviour that all libraries share.
+// tests/libraries/contract/test_lists.py has the behaviour that all libraries share.
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { inspect } from 'node:util';

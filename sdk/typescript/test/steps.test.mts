@@ -1,4 +1,4 @@
-// The cases of steps that only TypeScript has. tests/contract/test_steps.py has those of all languages.
+// The cases of steps that only TypeScript has. tests/libraries/contract/test_steps.py has those of all languages.
 import assert from 'node:assert/strict';
 import { AsyncResource } from 'node:async_hooks';
 import { test } from 'node:test';

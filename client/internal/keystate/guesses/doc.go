@@ -1,6 +1,6 @@
 // Package guesses contains the rules for stored state that can be wrong, because Go doesn't show what a program means. Released
 // programs rely on these rules, so they stay. Add none: a correct program comes before the protection of a faulty one.
-// tests/contract/state_table.py has ordinary programs that meet them.
+// tests/libraries/contract/state_table.py has ordinary programs that meet them.
 //
 // # Objects that keys share
 //

@@ -1,4 +1,4 @@
-// Plays a page for tests/contract/test_browser.py, as a caller that tests/contract/driver.py describes.
+// Plays a page for tests/libraries/contract/test_browser.py, as a caller that tests/libraries/contract/driver.py describes.
 import { createInterface } from 'node:readline';
 import { connect } from 'limpet/browser';
 

@@ -1,4 +1,4 @@
-// The probe of the TypeScript library. tests/contract/driver.py describes its modes and steps.
+// The probe of the TypeScript library. tests/libraries/contract/driver.py describes its modes and steps.
 import assert from 'node:assert';
 import { once } from 'node:events';
 import { appendFileSync, existsSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
@@ -687,7 +687,7 @@ const operations = {
 let cluster;
 const keyOf = (request) => [declare(request.class), request.key];
 
-/** The operations in tests/contract/fake_bed.py. */
+/** The operations in tests/libraries/contract/fake_bed.py. */
 const fakeOperations = {
   // The earlier fake isn't stopped, because that would wait for its unfinished calls.
   async begin() {
