@@ -83,7 +83,7 @@ test: build ## test the central packages, the Python library and a real cluster
 	await_background
 	results
 
-go-test: ## run all Go tests, or ARGS="-run X ./fsm", or ARGS=--race
+go-test: ## run all Go tests, or ARGS="-run X ./fsm/tests", or ARGS=--race
 	$(NEED) gotestsum
 	scripts/go-test.sh $(ARGS)
 
@@ -198,7 +198,7 @@ generate: ## generate code from api/**/*.proto; ARGS=--check only compares
 	scripts/generate.sh $(ARGS)
 
 golden: ## record the Raft logs that later builds must replay
-	go test ./faults/sim -count=1 -run TestRecordLogs -record $(CURDIR)/fsm/testdata/golden -from 1 -seeds 1000 -v $(ARGS)
+	go test ./faults/sim -count=1 -run TestRecordLogs -record $(CURDIR)/fsm/tests/testdata/golden -from 1 -seeds 1000 -v $(ARGS)
 
 packages: ## build all packages into dist/, or only ARGS=wheel or ARGS=npm
 	case "$(ARGS)" in wheel) $(NEED) hatchling ;; npm) $(NEED) node ;; *) $(NEED) packagers ;; esac

@@ -10,11 +10,12 @@ import (
 	"github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/table"
+	"github.com/limpet-dev/limpet/internal/testtools/tables"
 )
 
 func TestTheLinesOfAllRunsHaveALimit(t *testing.T) {
 	s, line := state.New(), &state.LogLine{Run: "r"}
-	*TableOf[int](s.View, "outputBytes") = state.MaxAllLineBytes - 130
+	*tables.Of[int](s.View, "outputBytes") = state.MaxAllLineBytes - 130
 	line.Message = strings.Repeat("x", 3) // the message is one byte too long, because each line counts 128 bytes in addition to its text
 	if s.AddLine(line) {
 		t.Error("a line beyond the limit of all runs is stored")
@@ -26,7 +27,7 @@ func TestTheLinesOfAllRunsHaveALimit(t *testing.T) {
 }
 
 // addTaskRuns makes the state count n more task runs.
-func addTaskRuns(s *state.State, n int) { *TableOf[int](s.View, "taskRunCount") += n }
+func addTaskRuns(s *state.State, n int) { *tables.Of[int](s.View, "taskRunCount") += n }
 
 // The number of task runs is limited too. With only a limit for runs, two million runs could have 1,000 task runs each.
 func TestTaskRunsHaveALimit(t *testing.T) {
@@ -69,8 +70,8 @@ func TestFinishedRunsAreRemovedEarly(t *testing.T) {
 		}, func(s *state.State) {
 			addTaskRuns(s, 1)
 		}},
-		"payloads": {func(s *state.State) { *TableOf[int](s.View, "payloadBytes") = s.MaxLiveBytes() / 4 * 3 }, func(s *state.State) { *TableOf[int](s.View, "payloadBytes")++ }},
-		"lines":    {func(s *state.State) { *TableOf[int](s.View, "outputBytes") = state.MaxAllLineBytes / 4 * 3 }, func(s *state.State) { *TableOf[int](s.View, "outputBytes")++ }},
+		"payloads": {func(s *state.State) { *tables.Of[int](s.View, "payloadBytes") = s.MaxLiveBytes() / 4 * 3 }, func(s *state.State) { *tables.Of[int](s.View, "payloadBytes")++ }},
+		"lines":    {func(s *state.State) { *tables.Of[int](s.View, "outputBytes") = state.MaxAllLineBytes / 4 * 3 }, func(s *state.State) { *tables.Of[int](s.View, "outputBytes")++ }},
 	} {
 		s := state.New()
 		if c.fill(s); isMemoryLow(s.View) {
@@ -118,7 +119,7 @@ func TestOpenConditionsHaveALimit(t *testing.T) {
 // one.
 func TestWorkerCanShrinkAtLimit(t *testing.T) {
 	s := state.New()
-	*TableOf[int](s.View, "workerBytes") = MaxRegistrations + 100
+	*tables.Of[int](s.View, "workerBytes") = MaxRegistrations + 100
 	old := &state.Worker{Name: "four"}
 	for name, refused := range map[string]bool{"a": false, "same": false, "longer": true} {
 		if no := checkRoomForWorker(s.View, &state.Worker{Name: name}, old); (no != nil) != refused {
@@ -145,7 +146,7 @@ func TestUnusedVersionsAreRemoved(t *testing.T) {
 			s.SetVersion(&state.Version{ID: v, Workflow: "w"})
 			s.SetWorkflow(&state.Workflow{ID: "w", Latest: v})
 		}
-		*TableOf[int](s.View, "definitionBytes") = c.defined
+		*tables.Of[int](s.View, "definitionBytes") = c.defined
 		removeUnusedVersions(s)
 		if left, _ := s.VersionsOf("w"); len(left) != c.idle+1-c.gone {
 			t.Errorf("%+v: %d unused versions are left; want the number of the test case", c, len(left)-1)
@@ -182,7 +183,7 @@ func TestTenantLeavesRoomForOthers(t *testing.T) {
 		"definitions": {
 			MaxDefinitions, 2 * most,
 			func(s *state.State, own int) {
-				*TableOf[int](s.View, "definitionBytes") = own
+				*tables.Of[int](s.View, "definitionBytes") = own
 				setUsage(s, state.Usage{DefinitionBytes: own})
 			},
 			func(m *Machine, tenant state.TenantID, more int) *Refusal {
@@ -194,7 +195,7 @@ func TestTenantLeavesRoomForOthers(t *testing.T) {
 		"workers": {
 			MaxRegistrations, most,
 			func(s *state.State, own int) {
-				*TableOf[int](s.View, "workerBytes") = own
+				*tables.Of[int](s.View, "workerBytes") = own
 				setUsage(s, state.Usage{WorkerBytes: own})
 			},
 			func(m *Machine, tenant state.TenantID, more int) *Refusal {
@@ -237,5 +238,5 @@ func TestTenantLeavesRoomForOthers(t *testing.T) {
 
 // setUsage sets the usage of the tenant "flood" to u.
 func setUsage(s *state.State, u state.Usage) {
-	TableOf[table.Map[state.TenantID, state.Usage]](s.View, "usage").Set("flood", u)
+	tables.Of[table.Map[state.TenantID, state.Usage]](s.View, "usage").Set("flood", u)
 }

@@ -6,7 +6,7 @@
 #	scripts/go-test.sh --long            the tests of `make long-test`: all that --short and --release leave out
 #	scripts/go-test.sh --release         the tests whose names end with _Release, the attacks and the packages
 #	scripts/go-test.sh --race            the short and long tests of the packages that start goroutines, with the race detector
-#	scripts/go-test.sh -run Pin ./fsm    the tests that these arguments of `go test` select; --short or --race can come first
+#	scripts/go-test.sh -run Pin ./fsm/tests    the tests that these arguments of `go test` select; --short or --race can come first
 #	scripts/go-test.sh --module DIR      the tests of another Go module; --short or --race can come first
 #
 # These options select fewer tests, and work only without arguments and --module. The variables below define the groups.
@@ -38,7 +38,7 @@ alone='/tests/(attack|packages)$'
 release_package='/tests/(attack|packages)$'
 
 # These packages take longest. They start first, so that no core is idle at the end, and shards divide their tests.
-slowest='/(fsm|faults/sim|cluster|cmd/limpet|tests/documents)$'
+slowest='/(fsm/tests|faults/sim|cluster|cmd/limpet|tests/documents)$'
 
 # The race detector makes tests up to ten times slower. It can find nothing in these packages, because they start no
 # goroutines, or because their tests start nodes as separate processes.

@@ -19,7 +19,7 @@ import (
 // recordedSnapshot returns a recorded snapshot at level 5.
 func recordedSnapshot(tb testing.TB) []byte {
 	tb.Helper()
-	f, err := os.Open("../testdata/golden/level-5/seed-1/snapshot.gz")
+	f, err := os.Open("../tests/testdata/golden/level-5/seed-1/snapshot.gz")
 	if err != nil {
 		tb.Fatal(err)
 	}

@@ -25,7 +25,7 @@ import (
 // calls show with the state.
 func replayLogs(t *testing.T, show func(v state.View)) {
 	t.Helper()
-	dirs, err := filepath.Glob("../../fsm/testdata/golden/level-*/*")
+	dirs, err := filepath.Glob("../../fsm/tests/testdata/golden/level-*/*")
 	if err != nil || len(dirs) == 0 {
 		t.Fatalf("no recorded logs: %v", err)
 	}

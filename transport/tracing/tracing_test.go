@@ -37,7 +37,7 @@ import (
 // replays a log, and then advances the clock by later.
 func replayLogs(t *testing.T, later time.Duration) (states []state.View, past [][]*state.Archived) {
 	t.Helper()
-	dirs, err := filepath.Glob("../../fsm/testdata/golden/level-5/*")
+	dirs, err := filepath.Glob("../../fsm/tests/testdata/golden/level-5/*")
 	if err != nil || len(dirs) == 0 {
 		t.Fatalf("no recorded logs: %v", err)
 	}

@@ -66,6 +66,7 @@ var layers = []layer{
 	{dir: "internal/worker", allowedDirs: []string{"api", "internal/dev/agentdev", "internal/host/files", "internal/net", "internal/text"}, deniedLibs: []string{raftLib, metricsLib}, testOnlyDirs: []string{"client", "transport/transporttest"}},
 	{dir: "scripts/tools", allowedDirs: []string{"api"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}},
 	{dir: testTools, allowedDirs: []string{"api"}, deniedLibs: []string{raftLib, metricsLib}},
+	{dir: testTools + "/tables", allowedDirs: []string{"fsm"}, deniedLibs: []string{raftLib, metricsLib}},
 	{dir: testTools + "/memvalues", allowedDirs: []string{"api", "fsm"}, deniedLibs: []string{raftLib, metricsLib}},
 	// The packages cluster and transport both import internal/node/clusterapi, which uses the types of the state.
 	{dir: "internal/node/clusterapi", allowedDirs: []string{"api", "fsm", "internal/node/runindex"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},

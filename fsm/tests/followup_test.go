@@ -250,7 +250,7 @@ func TestStepCheckNoticesEachMissingEffect(t *testing.T) {
 	for _, line := range []string{"start r.a", "wait r.a sleep/0s", "lose one", "move r two", "assign r.a two", "complete r.a"} {
 		before := p.m.View()
 		p.playLines(line)
-		effects, news := p.effects, fsm.NewsOf(p.m)
+		effects, news := p.effects, currentNews(p.m)
 		if len(effects) == 0 {
 			t.Fatalf("%s has no effects", line)
 		}

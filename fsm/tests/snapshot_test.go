@@ -16,6 +16,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testtools/tables"
 )
 
 // Several snapshots of the same view can be written at the same time, because writing changes no object. The race
@@ -112,7 +113,7 @@ func TestSnapshotRecordsAndHash(t *testing.T) {
 	if got := hashFrames(data); got != v.Hash() {
 		t.Errorf("the records have the hash %x, and the state %x; want them to be equal", got, v.Hash())
 	}
-	if diff := fsm.Differences(v, restoreView(t, v)); len(diff) > 0 {
+	if diff := tables.Differences(v, restoreView(t, v)); len(diff) > 0 {
 		t.Errorf("the restored state differs (-live +restored): %s", diff)
 	}
 	m, err := fsm.ReadSnapshot(bytes.NewReader(encodeFrames(append(data, footer(len(data), v.Hash()))...)))

@@ -175,7 +175,7 @@ func TestNewsCountKeptAndNewFolders(t *testing.T) {
 		t.Helper()
 		p.playText(script)
 		var got []fsm.NewsKind
-		for _, n := range fsm.NewsOf(p.m) {
+		for _, n := range currentNews(p.m) {
 			got = append(got, n.Kind)
 		}
 		if !slices.Equal(got, want) {

@@ -9,6 +9,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testtools/tables"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
@@ -44,7 +45,7 @@ func TestViewsAreImmutable(t *testing.T) {
 		for range rapid.IntRange(1, 20).Draw(r, "steps after") {
 			l.applyRandomCommand()
 		}
-		if diff := fsm.Differences(before, view); len(diff) > 0 {
+		if diff := tables.Differences(before, view); len(diff) > 0 {
 			r.Fatalf("the view has changed (-before +after): %s", diff)
 		}
 	})

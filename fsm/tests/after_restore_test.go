@@ -19,6 +19,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/golden"
+	"github.com/limpet-dev/limpet/internal/testtools/tables"
 )
 
 // stateFeature is a feature of Limpet with data in the replicated state. The data changes later, because of commands or
@@ -92,13 +93,13 @@ func tableNames(t *testing.T) []string {
 	t.Helper()
 	var out []string
 	for _, kind := range tableTypes {
-		names := fsm.TableNames(state.New().View, kind)
+		names := tables.Names(state.New().View, kind)
 		if len(names) == 0 {
 			t.Errorf("no table of the state has the type %s...]: correct tableTypes", kind)
 		}
 		out = append(out, names...)
 	}
-	source, err := os.ReadFile("state/timer.go")
+	source, err := os.ReadFile("../state/timer.go")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,17 +116,17 @@ func tableNames(t *testing.T) []string {
 // recordFilledTables marks the tables, indexes and kinds of timers that are not empty in a state.
 func recordFilledTables(v state.View, filled map[string]bool) {
 	for _, kind := range tableTypes {
-		for _, name := range fsm.TableNames(v, kind) {
-			if fsm.Table(v, name).Addr().MethodByName("Len").Call(nil)[0].Int() > 0 {
+		for _, name := range tables.Names(v, kind) {
+			if tables.Get(v, name).Addr().MethodByName("Len").Call(nil)[0].Int() > 0 {
 				filled[name] = true
 			}
 		}
 	}
-	timers := fsm.Table(v, "timers").Addr().MethodByName("Items").Call(nil)[0]
+	timers := tables.Get(v, "timers").Addr().MethodByName("Items").Call(nil)[0]
 	for i := range timers.Len() {
 		filled[fmt.Sprint("timers of kind ", timers.Index(i).FieldByName("Kind").Uint())] = true
 	}
-	if !fsm.Table(v, "batches").IsNil() {
+	if !tables.Get(v, "batches").IsNil() {
 		filled["batches"] = true
 	}
 }
@@ -241,7 +242,7 @@ func compareRestoredState(tb testing.TB, when string, live *fsm.Machine, w *rest
 	}
 	a, b := want.View(), w.m.View()
 	if a.Hash() != b.Hash() || whole {
-		if diff := fsm.Differences(a, b); len(diff) > 0 {
+		if diff := tables.Differences(a, b); len(diff) > 0 {
 			tb.Fatalf("%s: the states differ (-live +restored):\n%s", when, strings.Join(diff, "\n"))
 		}
 	}

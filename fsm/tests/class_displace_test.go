@@ -67,7 +67,7 @@ func TestMetricsCountADisplacedKeyAsEvicted(t *testing.T) {
 	p := &scenarioPlayer{testCluster: newTestCluster(t)}
 	p.playText(busyKeys + "trigger new c.a sticky=c/3" + tick("10s") + "complete a1.a\nno-scheduler\nfree c/1")
 	var ends []state.KeyEnd
-	for _, news := range fsm.NewsOf(p.m) {
+	for _, news := range currentNews(p.m) {
 		if news.Kind == fsm.KeyFreed {
 			ends = append(ends, news.KeyEnd)
 		}

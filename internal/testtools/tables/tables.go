@@ -1,4 +1,6 @@
-package fsm
+// Package tables gives tests the unexported tables of a state. Tests compare and damage them, and fill tables that commands
+// would take hours to fill.
+package tables
 
 import (
 	"fmt"
@@ -12,26 +14,26 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// allTables returns the tables and the derived fields of a state, which are not exported. Tests compare and damage
-// them, and fill tables that commands would take hours to fill.
+// allTables returns the tables and the derived fields of a state.
 func allTables(v state.View) reflect.Value { return reflect.ValueOf(v).Field(0).Elem().Elem() }
 
-// Table returns a table or a derived field of a state by its name. The caller may change it.
-func Table(v state.View, name string) reflect.Value { return writable(allTables(v).FieldByName(name)) }
+// Get returns a table or a derived field of a state by its name. The caller may change it.
+func Get(v state.View, name string) reflect.Value { return Writable(allTables(v).FieldByName(name)) }
 
-func writable(f reflect.Value) reflect.Value {
-	return reflect.NewAt(f.Type(), unsafe.Pointer(f.UnsafeAddr())).Elem()
+// Writable returns a field that the caller can read and change, even if it is not exported.
+func Writable(f reflect.Value) reflect.Value {
+	return reflect.NewAt(f.Type(), unsafe.Pointer(f.UnsafeAddr())).Elem() //nolint:gosec // reflect alone can't change an unexported field
 }
 
-// TableOf is like Table, but returns a pointer of the right type.
-func TableOf[T any](v state.View, name string) *T {
-	return (*T)(unsafe.Pointer(Table(v, name).UnsafeAddr()))
+// Of is like Get, but returns a pointer of the right type.
+func Of[T any](v state.View, name string) *T {
+	return (*T)(Get(v, name).Addr().UnsafePointer())
 }
 
 // EditRunRecords calls edit with a copy of each object in one field of the records of runs, such as "task". It stores the first
 // copy for which edit returns true, and updates no index. It panics if there is none.
 func EditRunRecords[T any](v state.View, field string, edit func(*T) bool) {
-	records := Table(v, "runRecords").Addr()
+	records := Get(v, "runRecords").Addr()
 	for _, id := range records.MethodByName("Keys").Call(nil)[0].Seq2() {
 		stored := records.MethodByName("Get").Call([]reflect.Value{id})[0]
 		record := reflect.New(stored.Type()).Elem()
@@ -48,8 +50,8 @@ func EditRunRecords[T any](v state.View, field string, edit func(*T) bool) {
 	panic("there is no such " + field)
 }
 
-// TableNames returns the names of the tables and derived fields whose type name starts with kind.
-func TableNames(v state.View, kind string) (out []string) {
+// Names returns the names of the tables and derived fields whose type name starts with kind.
+func Names(v state.View, kind string) (out []string) {
 	t := allTables(v).Type()
 	for f := range t.Fields() {
 		if strings.HasPrefix(f.Type.Name(), kind) {
@@ -68,7 +70,7 @@ func Differences(a, b state.View) []string {
 	}
 	var out []string
 	for i := range allTables(a).NumField() {
-		x, y := tableContent(writable(allTables(a).Field(i))), tableContent(writable(allTables(b).Field(i)))
+		x, y := tableContent(Writable(allTables(a).Field(i))), tableContent(Writable(allTables(b).Field(i)))
 		if reflect.DeepEqual(x, y) { // much faster than cmp.Diff, which also treats nil and an empty list as equal
 			continue
 		}

@@ -50,7 +50,7 @@ func TestFeatureCombinations(t *testing.T) {
 			table.WriteString("\n")
 		}
 	}
-	if page, err := os.ReadFile("../docs/reference/rules.md"); !strings.Contains(string(page), table.String()) {
+	if page, err := os.ReadFile("../../docs/reference/rules.md"); !strings.Contains(string(page), table.String()) {
 		t.Errorf("docs/reference/rules.md lacks these rows (%v):\n%s", err, &table)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testtools/tables"
 )
 
 // registerWorkflowWithKeys registers a workflow whose runs have idempotency keys, and returns its version.
@@ -322,7 +323,7 @@ func TestCallersKeysHaveTheirOwnLimit(t *testing.T) {
 	b := newTestCluster(t)
 	v := b.registerVersion(newDefinition("w", "a"))
 	b.skipsInvariantChecks = true
-	*fsm.TableOf[int](b.m.Peek(), "callerKeys") = 12_000_000 - 1
+	*tables.Of[int](b.m.Peek(), "callerKeys") = 12_000_000 - 1
 	b.trigger(b.runSpecWithCallerKey(v, "last", time.Second))
 	if res := b.apply(triggerCommand(b.runSpecWithCallerKey(v, "more", time.Second))); res.Refusal == nil || res.Refusal.Why.Code != cause.NoRoomForKey {
 		t.Errorf("got %+v, want no room for another key", res)

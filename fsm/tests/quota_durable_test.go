@@ -6,14 +6,14 @@ import (
 	"testing"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/table"
+	"github.com/limpet-dev/limpet/internal/testtools/tables"
 )
 
 // changeLog changes the log of the durable task r.a without commands, because these would take too long.
 func (p *scenarioPlayer) changeLog(how func(l *state.DurableLog)) {
-	all := fsm.TableOf[durableLogs](p.m.Peek(), "durableLogs")
+	all := tables.Of[durableLogs](p.m.Peek(), "durableLogs")
 	old, _ := all.Get(p.task("r.a").ID)
 	l := *old
 	how(&l)
@@ -109,7 +109,7 @@ func BenchmarkChildRunsAfterManySteps(b *testing.B) {
 		p.playText(durableFlow + "spawn r.a first=child\ncomplete first.c")
 		p.skipsInvariantChecks = true // the steps are added without commands, because these would take too long
 		id := p.task("r.a").ID
-		all := fsm.TableOf[table.Map[string, *state.DurableStep]](p.m.Peek(), "durableSteps")
+		all := tables.Of[table.Map[string, *state.DurableStep]](p.m.Peek(), "durableSteps")
 		first, _ := p.m.Peek().DurableStep(id, 1, 1)
 		for i := int64(2); i <= steps; i++ {
 			x := *first

@@ -76,7 +76,7 @@ func (p *scenarioPlayer) expectMove(way pinMove, from, to string, number int32) 
 	var news []string
 	for line := range strings.SplitSeq(strings.NewReplacer("FROM", from, "TO", to).Replace(way.script)+"\nlet-go w", "\n") {
 		p.playText(line)
-		for _, n := range fsm.NewsOf(p.m) {
+		for _, n := range currentNews(p.m) {
 			if n.Kind == fsm.PinMoved {
 				news = append(news, fmt.Sprintf("%s from %s to %s", p.nameOf(string(n.Run)), n.FromName, n.Name))
 			}

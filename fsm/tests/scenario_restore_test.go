@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/internal/testtools/tables"
 )
 
 // playWithRestores plays each scenario in all, after the script lines in given. Each scenario runs on two machines, one
@@ -82,7 +83,7 @@ func expectRefusals(t *testing.T, given string, call func(p *scenarioPlayer) fsm
 			p.m = restoreFromSnapshot(t, p.m)
 			before := p.m.View()
 			p.last = p.m.ApplyCommands([]fsm.Command{c}).Results[0]
-			changed := len(fsm.Differences(before, p.m.View())) > 1 // the number of commands always differs
+			changed := len(tables.Differences(before, p.m.View())) > 1 // the number of commands always differs
 			if got := p.answerQuery([]string{"refusal"}); !matches(got, n.want) || changed == (n.want != "none") {
 				t.Errorf("the state has changed: %t\n  got  %s\n  want %s", changed, got, n.want)
 			}

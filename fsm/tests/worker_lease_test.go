@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testtools/tables"
 )
 
 func TestLeaseStatesHaveNames(t *testing.T) {
@@ -100,7 +101,7 @@ func TestRegistrationIsStored(t *testing.T) {
 	if res := p.registerWorker(again); !res.Ignored || len(res.IDs) != 1 || res.IDs[0] != c.GetWorkerId() || p.worker("other").Name != "one" {
 		t.Errorf("the repeated registration returns %+v, and the worker is named %q; want it ignored, and the old name", res, p.worker("other").Name)
 	}
-	if diff := fsm.Differences(before, p.m.View()); len(diff) != 1 {
+	if diff := tables.Differences(before, p.m.View()); len(diff) != 1 {
 		t.Errorf("the repeated registration changes more than the number of commands: %s", diff)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testtools/tables"
 )
 
 // settingsCommand returns a command that replaces the settings.
@@ -171,7 +172,7 @@ func TestPastView(t *testing.T) {
 	}
 	now := p.m.View()
 	before, v := restoreView(t, now), now.Past(gone[1], gone[0])
-	if diff := fsm.Differences(before, now); len(diff) > 0 {
+	if diff := tables.Differences(before, now); len(diff) > 0 {
 		t.Errorf("reading the history has changed the view: %s", diff)
 	}
 	if got := listNames(t, v.Runs(false), func(r *state.Run) string { return p.nameOf(string(r.ID)) }); got != "r s" {

@@ -12,6 +12,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testtools/tables"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
@@ -50,7 +51,7 @@ func TestDraftHasSameOutcomeAsEntry(t *testing.T) {
 		if a, b := d.Outcome().Effects, out.Effects; !cmp.Equal(a, b) || !effectSet(out)[fsm.Effect{Kind: fsm.RunChanged, ID: p.id("s")}] {
 			rt.Fatalf("the draft wakes %v, its entry %v", a, b)
 		}
-		if diff := fsm.Differences(p.m.View(), other.View()); len(diff) > 0 {
+		if diff := tables.Differences(p.m.View(), other.View()); len(diff) > 0 {
 			rt.Fatalf("the states differ (-draft +entry): %s", diff)
 		}
 	})

@@ -11,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testtools/tables"
 )
 
 // featureInUse is a script that leaves runs in the middle of using a feature. It triggers at least the runs r and s of
@@ -195,7 +196,7 @@ func (p *scenarioPlayer) branch(t *testing.T, name string) *scenarioPlayer {
 func (p *scenarioPlayer) restore() {
 	p.t.Helper()
 	restored := restoreFromSnapshot(p.t, p.m)
-	if diff := fsm.Differences(p.m.View(), restored.View()); len(diff) > 0 {
+	if diff := tables.Differences(p.m.View(), restored.View()); len(diff) > 0 {
 		p.t.Fatalf("a restored state differs from the live one (-live +restored): %s", strings.Join(diff, "\n"))
 	}
 	p.m = restored
@@ -338,11 +339,11 @@ func (p *scenarioPlayer) expectNothingReserved() {
 		}
 	}
 	for _, name := range []string{"claims", "claimEntries", "claimCounts", "cases", "waiting", "parked", "heldTasks", "pausedTasks", "slotBorrowers", "affectedByLoss", "eventConditions", "stepsOfChildren"} {
-		if n := fsm.Table(v, name).Addr().Interface().(interface{ Len() int }).Len(); n > 0 { //nolint:forcetypeassert // all tables have this method
+		if n := tables.Get(v, name).Addr().Interface().(interface{ Len() int }).Len(); n > 0 { //nolint:forcetypeassert // all tables have this method
 			p.t.Fatalf("the table %s still has %d entries", name, n)
 		}
 	}
-	if u := v.UsageOf(testTenant); u.Live != 0 || u.Bytes != 0 || !(*fsm.TableOf[*limitstate.Batches](v, "batches")).Equal(nil) {
+	if u := v.UsageOf(testTenant); u.Live != 0 || u.Bytes != 0 || !(*tables.Of[*limitstate.Batches](v, "batches")).Equal(nil) {
 		p.t.Fatalf("the tenant still uses %+v, or a batch is left", u)
 	}
 }

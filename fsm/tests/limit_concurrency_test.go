@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testtools/tables"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
@@ -419,7 +420,7 @@ func TestConcurrencyLimitInvariants(t *testing.T) {
 				b.advance(time.Second)
 			}
 		}
-		if n := fsm.Table(b.m.Peek(), "claims").Addr().MethodByName("Len").Call(nil)[0].Int() + fsm.Table(b.m.Peek(), "claimCounts").Addr().MethodByName("Len").Call(nil)[0].Int(); n != 0 {
+		if n := tables.Get(b.m.Peek(), "claims").Addr().MethodByName("Len").Call(nil)[0].Int() + tables.Get(b.m.Peek(), "claimCounts").Addr().MethodByName("Len").Call(nil)[0].Int(); n != 0 {
 			r.Fatalf("%d claims or keys are left after all runs have ended", n)
 		}
 		verifyReplay(t, b)

@@ -546,7 +546,7 @@ func (b *testCluster) namesForIDs(s string) string {
 }
 
 // describeReason returns the code of a reason with its arguments and its causes, as CODE(argument, argument)[CAUSE; CAUSE].
-// Text from a user stands for itself, and nil is empty. The sentences for the codes are in say/testdata/sentences.txt.
+// Text from a user stands for itself, and nil is empty. The sentences for the codes are in ../say/testdata/sentences.txt.
 func describeReason(why *cause.Reason) string {
 	if why == nil {
 		return ""

@@ -17,6 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 	verdicts "github.com/limpet-dev/limpet/internal/expr/triggerexpr"
+	"github.com/limpet-dev/limpet/internal/testtools/tables"
 	"github.com/limpet-dev/limpet/scheduler"
 )
 
@@ -147,19 +148,19 @@ func (b *testCluster) checkStep(step func() fsm.Outcome) []fsm.Result {
 		before = b.m.View()
 	}
 	out := step()
-	if writes := fsm.ValueWritesOf(b.m); len(writes) > 0 {
+	if writes := currentValueWrites(b.m); len(writes) > 0 {
 		writtenValues.Add(writes)
 		b.rows = b.rows.after(writes)
 	}
 	b.history = append(b.history, out.Forgotten...)
 	b.fencedReportCount, b.effects = b.fencedReportCount+out.Fenced, append(b.effects, out.Effects...)
-	if lists := fsm.UnfinishedWork(b.m); len(lists) > 0 {
+	if lists := unfinishedWork(b.m); len(lists) > 0 {
 		b.t.Fatalf("work is left for the next command in %s", lists)
 	}
 	if b.skipsInvariantChecks || len(out.Results) == 0 && out.Timers == 0 {
 		return out.Results
 	}
-	if late := (&stepCheck{before: before, after: b.m.Peek(), effects: out.Effects, news: fsm.NewsOf(b.m), history: b.history}).run(); len(late) > 0 {
+	if late := (&stepCheck{before: before, after: b.m.Peek(), effects: out.Effects, news: currentNews(b.m), history: b.history}).run(); len(late) > 0 {
 		b.t.Fatalf("too late: %s", b.namesForIDs(strings.Join(late, "; ")))
 	}
 	return out.Results
@@ -520,7 +521,7 @@ func verifyReplay(tb testing.TB, b *testCluster) {
 			if bad := through.View().Check(); len(bad) > 0 {
 				tb.Fatalf("invariants do not hold after a restore: %v", bad)
 			}
-			if diff := fsm.Differences(live, through.View()); len(diff) > 0 {
+			if diff := tables.Differences(live, through.View()); len(diff) > 0 {
 				tb.Fatalf("a restored state differs from the live one (-live +restored): %s", strings.Join(diff, "\n"))
 			}
 		}

@@ -117,11 +117,11 @@ func TestAssignmentsOfOneSpaceShareTheirNews(t *testing.T) {
 	b.lead(reportCommand("completed", first, 0, ""))
 	b.lead(generate(5, func(i int) fsm.Command { return b.chatTrigger(b.nextID(), []int{1, 2, 1, 3, 4}[i]) })...)
 	got := map[state.KeyState]int{}
-	for _, n := range fsm.NewsOf(b.m) {
+	for _, n := range currentNews(b.m) {
 		got[n.KeyState] = 1 + n.Repeats
 	}
-	if want := (map[state.KeyState]int{state.KeyWarm: 2, state.KeyCold: 3}); !maps.Equal(got, want) || len(fsm.NewsOf(b.m)) != len(want) {
-		t.Errorf("got the news %+v, want one for each of %v", fsm.NewsOf(b.m), want)
+	if want := (map[state.KeyState]int{state.KeyWarm: 2, state.KeyCold: 3}); !maps.Equal(got, want) || len(currentNews(b.m)) != len(want) {
+		t.Errorf("got the news %+v, want one for each of %v", currentNews(b.m), want)
 	}
 }
 

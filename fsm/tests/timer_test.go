@@ -10,6 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/table"
+	"github.com/limpet-dev/limpet/internal/testtools/tables"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
@@ -52,7 +53,7 @@ func TestTimerWithoutObjectIsDropped(t *testing.T) {
 	b := newTestCluster(t)
 	b.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, []taskSpec{{name: "a"}})
 	b.trigger(&limpetv1.RunSpec{RunId: b.id("r"), Workflow: "w"})
-	timers := fsm.TableOf[table.Index[state.Timer]](b.m.Peek(), "timers")
+	timers := tables.Of[table.Index[state.Timer]](b.m.Peek(), "timers")
 	for kind := state.TaskTimer; kind <= state.WorkerTimer+1; kind++ { // this build does not know the last kind
 		timers.Set(state.Timer{Kind: kind, At: 1, ID: "gone"})
 	}
