@@ -153,7 +153,9 @@ func (s *Service) GetCaller(ctx context.Context, _ *limpetv1.GetCallerRequest) (
 	if !ok { // the token was created before the cluster stored token records
 		t = &state.Token{Tenant: c.Tenant, ID: c.TokenID, Role: string(c.Role), CreatedWall: c.Issued.UnixNano(), ExpiresWall: c.Expires.UnixNano()}
 	}
-	return &limpetv1.GetCallerResponse{Token: s.describeToken(view, t), ClusterId: view.ClusterID(), Node: string(s.cfg.Backend.Name())}, nil
+	return &limpetv1.GetCallerResponse{
+		Token: s.describeToken(view, t), ClusterId: view.ClusterID(), Node: string(s.cfg.Backend.Name()), NodeLevel: state.NewestLevel,
+	}, nil
 }
 
 func (s *Service) describeToken(view state.View, t *state.Token) *limpetv1.TokenInfo {

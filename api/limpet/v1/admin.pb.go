@@ -11635,7 +11635,9 @@ type GetCallerResponse struct {
 	Token     *TokenInfo             `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	ClusterId string                 `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// Name of the node that answered.
-	Node          string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
+	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
+	// Newest level of the rules that this node supports. It is 0 if the node doesn't support level 11.
+	NodeLevel     int32 `protobuf:"varint,4,opt,name=node_level,json=nodeLevel,proto3" json:"node_level,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11689,6 +11691,13 @@ func (x *GetCallerResponse) GetNode() string {
 		return x.Node
 	}
 	return ""
+}
+
+func (x *GetCallerResponse) GetNodeLevel() int32 {
+	if x != nil {
+		return x.NodeLevel
+	}
+	return 0
 }
 
 type ListTenantsRequest struct {
@@ -13593,12 +13602,14 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"expires_ms\x18\t \x01(\x03R\texpiresMs\x12\x14\n" +
 	"\x05state\x18\n" +
 	" \x01(\tR\x05state\"\x12\n" +
-	"\x10GetCallerRequest\"r\n" +
+	"\x10GetCallerRequest\"\x91\x01\n" +
 	"\x11GetCallerResponse\x12*\n" +
 	"\x05token\x18\x01 \x01(\v2\x14.limpet.v1.TokenInfoR\x05token\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x12\n" +
-	"\x04node\x18\x03 \x01(\tR\x04node\"\x14\n" +
+	"\x04node\x18\x03 \x01(\tR\x04node\x12\x1d\n" +
+	"\n" +
+	"node_level\x18\x04 \x01(\x05R\tnodeLevel\"\x14\n" +
 	"\x12ListTenantsRequest\"F\n" +
 	"\x13ListTenantsResponse\x12/\n" +
 	"\atenants\x18\x01 \x03(\v2\x15.limpet.v1.TenantInfoR\atenants\"\xb0\x03\n" +

@@ -415,6 +415,7 @@ export interface GetNodesResponse {
   leaseTtlMs: number;
   maxMessage: number;
   acceptsHints: boolean;
+  level: number;
 }
 
 export interface MemberNode {
@@ -1420,6 +1421,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [5, 'leaseTtlMs', 'int', 'single'],
     [6, 'maxMessage', 'int', 'single'],
     [7, 'acceptsHints', 'bool', 'single'],
+    [8, 'level', 'int', 'single'],
   ],
   MemberNode: [
     [1, 'name', 'string', 'single'],

@@ -1931,6 +1931,8 @@ export interface GetCallerResponse {
   clusterId: string;
   /** Name of the node that answered. */
   node: string;
+  /** Newest level of the rules that this node supports. It is 0 if the node doesn't support level 11. */
+  nodeLevel: number;
 }
 
 export interface ListTenantsRequest {

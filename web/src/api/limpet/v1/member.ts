@@ -45,6 +45,8 @@ export interface GetNodesResponse {
   maxMessage: string;
   /** True if the output of a method may have the member "hints". Nodes of release 0.1.0 would show it to HTTP callers. */
   acceptsHints: boolean;
+  /** Level of the rules that all nodes follow. It is 0 if the node doesn't support level 11. */
+  level: number;
 }
 
 export interface MemberNode {
