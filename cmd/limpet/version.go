@@ -12,10 +12,10 @@ import (
 
 // release is the version of this source tree. Packages, the Helm chart and the image get their version from here.
 // Between releases, it is the next version with "-dev". contributing/release.md describes when it changes.
-const release = "0.4.0-dev"
+const release = "0.5.0-dev"
 
 // version returns the version of this program, which other nodes, logs and metrics show. A build of a commit that is
-// not tagged as a release includes the commit, as in 0.4.0-dev+4a778e28abcd.
+// not tagged as a release includes the commit, as in 0.5.0-dev+4a778e28abcd.
 func version() string { return readBuildInfo().version }
 
 // buildInfo describes how this program was built.

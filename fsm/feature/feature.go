@@ -6,7 +6,7 @@
 //
 //	if s.Has(feature.Cleanup) { ... }
 //
-// Clusters are at level 2, 5, 6, 7, 8, 9 or 10. No release knew level 3 or 4.
+// Clusters are at level 2, 5, 6, 7, 8, 9, 10 or 11. No release knew level 3 or 4.
 package feature
 
 import (
@@ -283,7 +283,7 @@ var (
 	// StoredLists are lists beside the state of a key. They grow on the disks, and are read in pages.
 	StoredLists = Feature{9, "stored lists"}
 
-	// Level 10. No release has it, so new rows belong here.
+	// Level 10. Release 0.4.0 supports no later level.
 
 	// StepHistory stores the errors of ordinary steps, the order of all outcomes, late results, and which steps were unused.
 	StepHistory = Feature{10, "errors, order and late results of steps"}
@@ -323,6 +323,8 @@ var (
 	LoadsInTriggers = Feature{10, "calls that load their parked key"}
 	// LastCalls lets a key leave without a free run if its worker has dropped the instance in the last call.
 	LastCalls = Feature{10, "keys that leave without a free run"}
+
+	// Level 11. No release has it, so new rows belong here.
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

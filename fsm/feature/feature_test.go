@@ -46,6 +46,11 @@ func TestReleasedFeaturesKeepTheirLevel(t *testing.T) {
 			YieldedTurns, SharedCallLimits, UnrecordedWaitingCalls, UnrecordedWorkers, InterruptedCalls, MethodSteps,
 			ValuesOnDisk, ParkedKeys, TimerBacklogs, StoredLists,
 		},
+		10: {
+			StepHistory, ForgottenSteps, KeptCalls, SpentDescendants, TimerOnlyMethods, CrashPauses, DisplacedKeys,
+			AwaitedCalls, OrderAfterLoss, Folders, Ports, Resources, FailedLoads, InnerSteps, ListCuts, LargeTurns,
+			LongAnswers, LoadsInTriggers, LastCalls,
+		},
 	} {
 		if rows := strings.Count(string(table), fmt.Sprintf("= Feature{%d,", level)); rows != len(features) {
 			t.Errorf("level %d has %d features, but was released with %d: add new features to the newest level", level, rows, len(features))

@@ -232,7 +232,7 @@ const (
 	// FirstLevel is the level of a cluster whose level was never raised.
 	FirstLevel = 2
 	// NewestLevel is the newest level that this build knows.
-	NewestLevel = 10
+	NewestLevel = 11
 )
 
 // Level returns the level of the rules by which commands are applied.
