@@ -23,6 +23,8 @@ const (
 	secretClass = "secret" // its calls are not recorded
 	filesClass  = "files"
 	modelClass  = "model" // its keys begin with their amounts
+	// diskName is the directory of the workers' disk, beside the data directories. fileName is the file in each folder.
+	diskName, fileName = "disk", "text"
 	// heldMethod is paused, so the call of its timer stays unfinished.
 	heldMethod = "held"
 	// sharedKey gets calls in all rounds.
@@ -148,7 +150,7 @@ func newClasses(sdk *limpet.Client) (c classes) {
 
 	folders := limpet.NewClass(sdk, filesClass, func() *files { return &files{} }, limpet.ClassOptions{Idle: 24 * time.Hour})
 	c.write = limpet.NewMethod(folders, "write", func(x *files, _ limpet.Context, text string) (int, error) {
-		return 0, os.WriteFile(filepath.Join(x.Folder.Path(), "text"), []byte(text), 0o600)
+		return 0, os.WriteFile(filepath.Join(x.Folder.Path(), fileName), []byte(text), 0o600)
 	})
 
 	models := limpet.NewClass(sdk, modelClass, func() *model { return &model{} }, limpet.ClassOptions{Idle: 24 * time.Hour})
@@ -218,6 +220,7 @@ func (w *work) writeFiles(ctx context.Context, n int, text string) error {
 	_, firstErr := w.write.Call(ctx, kept, text, limpet.WithRunRelease())
 	_, secondErr := w.write.Call(ctx, kept, text)
 	_, otherErr := w.write.Call(ctx, deleted, text)
+	w.expected.Folders[kept], w.expected.Folders[deleted] = text, ""
 	return errors.Join(firstErr, secondErr, otherErr, w.command("key", "delete", filesClass+"/"+deleted, "--yes")(ctx))
 }
 

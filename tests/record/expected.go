@@ -31,8 +31,10 @@ type expected struct {
 	CallerKeys   map[string]string              `json:"caller_keys"`
 	ScopedEvents map[string][]string            `json:"scoped_events"`
 	KeyEvents    map[string][]string            `json:"key_events"`
-	mailboxes    map[string][]string            // by run
-	namedWorkers map[string]string              // by run
+	// Folders has the text in the folder of each key of filesClass, or "" if the key was deleted.
+	Folders      map[string]string   `json:"folders"`
+	mailboxes    map[string][]string // by run
+	namedWorkers map[string]string   // by run
 }
 
 type expectedRun struct {
@@ -92,6 +94,7 @@ func newExpected() *expected {
 	return &expected{
 		RateLimits: map[string]int64{}, Topics: map[string]map[string][]string{}, CallerKeys: map[string]string{},
 		ScopedEvents: map[string][]string{}, KeyEvents: map[string][]string{}, mailboxes: map[string][]string{}, namedWorkers: map[string]string{},
+		Folders: map[string]string{},
 	}
 }
 

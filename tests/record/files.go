@@ -28,7 +28,7 @@ func (r *recording) writeFiles(root, version, backup string) error {
 		createFile(filepath.Join(root, "cluster/history/testdata", version+".history.gz"), compress(history)))
 }
 
-// archive returns a tar file with expected.json, the cluster key and the data directories.
+// archive returns a tar file with expected.json, the cluster key, the data directories and the disk of the workers.
 func (r *recording) archive() ([]byte, error) {
 	var out bytes.Buffer
 	w := tar.NewWriter(&out)
@@ -49,7 +49,7 @@ func (r *recording) archive() ([]byte, error) {
 	err = fs.WalkDir(dir, ".", func(name string, e fs.DirEntry, err error) error {
 		isData := strings.HasPrefix(name, "node-") && !slices.Contains([]string{".token", ".pid", ".lock"}, path.Ext(name))
 		switch {
-		case err != nil, !isData && name != "cluster.key":
+		case err != nil, !isData && name != "cluster.key" && !strings.HasPrefix(name, diskName):
 			return err
 		case e.IsDir():
 			return w.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: name + "/", Mode: 0o700, ModTime: r.expected.Stopped})

@@ -1,5 +1,5 @@
-// Command record writes the data of a release, which all later builds must open: the data directories of three nodes, a
-// backup and a file of the history. `make record-release` runs it with the source and the program of the release.
+// Command record writes the data of a release, which all later builds must open: the data directories of three nodes, the
+// disk of their workers, a backup and a file of the history. `make record-release` runs it in the commit of the release.
 //
 // A cluster gets four rounds of the same work, so that each kind of object is in each place:
 //
@@ -9,8 +9,8 @@
 //	round 4   in the log of two nodes, because the third one was killed
 //
 // The file expected.json in the archive lists what the release answered about its data before its nodes were killed.
-// TestDataOfEarlierReleasesIsComplete in package cluster compares it with today's build. If a release stores a new kind of
-// object, add it to work.go, to expected.go and to that test.
+// TestDataOfEarlierReleasesIsComplete in package cluster compares it with today's build, and TestFoldersOfReleasesReturn
+// opens the folders. If a release stores a new kind of object, add it to work.go, to expected.go and to these tests.
 package main
 
 import (

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"strconv"
 	"sync"
 	"time"
@@ -96,7 +95,7 @@ func (w *work) restoreAbsentWorker(ctx context.Context, path string) error {
 func (w *work) startWorkers(ctx context.Context) (stop func(), err error) {
 	for _, name := range []string{"worker-1", "worker-2"} {
 		worker, err := limpet.NewWorker(w.sdk, name, limpet.WithWorkflows(w.echo, w.bill, w.paused, w.inbox, w.hard), limpet.WithClasses(w.all...),
-			limpet.WithIdentity(name), limpet.WithoutGossip(), limpet.WithDrainTimeout(time.Millisecond), limpet.WithDisk(filepath.Join(w.cluster.LogDir, "disk")),
+			limpet.WithIdentity(name), limpet.WithoutGossip(), limpet.WithDrainTimeout(time.Millisecond), limpet.WithDisk(w.cluster.Path(diskName)),
 			limpet.WithResources(map[string]float64{"gpu": 24}))
 		if err != nil {
 			return nil, err
