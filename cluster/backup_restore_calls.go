@@ -162,7 +162,7 @@ func (n *Node) dropValuesAtVoters(ctx context.Context) {
 			continue
 		}
 		all.Go(func() {
-			conn, _, err := n.peerPort.DialValues(ctx, n.raftTarget(s.ID, s.Address))
+			conn, err := n.peerPort.DialValues(ctx, n.raftTarget(s.ID, s.Address))
 			if err == nil {
 				err = valuestore.SendDrop(ctx, conn)
 			}

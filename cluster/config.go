@@ -138,6 +138,9 @@ type Config struct {
 	// Level is the newest level of the cluster's rules that the node claims to support, see package levels. Simulations
 	// of upgrades set it. If it is 0, the node uses the newest level of this build.
 	Level int
+	// OldestPeerLevel is the level that other nodes must support; the node refuses the connections of older ones. The
+	// program sets it to [levels.OldestPeer]. Simulations leave it 0, so that they can mix all levels.
+	OldestPeerLevel int
 	// CommitTime receives how long each entry of this leader waits for its commit. ApplyTime receives how long each
 	// entry takes to apply. Both may be nil.
 	CommitTime, ApplyTime clusterapi.Observer

@@ -3,10 +3,12 @@ package cluster
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cluster/levels"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -42,12 +44,12 @@ func TestCommandThatOldNodeDoesNotSupportIsRefused(t *testing.T) {
 			t.Errorf("a trigger with a sticky key: got %v", no)
 		}
 		s := b.status()
-		var levels []int
+		var nodeLevels []int
 		for _, n := range s.Nodes {
-			levels = append(levels, n.Level)
+			nodeLevels = append(nodeLevels, n.Level)
 		}
-		if s.Level != state.FirstLevel || !slices.Equal(levels, []int{state.NewestLevel, state.NewestLevel, state.FirstLevel}) {
-			t.Errorf("got cluster level %d and node levels %v", s.Level, levels)
+		if s.Level != state.FirstLevel || !slices.Equal(nodeLevels, []int{state.NewestLevel, state.NewestLevel, state.FirstLevel}) {
+			t.Errorf("got cluster level %d and node levels %v", s.Level, nodeLevels)
 		}
 		b.kill("node-3")
 		b.await(maxWait, func() error {
@@ -66,5 +68,59 @@ func TestNewClusterStartsAtCommonLevel(t *testing.T) {
 		if no := mustPropose(t, b.follower(), newRevokeTokenCommand()).Refusal; no != nil {
 			t.Errorf("command of the newest level: got refusal %v", no)
 		}
+	})
+}
+
+// An operator who upgrades one node of an old cluster must learn that all nodes have to stop, and the old nodes go on meanwhile.
+func TestNodeRefusesPeersBeforeThePreviousRelease(t *testing.T) {
+	testkit.Within(t, 2*time.Minute, func(t *testing.T) {
+		upgraded := map[string]bool{}
+		b := startTestCluster(t, 3, func(cfg *Config) {
+			cfg.Level, cfg.Version = levels.OldestPeer-1, "old"
+			if upgraded[cfg.Name] {
+				cfg.Level, cfg.Version, cfg.OldestPeerLevel = state.NewestLevel, "new", levels.OldestPeer
+			}
+		})
+		upgrade := func(names ...string) {
+			for _, name := range names {
+				b.kill(name)
+				upgraded[name] = true
+			}
+			b.start(names...)
+		}
+		upgrade("node-1")
+		time.Sleep(20 * time.Second)
+		if isReady, why := b.nodes["node-1"].Ready(); isReady || !strings.Contains(why, "version old") || !strings.Contains(why, "stop all nodes") {
+			t.Errorf("the new node is ready: %v, %q; want the version of the others, and the advice to stop all nodes", isReady, why)
+		}
+		mustPropose(t, b.nodes["node-2"], newRevokeTokenCommand())
+		time.Sleep(time.Second)
+		if old, cutOff := b.nodes["node-2"].View().Seq(), b.nodes["node-1"].View().Seq(); cutOff >= old {
+			t.Errorf("the new node has %d commands, and an old one %d; it must get none from the old nodes", cutOff, old)
+		}
+
+		upgrade("node-2", "node-3") // node-1 keeps running, so it must accept them again
+		b.awaitReady()
+		b.await(time.Minute, func() error {
+			if level := b.nodes["node-1"].View().Level(); level != state.NewestLevel {
+				return fmt.Errorf("got level %d, want %d", level, state.NewestLevel)
+			}
+			return nil
+		})
+		b.awaitEqualStates(3)
+	})
+}
+
+func TestNodeWorksWithPeersOfThePreviousRelease(t *testing.T) {
+	testkit.Within(t, 20*time.Second, func(t *testing.T) {
+		b := startTestCluster(t, 3, func(cfg *Config) {
+			if cfg.Name == "node-1" {
+				cfg.OldestPeerLevel = levels.OldestPeer
+			} else {
+				cfg.Level = state.NewestLevel - 1
+			}
+		})
+		mustPropose(t, b.nodes["node-1"], newRevokeTokenCommand())
+		b.awaitEqualStates(3)
 	})
 }

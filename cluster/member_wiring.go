@@ -24,7 +24,7 @@ func (n *Node) openMembership(ctx context.Context) (err error) {
 			Meta: &limpetv1.GossipMeta{
 				PeerAddr: n.peerPort.Addr().String(), GrpcAddr: n.cfg.GRPCAddr, HttpAddr: n.cfg.HTTPAddr, Version: n.cfg.Version,
 			},
-			Wall: n.cfg.Wall, Log: n.log.Named("gossip"),
+			Wall: n.cfg.Wall, OldestPeerLevel: n.cfg.OldestPeerLevel, Refuse: n.peerPort.Refuse, Log: n.log.Named("gossip"),
 		},
 		Raft: memberRaft{n.group.Configuration(), n}, Abstentions: n.voter, Leadership: memberLeadership{n}, Peers: n.peerCalls, Contact: n.leaderContact, Addresses: &n.movedAddresses, Log: n.log,
 	})

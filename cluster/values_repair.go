@@ -39,8 +39,6 @@ const (
 	verifyInterval = time.Hour
 	// maxPeerLag is how many entries a node may be behind this one to count as current.
 	maxPeerLag = 250
-	// firstLevelWithRepair is the newest level of the first release that sends its values on request.
-	firstLevelWithRepair = 10
 )
 
 // repairStatus is what other goroutines see of a repair.
@@ -183,18 +181,14 @@ const (
 // the operator's next step.
 func (n *Node) fetchValues(ctx context.Context, attempt int) error {
 	peers := n.surveyPeers(ctx)
-	sources := slices.DeleteFunc(slices.Clone(peers.intact), func(s clusterapi.NodeStatus) bool { return s.Level < firstLevelWithRepair })
-	switch {
-	case len(peers.intact) == 0:
+	if len(peers.intact) == 0 {
 		return fmt.Errorf("%w%s; keep this node's data directory; if no intact node can return, save what is readable with `limpet snapshot save` or "+
 			"`limpet key export`, then restart this node, and restore a backup if the damage stays", errNoSource, peers.obstacles)
-	case len(sources) == 0:
-		return clusterapi.Mark(fmt.Errorf("%w, because the intact nodes run an older release; upgrade %s", errNoSource, peers.intact[0].Name), errNoCopy)
 	}
 	if old := n.repair.problem.Load(); old != nil && errors.Is(*old, errNoSource) { // the copy can take hours
 		n.repair.problem.Store(nil)
 	}
-	source := sources[attempt%len(sources)]
+	source := peers.intact[attempt%len(peers.intact)]
 	n.log.Info("copying the stored state from another node", "from", source.Name)
 	conn, err := n.peerPort.DialRepair(ctx, peer.Target(raft.ServerID(source.Name), raft.ServerAddress(source.PeerAddr)))
 	if err == nil {

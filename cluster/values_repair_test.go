@@ -282,23 +282,6 @@ func TestRepairProblemAdvisesAnEmptyDirectoryOnlyWithAnIntactMajority(t *testing
 	})
 }
 
-func TestRepairWaitsForTheUpgradeOfAnIntactNode(t *testing.T) {
-	testkit.Within(t, time.Minute, func(t *testing.T) {
-		isOld := map[string]bool{"node-2": true, "node-3": true}
-		b, texts := startDamagedCluster(t, func(c *Config) {
-			if isOld[c.Name] {
-				c.Level = firstLevelWithRepair - 1
-			}
-		}, "node-1")
-		b.findDamage("node-1")
-		b.awaitRepairProblem("node-1", "upgrade node-2")
-		isOld["node-2"] = false
-		b.kill("node-2")
-		b.start("node-2")
-		b.awaitRepair(5*time.Second, texts)
-	})
-}
-
 // The backup has the same values as the damaged checkpoints.
 func TestNodesWithoutAnIntactPeerServeUntilARestore(t *testing.T) {
 	for _, damaged := range [][]string{{"node-1"}, {"node-1", "node-2", "node-3"}} {

@@ -102,9 +102,9 @@ func (n *Node) canContinueAfter(index uint64) bool {
 func (n *Node) sendValues(ctx context.Context, to raft.ServerAddress, id state.ValuesID) error {
 	release, _ := n.values.Hold(id)
 	defer release()
-	conn, canCompare, err := n.peerPort.DialValues(ctx, to)
+	conn, err := n.peerPort.DialValues(ctx, to)
 	if err == nil {
-		err = n.values.Send(ctx, conn, id, canCompare)
+		err = n.values.Send(ctx, conn, id)
 	}
 	if err != nil {
 		return fmt.Errorf("send the stored state to %s: %w", to, err)
@@ -168,7 +168,7 @@ func (n *Node) openEraser() (err error) {
 	return err
 }
 
-// askErasureTurns returns the turns of the other nodes that answer within a second. Nodes of release 0.3.0 send an empty answer.
+// askErasureTurns returns the turns of the other nodes that answer within a second.
 func (n *Node) askErasureTurns(ctx context.Context) []erasure.Turn {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()

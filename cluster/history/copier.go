@@ -76,8 +76,8 @@ func HorizonOf(v state.View) Horizon {
 // # Completeness
 //
 // The gaps count as filled when a node that is itself complete has answered, or when all nodes have answered or are
-// down, and those that have answered form a majority with this node. Nodes of earlier releases count as down. A gap that
-// appears during a round needs another round.
+// down, and those that have answered form a majority with this node. A gap that appears
+// during a round needs another round.
 //
 // If nodes were down, lists count as complete, but searches for the latest record of a run still ask the other nodes. The
 // store also doesn't tell other nodes that it is complete.

@@ -17,6 +17,10 @@ import (
 // usually appears within this time, and the operator can still go back to the old build.
 const SettleTime = 10 * time.Second
 
+// OldestPeer is the level of the previous release. A rolling upgrade works only from there, so a node has no code for the
+// messages of older nodes. It still reads the data of all releases.
+const OldestPeer = 10
+
 // Server is a server in Raft's configuration, as the leader sees it.
 type Server struct {
 	Name, Version string

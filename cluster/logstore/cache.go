@@ -16,8 +16,8 @@ const (
 	cacheBytes = 32 << 20
 	// cacheEntries limits the number of entries in memory.
 	cacheEntries = 512
-	// TrailingEntries is the number of entries that always stay in the log. A former leader with fewer uncommitted
-	// entries gets no snapshot that ends among them. Nodes up to release 0.2.0 can't continue after such a snapshot.
+	// TrailingEntries is the number of entries that always stay in the log. A node that lacks fewer entries needs no
+	// snapshot.
 	TrailingEntries = 64
 )
 

@@ -1,6 +1,7 @@
 package lostdata
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -22,8 +23,7 @@ type fakeHost struct {
 	mu        sync.Mutex
 	position  Position
 	servers   []raft.Server
-	answer    *limpetv1.ProgressAnswer   // nil for a node of an earlier release
-	status    *limpetv1.NodeStatusAnswer // the status of such a node
+	answer    *limpetv1.ProgressAnswer
 	barriers  int
 	campaigns bool // the latest value of AllowCandidacy
 }
@@ -68,18 +68,13 @@ func (h *fakeHost) CommitBarrier(context.Context) (term, index uint64, err error
 	return 4, 40, nil
 }
 
-func (h *fakeHost) Ask(_ context.Context, name, _ string, f *limpetv1.PeerFrame) (*limpetv1.PeerFrame, bool, error) {
+func (h *fakeHost) Ask(_ context.Context, name, _ string, _ *limpetv1.PeerFrame) (*limpetv1.PeerFrame, bool, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	switch {
-	case name != "a":
+	if name != "a" {
 		return nil, false, errors.New("connection refused")
-	case f.GetNodeStatusRequest() != nil:
-		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_NodeStatusAnswer{NodeStatusAnswer: h.status}}, true, nil
-	case h.answer == nil:
-		return &limpetv1.PeerFrame{}, true, nil
 	}
-	return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_ProgressAnswer{ProgressAnswer: h.answer}}, true, nil
+	return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_ProgressAnswer{ProgressAnswer: cmp.Or(h.answer, &limpetv1.ProgressAnswer{})}}, true, nil
 }
 
 // startVoter starts the voter of a node whose disk has the term, and no record.
@@ -95,36 +90,28 @@ func startVoter(t *testing.T, h *fakeHost, term uint64) *Voter {
 }
 
 func TestEmptyNodeFollowsOnlyLeadersSinceItsConfirmation(t *testing.T) {
-	servers := map[string]string{"a": "a:1", "b": "b:1"}
-	for name, confirm := range map[string]func(*fakeHost){
-		"this release": func(h *fakeHost) { h.answer = &limpetv1.ProgressAnswer{Term: 5, ConfirmedIndex: 50} },
-		"an earlier release": func(h *fakeHost) {
-			h.status = &limpetv1.NodeStatusAnswer{Term: 5, Commit: 50, Servers: servers, Health: []*limpetv1.ServerHealth{{Name: "a"}}}
-		},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			h := &fakeHost{status: &limpetv1.NodeStatusAnswer{Term: 5, Commit: 50, Servers: servers}} // a follower
-			v := startVoter(t, h, 0)
-			expect := func(step string, lowestTerm uint64, votes bool) {
-				t.Helper()
-				if v.CheckLeader(lowestTerm) != nil || (lowestTerm > 0 && v.CheckLeader(lowestTerm-1) == nil) || (v.CheckVote("a", true) == nil) != votes {
-					t.Errorf("leader of %s, %s: the node follows terms from %d and its vote is %v", name, step, v.minLeaderTerm.Load(), v.CheckVote("a", true))
-				}
+	synctest.Test(t, func(t *testing.T) {
+		h := &fakeHost{answer: &limpetv1.ProgressAnswer{Term: 5, Voters: []string{"a", "b"}}} // a follower
+		v := startVoter(t, h, 0)
+		expect := func(step string, lowestTerm uint64, votes bool) {
+			t.Helper()
+			if v.CheckLeader(lowestTerm) != nil || (lowestTerm > 0 && v.CheckLeader(lowestTerm-1) == nil) || (v.CheckVote("a", true) == nil) != votes {
+				t.Errorf("%s: the node follows terms from %d and its vote is %v", step, v.minLeaderTerm.Load(), v.CheckVote("a", true))
 			}
-			h.change(func() {})
-			expect("without a leader", noLeader, false)
-			if stored, _ := WasAbstaining(v.cfg.Stable, 9); stored {
-				t.Error("the node would still abstain after an earlier release has filled its directory")
-			}
-			h.change(func() { confirm(h); h.position.Applied = 49 })
-			expect("before the barrier", 5, false)
-			if stored, _ := WasAbstaining(v.cfg.Stable, 5); !stored {
-				t.Error("the node would vote after a restart with a part of the log")
-			}
-			h.change(func() { h.position.Applied = 50 })
-			expect("after the barrier", 0, true)
-		})
-	}
+		}
+		h.change(func() {})
+		expect("without a leader", noLeader, false)
+		if stored, _ := WasAbstaining(v.cfg.Stable, 9); stored {
+			t.Error("the node would still abstain after an earlier release has filled its directory")
+		}
+		h.change(func() { h.answer, h.position.Applied = &limpetv1.ProgressAnswer{Term: 5, ConfirmedIndex: 50}, 49 })
+		expect("before the barrier", 5, false)
+		if stored, _ := WasAbstaining(v.cfg.Stable, 5); !stored {
+			t.Error("the node would vote after a restart with a part of the log")
+		}
+		h.change(func() { h.position.Applied = 50 })
+		expect("after the barrier", 0, true)
+	})
 }
 
 func TestRestartedNodeVotesOnlyForNodesThatItHasAsked(t *testing.T) {

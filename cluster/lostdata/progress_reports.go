@@ -178,32 +178,12 @@ func (v *Voter) newReport() *limpetv1.ProgressReport {
 }
 
 // ask sends a report to a node. It returns nil if the node doesn't answer.
-//
-// Nodes of earlier releases don't know reports. Their status replaces the answer, so that a node can join a cluster
-// during an upgrade. Such a leader commits no barrier, so its confirmation is weaker.
 func (v *Voter) ask(ctx context.Context, name, addr string, r *limpetv1.ProgressReport) *limpetv1.ProgressAnswer {
 	f, _, err := v.host.Ask(ctx, name, addr, &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_ProgressReport{ProgressReport: r}})
-	switch {
-	case err != nil:
-		return nil
-	case f.GetProgressAnswer() != nil:
-		return f.GetProgressAnswer()
-	case !r.GetAbstains():
-		return &limpetv1.ProgressAnswer{}
-	}
-	f, _, err = v.host.Ask(ctx, name, addr, &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_NodeStatusRequest{NodeStatusRequest: &limpetv1.NodeStatusRequest{}}})
 	if err != nil {
 		return nil
 	}
-	status := f.GetNodeStatusAnswer()
-	if !isSameCluster(r.GetClusterId(), status.GetClusterId()) {
-		return &limpetv1.ProgressAnswer{}
-	}
-	a := &limpetv1.ProgressAnswer{Term: status.GetTerm(), Voters: slices.Sorted(maps.Keys(status.GetServers()))}
-	if isLeader := len(status.GetHealth()) > 0; isLeader && status.GetServers()[v.cfg.Name] != "" {
-		a.ConfirmedIndex = status.GetCommit()
-	}
-	return a
+	return f.GetProgressAnswer()
 }
 
 // recordAnswer stores the answer of a node, which is nil if the node didn't answer. It reports whether this node has

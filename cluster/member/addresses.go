@@ -129,7 +129,7 @@ func (n *Nodes) tryNewAddress(ctx context.Context, s raft.Server, addr string) b
 	}
 	empty := len(status.GetServers()) == 0
 	switch before := n.askCurrentAddress(ctx, s); {
-	case empty && s.Suffrage == raft.Voter && !status.GetAbstains(): // a node of an earlier release would vote without its data
+	case empty && s.Suffrage == raft.Voter && !status.GetAbstains(): // it would vote without its data
 		n.log.Warn("node has lost its data and has a new address: remove it with `limpet cluster remove`, then it can join as a new node",
 			"node", s.ID, "addr", addr, "configured", s.Address)
 	case !empty && !n.isSameCluster(status):

@@ -53,7 +53,8 @@ type gossip struct {
 	stopLock chan struct{}
 	stopped  bool
 
-	olderNodeAddr atomic.Pointer[string] // the gossip address of a node with an older release, or nil
+	oldestPeerLevel int
+	olderNodeAddr   atomic.Pointer[string] // the gossip address of a node that answers only in the ring of workers, or nil
 
 	mu          sync.Mutex
 	meta        *limpetv1.GossipMeta
@@ -77,13 +78,18 @@ type GossipConfig struct {
 	Meta *limpetv1.GossipMeta
 	// Wall returns the wall-clock time, which orders the starts of this node.
 	Wall func() time.Time
-	Log  hclog.Logger
+	// OldestPeerLevel is the level that another node must support to work with this one. Refuse gets each node that gossip
+	// names, with the reason to refuse its connections, or with nil. It must not block, and may be nil.
+	OldestPeerLevel int
+	Refuse          func(name string, reason error)
+	Log             hclog.Logger
 }
 
 // openGossip starts to listen for gossip. It doesn't contact other nodes yet.
 func openGossip(ctx context.Context, name string, cfg GossipConfig) (*gossip, error) {
 	g := &gossip{seeds: cfg.Join, log: cfg.Log, meta: cfg.Meta, wallClock: cfg.Wall, updateLock: make(chan struct{}, 1), stopLock: make(chan struct{}, 1)}
 	g.table = newTable(name, cfg.Keys, func(text string) { cfg.Log.Error(text) })
+	g.oldestPeerLevel, g.table.onMember = cfg.OldestPeerLevel, func(m Member) { g.refuseIfOlder(m, cfg.Refuse) }
 	g.startNumber = g.table.newStartNumber(g.wallClock())
 	g.table.setCluster(cfg.Meta.GetClusterId())
 	if err := checkAddresses(cfg.Meta); err != nil {
@@ -282,32 +288,6 @@ func (g *gossip) join(ctx context.Context) {
 		case <-time.After(pause/2 + rand.N(pause/2+1)): //nolint:gosec // a random pause needs no secure source
 		}
 	}
-}
-
-// findOlderReleases looks for a node of an older release among hosts that this node could not join. Older releases
-// answer only in the ring of workers. A host that answers there has the same cluster key.
-//
-// A node of this release may start or stop during the search. So the host must answer in the ring of workers both before
-// and after it has been silent in the ring of the nodes.
-func (g *gossip) findOlderReleases(hosts []string) {
-	for _, addr := range hosts {
-		if addr != g.addr && g.workerRing.HasMemberAt(addr) && !workergossip.AnswersAt(g.memberList, addr) && g.workerRing.HasMemberAt(addr) {
-			g.olderNodeAddr.Store(&addr)
-			return
-		}
-	}
-	g.olderNodeAddr.Store(nil)
-}
-
-// olderRelease returns a message for the operator if a node with the same cluster key runs an older release, which
-// can't connect to this node. Otherwise it returns "".
-func (g *gossip) olderRelease() string {
-	at := g.olderNodeAddr.Load()
-	if at == nil || !slices.Contains(append(g.missingSeeds(), g.missingServerAddrs()...), *at) { // the node may have been upgraded and joined since
-		return ""
-	}
-	return fmt.Sprintf("the node at %s runs an older version that cannot connect to this node: "+
-		"stop all nodes, then start all of them with the new version; their data is kept", *at)
 }
 
 // logThrottle limits how often a continuing problem is logged. The pause starts at 5 seconds and doubles up to 5

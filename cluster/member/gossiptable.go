@@ -64,6 +64,7 @@ type memberTable struct {
 	latestStarts   map[string]int64  // number of each node's latest proven start, by name
 	clusterID      string
 	conflicts      map[string]*nameConflictReport // by the name that two nodes share
+	onMember       func(Member)                   // receives each change of a node; it must not block
 	logConflict    func(text string)              // writes a message about a conflict to the node's log
 }
 
@@ -122,9 +123,13 @@ func (t *memberTable) recordMember(n *memberlist.Node, state State) {
 	if meta.GetRole() != roleNode {
 		return
 	}
+	m := Member{Name: n.Name, State: state, Addr: n.Address(), Meta: meta}
 	t.mu.Lock()
-	t.membersByName[n.Name] = Member{Name: n.Name, State: state, Addr: n.Address(), Meta: meta}
+	t.membersByName[n.Name] = m
 	t.mu.Unlock()
+	if t.onMember != nil {
+		t.onMember(m)
+	}
 	signal(t.changed)
 }
 

@@ -23,13 +23,11 @@ import (
 const (
 	raftProtocol   = "limpet-raft/2"
 	framesProtocol = "limpet-frames/2"
-	valuesProtocol = "limpet-values/1" // since level 9
-	// comparingProtocol is valuesProtocol with the comparison of rows. A dialer offers both, and release 0.3.0 knows only the older one.
-	comparingProtocol = "limpet-values/2"
-	repairProtocol    = "limpet-repair/1" // since level 10
-	relayProtocol     = "limpet-relay/1"  // since level 10
+	valuesProtocol = "limpet-values/2"
+	repairProtocol = "limpet-repair/1"
+	relayProtocol  = "limpet-relay/1"
 	// clusterProtocol is the prefix of an additional protocol that a dialer offers and no listener selects. It tells
-	// the listener the dialer's cluster. Earlier versions ignore it.
+	// the listener the dialer's cluster.
 	clusterProtocol = "limpet-cluster/"
 )
 
@@ -157,7 +155,7 @@ func (id *identity) commonTLSConfig(purposes ...string) *tls.Config {
 // listenerConfig returns the TLS settings for an accepted connection. During the handshake, it stores the tag of the
 // dialer's cluster in cluster, if the dialer sends one.
 func (id *identity) listenerConfig(cluster *string) *tls.Config {
-	c := id.commonTLSConfig(raftProtocol, framesProtocol, comparingProtocol, valuesProtocol, repairProtocol, relayProtocol)
+	c := id.commonTLSConfig(raftProtocol, framesProtocol, valuesProtocol, repairProtocol, relayProtocol)
 	// Don't use the standard check of client certificates. A client can send many possible issuers, and the check would
 	// try up to 100 of them, which needs much processor time.
 	c.ClientAuth, c.VerifyPeerCertificate = tls.RequireAnyClientCert, id.verifyCertificate //nolint:gosec // resumed sessions would skip this check, but SessionTicketsDisabled prevents them
@@ -196,9 +194,6 @@ func (id *identity) acceptsCertificate(certificate *[]byte) bool {
 // cluster is the clusterTag of this node's cluster, or "" if the node has no cluster yet.
 func (id *identity) dialerConfig(name, purpose, cluster string) *tls.Config {
 	c := id.commonTLSConfig(purpose)
-	if purpose == comparingProtocol {
-		c.NextProtos = append(c.NextProtos, valuesProtocol)
-	}
 	if cluster != "" {
 		c.NextProtos = append(c.NextProtos, cluster)
 	}

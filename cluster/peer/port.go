@@ -37,7 +37,7 @@ type Config struct {
 	// that node.
 	Serve func(conn net.Conn, from string)
 	// ServeValues is like Serve, for a connection from [Port.DialValues] of a node of the same cluster.
-	ServeValues func(conn net.Conn, from string, canCompare bool)
+	ServeValues func(conn net.Conn, from string)
 	// ServeRepair is like ServeValues, for a connection from [Port.DialRepair].
 	ServeRepair func(conn net.Conn, from string)
 	// ServeRelay is like ServeValues, for a connection from [Port.DialRelay].
@@ -52,6 +52,7 @@ type Port struct {
 	cfg        Config
 	identity   atomic.Pointer[identity]
 	clusterTag atomic.Pointer[string] // tag of this node's cluster, see clusterTag; empty if the node has none yet
+	refusals   sync.Map               // node name -> error; see Refuse
 
 	raftConns chan net.Conn
 	closed    chan struct{}
@@ -109,6 +110,32 @@ func (p *Port) SetCluster(id string) {
 func (p *Port) isOtherCluster(c *trackedConn) bool {
 	its, ours := c.clusterTag.Load(), *p.clusterTag.Load()
 	return its != nil && *its != "" && ours != "" && *its != ours
+}
+
+// Refuse closes all connections to and from the named node, and allows no new ones. Dials then return reason. If reason
+// is nil, the node may connect again. Refuse doesn't block.
+func (p *Port) Refuse(name string, reason error) {
+	if reason == nil {
+		p.refusals.Delete(name)
+		return
+	}
+	p.refusals.Store(name, reason)
+	p.closeConnsIf(func(c *trackedConn) bool {
+		other := c.nodeName.Load()
+		return other != nil && *other == name
+	})
+}
+
+// admit closes a connection and returns an error if the node at its other end is refused. It records the name first, so
+// that a concurrent call of Refuse can't miss the connection.
+func (p *Port) admit(conn *trackedConn, name string) error {
+	conn.nodeName.Store(&name)
+	stored, _ := p.refusals.Load(name)
+	reason, isRefused := stored.(error)
+	if isRefused {
+		_ = conn.Close()
+	}
+	return reason
 }
 
 // Run accepts connections until the port is shut down.
@@ -169,6 +196,10 @@ func (p *Port) handleAccepted(conn *trackedConn, end func()) {
 		_ = conn.Close()
 		return
 	}
+	if err := p.admit(conn, s.name); err != nil {
+		p.logRefusal(conn.RemoteAddr(), err)
+		return
+	}
 	if s.purpose() == framesProtocol {
 		p.cfg.Serve(conn, s.name)
 		return
@@ -180,8 +211,8 @@ func (p *Port) handleAccepted(conn *trackedConn, end func()) {
 		return
 	}
 	switch s.purpose() {
-	case valuesProtocol, comparingProtocol:
-		p.cfg.ServeValues(conn, s.name, s.purpose() == comparingProtocol)
+	case valuesProtocol:
+		p.cfg.ServeValues(conn, s.name)
 		return
 	case repairProtocol:
 		p.cfg.ServeRepair(conn, s.name)
@@ -321,6 +352,9 @@ func (p *Port) dial(ctx context.Context, name, addr, purpose string, silence tim
 		return nil, net.ErrClosed
 	}
 	t.Conn = s
+	if err := p.admit(t, name); err != nil {
+		return nil, err
+	}
 	p.closeConnsToEarlierProcess(t, peerProcess{endpoint{name, addr}, string(s.ConnectionState().PeerCertificates[0].Raw)})
 	return t, nil
 }
@@ -359,14 +393,9 @@ func (p *Port) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn,
 }
 
 // DialValues opens a connection for a transfer of stored values, so that the transfer delays no other messages. The address
-// must come from [Target]. canCompare reports whether both nodes can leave out the rows that the receiver has already.
-func (p *Port) DialValues(ctx context.Context, target raft.ServerAddress) (_ net.Conn, canCompare bool, _ error) {
-	conn, err := p.dialTarget(ctx, target, comparingProtocol, handshakeTimeout)
-	if t, ok := conn.(*trackedConn); ok {
-		s, isSecure := t.Conn.(*secureConn)
-		canCompare = isSecure && s.purpose() == comparingProtocol
-	}
-	return conn, canCompare, err
+// must come from [Target].
+func (p *Port) DialValues(ctx context.Context, target raft.ServerAddress) (net.Conn, error) {
+	return p.dialTarget(ctx, target, valuesProtocol, handshakeTimeout)
 }
 
 // DialRepair is like DialValues, for a transfer in the other direction: this node asks for the other node's values.
@@ -424,6 +453,7 @@ type trackedConn struct {
 	dialedByRaft  bool                        // whether this node's Raft opened the connection
 	clusterTag    atomic.Pointer[string]      // tag of the cluster of the node that opened the connection for Raft; nil for other connections
 	certificate   atomic.Pointer[[]byte]      // certificate of the other node if it opened the connection; nil before the handshake has ended
+	nodeName      atomic.Pointer[string]      // verified name of the other node; nil before the handshake has ended
 	remoteProcess atomic.Pointer[peerProcess] // the process that this node connected to; nil if another node opened the connection
 }
 

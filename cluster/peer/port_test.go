@@ -3,7 +3,6 @@ package peer
 import (
 	"bytes"
 	"context"
-	"crypto/tls"
 	"errors"
 	"io"
 	"math/rand/v2"
@@ -355,38 +354,6 @@ func TestHandshakeOfAnOlderReleaseIsDetected(t *testing.T) {
 				t.Errorf("%q: got error %v, want errOlderRelease: %v", text, err, want)
 			}
 			_ = far.Close()
-		}
-	})
-}
-
-// Release 0.3.0 knows only valuesProtocol.
-func TestRowsAreComparedOnlyIfBothNodesCan(t *testing.T) {
-	testkit.Within(t, time.Second, func(t *testing.T) {
-		w := newTestNetwork(t)
-		a, b, served := w.openNode("a", testKey), w.openNode("b", testKey), make(chan bool, 1)
-		b.cfg.ServeValues = func(_ net.Conn, _ string, canCompare bool) { served <- canCompare }
-		target := Target("b", raft.ServerAddress(b.addr))
-		if _, canCompare, err := a.DialValues(t.Context(), target); err != nil || !canCompare || !<-served {
-			t.Errorf("two new nodes don't compare: %v", err)
-		}
-		if _, err := a.dialTarget(t.Context(), target, valuesProtocol, handshakeTimeout); err != nil || <-served {
-			t.Errorf("an older sender is refused, or gets offers: %v", err)
-		}
-
-		older, err := w.listen()
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer func() { _ = older.Close() }()
-		go func() {
-			if conn, err := older.Accept(); err == nil {
-				config := b.identity.Load().listenerConfig(new(string))
-				config.NextProtos = []string{raftProtocol, framesProtocol, valuesProtocol}
-				_, _ = tls.Server(conn, config).Write([]byte{acceptByte})
-			}
-		}()
-		if _, canCompare, err := a.DialValues(t.Context(), Target("b", raft.ServerAddress(older.Addr().String()))); err != nil || canCompare {
-			t.Errorf("an older receiver is refused, or counts as new: %v", err)
 		}
 	})
 }

@@ -70,10 +70,9 @@ func hashPiece(piece []byte) []byte {
 
 // rowSender writes the rows of a transfer, except those that the receiver has offered.
 type rowSender struct {
-	out        *s2.Writer
-	write      rowVisitor // writes its second argument to out, at a limited rate
-	canCompare bool       // if false, out gets the plain stream of rows
-	err        error      // the first error of out
+	out   *s2.Writer
+	write rowVisitor // writes its second argument to out, at a limited rate
+	err   error      // the first error of out
 
 	offers  <-chan *offer
 	current *offer // nil if no offer is open
@@ -81,8 +80,8 @@ type rowSender struct {
 	unsent  []byte
 }
 
-func newRowSender(ctx context.Context, conn net.Conn, offers <-chan *offer, canCompare bool) *rowSender {
-	s := &rowSender{out: compress.Snapshot(conn), offers: offers, canCompare: canCompare}
+func newRowSender(ctx context.Context, conn net.Conn, offers <-chan *offer) *rowSender {
+	s := &rowSender{out: compress.Snapshot(conn), offers: offers}
 	s.write = limitRate(ctx, maxBytesPerSecond, func(_, b []byte) error {
 		_, err := s.out.Write(b)
 		return err
@@ -134,9 +133,7 @@ func (s *rowSender) sendUnsent() {
 	if len(s.unsent) == 0 {
 		return
 	}
-	if s.canCompare {
-		s.emit(binary.AppendUvarint([]byte{addBytes}, uint64(len(s.unsent))))
-	}
+	s.emit(binary.AppendUvarint([]byte{addBytes}, uint64(len(s.unsent))))
 	s.emit(s.unsent)
 	s.unsent = s.unsent[:0]
 }

@@ -41,14 +41,14 @@ func (c *breakingConn) Write(p []byte) (int, error) {
 const noLimit = 1 << 30
 
 // sendPart takes a snapshot, and sends its values until the connection breaks. It returns the number of bytes on the connection.
-func (n *testNode) sendPart(to *testNode, limit int, canCompare bool) int {
+func (n *testNode) sendPart(to *testNode, limit int) int {
 	n.t.Helper()
 	n.snapshot()
 	ours, theirs := net.Pipe()
 	conn := &breakingConn{Conn: ours, limit: limit}
 	var serving sync.WaitGroup
-	serving.Go(func() { to.Serve(theirs, "sender", canCompare) })
-	err := n.Send(n.t.Context(), conn, n.state.ValuesID(), canCompare)
+	serving.Go(func() { to.Serve(theirs, "sender") })
+	err := n.Send(n.t.Context(), conn, n.state.ValuesID())
 	if serving.Wait(); (err != nil) != (conn.written > limit) {
 		n.t.Fatalf("got %v after %d of %d bytes", err, conn.written, limit)
 	}
@@ -78,34 +78,33 @@ func TestTransferSendsOnlyWhatTheReceiverLacks(t *testing.T) {
 		before func(from, to *testNode)
 		sent   int // in MiB
 	}{
-		"new node":             {func(_, _ *testNode) {}, 4},
-		"broken transfer":      {func(from, to *testNode) { from.sendPart(to, 3*mebibyte, true) }, 1},
-		"broken older release": {func(from, to *testNode) { from.sendPart(to, 3*mebibyte, false) }, 1},
+		"new node":        {func(_, _ *testNode) {}, 4},
+		"broken transfer": {func(from, to *testNode) { from.sendPart(to, 3*mebibyte) }, 1},
 		"broken again, before the earlier end": {func(from, to *testNode) {
-			from.sendPart(to, 3*mebibyte, true)
+			from.sendPart(to, 3*mebibyte)
 			from.set(numberedKey(70), "f", clustertest.RandomText(2, mebibyte/4))
-			from.sendPart(to, mebibyte/8, true)
+			from.sendPart(to, mebibyte/8)
 			from.set(numberedKey(70), "f", "short")
 		}, 1},
-		"no snapshot has followed": {func(from, to *testNode) { from.sendPart(to, noLimit, true) }, 0},
+		"no snapshot has followed": {func(from, to *testNode) { from.sendPart(to, noLimit) }, 0},
 		"returning node":           {func(from, to *testNode) { must(to.t, to.install(from, from.snapshot())) }, 0},
 		"an hour later": {func(from, to *testNode) {
-			from.sendPart(to, 3*mebibyte, true)
+			from.sendPart(to, 3*mebibyte)
 			time.Sleep(keepReceivedFor + time.Second)
 		}, 4},
 		"erasure": {func(from, to *testNode) {
-			from.sendPart(to, 3*mebibyte, true)
+			from.sendPart(to, 3*mebibyte)
 			if isErased, err := to.Compact(to.t.Context(), func(_, _ int64) error { return nil }); err != nil || !isErased() {
 				to.t.Errorf("the erasure waits for the partial copy, or has failed: %v", err)
 			}
 		}, 4},
 		"restart": {func(from, to *testNode) {
-			from.sendPart(to, 3*mebibyte, true)
+			from.sendPart(to, 3*mebibyte)
 			to.Close()
 			*to = *openNode(to.t, to.fs, to.snapshots)
 		}, 4},
 		"damaged copy": {func(from, to *testNode) {
-			from.sendPart(to, 3*mebibyte, true)
+			from.sendPart(to, 3*mebibyte)
 			for path, content := range readFiles(to.t, to.fs) {
 				content[len(content)/3] ^= 1
 				f, err := to.fs.Create(path, vfs.WriteCategoryUnspecified)
@@ -125,7 +124,7 @@ func TestTransferSendsOnlyWhatTheReceiverLacks(t *testing.T) {
 				from.remove(numberedKey(9), "secret")
 				from.deleteKey(numberedKey(50))
 				from.appendItem(numberedKey(100), "lines", "1")
-				if sent := from.sendPart(to, noLimit, true); (sent+mebibyte/2)/mebibyte != c.sent {
+				if sent := from.sendPart(to, noLimit); (sent+mebibyte/2)/mebibyte != c.sent {
 					t.Errorf("sent %d kB, want about %d MiB", sent>>10, c.sent)
 				}
 				to.checkInstalled(from)
@@ -157,7 +156,7 @@ func TestTransferEndsWithTheRightValuesAfterAnyBreaks(t *testing.T) {
 					}
 				}
 				limit := idBytes + r.IntN(1<<20)
-				if from.sendPart(to, limit, r.IntN(4) > 0) <= limit && r.IntN(2) == 0 {
+				if from.sendPart(to, limit) <= limit && r.IntN(2) == 0 {
 					to.checkInstalled(from)
 				}
 			}
@@ -179,14 +178,14 @@ func TestNewSenderContinuesTheTransferOfASilentOne(t *testing.T) {
 			defer former.Wait()
 			defer cancel()
 			id := from.state.ValuesID()
-			former.Go(func() { to.Serve(theirs, name, true) })
+			former.Go(func() { to.Serve(theirs, name) })
 			former.Go(func() {
-				_ = from.Send(ctx, &breakingConn{Conn: ours, limit: 3 << 20, onBreak: func() { <-ctx.Done() }}, id, true)
+				_ = from.Send(ctx, &breakingConn{Conn: ours, limit: 3 << 20, onBreak: func() { <-ctx.Done() }}, id)
 			})
 			time.Sleep(time.Second)
 			from.set("new", "f", "1")
 			began := time.Now()
-			if sent := from.sendPart(to, noLimit, true); sent > 5<<20/4 || (time.Since(began)-wait).Abs() > 50*time.Millisecond {
+			if sent := from.sendPart(to, noLimit); sent > 5<<20/4 || (time.Since(began)-wait).Abs() > 50*time.Millisecond {
 				t.Errorf("sent %d kB in %s", sent>>10, time.Since(began))
 			}
 			to.checkInstalled(from)
@@ -198,12 +197,12 @@ func TestContinuedTransferIsQuickAndNeedsRoomForOneCopy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		from, to := newNode(t), newNode(t)
 		from.fillMebibytes(70)
-		from.sendPart(to, 66<<20, true)
+		from.sendPart(to, 66<<20)
 		var most int64
 		to.checkRoom = func(uint64) error { most = max(most, (&smallDisk{node: to}).used()); return nil }
 		from.set("new", "f", "1")
 		began := time.Now()
-		from.sendPart(to, noLimit, true)
+		from.sendPart(to, noLimit)
 		if took := time.Since(began); most > 68<<20 || took > 350*time.Millisecond {
 			t.Errorf("the tables have taken %d MiB, and the transfer %s", most>>20, took)
 		}
@@ -222,14 +221,14 @@ func TestContinuedTransferKeepsTheOlderCheckpointIfTheRestFits(t *testing.T) {
 				to.snapshot()
 			}
 			to.noteDamage(BrokenFile, errIncomplete)
-			from.sendPart(to, 3<<20, true)
+			from.sendPart(to, 3<<20)
 			to.checkRoom = func(more uint64) error {
 				if more > missing+receivedTableBytes {
 					return clusterapi.ErrNoRoom
 				}
 				return nil
 			}
-			from.sendPart(to, 1<<10, true)
+			from.sendPart(to, 1<<10)
 			if got := strings.Count(fmt.Sprint(to.directories()), "checkpoint"); got != want {
 				t.Errorf("with room for %d bytes: got %d checkpoints, want %d", missing, got, want)
 			}
@@ -243,7 +242,7 @@ func TestCompactionBeginsByDeletingThePartialCopy(t *testing.T) {
 		from, to := newNode(t), newNode(t)
 		from.fillMebibytes(2)
 		to.fill("a")
-		from.sendPart(to, 1<<20, true)
+		from.sendPart(to, 1<<20)
 		_, err := to.Compact(t.Context(), func(_, _ int64) error {
 			if slices.Contains(to.directories(), "draft") {
 				return errors.New("the partial copy still exists")
@@ -274,7 +273,7 @@ func TestOpenOffersOfLargeRowsNeedLittleMemory(t *testing.T) {
 		}
 
 		from.set("new", "f", "1")
-		from.sendPart(to, noLimit, true) // each decision makes room for the next offer
+		from.sendPart(to, noLimit) // each decision makes room for the next offer
 		to.checkInstalled(from)
 	})
 }

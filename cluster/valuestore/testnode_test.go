@@ -225,8 +225,8 @@ func (n *testNode) sendTo(ctx context.Context, other *testNode, id state.ValuesI
 	ours, theirs := net.Pipe()
 	var serving sync.WaitGroup
 	defer serving.Wait()
-	serving.Go(func() { other.Serve(theirs, "sender", true) })
-	return n.Send(ctx, ours, id, true)
+	serving.Go(func() { other.Serve(theirs, "sender") })
+	return n.Send(ctx, ours, id)
 }
 
 // install does what happens on a follower that gets a snapshot.

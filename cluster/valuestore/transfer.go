@@ -16,7 +16,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 )
@@ -29,8 +28,8 @@ import (
 //	the compressed rows   -->
 //	                      <--  "have", when the checkpoint is verified and synced
 //
-// Each answer is a line. Any other line is the receiver's error. If both nodes can compare rows, the receiver offers the rows
-// that it has already before it says "send"; see compare.go.
+// Each answer is a line. Any other line is the receiver's error. The receiver offers the rows that it has already before it
+// says "send"; see compare.go.
 const (
 	answerHave, answerSend = "have", "send"
 	maxAnswerBytes         = 64 << 10
@@ -53,9 +52,8 @@ const (
 )
 
 // Send makes sure that the node at the other end of conn has a checkpoint with the values id. It closes conn. The deadlines
-// of conn must limit the time without progress, and not the whole time. canCompare must have the same value as in
-// [Store.Serve]; it is false if a node has release 0.3.0.
-func (s *Store) Send(ctx context.Context, conn net.Conn, id state.ValuesID, canCompare bool) (err error) {
+// of conn must limit the time without progress, and not the whole time.
+func (s *Store) Send(ctx context.Context, conn net.Conn, id state.ValuesID) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer func() {
@@ -82,7 +80,7 @@ func (s *Store) Send(ctx context.Context, conn net.Conn, id state.ValuesID, canC
 		outcome <- readRemainingAnswers(ctx, answers, first, offers)
 		_ = conn.Close()
 	}()
-	out := newRowSender(ctx, conn, offers, canCompare)
+	out := newRowSender(ctx, conn, offers)
 	if err = s.scanCheckpoint(ctx, id, maxComparedPerSecond, out.add); err != nil && out.err == nil { // the error is this node's own
 		return err
 	}
@@ -218,7 +216,7 @@ func sleep(ctx context.Context, d time.Duration) error {
 }
 
 // Serve answers [Store.Send] of the node from, and closes conn.
-func (s *Store) Serve(conn net.Conn, from string, canCompare bool) {
+func (s *Store) Serve(conn net.Conn, from string) {
 	defer func() { _ = conn.Close() }()
 	var raw [idBytes]byte
 	if conn.SetDeadline(time.Now().Add(maxSilence)) != nil {
@@ -230,7 +228,7 @@ func (s *Store) Serve(conn net.Conn, from string, canCompare bool) {
 	id, line := parseID(raw), answerHave
 	if id.IsZero() { // see SendDrop
 		s.DropReceived()
-	} else if err := s.receiveTransfer(conn, from, id, canCompare); err != nil {
+	} else if err := s.receiveTransfer(conn, from, id); err != nil {
 		s.cfg.Log.Warn("failed to receive stored state", "from", from, "error", err)
 		line = strings.ReplaceAll(err.Error(), "\n", "; ")
 	}
@@ -239,13 +237,13 @@ func (s *Store) Serve(conn net.Conn, from string, canCompare bool) {
 
 // receiveTransfer creates the checkpoint with the values id from the rows of a sender, unless it exists. If the connection breaks,
 // the rows stay for the next transfer.
-func (s *Store) receiveTransfer(sender net.Conn, from string, id state.ValuesID, canCompare bool) (err error) {
+func (s *Store) receiveTransfer(sender net.Conn, from string, id state.ValuesID) (err error) {
 	conn := &watchedConn{Conn: sender}
 	partial, end := s.beginTransfer(conn, from)
 	defer func() { end(err == nil) }()
 	var own *database
 	// The newest checkpoint may come from a transfer whose snapshot never followed. It must go first if the disk needs its room.
-	if canCompare && !s.files.newestValues().IsZero() && s.checkRoomBeside(partial, uint64(id.Bytes)) == nil {
+	if !s.files.newestValues().IsZero() && s.checkRoomBeside(partial, uint64(id.Bytes)) == nil {
 		own = s.openNewestCheckpoint(id)
 	}
 	defer func() {
@@ -260,12 +258,6 @@ func (s *Store) receiveTransfer(sender net.Conn, from string, id state.ValuesID,
 	if err := s.makeRoomFor(id, partial); err != nil { // before the answer, because the sender's writes can't wait for long
 		partial.removeTablesUpTo([]byte(afterValues))
 		return err
-	}
-	if !canCompare {
-		if _, err := io.WriteString(conn, answerSend+"\n"); err != nil {
-			return err
-		}
-		return s.receiveRows(id, compress.ReadSnapshot(conn), partial)
 	}
 	if own == nil {
 		own = s.openNewestCheckpoint(id)

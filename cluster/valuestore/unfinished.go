@@ -39,7 +39,7 @@ func (x *fileIndex) applyEarlierDrop(c *checkpoint) {
 }
 
 // SendDrop makes the node at the other end of conn call [Store.DropReceived], and closes conn. The request is a transfer
-// of the zero ID. A node of release 0.3.0 drops its checkpoints too, but then asks for rows, and logs that none came.
+// of the zero ID.
 func SendDrop(ctx context.Context, conn net.Conn) error {
 	defer func() { _ = conn.Close() }()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()

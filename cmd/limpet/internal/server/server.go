@@ -36,6 +36,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/cluster/conditions"
+	"github.com/limpet-dev/limpet/cluster/levels"
 	"github.com/limpet-dev/limpet/cluster/schedules"
 	"github.com/limpet-dev/limpet/fsm"
 	replicated "github.com/limpet-dev/limpet/fsm/settings"
@@ -200,7 +201,7 @@ func newProgram(s *Settings, options *Options, abort *abortTimer, tail *logs.Tai
 	if err != nil {
 		return nil, s.withWarnings(err)
 	}
-	cfg.Version = options.Version
+	cfg.Version, cfg.OldestPeerLevel = options.Version, levels.OldestPeer
 	certificate, err := s.LoadCertificate(log.Named("tls"))
 	if err != nil {
 		return nil, clusterapi.Mark(err, ErrSettings)
@@ -377,9 +378,6 @@ func (p *program) run(ctx context.Context) error {
 		p.log.Info("listening", "grpc", p.settings.GRPC, "http", p.settings.HTTP, "peer", p.settings.Peer, "gossip", p.settings.Gossip, "tls", p.certificate != nil)
 		if p.browser != nil {
 			p.log.Info("listening for browsers", "browser", p.settings.Browser, "url", p.settings.BrowserURL, "origins", p.settings.BrowserOrigins)
-		}
-		if err := p.settings.writePassedChecks(); err != nil {
-			p.log.Warn("could not save which checks of the settings this node passed; the next start may only warn about them", "error", err)
 		}
 		if p.certificate != nil {
 			go p.certificate.Watch(ctx)
