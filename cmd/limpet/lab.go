@@ -82,7 +82,7 @@ func newLabRun(io stdio) *cobra.Command {
 	f.StringVar(&cfg.Bin, "bin", "", "program to test as nodes and agents (default: this program)")
 	f.StringVar(&cfg.Newer, "newer", "", "program to which the scenario upgrade upgrades the nodes")
 	f.BoolVar(&cfg.Loopback, "loopback", false, "use loopback instead of separate networks, even as root")
-	f.BoolVar(&cfg.Insecure, "insecure", false, "run nodes without TLS for clients; with --bin, for builds without TLS")
+	f.BoolVar(&cfg.Insecure, "insecure", false, "run nodes without TLS for clients")
 	f.DurationVar(&cfg.RaftTimeout, "raft-timeout", 300*time.Millisecond, "Raft timeout of the nodes")
 	return cmd
 }

@@ -121,10 +121,6 @@ func callClassesUnderFaults(ctx context.Context, l *Lab, _ *client) (string, err
 	if len(r.languages) == 0 {
 		r.languages = Languages()
 	}
-	r.clients.hasLists = r.clients.isStored() && l.nodesHaveLists(ctx)
-	if r.clients.hasLevel10, err = l.nodesHaveLevel10(ctx); err != nil {
-		return "", err
-	}
 	storeURL := ""
 	if kind.hasStore {
 		r.store = newListStore(kind.ignoresFence)
@@ -211,12 +207,6 @@ func (r *classRun) startWorkers(ctx context.Context, storeURL string) error {
 				w.Count, w.Slots, w.Class, w.Store = 1, workerSlots, r.kind.name, storeURL
 			}
 			w.env = append(w.env, "LIMPET_BIN="+l.cfg.Bin) // for the companion
-			if !r.clients.hasLists {
-				w.env = append(w.env, withoutListsVariable+"=1")
-			}
-			if r.clients.hasLevel10 {
-				w.env = append(w.env, level10Variable+"=1")
-			}
 			for _, file := range needed {
 				if _, err := os.Stat(file); err != nil {
 					return fmt.Errorf("%s is missing: run `make deps NAME=libraries` in the repository and start this scenario there, or use --languages go", file)

@@ -44,8 +44,6 @@ type listClients struct {
 	// lastNumber is the latest number that was used as a value or as an idempotency key.
 	lastNumber atomic.Int64
 	races      operatorRaces
-	hasLists   bool // true if the classes use stored lists
-	hasLevel10 bool // see [level10Variable]
 
 	mu       sync.Mutex
 	calls    []history.ListCall
@@ -126,7 +124,7 @@ func (g *listClients) readAllKeys(ctx context.Context, class string) error {
 			continue
 		}
 		err := c.readFinalState(ctx, ofKey[0].Key, ofKey)
-		if err == nil && g.hasLists {
+		if err == nil && g.isStored() {
 			err = c.readItemsAtAllNodes(ctx, ofKey[0].Key)
 		}
 		if err != nil {
@@ -152,7 +150,7 @@ func (c *listClient) makeRandomCall(ctx context.Context, home int, counts *[busy
 	switch pick := c.rand.IntN(10); {
 	case c.isStored() && c.rand.IntN(3) == 0:
 		c.peek(ctx, keyAt(home), home == busyKeys-1)
-	case pick < 1 && c.hasLists:
+	case pick < 1 && c.isStored():
 		c.readItemsAtRandomNode(ctx, keyAt(home))
 	case pick < 2:
 		c.read(ctx, keyAt(home))

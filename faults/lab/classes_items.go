@@ -7,53 +7,20 @@ import (
 	"strconv"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
-	"github.com/limpet-dev/limpet/fsm/feature"
 )
 
 // A stored class also appends its values to stored lists, and each method returns their items; see [history.ItemEvidence]. This
 // file reads one of these lists at the nodes, without a worker. The judges treat such a read like a call of methodRead.
 
 const (
-	// withoutListsVariable is set in the environment of the workers if the nodes have no stored lists.
-	withoutListsVariable = "LAB_WITHOUT_LISTS"
-	// level10Variable is set if the nodes can cut lists, and store inner steps.
-	level10Variable       = "LAB_LEVEL_10"
 	itemsList, editedList = "items", "edited"
 	// maxItemsPerPage is so small that most reads need several pages.
 	maxItemsPerPage = 40
 	// aimedNodeOutage is so long that the other nodes complete calls meanwhile.
 	aimedNodeOutage = 3 * time.Second
 )
-
-// nodesHaveLists returns false for the nodes of a release without stored lists.
-func (l *Lab) nodesHaveLists(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(l.asAdmin(ctx), answerPatience)
-	defer cancel()
-	_, err := limpetv1.NewMemberClient(l.nodes[0].conn).ReadList(ctx, &limpetv1.ReadListRequest{Space: goClassName, Key: "unused", List: itemsList})
-	if status.Code(err) == codes.Unimplemented {
-		l.logf("stored lists aren't tested, because %s doesn't have them", l.cfg.Bin)
-		return false
-	}
-	return true
-}
-
-// nodesHaveLevel10 returns false for the nodes of a release that can't cut lists, or store inner steps.
-func (l *Lab) nodesHaveLevel10(ctx context.Context) (hasLevel bool, _ error) {
-	err := l.callAnyNode(ctx, answerPatience, func(ctx context.Context, c limpetv1.AdminClient) error {
-		cluster, err := c.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{WithoutHashes: true})
-		hasLevel = int(cluster.GetLevel()) >= feature.ListCuts.Level()
-		return err
-	})
-	if err == nil && !hasLevel {
-		l.logf("cuts of lists, inner steps and yielding steps aren't tested, because %s has an older level", l.cfg.Bin)
-	}
-	return hasLevel, err
-}
 
 // aimNodeFaults kills the leader while the class in Go cuts its lists, and then replaces a node with an empty one. The final reads
 // also go to this node.
@@ -70,12 +37,12 @@ func (r *classRun) aimNodeFaults(ctx context.Context) {
 }
 
 func (g *listClients) cutsLists(class string) bool {
-	return g.hasLists && g.hasLevel10 && class == goClassName
+	return g.isStored() && class == goClassName
 }
 
 // readItemsAtRandomNode records one read of a key's stored list, if the class has stored lists.
 func (c *listClient) readItemsAtRandomNode(ctx context.Context, key string) {
-	if c.hasLists {
+	if c.isStored() {
 		_ = c.readItems(ctx, key, c.lab.nodes[c.rand.IntN(len(c.lab.nodes))]) // a fault may have hit the node
 	}
 }

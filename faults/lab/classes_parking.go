@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os/exec"
 	"slices"
 	"time"
 
@@ -27,20 +26,12 @@ const (
 )
 
 // findParkingProgram returns the program whose nodes should park keys soon: the tested program for a stored class, or the newer
-// program of an upgrade. It returns "" in other scenarios, and for a release that doesn't know the flag.
-func (l *Lab) findParkingProgram(ctx context.Context) string {
-	program := l.cfg.Newer
+// program of an upgrade. It returns "" in other scenarios.
+func (l *Lab) findParkingProgram() string {
 	if l.cfg.Class == storedKind {
-		program = l.cfg.Bin
+		return l.cfg.Bin
 	}
-	if program == "" || program == l.cfg.Self {
-		return program
-	}
-	if err := exec.CommandContext(ctx, program, "server", parkAfterFlag, parkAfter.String(), "--help").Run(); err != nil {
-		l.logf("parking isn't tested, because %s refuses %s: %v", program, parkAfterFlag, err)
-		return ""
-	}
-	return program
+	return l.cfg.Newer
 }
 
 func (l *Lab) parksSoon() bool { return l.parkingProgram != "" }

@@ -85,7 +85,7 @@ func (r *classRun) judge(all []history.ListCall) (figures string, err error) {
 		result := ClassResult{Language: class, Kind: r.kind.name, Calls: len(calls), Faults: countFaultsOf(class, l.history.History()), Anomalies: map[string]int{}}
 		result.Parking = r.parking[class]
 		violations := check.Lists(calls)
-		if r.clients.hasLists {
+		if r.clients.isStored() {
 			result.Lists, violations = countItems(calls), append(violations, check.ListItems(calls)...)
 		}
 		if class == goClassName {

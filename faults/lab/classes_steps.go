@@ -44,9 +44,8 @@ func (r *classRun) stepFaults() []stepFault {
 	faults := []stepFault{
 		{workersKill, stepTrap{step: stepPay}, kill},
 		{workersFreeze, stepTrap{step: stepConfirm}, l.freezeWorkerProcess},
-	}
-	if r.clients.hasLevel10 {
-		faults = append(faults, stepFault{workersKill, stepTrap{step: stepToolPay}, kill}, stepFault{workersKill, stepTrap{step: stepModel}, kill})
+		{workersKill, stepTrap{step: stepToolPay}, kill},
+		{workersKill, stepTrap{step: stepModel}, kill},
 	}
 	if l.links == nil {
 		return faults

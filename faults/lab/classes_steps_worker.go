@@ -170,12 +170,8 @@ func (r *stepRecorder) takeSteps(ctx context.Context, e history.Event, in listAr
 
 // pay is methodPay for the class c.
 func (r *stepRecorder) pay(c *listClass, ctx limpet.Context, in listArgument) (listResult, error) {
-	steps := []string{stepPlan, stepPay, stepConfirm}
-	if os.Getenv(level10Variable) != "" {
-		steps = append(steps, stepTool, stepModel)
-	}
 	e := history.Event{Client: r.cfg.Name, Call: ctx.RunID(), Run: ctx.RunID(), TaskRun: ctx.TaskRunID(), Attempt: ctx.RetryCount()}
-	if err := r.takeSteps(ctx, e, in, steps...); err != nil {
+	if err := r.takeSteps(ctx, e, in, stepPlan, stepPay, stepConfirm, stepTool, stepModel); err != nil {
 		return listResult{}, err
 	}
 	if in.Fails && ctx.RetryCount() == 0 {

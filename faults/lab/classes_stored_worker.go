@@ -71,7 +71,7 @@ func (c *storedListClass) evidence() history.InstanceEvidence {
 
 // appendItem adds a value to the stored lists, unless it is 0. The state must not have the value yet.
 func (c *storedListClass) appendItem(ctx limpet.Context, value int) error {
-	if value == 0 || os.Getenv(withoutListsVariable) != "" {
+	if value == 0 {
 		return nil
 	}
 	err := c.Items.Append(ctx, value)
@@ -84,7 +84,7 @@ func (c *storedListClass) appendItem(ctx limpet.Context, value int) error {
 // editItems cuts the list "edited" and appends to it, unless value is 0; see [history.EditedRemoved]. It returns the popped item, or 0.
 // The state must not have the value yet.
 func (c *storedListClass) editItems(ctx limpet.Context, value int) (popped int, err error) {
-	if value == 0 || os.Getenv(level10Variable) == "" {
+	if value == 0 {
 		return 0, nil
 	}
 	switch removed := history.EditedRemoved(len(c.State.List) + 1); {
@@ -101,9 +101,6 @@ func (c *storedListClass) editItems(ctx limpet.Context, value int) (popped int, 
 
 // readItems sets out.Stored.
 func (c *storedListClass) readItems(ctx limpet.Context, out *listResult, popped int) error {
-	if os.Getenv(withoutListsVariable) != "" {
-		return nil
-	}
 	length, lengthErr := c.Items.Len(ctx)
 	last, lastErr := c.Recent.Last(ctx, history.LastCount)
 	recent, recentErr := c.Recent.Read(ctx, 0, length)
@@ -114,11 +111,8 @@ func (c *storedListClass) readItems(ctx limpet.Context, out *listResult, popped 
 		}
 		out.Stored.Items = append(out.Stored.Items, item)
 	}
-	var editedErr error
-	if os.Getenv(level10Variable) != "" {
-		out.Stored.Edited = &history.EditedList{Popped: popped}
-		out.Stored.Edited.Items, editedErr = c.Edited.Read(ctx, 0, 2*length)
-	}
+	edited, editedErr := c.Edited.Read(ctx, 0, 2*length)
+	out.Stored.Edited = &history.EditedList{Popped: popped, Items: edited}
 	return errors.Join(lengthErr, lastErr, recentErr, editedErr)
 }
 

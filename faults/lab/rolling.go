@@ -12,7 +12,6 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/faults/history"
-	"github.com/limpet-dev/limpet/fsm/feature"
 )
 
 // restartAll restarts all nodes and then all agents with their workers, one after the other, while clients start runs.
@@ -189,7 +188,9 @@ func (l *Lab) checkEndedOnce() error {
 
 // upgradeAllNodes upgrades one node after the other to a newer program, while clients start runs. In between, one node
 // returns to the old program. The cluster must stay at the old level of its rules until all nodes run the new program,
-// and must reach the new level soon after that. If the old program has stored classes, clients also call and watch stored keys.
+// and must reach the new level soon after that. Clients also call and watch stored keys.
+//
+// Libraries need nodes of their own release or a later one, so the old program must run this scenario itself.
 func upgradeAllNodes(ctx context.Context, l *Lab, c *client) (string, error) {
 	if l.cfg.Newer == "" {
 		return "", errors.New("--newer is empty: must name the program of the new build")
@@ -197,29 +198,19 @@ func upgradeAllNodes(ctx context.Context, l *Lab, c *client) (string, error) {
 	if _, err := l.startAgents(ctx); err != nil {
 		return "", err
 	}
-	var tallies *tallyLoad
-	if level, _ := l.levels(ctx); int(level) >= feature.StoredClasses.Level() {
-		var err error
-		if tallies, err = l.startTallies(ctx, c, int(level) < feature.ValuesOnDisk.Level()); err != nil {
-			return "", err
-		}
+	tallies, err := l.startTallies(ctx, c)
+	if err != nil {
+		return "", err
 	}
 	load := l.startChains(ctx, c)
 	waited, err := l.upgradeNodes(ctx)
 	hard, soft, failed := load.stop()
 	summary := fmt.Sprintf("%d HARD and %d SOFT runs of %d tasks while %d nodes were upgraded and one of them went back in between: none failed, no HARD run moved, and nothing ran twice; "+
 		"the new level began %.0f s after the last upgrade", hard, soft, stepCount, len(l.nodes), waited.Seconds())
-	if tallies != nil {
-		calls, wrong := tallies.stop()
-		summary += fmt.Sprintf("; %d calls of %d stored keys, each with a timer and an event: none was lost or repeated", calls, tallyKeys)
-		failed = errors.Join(failed, wrong)
-	}
-	if tallies != nil && tallies.fillers > 0 && err == nil {
-		err = l.checkFillers(ctx, tallies.fillers)
-		summary += fmt.Sprintf("; %d keys had filled the quota: all nodes have them, and they can grow again", tallies.fillers)
-	}
+	calls, wrong := tallies.stop()
+	summary += fmt.Sprintf("; %d calls of %d stored keys, each with a timer and an event: none was lost or repeated", calls, tallyKeys)
 	// The state is largest now. Under load, busy nodes may omit its hash, or never be at the same entry.
-	return summary, errors.Join(err, failed, l.checkEndedOnce(), l.checkEqualStates(ctx))
+	return summary, errors.Join(err, failed, wrong, l.checkEndedOnce(), l.checkEqualStates(ctx))
 }
 
 // upgradeNodes upgrades the nodes, and returns the time from the last upgrade until the cluster was at the new level.

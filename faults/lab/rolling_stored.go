@@ -56,7 +56,6 @@ type tallyLoad struct {
 	lab      *Lab
 	sdk      *limpet.Client
 	add      *limpet.Method[int, int]
-	fillers  int // the number of keys that fill the quota
 	stopping chan struct{}
 	running  sync.WaitGroup
 	// The goroutine of each key writes its own element.
@@ -64,9 +63,8 @@ type tallyLoad struct {
 	errs  [tallyKeys]error
 }
 
-// startTallies starts the workers of the class in this process, and the calls of its keys. The workers end with ctx. If
-// fillsQuota is true, other keys first fill the quota.
-func (l *Lab) startTallies(ctx context.Context, c *client, fillsQuota bool) (*tallyLoad, error) {
+// startTallies starts the workers of the class in this process, and the calls of its keys. The workers end with ctx.
+func (l *Lab) startTallies(ctx context.Context, c *client) (*tallyLoad, error) {
 	class, add := declareTally(c.sdk)
 	for i := range tallyWorkers {
 		w, err := limpet.NewWorker(c.sdk, numberedWorkerName(tallyClass, i), limpet.WithClasses(class), limpet.WithoutGossip())
@@ -79,12 +77,6 @@ func (l *Lab) startTallies(ctx context.Context, c *client, fillsQuota bool) (*ta
 		}
 	}
 	load := &tallyLoad{lab: l, sdk: c.sdk, add: add, stopping: make(chan struct{})}
-	if fillsQuota {
-		var err error
-		if load.fillers, err = l.fillStoredQuota(ctx); err != nil {
-			return nil, err
-		}
-	}
 	for i := range tallyKeys {
 		load.running.Go(func() {
 			if load.calls[i], load.errs[i] = load.useKey(ctx, strconv.Itoa(i)); load.errs[i] != nil {

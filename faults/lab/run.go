@@ -53,7 +53,7 @@ type Config struct {
 	Bin, Self, Newer string
 	// If Loopback is set, all processes use 127.0.0.1, even if the lab could create network namespaces.
 	Loopback bool
-	// If Insecure is set, the nodes don't use TLS for clients. Old builds need this setting.
+	// If Insecure is set, the nodes don't use TLS for clients.
 	Insecure    bool
 	RaftTimeout time.Duration
 	// Log receives messages about the progress, for example a line for each fault.
@@ -336,7 +336,7 @@ func (l *Lab) run(ctx context.Context) (*Report, error) {
 
 // startNodes creates the nodes and lets them form a cluster.
 func (l *Lab) startNodes(ctx context.Context) error {
-	l.parkingProgram = l.findParkingProgram(ctx)
+	l.parkingProgram = l.findParkingProgram()
 	if err := l.addNodes(); err != nil {
 		return err
 	}
@@ -358,7 +358,9 @@ func (l *Lab) formCluster(ctx context.Context) (devcluster.Formed, error) {
 // startAllWorkers starts the configured workers, and waits until the cluster can assign tasks to them.
 func (l *Lab) startAllWorkers(ctx context.Context) error {
 	if l.cfg.Scenario == "" {
-		l.createSecondTenant(ctx)
+		if err := l.createSecondTenant(ctx); err != nil {
+			return err
+		}
 	}
 	if err := l.addWorkerProcesses(); err != nil {
 		return err

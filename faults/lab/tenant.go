@@ -2,6 +2,7 @@ package lab
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/google/uuid"
@@ -17,9 +18,8 @@ const (
 	secondTenantWorkers = 2
 )
 
-// createSecondTenant creates the second tenant and its token. Old builds don't have tenants. With such nodes, the lab
-// runs without a second tenant.
-func (l *Lab) createSecondTenant(ctx context.Context) {
+// createSecondTenant creates the second tenant and its token.
+func (l *Lab) createSecondTenant(ctx context.Context) error {
 	const patience = 15 * time.Second
 	ctx = metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderRequestID, uuid.NewString()) // with a request id, a repeated call creates no second object
 	err := l.callAnyNode(ctx, patience, func(ctx context.Context, a limpetv1.AdminClient) error {
@@ -34,8 +34,9 @@ func (l *Lab) createSecondTenant(ctx context.Context) {
 		})
 	}
 	if err != nil {
-		l.logf("could not create the second tenant: %v", err)
+		return fmt.Errorf("create the second tenant: %w", err)
 	}
+	return nil
 }
 
 // secondTenantReady reports whether the workers of the second tenant are live. Without a second tenant, it returns

@@ -1,5 +1,4 @@
-// Package agentdev contains the parts of the agent that `limpet dev` needs. They are here because each name that internal/worker/agent
-// exports must stay in all later releases.
+// Package agentdev contains the parts of the agent that `limpet dev` needs.
 package agentdev
 
 import (

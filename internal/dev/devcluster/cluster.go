@@ -69,8 +69,7 @@ type Cluster struct {
 	Program string `json:"-"`
 	// Programs contains the programs of single nodes that don't run Program, for example during an upgrade.
 	Programs map[int]string `json:"-"`
-	// NoFaults starts nodes without the flag --lab-cluster, which lets admins kill processes from the dashboard. Old
-	// releases don't know the flag.
+	// NoFaults starts nodes without the flag --lab-cluster, which lets admins kill processes from the dashboard.
 	NoFaults bool `json:"-"`
 	// Hosts contains the IP address of each node. If it is empty, all nodes use 127.0.0.1, and the ports of each node
 	// are ten higher than the ports of the node before.
@@ -184,7 +183,7 @@ func (d *Cluster) args(n int) []string {
 		out = append(out, "--lab-cluster", d.Dir)
 	}
 	if d.Browsers {
-		out = append(out, "--browser", d.addr(n, browserPort), "--browser-url", d.BrowserURL(), "--browser-origins", localOrigins)
+		out = append(out, "--browser", d.addr(n, browserPort), "--browser-url", d.BrowserURL(), "--browser-origins", localOrigins, "--port-domain", d.portDomain())
 	}
 	out = append(out, d.tlsArgs(n)...)
 	for o := range d.Nodes {

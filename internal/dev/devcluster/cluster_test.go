@@ -52,7 +52,7 @@ func TestArgumentsOfANode(t *testing.T) {
 	if got := strings.Join(d.args(1), " "); got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
-	d.NoFaults = true // release 0.0.1 has no --lab-cluster
+	d.NoFaults = true
 	if got, want := strings.Join(d.args(1), " "), strings.Replace(want, " --lab-cluster /d", "", 1); got != want {
 		t.Errorf("without faults: got %s, want %s", got, want)
 	}

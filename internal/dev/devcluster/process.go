@@ -176,9 +176,6 @@ func (d *Cluster) node(n int) processSpec {
 	}
 	m := processSpec{name: d.Name(n), commandMark: "server\x00--name\x00" + d.Name(n) + "\x00"}
 	m.command = Command{Name: m.name, Args: append([]string{program}, d.args(n)...), Env: d.Settings, Log: d.logFile(m.name)}
-	if d.Browsers { // as a variable, because old releases refuse an unknown flag
-		m.command.Env = append([]string{"LIMPET_PORT_DOMAIN=" + d.portDomain()}, d.Settings...)
-	}
 	return m
 }
 
