@@ -52,18 +52,21 @@ func TestTablesOfCallsFitTerminalsAndKeepTheirColumnsInPipes(t *testing.T) {
 	}
 	timerCall := call("7003", "cart/ada")
 	timerCall.Call.Timer = "remind"
-	unfinished := func(c *client) error { return c.printUnfinishedRuns([]*limpetv1.RunInfo{timerCall}) }
-	const released = `RUN +WORKFLOW +STATUS +STICKY +PINNED-TO +DONE +AGE +WAITING-FOR +FAILED-TASK +ERROR\n`
+	unfinished := func(c *client) error {
+		using := &limpetv1.GetStickyKeyResponse{Runs: []*limpetv1.RunInfo{timerCall}}
+		return c.printUnfinishedRuns(&keyPage{DescribeKeyResponse: &limpetv1.DescribeKeyResponse{Methods: []string{"checkout"}, InUse: using}})
+	}
+	const runColumns = `RUN +WORKFLOW +STATUS +STICKY +PINNED-TO +DONE +AGE +WAITING-FOR +FAILED-TASK +ERROR\n`
 	for name, c := range map[string]struct {
 		width uint16
 		show  func(*client) error
 		want  string
 	}{
-		"key get, pipe":  {0, keyGet, `without runs.*\nruns .*` + released},
+		"key get, pipe":  {0, keyGet, `without calls.*\ncalls .*CALL +METHOD.*` + queued.GetId()},
 		"key get, 80":    {80, keyGet, `without calls.*\ncalls .*waits behind slow.*KeyError: price`},
 		"key get, 120":   {120, keyGet, `WAIT +LOAD +IN-METHOD +SAVE +ERROR\n01a2ca9a-48af-7001 .*KeyError: price price`},
-		"timer, pipe":    {0, unfinished, released},
-		"run list, pipe": {0, runList(failed, queued), released},
+		"timer, pipe":    {0, unfinished, `STARTED-BY.*timer remind`},
+		"run list, pipe": {0, runList(failed, queued), runColumns},
 		"run list, 80":   {80, runList(failed, queued), `^CALL +KEY +METHOD +STATUS +DETAILS\n.*KeyError`},
 		"run list, 120":  {120, runList(failed, queued), `KeyError: price.*cart/ada +checkout .*waits behind slow`},
 		"similar IDs":    {120, runList(queued, queued), queued.GetId()},
@@ -97,11 +100,11 @@ func TestKeyOfAClassHasItsOwnPageOnlyOnATerminal(t *testing.T) {
 		Fields: []*limpetv1.StateField{{Name: "n", Value: "1"}}, Lists: []*limpetv1.ListInfo{{Name: "lines"}},
 		Timers: []*limpetv1.TimerInfo{{Name: "remind", RunId: "r", IsRunning: true}},
 	}
-	const released = `^key .*\nstate +busy, warm\nworker +one \(w, lease live\).*\nfence +7\nleaves .* without runs\nsaved `
+	const runColumns = `^key .*\nstate +busy, warm\nworker +one \(w, lease live\).*\nfence +7\nleaves .* without runs\nsaved `
 	wordsOfWorkflows := regexp.MustCompile(`(?i)\b(runs?|tasks?|warm|cold|lease|unbound|sticky|pin)\b`)
 	for name, c := range map[string]struct {
 		key  *described
-		want string // on a terminal; "" for the released page
+		want string // on a terminal; "" for the runColumns page
 	}{
 		"stored": {
 			&described{Methods: methods, IsStoredClass: true, InUse: busy, Stored: stored},
@@ -119,11 +122,11 @@ func TestKeyOfAClassHasItsOwnPageOnlyOnATerminal(t *testing.T) {
 	} {
 		show := func(cli *client) error { return cli.showKeyPage(&keyPage{name: "chat/1", DescribeKeyResponse: c.key}) }
 		got := printAtWidth(t, 100, show)
-		if want := cmp.Or(c.want, released); !regexp.MustCompile("(?s)"+want).MatchString(got) || (c.want != "" && wordsOfWorkflows.MatchString(got)) {
+		if want := cmp.Or(c.want, runColumns); !regexp.MustCompile("(?s)"+want).MatchString(got) || (c.want != "" && wordsOfWorkflows.MatchString(got)) {
 			t.Errorf("%s: want %s, and no words of workflows for a class, got:\n%s", name, want, got)
 		}
-		if piped := printAtWidth(t, 0, show); c.key.GetInUse() == busy && !regexp.MustCompile(released).MatchString(piped) {
-			t.Errorf("%s: want the released lines in a pipe, got:\n%s", name, piped)
+		if piped := printAtWidth(t, 0, show); c.key.GetInUse() == busy && !regexp.MustCompile(runColumns).MatchString(piped) {
+			t.Errorf("%s: want the runColumns lines in a pipe, got:\n%s", name, piped)
 		}
 	}
 }

@@ -80,7 +80,7 @@ func checkDisks(st *limpetv1.GetClusterStatusResponse, limits thresholds) []find
 func checkStorage(st *limpetv1.GetClusterStatusResponse) (out []finding) {
 	for _, n := range st.GetNodes() {
 		s := n.GetStorage()
-		out = append(out, checkDamage(st, n)...)
+		out = append(out, checkDamage(n)...)
 		switch {
 		case s.GetErasureProblem() != "":
 			out = append(out, finding{gradeWarning, n.GetName() + " can't erase deleted state or free enough space; at its latest try: " + input.Line(s.GetErasureProblem())})
@@ -101,8 +101,8 @@ func checkStorage(st *limpetv1.GetClusterStatusResponse) (out []finding) {
 	return out
 }
 
-// checkDamage returns a finding if a node has damaged values. Nodes of release 0.3.0 report only wrong values, and don't repair them.
-func checkDamage(st *limpetv1.GetClusterStatusResponse, n *limpetv1.NodeInfo) []finding {
+// checkDamage returns a finding if a node has damaged values.
+func checkDamage(n *limpetv1.NodeInfo) []finding {
 	s := n.GetStorage()
 	switch {
 	case s.GetDamage() != "" && s.GetRepairProblem() != "":
@@ -111,27 +111,6 @@ func checkDamage(st *limpetv1.GetClusterStatusResponse, n *limpetv1.NodeInfo) []
 		return []finding{{gradeWarning, fmt.Sprintf("%s has damaged stored values (%s), and is repairing them; keep the nodes running, and check this node's disk", n.GetName(), input.Line(s.GetDamage()))}}
 	case s.GetWasRepairedLately():
 		return []finding{{gradeWarning, n.GetName() + " has repaired damaged stored values in the last 15 minutes; check its disk, and read its log"}}
-	case !s.GetHasWrongValues():
-		return nil
 	}
-	step := "keep its data directory, because the intact nodes that answer are no majority; start the nodes that are down, or else restore a backup"
-	if hasIntactMajority(st) {
-		step = "keep a copy of its data directory for a bug report, and start the node with an empty one"
-	}
-	return []finding{{gradeCritical, n.GetName() + " has stored values that don't match their checksums, and doesn't serve them; " + step}}
-}
-
-// hasIntactMajority reports whether the cluster keeps its quorum if the damaged nodes lose their data.
-func hasIntactMajority(st *limpetv1.GetClusterStatusResponse) bool {
-	voters, intact := 0, 0
-	for _, n := range st.GetNodes() {
-		if !n.GetVoter() {
-			continue
-		}
-		voters++
-		if s := n.GetStorage(); n.GetError() == "" && n.GetState() != clusterapi.StateAbstaining && s.GetDamage() == "" && !s.GetHasWrongValues() {
-			intact++
-		}
-	}
-	return intact > voters/2
+	return nil
 }

@@ -80,8 +80,6 @@ func TestClusterGrades(t *testing.T) {
 		{"a disk is full", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree = 4 }}, nil, gradeCritical},
 		{"a disk that is not known", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree, n.DiskSize = 0, 0 }}, nil, gradeOK},
 		{"a disk fails", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFails = true }}, nil, gradeCritical},
-		{"stored values are wrong", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Storage = &limpetv1.NodeStorage{HasWrongValues: true} }}, nil, gradeCritical},
-		{"wrong values, and a node is down", [3]func(*limpetv1.NodeInfo){stores(&limpetv1.NodeStorage{HasWrongValues: true}), silent}, nil, gradeCritical},
 		{"a node repairs itself", [3]func(*limpetv1.NodeInfo){1: stores(&limpetv1.NodeStorage{HasWrongValues: true, Damage: "DAMAGE"})}, nil, gradeWarning},
 		{"a repair has just ended", [3]func(*limpetv1.NodeInfo){1: stores(&limpetv1.NodeStorage{Repairs: 1, WasRepairedLately: true})}, nil, gradeWarning},
 		{"a repair fails", [3]func(*limpetv1.NodeInfo){1: stores(&limpetv1.NodeStorage{Damage: "DAMAGE", RepairProblem: "REASON"})}, nil, gradeCritical},

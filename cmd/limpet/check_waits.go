@@ -14,13 +14,11 @@ import (
 func describeLongWait(p *limpetv1.WorkflowProblem) string {
 	wait := say.Duration(time.Duration(p.GetWaitMs()) * time.Millisecond)
 	var text string
-	switch {
-	case p.GetCode() == limpetv1.ProblemCallsWait:
+	switch p.GetCode() {
+	case limpetv1.ProblemCallsWait:
 		text = "has a call that has waited for " + wait
-	case p.GetCode() == limpetv1.ProblemTasksWait:
+	case limpetv1.ProblemTasksWait:
 		text = "has a task that has waited for " + wait
-	case p.GetWaitMs() == 0: // a node of release 0.3.0 has answered
-		text = "has timers that are over a minute late"
 	default:
 		text = "has timers that are up to " + wait + " late"
 	}

@@ -121,7 +121,7 @@ func (c *client) showClass(class *limpetv1.GetClassResponse, workers []*limpetv1
 		c.printField("evictions", fmt.Sprintf("%d in the same time", n))
 	}
 	c.printField("capacity", class.GetAdvice().GetText())
-	if c.tableStyle().IsFitted() { // scripts get all rows, as in earlier releases
+	if c.tableStyle().IsFitted() { // scripts get all rows
 		c.printField("away", describeAwayWorkers(workers))
 		workers = slices.DeleteFunc(slices.Clone(workers), (*limpetv1.WorkerKeySpace).GetWorkerLost)
 	}
@@ -169,10 +169,6 @@ func classTables(class *limpetv1.GetClassResponse, workers []*limpetv1.WorkerKey
 			return append([]string{output.Key(k.GetName())}, cells(k)...)
 		})}
 	}
-	failing := class.GetFailing() // older nodes have only this list
-	if class.GetInfo().GetCalls().GetRefused() > 0 {
-		failing = class.GetFailingWithoutRefused()
-	}
 	return []classTable{
 		{"TIME COUNT MEDIAN P99 MAX", timeRows(class.GetInfo().GetCalls())},
 		{"METHOD WORKERS CALLS/S CALLS FAILED *REFUSED MEDIAN P99 MAX +WAIT-P99 +TIMEOUT +RETRIES NOTE", rows(class.GetMethods(), methodRow)},
@@ -186,7 +182,7 @@ func classTables(class *limpetv1.GetClassResponse, workers []*limpetv1.WorkerKey
 			return []string{formatExactMillis(k.GetMs()), k.GetSlowestPart(), orDash(k.GetMethod()), k.GetRunId()}
 		}),
 		keyTable("LARGEST STORED", class.GetLargest(), func(k *limpetv1.RankedKey) []string { return []string{formatBytes(k.GetBytes())} }),
-		keyTable("FAILING FAILED METHOD +RUN LATEST-ERROR", failing, func(k *limpetv1.RankedKey) []string {
+		keyTable("FAILING FAILED METHOD +RUN LATEST-ERROR", class.GetFailingWithoutRefused(), func(k *limpetv1.RankedKey) []string {
 			return []string{fmt.Sprint(k.GetCalls()), orDash(k.GetMethod()), k.GetRunId(), k.GetError()}
 		}),
 	}

@@ -49,11 +49,13 @@ type client struct {
 	// hasUsedLocalNode is true if no node has answered at these addresses, so that a call went to localAddr.
 	hasUsedLocalNode bool
 	localAddr        string // address to try for a node on this machine
-	tls              tlsfiles.Settings
-	contextStore     *contextStore    // nil until the file with the contexts is read
-	watchOutput      io.Writer        // the real output while --watch collects each result in io.out; otherwise nil
-	silent           bool             // print no warnings and ask no questions, as for shell completion
-	progress         *output.Progress // nil unless the command shows its progress
+	// acceptsNodes is true if the nodes have passed checkNodeLevel, or if the command works with all releases.
+	acceptsNodes bool
+	tls          tlsfiles.Settings
+	contextStore *contextStore    // nil until the file with the contexts is read
+	watchOutput  io.Writer        // the real output while --watch collects each result in io.out; otherwise nil
+	silent       bool             // print no warnings and ask no questions, as for shell completion
+	progress     *output.Progress // nil unless the command shows its progress
 }
 
 // hasPort reports whether addr is a host followed by a numeric port.
@@ -167,9 +169,15 @@ func (c *client) call(ctx context.Context, timeout time.Duration, call func(cont
 		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
-	err = call(ctx, &warningConn{ClientConnInterface: nodes, warn: c.warn})
+	checkedCall := func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		if err := c.checkNodeLevel(ctx, limpetv1.NewAdminClient(conn)); err != nil {
+			return err
+		}
+		return call(ctx, &warningConn{ClientConnInterface: conn, warn: c.warn})
+	}
+	err = checkedCall(ctx, nodes)
 	if c.addrFromToken && !slices.Contains(addrs, c.localAddr) && failedToConnect(err) {
-		err = callLocalNode(ctx, c.localAddr, secure, err, call)
+		err = callLocalNode(ctx, c.localAddr, secure, err, checkedCall)
 		c.hasUsedLocalNode = err == nil
 	}
 	if err != nil {
@@ -195,10 +203,9 @@ func failedToConnect(err error) bool {
 }
 
 // callLocalNode repeats a call at the node on this machine, because no node has answered at the addresses in the token.
-// These addresses are for SDKs, and may be unreachable from the node itself or its container. Commands of release
-// 0.0.1 did not use them, so a command must not fail because of them. If the node at local does not answer either, or
-// rejects the token because it belongs to another cluster, callLocalNode returns unreached, the error of the first
-// attempt.
+// These addresses are for SDKs, and may be unreachable from the node itself or its container. If the node at
+// local does not answer either, or rejects the token because it belongs to another cluster, callLocalNode returns
+// unreached, the error of the first attempt.
 func callLocalNode(ctx context.Context, local string, secure func() *tls.Config, unreached error, call func(context.Context, grpc.ClientConnInterface) error) error {
 	conn, err := dial([]string{local}, secure)
 	if err != nil {

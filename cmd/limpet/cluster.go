@@ -20,7 +20,7 @@ import (
 
 func newCluster(c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "cluster", Short: "Show and change the nodes of the cluster"}
-	leave := c.confirmOnTerminal(&cobra.Command{
+	leave := c.requireConfirmation(&cobra.Command{
 		Use: "leave", Short: "Remove the node at --addr from the cluster permanently", Args: cobra.NoArgs,
 		Long: `Remove the node at --addr from the cluster permanently.
 
@@ -59,10 +59,11 @@ func newRemove(c *client) *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&req.Force, "force", false, "remove the node although it is alive; it rejoins if its process is restarted")
-	return c.confirmOnTerminal(cmd, "remove node %s from the cluster")
+	return c.requireConfirmation(cmd, "remove node %s from the cluster")
 }
 
 func (c *client) printClusterStatus(ctx context.Context) error {
+	c.acceptsNodes = true // the status shows the versions of old nodes
 	return c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
 		st, err := a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{})
 		if err != nil {

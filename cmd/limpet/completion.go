@@ -136,9 +136,9 @@ func (c *client) suggestions(ctx context.Context, word, begun string) (out []str
 			}
 			for _, w := range res.GetWorkers() {
 				if seen[w.GetName()] == 1 {
-					add(w.GetName(), output.WorkerStatus(w), output.WorkerMode(w))
+					add(w.GetName(), w.GetStatus(), output.WorkerMode(w))
 				} else {
-					add(w.GetId(), w.GetName(), output.WorkerStatus(w), output.WorkerMode(w))
+					add(w.GetId(), w.GetName(), w.GetStatus(), output.WorkerMode(w))
 				}
 			}
 			return err

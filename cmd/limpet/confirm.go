@@ -36,23 +36,6 @@ func (c *client) requireConfirmation(cmd *cobra.Command, what string) *cobra.Com
 	return cmd
 }
 
-// confirmOnTerminal makes a command ask for confirmation, but only on a terminal. It is for commands that scripts
-// written for release 0.0.1 run without --yes.
-func (c *client) confirmOnTerminal(cmd *cobra.Command, what string) *cobra.Command {
-	cmd = c.requireConfirmation(cmd, what)
-	cmd.Flags().Lookup("yes").Usage = "do not ask for confirmation; without a terminal the command never asks"
-	ask := cmd.RunE
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if _, ok := c.stdinTerminal(); !ok {
-			if err := cmd.Flags().Set("yes", "true"); err != nil {
-				return fmt.Errorf("set --yes: %w", err)
-			}
-		}
-		return ask(cmd, args)
-	}
-	return cmd
-}
-
 // confirm asks for confirmation on the terminal, unless yes is true. It returns an error if the user does not confirm,
 // or if there is no terminal.
 func (c *client) confirm(yes bool, what string) error {

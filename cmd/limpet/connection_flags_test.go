@@ -148,15 +148,6 @@ func TestDestructiveCommandsNeedYesWithoutTerminal(t *testing.T) {
 	}
 }
 
-// Scripts written for release 0.0.1 run these commands without --yes, so they must ask only on a terminal.
-func TestOldCommandsAskOnlyOnTerminal(t *testing.T) {
-	hideClusters(t)
-	at := (&fakeNode{text: "x"}).start(t)
-	for _, line := range []string{"cluster remove n", "cluster remove n --force", "cluster leave"} {
-		runSuccessfully(t, append(strings.Fields(line), "--addr", at, "--token", "x")...)
-	}
-}
-
 // The addresses in a context or token belong to the whole cluster. If `cluster leave` used them, an arbitrary node
 // would leave.
 func TestLeaveNeedsAddressOfNode(t *testing.T) {
@@ -166,7 +157,7 @@ func TestLeaveNeedsAddressOfNode(t *testing.T) {
 	second := (&fakeNode{text: "second"}).start(t)
 	leaves := func(want string, more ...string) {
 		t.Helper()
-		if out := runSuccessfully(t, append([]string{"cluster", "leave", "--token", "x"}, more...)...); !strings.HasPrefix(out, want+" has left") {
+		if out := runSuccessfully(t, append([]string{"cluster", "leave", "--yes", "--token", "x"}, more...)...); !strings.HasPrefix(out, want+" has left") {
 			t.Errorf("%q: printed %q, want that %s has left", more, out, want)
 		}
 	}
@@ -181,13 +172,13 @@ func TestLeaveNeedsAddressOfNode(t *testing.T) {
 	runSuccessfully(t, "context", "add", "here", "--addr", first, "--token", "x")
 	runSuccessfully(t, "context", "use", "here")
 	for _, more := range [][]string{nil, {"--token", "x"}, {"--context", "here"}} {
-		if code, out, errs := runCLI(t, append([]string{"cluster", "leave"}, more...)...); code != exitUsage || out != "" || !strings.Contains(errs, "--addr") {
+		if code, out, errs := runCLI(t, append([]string{"cluster", "leave", "--yes"}, more...)...); code != exitUsage || out != "" || !strings.Contains(errs, "--addr") {
 			t.Errorf("with a context and %q: exit %d with %q and %q, want exit code 2 and an error that --addr is missing", more, code, out, errs)
 		}
 	}
 	t.Setenv("LIMPET_ADDR", second)
 	leaves("second")
-	if code, _, _ := runCLI(t, "cluster", "leave", "--context", "here"); code != exitUsage {
+	if code, _, _ := runCLI(t, "cluster", "leave", "--yes", "--context", "here"); code != exitUsage {
 		t.Errorf("with --context, the command used the address in LIMPET_ADDR: exit %d, want exit code 2", code)
 	}
 }

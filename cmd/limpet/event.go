@@ -15,8 +15,6 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm/cause"
-	"github.com/limpet-dev/limpet/fsm/say"
 )
 
 func newEvent(c *client) *cobra.Command {
@@ -117,8 +115,8 @@ type eventWithoutRun struct {
 }
 
 // eventsWithoutRun returns the workflows that an event did not start, with the reasons. Each value of
-// [limpetv1.HeaderNoRun] contains the ID of the event, the ID of the workflow, and a code for the reason. Nodes of
-// earlier releases send only these codes, so eventsWithoutRun then chooses the texts itself.
+// [limpetv1.HeaderNoRun] contains the ID of the event, the ID of the workflow, and a code for the reason.
+// [limpetv1.HeaderNoRunText] has the text for each value.
 func eventsWithoutRun(ctx context.Context, a limpetv1.AdminClient, header metadata.MD) []eventWithoutRun {
 	lines, texts := header.Get(limpetv1.HeaderNoRun), header.Get(limpetv1.HeaderNoRunText)
 	out := make([]eventWithoutRun, 0, len(lines))
@@ -133,15 +131,10 @@ func eventsWithoutRun(ctx context.Context, a limpetv1.AdminClient, header metada
 	}
 	for i, line := range lines {
 		words := strings.Fields(line)
-		if len(words) != 3 {
+		if len(words) != 3 || i >= len(texts) {
 			continue
 		}
-		w := workflows[words[1]]
-		text := say.EventStart(cause.ParseStart(words[2]), strings.Join(w.GetNotes(), "; "))
-		if len(texts) == len(lines) {
-			text = texts[i]
-		}
-		out = append(out, eventWithoutRun{Workflow: cmp.Or(w.GetName(), words[1]), Outcome: words[2], Message: text})
+		out = append(out, eventWithoutRun{Workflow: cmp.Or(workflows[words[1]].GetName(), words[1]), Outcome: words[2], Message: texts[i]})
 	}
 	return out
 }

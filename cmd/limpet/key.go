@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -106,8 +105,6 @@ func listKeys(ctx context.Context, a limpetv1.AdminClient, of *limpetv1.ListStic
 		switch more := total - int64(len(keys)); {
 		case len(keys) < int(of.GetLimit()) && res.GetNext() != "" && res.GetNext() != req.GetCursor():
 			req.Cursor = res.GetNext()
-		case of.GetByLastUse() && len(keys) > 0 && !res.GetIsByLastUse():
-			return nil, "", errors.New("--recent needs a newer node; upgrade the cluster, or omit the flag")
 		case of.GetByLastUse() && (res.GetLacksParkedKeys() || res.GetHidesStoredKeys()):
 			note := "stored keys without recent calls are not listed, because there are too many to sort; to find them, use --prefix or --stored"
 			if res.GetHidesStoredKeys() {

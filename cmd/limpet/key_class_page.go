@@ -7,16 +7,20 @@ import (
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 )
 
-// showClassKeyPage prints the key of a class on a terminal: its worker, its ports, its state, lists and timers, and its calls.
+// showClassKeyPage prints the key of a class: its worker, its ports, its state, lists and timers, and its calls.
 func (c *client) showClassKeyPage(p *keyPage) error {
 	k := p.GetInUse().GetKey()
 	c.printField("key", output.Key(p.usage().GetKey().GetName()))
 	switch {
 	case k.GetWorker() != "":
-		c.printField("worker", fmt.Sprintf("%s (%s, %s), for %s", orDash(k.GetWorkerName()), output.ShortID(k.GetWorker()), k.GetWorkerStatus(), formatAge(k.GetSinceMs())))
+		style, worker := c.tableStyle(), k.GetWorker()
+		if style.IsFitted() {
+			worker = output.ShortID(worker)
+		}
+		c.printField("worker", fmt.Sprintf("%s (%s, %s), for %s", orDash(k.GetWorkerName()), worker, k.GetWorkerStatus(), formatAge(k.GetSinceMs())))
 		c.printField("instance", describeInstance(k))
 		c.printField("leaves", describeLeaving(p, "call"))
-		if !p.GetIsStoredClass() { // the class may use a store of its own, which checks the fence
+		if style.Wide || !p.GetIsStoredClass() { // the class may use a store of its own, which checks the fence
 			c.printField("saved", describeSaving(p))
 			c.printField("fence", fmt.Sprint(k.GetFence()))
 		}

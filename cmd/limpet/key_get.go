@@ -81,14 +81,13 @@ func (p *keyPage) hasHistory() bool { return p.GetLeft() != nil || len(p.finishe
 
 func (c *client) getKey(ctx context.Context, a limpetv1.AdminClient, name string) error {
 	described, err := a.DescribeKey(ctx, &limpetv1.DescribeKeyRequest{Name: name})
-	isOldNode := status.Code(err) == codes.Unimplemented
-	if err != nil && !isOldNode {
+	if err != nil {
 		return err
 	}
-	page := &keyPage{DescribeKeyResponse: cmp.Or(described, &limpetv1.DescribeKeyResponse{}), name: cmp.Or(described.GetExactName(), name)}
+	page := &keyPage{DescribeKeyResponse: described, name: cmp.Or(described.GetExactName(), name)}
 	var notFound error
 	if !page.exists() {
-		// All nodes have this call. Its error also distinguishes an unused key from a node whose data may be out of date.
+		// The error of this call distinguishes an unused key from a node whose data may be out of date.
 		page.InUse, notFound = a.GetStickyKey(ctx, &limpetv1.GetStickyKeyRequest{Name: page.name})
 		if notFound != nil && (status.Code(notFound) != codes.NotFound || c.isForPrograms()) {
 			return notFound
@@ -97,9 +96,7 @@ func (c *client) getKey(ctx context.Context, a limpetv1.AdminClient, name string
 			page.Left = nil
 		}
 	}
-	if !isOldNode { // an old node would read its whole history
-		c.readFinishedRuns(ctx, a, page)
-	}
+	c.readFinishedRuns(ctx, a, page)
 	if page.GetHidesStored() {
 		c.warn("stored state is not shown, because that needs a token of the role client or operate")
 	}
@@ -110,8 +107,6 @@ func (c *client) getKey(ctx context.Context, a limpetv1.AdminClient, name string
 		return c.showKeyPage(page)
 	case page.hasHistory():
 		return cmp.Or[error](c.showKeyPage(page), &exitError{code: exitNotFound, err: errReported})
-	case isOldNode:
-		return notFound
 	}
 	return &exitError{code: exitNotFound, err: unknownKeyError(ctx, a, page)}
 }
@@ -155,7 +150,7 @@ func (p *keyPage) usage() *limpetv1.GetStickyKeyResponse {
 	return cmp.Or(p.GetInUse(), &limpetv1.GetStickyKeyResponse{Key: unused})
 }
 
-// facts returns the page for programs. The fields of GetStickyKeyResponse are at the top level, as in earlier releases.
+// facts returns the page for programs. The fields of GetStickyKeyResponse are at the top level.
 func (p *keyPage) facts() map[string]any {
 	facts := messageToMap(p.usage())
 	described := messageToMap(p.DescribeKeyResponse)

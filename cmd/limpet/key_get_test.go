@@ -11,7 +11,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
 
-// keyNode is a fake node that holds only the key chat/held. Without described, it lacks DescribeKey, like release 0.1.0.
+// keyNode is a fake node that holds only the key chat/held.
 type keyNode struct {
 	limpetv1.UnimplementedAdminServer
 
@@ -23,10 +23,7 @@ func heldKey() *limpetv1.GetStickyKeyResponse {
 	return &limpetv1.GetStickyKeyResponse{Key: &limpetv1.StickyKeyInfo{Name: "chat/held", State: "idle", Worker: "w"}, FreeWorkflow: "chat-free"}
 }
 
-func (n keyNode) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyRequest) (*limpetv1.DescribeKeyResponse, error) {
-	if n.described == nil {
-		return n.UnimplementedAdminServer.DescribeKey(ctx, r)
-	}
+func (n keyNode) DescribeKey(context.Context, *limpetv1.DescribeKeyRequest) (*limpetv1.DescribeKeyResponse, error) {
 	return n.described, nil
 }
 
@@ -58,8 +55,8 @@ func TestKeyGetChoosesItsPageAndExitCode(t *testing.T) {
 		code        int
 		stdout      string
 	}{
-		"old node, in use":   {keyNode{}, "chat/held", "wide", exitOK, `saved +by a run of chat-free\n$`},
-		"old node, unused":   {keyNode{}, "chat/1", "wide", exitNotFound, `^$`},
+		"workflow, in use":   {keyNode{described: &described{}}, "chat/held", "wide", exitOK, `saved +by a run of chat-free\n$`},
+		"workflow, unused":   {keyNode{described: &described{}}, "chat/1", "wide", exitNotFound, `^$`},
 		"class":              {keyNode{described: &described{InUse: heldKey(), Methods: methods}}, "chat/held", "wide", exitOK, `if the class has the hook save`},
 		"stored class":       {keyNode{described: &described{InUse: heldKey(), Methods: methods, IsStoredClass: true}}, "chat/held", "wide", exitOK, `saved +in the cluster`},
 		"hidden state":       {keyNode{described: &described{HidesStored: true}}, "chat/1", "json", exitOK, `"hides_stored": true`},

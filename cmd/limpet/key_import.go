@@ -41,7 +41,6 @@ type keyImport struct {
 	firstLine int
 	step      string        // what the command is doing, for the progress
 	longLists map[int]int64 // from the listChecker
-	hasLists  bool
 }
 
 func newImportKeys(c *client) *cobra.Command {
@@ -244,7 +243,6 @@ func (k *keyImport) check(ctx context.Context) error {
 	k.longLists = map[int]int64{}
 	lists := listChecker{longLists: k.longLists}
 	err := k.read(ctx, func(line int, parsed storedjson.Line) error {
-		k.hasLists = k.hasLists || len(parsed.Lists) > 0
 		if err := lists.add(line, parsed); err != nil || parsed.ContinuesKey {
 			return err
 		}

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -64,11 +63,6 @@ func (k *keyImport) send(ctx context.Context) error {
 // sendRest imports the keys that the cluster hasn't confirmed. The client can call it again, for the local node.
 func (s *importSender) sendRest(ctx context.Context, a limpetv1.AdminClient) error {
 	s.admin, s.firstLine, s.sent.batch, s.sent.bytes, s.open = a, s.sent.firstLine, nil, 0, openKey{}
-	if s.hasLists { // only a node without lists returns Unimplemented
-		if _, err := withinTimeout(ctx, s.client, a.UploadListPart, &limpetv1.UploadListPartRequest{}); status.Code(err) == codes.Unimplemented {
-			return errors.New("the file has stored lists, but the cluster is too old for them; upgrade its nodes")
-		}
-	}
 	// After Ctrl-C, a call still ends, so that the user learns which keys were imported.
 	callCtx := context.WithoutCancel(ctx)
 	err := s.read(ctx, func(number int, line storedjson.Line) error { return s.addLine(callCtx, number, line) })

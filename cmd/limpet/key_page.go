@@ -9,12 +9,11 @@ import (
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 )
 
-// This file prints the page of `limpet key get` for people. Scripts read the lines and the table of earlier releases, so these
-// come first, and keep the word "run". All other texts speak of calls if the key belongs to a class. On a terminal, such a key
-// has a page of its own: see key_class_page.go.
+// This file prints the page of `limpet key get` for a sticky key of workflows, and the parts that the page of a class's key
+// shares with it. key_class_page.go has that page.
 
 func (c *client) showKeyPage(p *keyPage) error {
-	if c.speaksOfCalls(p) {
+	if p.hasClassPage() {
 		return c.showClassKeyPage(p)
 	}
 	c.printField("key", output.Key(p.usage().GetKey().GetName()))
@@ -23,27 +22,15 @@ func (c *client) showKeyPage(p *keyPage) error {
 		c.showBoundKey(p)
 	case k != nil:
 		c.printField("state", k.GetState()+"; the worker that gets its next task holds the key")
-	case p.isOfClass():
-		c.printField("state", "not in memory; its next "+p.nounForUse()+" loads it")
 	default:
 		c.printField("state", "unbound; no worker holds it, and it has no unfinished run")
 	}
 	c.showDeparture(p.GetLeft())
-	c.showClassFields(p)
 	c.printField("runs", countUnfinishedRuns(p))
 	if err := c.showUnfinishedRuns(p); err != nil {
 		return err
 	}
-	if err := c.showKeyPorts(p); err != nil {
-		return err
-	}
-	if err := c.showStoredKey(p); err != nil {
-		return err
-	}
-	if err := c.showFinishedRuns(p); err != nil {
-		return err
-	}
-	return c.showKeyEvents(p.GetLatestEvents())
+	return c.showFinishedRuns(p)
 }
 
 // showClassFields prints the lines that only the key of a class has.
@@ -176,36 +163,44 @@ func (c *client) showUnfinishedRuns(p *keyPage) error {
 		return nil
 	}
 	c.printLine("")
-	if c.speaksOfCalls(p) {
+	if p.hasClassPage() {
 		c.printLine("running and waiting calls:")
 	}
-	if err := c.printUnfinishedRuns(res.GetRuns()); err != nil || !res.GetMoreRuns() {
+	if err := c.printUnfinishedRuns(p); err != nil || !res.GetMoreRuns() {
 		return err
 	}
-	return c.printNote("... more %ss found; to list them, use `%s`", c.nounForRun(p), commandWithValue("limpet run list --key {}", p.name))
+	return c.printNote("... more %ss found; to list them, use `%s`", p.nounForRun(), commandWithValue("limpet run list --key {}", p.name))
 }
 
-// speaksOfCalls reports whether the lines that scripts can read use the words of classes: only on a terminal.
-func (c *client) speaksOfCalls(p *keyPage) bool {
-	return (p.isOfClass() || p.GetStored() != nil) && c.tableStyle().IsFitted() // an imported key may have no methods yet
+// hasClassPage reports whether the page uses the words of classes. An imported key may have no methods yet, and a key
+// keeps its folder and its events without any worker.
+func (p *keyPage) hasClassPage() bool {
+	return p.isOfClass() || p.GetStored() != nil || p.GetHidesStored() || p.GetFolder() != nil || p.GetEvents() > 0 || p.GetWatchers() > 0
 }
 
-// nounForRun returns the word for a run of the key in the lines that scripts can read.
-func (c *client) nounForRun(p *keyPage) string {
-	if c.speaksOfCalls(p) {
+func (p *keyPage) nounForRun() string {
+	if p.hasClassPage() {
 		return "call"
 	}
 	return "run"
 }
 
-func (c *client) printUnfinishedRuns(runs []*limpetv1.RunInfo) error {
-	if c.showsAsCalls(runs) {
+func (c *client) printUnfinishedRuns(p *keyPage) error {
+	runs := p.GetInUse().GetRuns()
+	if p.hasClassPage() {
 		return c.printCallTable("CALL METHOD STATUS AGE ?STARTED-BY ?DETAILS", rows(runs, func(r *limpetv1.RunInfo) []string {
-			return []string{r.GetId(), cmp.Or(r.GetCall().GetMethod(), "(leaves)"), r.GetStatus(), formatAge(r.GetCreatedMs()), starterOf(r.GetCall()), c.callDetails(r)}
+			return []string{r.GetId(), nameOfUnfinishedCall(r), r.GetStatus(), formatAge(r.GetCreatedMs()), starterOf(r.GetCall()), c.callDetails(r)}
 		}))
 	}
-	row := func(r *limpetv1.RunInfo) []string { return append(c.runRow(r), starterOf(r.GetCall())) }
-	return c.printTable(runHeader+" *STARTED-BY", rows(runs, row))
+	return c.printTable(runHeader, rows(runs, c.runRow))
+}
+
+// nameOfUnfinishedCall returns the method of a call, or the name of another workflow that uses the keys of the class.
+func nameOfUnfinishedCall(r *limpetv1.RunInfo) string {
+	if r.GetFreesKey() {
+		return "(leaves)"
+	}
+	return cmp.Or(r.GetCall().GetMethod(), r.GetWorkflow())
 }
 
 func (c *client) showFinishedRuns(p *keyPage) error {

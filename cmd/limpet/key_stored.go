@@ -47,19 +47,15 @@ func (c *client) showStoredKey(p *keyPage) error {
 		return err
 	}
 	c.printLine("")
-	noun, header := c.nounForRun(p), "TIMER METHOD DUE FAILURES RUN +ARGUMENT NOTE"
-	if c.speaksOfCalls(p) {
-		header = "TIMER METHOD DUE FAILURES ?CALL +ARGUMENT ?NOTE"
-	}
-	return c.printTable(header, rows(k.GetTimers(), func(t *limpetv1.TimerInfo) []string { return timerRow(t, noun) }))
+	return c.printTable("TIMER METHOD DUE FAILURES ?CALL +ARGUMENT ?NOTE", rows(k.GetTimers(), timerRow))
 }
 
 // timerRow returns the cells of a timer. noun is "run" or "call".
-func timerRow(t *limpetv1.TimerInfo, noun string) []string {
+func timerRow(t *limpetv1.TimerInfo) []string {
 	note := "-"
 	switch {
 	case t.GetIsRunning():
-		note = "its " + noun + " is unfinished"
+		note = "its call is unfinished"
 	case t.GetRetryUnixMs() != 0:
 		note = "next try in " + formatSeconds(max(0, time.Until(time.UnixMilli(t.GetRetryUnixMs())).Seconds()))
 	case t.GetFailures() > 0:
@@ -68,7 +64,7 @@ func timerRow(t *limpetv1.TimerInfo, noun string) []string {
 	if t.GetProblem() != "" {
 		note = strings.TrimPrefix(note+"; "+t.GetProblem(), "-; ")
 	} else if t.GetRetryUnixMs() != 0 {
-		note += "; `limpet run get " + strings.ToUpper(noun) + "` shows the error"
+		note += "; `limpet run get CALL` shows the error"
 	}
 	return []string{t.GetName(), t.GetMethod(), utcTime(t.GetDueUnixMs()), fmt.Sprint(t.GetFailures()), orDash(t.GetRunId()), orDash(t.GetArgument()), note}
 }
@@ -173,15 +169,11 @@ func (s *storedKeyList) printIfChosen(cmd *cobra.Command) (bool, error) {
 
 func (s *storedKeyList) fetch(ctx context.Context) (keys []*limpetv1.StoredKeyInfo, note string, err error) {
 	req := newStatesRequest(s.selection)
-	if req.After, req.OnlyFailing = s.after, s.isOnlyFailing; !s.isOnlyFailing { // an older node ignores the filter
-		req.Limit = min(*s.limit, req.GetLimit()-1) + 1
-	}
+	req.After, req.OnlyFailing, req.Limit = s.after, s.isOnlyFailing, min(*s.limit, req.GetLimit()-1)+1
 	err = s.client.visitStoredKeys(ctx, req, func(k *limpetv1.StoredKeyInfo) bool {
-		switch {
-		case s.isOnlyFailing && countFailingTimers(k) == 0:
-		case len(keys) == int(*s.limit):
+		if len(keys) == int(*s.limit) {
 			note = "... more keys found; to list them, raise --limit, or add --after=" + output.Key(keys[len(keys)-1].GetKey())
-		default:
+		} else {
 			keys = append(keys, k)
 		}
 		return note == ""

@@ -34,7 +34,6 @@ func TestAListOfRecentKeysSaysWhichKeysItLacks(t *testing.T) {
 		"role read, more pages": {&limpetv1.ListStickyKeysResponse{Keys: oneKey, HidesStoredKeys: true, More: true}, map[string]bool{more: true, role: true}},
 		"too many parked keys":  {&limpetv1.ListStickyKeysResponse{Keys: oneKey, LacksParkedKeys: true}, map[string]bool{parked: true}},
 	} {
-		c.page.IsByLastUse = true
 		request := &limpetv1.ListStickyKeysRequest{Limit: 1, ByLastUse: true, Prefix: "chat/"}
 		keys, note, err := listKeys(t.Context(), keyListClient{page: c.page}, request)
 		if err != nil || len(keys) != len(c.page.GetKeys()) {

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"math"
 	"time"
@@ -194,8 +193,6 @@ func (c *client) newKeyLogPoller(req *limpetv1.ListLogsRequest) pollFunc {
 		res, err := reader.printNewLines(ctx, a)
 		count := len(res.GetLines())
 		switch {
-		case status.Code(err) == codes.NotFound: // an older node ignores the key, and looks for a run without an ID
-			return false, errors.New("the node can't list the logs of a key; upgrade it")
 		case err != nil:
 			return false, err
 		case res.GetMore() && isFirst && count == int(limit):

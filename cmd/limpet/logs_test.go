@@ -242,8 +242,4 @@ func TestFollowingAKeyReportsMissingLines(t *testing.T) {
 	if got := out.String(); strings.Count(got, "2026-03-04 05:06:07.000 say WARN a") != 3 || strings.Contains(got, "\x1b") || !slices.Equal(node.after, []uint64{0, 5, 5, 9}) {
 		t.Errorf("printed %q after requests with After %v", got, node.after)
 	}
-	node.answer, node.err = nil, status.Error(codes.NotFound, "no such run")
-	if _, err := poll(t.Context(), node); err == nil || !strings.Contains(err.Error(), "upgrade") {
-		t.Errorf("with an older node, got the error %v", err)
-	}
 }

@@ -109,7 +109,7 @@ func (c *client) showPinMap(all []*workerPins) error {
 	}
 	rows := make([][]string, 0, len(all))
 	for _, p := range all {
-		rows = append(rows, []string{p.Info.GetName(), output.WorkerStatus(p.Info), output.WorkerMode(p.Info), orDash(formatSlots(p.Info)), fmt.Sprint(len(p.Pins)), p.letters(width)})
+		rows = append(rows, []string{p.Info.GetName(), p.Info.GetStatus(), output.WorkerMode(p.Info), orDash(formatSlots(p.Info)), fmt.Sprint(len(p.Pins)), p.letters(width)})
 	}
 	if len(rows) == 0 {
 		return c.printNote("no workers found")
@@ -157,7 +157,7 @@ func (c *client) showSkew(all []*workerPins) error {
 	var rows [][]string
 	for _, p := range all {
 		if w := p.pinsWithWaitingTask(); len(w) > 0 {
-			rows = append(rows, []string{p.Info.GetName(), output.WorkerStatus(p.Info), fmt.Sprint(len(p.Pins)), fmt.Sprint(p.FreeSlots), fmt.Sprint(len(w)), w[0].GetWhyCode() + ": " + w[0].GetWhy()})
+			rows = append(rows, []string{p.Info.GetName(), p.Info.GetStatus(), fmt.Sprint(len(p.Pins)), fmt.Sprint(p.FreeSlots), fmt.Sprint(len(w)), w[0].GetWhyCode() + ": " + w[0].GetWhy()})
 		}
 	}
 	return c.printTable("WORKER LEASE PINS FREE-SLOTS WAITING-TASKS REASON", rows)

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/badinput"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/internal/text/input"
@@ -49,6 +50,10 @@ func (n *fakeNode) serve(_ any, stream grpc.ServerStream) error {
 	in, out := newMessage(m.Input()), newMessage(m.Output())
 	if err := stream.RecvMsg(in); err != nil {
 		return err
+	}
+	if caller, ok := out.(*limpetv1.GetCallerResponse); ok && n.code == codes.OK { // each command begins with this call
+		caller.NodeLevel = state.NewestLevel
+		return stream.SendMsg(caller)
 	}
 	if n.onCall != nil {
 		n.onCall(path.Base(method), in)

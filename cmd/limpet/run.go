@@ -402,10 +402,6 @@ func (c *client) replayRun(ctx context.Context, req *limpetv1.ReplayRunRequest) 
 		if err != nil {
 			return err
 		}
-		if res.GetNewRun() != "" {
-			return c.printResult(map[string]any{"replayed": res.GetTaskRuns(), "new_run": res.GetNewRun()},
-				"the run has moved to the history, so run %s was started with the same input", res.GetNewRun())
-		}
 		return c.printResult(map[string]any{"replayed": res.GetTaskRuns()}, "restarted %d task run(s)", len(res.GetTaskRuns()))
 	})
 }

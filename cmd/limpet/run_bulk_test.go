@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cluster/levels"
 )
 
 // bulkNode is a fake node with 80 runs. It refuses to change the half whose IDs begin with "bad".
@@ -68,14 +69,35 @@ func TestBulkActionContinuesAfterRunsThatFail(t *testing.T) {
 	}
 }
 
-// A node of an earlier release ignores conditions that it doesn't know, so the command would cancel too many runs.
-func TestNewConditionsAreNotSentToAnOldNode(t *testing.T) {
+// oldNode is a bulkNode of a release that reports its level only in the cluster's status.
+type oldNode struct {
+	bulkNode
+
+	level int32
+}
+
+func (*oldNode) GetCaller(context.Context, *limpetv1.GetCallerRequest) (*limpetv1.GetCallerResponse, error) {
+	return &limpetv1.GetCallerResponse{}, nil
+}
+
+func (n *oldNode) GetClusterStatus(context.Context, *limpetv1.GetClusterStatusRequest) (*limpetv1.GetClusterStatusResponse, error) {
+	return &limpetv1.GetClusterStatusResponse{Level: n.level}, nil
+}
+
+// An old node ignores conditions that it doesn't know, so the command would cancel too many runs.
+func TestCommandsRefuseNodesBeforeThePreviousRelease(t *testing.T) {
 	t.Parallel()
-	node := &bulkNode{requestIDs: map[string]bool{}}
-	code, _, errs := runCLI(t, "run", "cancel", "--until", "1h", "--yes", "--addr", serveAdmin(t, node), "--token", "x")
-	node.mu.Lock()
-	defer node.mu.Unlock()
-	if code != exitFailure || len(node.requestIDs) != 0 || !strings.Contains(errs, "--until") {
-		t.Errorf("exit %d after %d cancellations: %s", code, len(node.requestIDs), errs)
+	for level, isRefused := range map[int32]bool{0: true, levels.OldestPeer - 1: true, levels.OldestPeer: false} {
+		node := &oldNode{bulkNode: bulkNode{requestIDs: map[string]bool{}}, level: level}
+		flags := []string{"--addr", serveAdmin(t, node), "--token", "x"}
+		code, _, errs := runCLI(t, append([]string{"run", "cancel", "--until", "1h", "--yes"}, flags...)...)
+		node.mu.Lock()
+		if (code == exitConflict) != isRefused || (len(node.requestIDs) == 0) != isRefused || strings.Contains(errs, "upgrade the nodes") != isRefused {
+			t.Errorf("level %d: exit %d after %d cancellations: %s", level, code, len(node.requestIDs), errs)
+		}
+		node.mu.Unlock()
+		for _, command := range []string{"status", "upgrade-status"} {
+			runSuccessfully(t, append([]string{"cluster", command}, flags...)...)
+		}
 	}
 }

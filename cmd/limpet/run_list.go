@@ -2,16 +2,12 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
@@ -136,21 +132,11 @@ func (f *runFilter) totalNote(ctx context.Context, a limpetv1.AdminClient, liste
 // calls, because a node searches a limited number of runs per call.
 func (f *runFilter) list(ctx context.Context, a limpetv1.AdminClient) (out []*limpetv1.RunInfo, more bool, err error) {
 	req := f.request()
-	if req.GetSinceMs() != 0 || req.GetUntilMs() != 0 || req.GetByEnd() || req.GetError() != "" || req.GetGroup() != "" {
-		// An older node would ignore these conditions. It doesn't know this call either, which is cheap for queued runs.
-		if _, err := a.CountRuns(ctx, &limpetv1.ListRunsRequest{Status: "queued", IdPrefix: "none"}); status.Code(err) == codes.Unimplemented {
-			return nil, false, errors.New("the node can't select runs by dates, --until, --by-end, --error or --group; upgrade it")
-		}
-	}
 	for {
 		req.Limit = f.limit - int32(len(out))
 		res, err := a.ListRuns(ctx, req)
 		if err != nil {
 			return nil, false, err
-		}
-		// An older node ignores the key. A command that changes runs must not take its answer for the runs of the key.
-		if f.key != "" && slices.ContainsFunc(res.GetRuns(), func(r *limpetv1.RunInfo) bool { return r.GetStickyKey() == "" }) {
-			return nil, false, errors.New("the node can't select runs by --key, because its version has no sticky keys; upgrade it")
 		}
 		for _, r := range res.GetRuns() {
 			if f.withoutFreeRuns && r.GetFreesKey() {

@@ -148,7 +148,7 @@ func (freeRunClient) ListRuns(context.Context, *limpetv1.ListRunsRequest, ...grp
 	return &limpetv1.ListRunsResponse{Runs: []*limpetv1.RunInfo{{Id: "free", FreesKey: true}, {Id: "call"}}}, nil
 }
 
-// Nodes of earlier releases would cancel the free run.
+// Nodes refuse to cancel a free run, which would make the command fail.
 func TestAFilterNeverSelectsFreeRunsToCancel(t *testing.T) {
 	b := &runSelection{runFilter: runFilter{status: "queued", limit: 10}}
 	if got, _, err := b.selectUnfinishedRuns(t.Context(), freeRunClient{}); len(got) != 1 || got[0].GetId() != "call" || b.omittedFreeRuns != 1 || err != nil {

@@ -56,14 +56,12 @@ func TestANodeRefusesTheSettingsOfClients(t *testing.T) {
 	}
 }
 
-// Release 0.0.1 ignored the client flags --addr, --token and --timeout. Nodes whose systemd unit sets them must still
-// start.
-func TestNodeIgnoresOldClientFlags(t *testing.T) {
+func TestNodeRefusesFlagsOfClients(t *testing.T) {
 	hideClusters(t)
-	code, _, errs := runCLI(t, "config", "validate", "--insecure", "--cluster-key", testClusterKey, "--addr", "x", "--token", "secret", "--timeout", "3s")
-	for _, flag := range []string{"--addr", "--token", "--timeout"} {
-		if code != exitOK || !strings.Contains(errs, flag+" is ignored") || strings.Contains(errs, "secret") {
-			t.Errorf("exit %d with %q, want that %s is ignored", code, errs, flag)
+	for flag, value := range map[string]string{"--addr": "x", "--token": "secret", "--timeout": "3s"} {
+		code, _, errs := runCLI(t, "config", "validate", "--insecure", "--cluster-key", testClusterKey, flag, value)
+		if code == exitOK || !strings.Contains(errs, flag) || strings.Contains(errs, "secret") {
+			t.Errorf("exit %d with %q, want an error that names %s, and no token", code, errs, flag)
 		}
 	}
 }
@@ -148,36 +146,6 @@ func TestValidateFailsForMistakesInTheFile(t *testing.T) {
 	}
 }
 
-// Each flag of `limpet server` is a setting, and has an environment variable whose name follows from the flag.
-func TestVariablesOfEarlierReleasesAreRead(t *testing.T) {
-	for release, lines := range readReleased(t, "commands.txt") {
-		env := map[string]string{}
-		for _, line := range lines {
-			flag, ok := strings.CutPrefix(line, "limpet server --")
-			name, rest, _ := strings.Cut(flag, " ")
-			if !ok || strings.HasPrefix(name, "lab-") || name == "help" || name == "config" {
-				continue
-			}
-			value, err := strconv.Unquote(rest[strings.LastIndex(rest, ` "`)+1:])
-			if err != nil {
-				t.Fatal(line, err)
-			}
-			env["LIMPET_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_"))] = strings.Trim(value, "[]")
-		}
-		s, err := loadSettings(t, nil, "", env)
-		if err != nil {
-			t.Errorf("%s: %v", release, err)
-			continue
-		}
-		read := string(s.Format(false))
-		for name := range env {
-			if !strings.Contains(read, "# from environment variable "+name+"\n") {
-				t.Errorf("%s read the variable %s, which is ignored", release, name)
-			}
-		}
-	}
-}
-
 func TestFlagsAndSettingsHaveUnits(t *testing.T) {
 	for _, c := range []struct{ name, text, want string }{
 		{"history-age", "7d", "168h0m0s"},
@@ -231,4 +199,31 @@ func loadSettings(t *testing.T, args []string, file string, env map[string]strin
 	}
 	err := s.Load(f, path, func(name string) (string, bool) { v, ok := env[name]; return v, ok })
 	return s, err
+}
+
+// Each flag of `limpet server` is a setting, and has an environment variable whose name follows from the flag.
+func TestEachSettingHasAVariable(t *testing.T) {
+	env := map[string]string{}
+	for _, line := range readRecord(t, "commands.txt") {
+		flag, ok := strings.CutPrefix(line, "limpet server --")
+		name, rest, _ := strings.Cut(flag, " ")
+		if !ok || strings.HasPrefix(name, "lab-") || name == "help" || name == "config" {
+			continue
+		}
+		value, err := strconv.Unquote(rest[strings.LastIndex(rest, ` "`)+1:])
+		if err != nil {
+			t.Fatal(line, err)
+		}
+		env["LIMPET_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_"))] = strings.Trim(value, "[]")
+	}
+	s, err := loadSettings(t, nil, "", env)
+	if err != nil || len(env) == 0 {
+		t.Fatal(env, err)
+	}
+	read := string(s.Format(false))
+	for name := range env {
+		if !strings.Contains(read, "# from environment variable "+name+"\n") {
+			t.Errorf("the variable %s is ignored", name)
+		}
+	}
 }

@@ -72,6 +72,7 @@ func (c *client) saveSnapshot(ctx context.Context, path string, force bool) erro
 	c.enableProgress(false)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	c.acceptsNodes = true // an upgrade begins with a backup
 	err = c.do(ctx, 0, func(ctx context.Context, a limpetv1.AdminClient) error {
 		info, err := create(ctx, func(w io.Writer) (clusterapi.Snapshot, error) { return c.receiveSnapshot(ctx, a, w, cancel) })
 		if err != nil {
@@ -293,7 +294,7 @@ func (c *client) restoreSnapshot(ctx context.Context, path string, req *limpetv1
 		}
 		facts := map[string]any{"restored": path, "live_runs": res.GetLiveRuns(), "pins": res.GetPins(), "workers": res.GetWorkers(), "seq": res.GetSeq()}
 		stored := ""
-		if n := res.GetStoredKeys(); n > 0 { // older nodes always report 0
+		if n := res.GetStoredKeys(); n > 0 {
 			facts["stored_keys"], stored = n, fmt.Sprintf("%d stored keys, ", n)
 		}
 		return c.printResult(facts,
@@ -370,12 +371,8 @@ func (c *client) leaderClient(ctx context.Context) (*client, error) {
 	return &at, err
 }
 
-const (
-	// maxUploadPause is how long the leader may accept no data. Its disk can be busy for longer than the usual timeout.
-	maxUploadPause = 2 * time.Minute
-	// minCheckRate, in bytes per second, gives a leader of release 0.3.0 the time to read the whole upload again.
-	minCheckRate = 10 << 20
-)
+// maxUploadPause is how long the leader may accept no data. Its disk can be busy for longer than the usual timeout.
+const maxUploadPause = 2 * time.Minute
 
 // uploadSnapshot sends a backup to a node, and returns the SHA-256 checksum that the node calculated. It returns an error
 // if the node stops accepting data, or doesn't answer.
@@ -410,7 +407,7 @@ func (c *client) uploadSnapshot(ctx context.Context, a limpetv1.AdminClient, f *
 		return nil, fmt.Errorf("read the backup: %w", err)
 	}
 	c.progress.Set("the leader is checking the backup", 0, 0)
-	silence.Reset(limit + time.Duration(f.Bytes/minCheckRate)*time.Second)
+	silence.Reset(limit)
 	res, err := stream.CloseAndRecv()
 	if err != nil && hasStalled.Load() {
 		return nil, &exitError{code: exitUnavailable, err: fmt.Errorf("upload the backup: no progress for %s; the cluster is unchanged, so run the command again", limit)}

@@ -6,12 +6,16 @@ import (
 	"strconv"
 	"strings"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/levels"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 func (c *client) printUpgradeStatus(ctx context.Context) error {
+	c.acceptsNodes = true
 	return c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
 		st, err := a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{WithoutHashes: true})
 		if err != nil {
@@ -82,10 +86,7 @@ func newUpgradeStatus(level int, servers []levels.Server) upgradeStatus {
 			down = append(down, s.Name)
 		}
 	}
-	back := "until then, you can downgrade every node to its old version"
-	if level <= state.FirstLevel {
-		back += ", unless that is release 0.0.1"
-	}
+	const back = "until then, you can downgrade every node to its old version"
 	switch {
 	case len(old) > 0:
 		u.Next = fmt.Sprintf("upgrade %s; %s", strings.Join(old, " and "), back)
@@ -129,4 +130,30 @@ func sameVersion(servers []levels.Server) bool {
 		version = s.Version
 	}
 	return true
+}
+
+// checkNodeLevel returns an error if the node is older than the previous release. Such a node would ignore the conditions
+// that it doesn't know, so that `limpet run cancel` could cancel too many runs. It asks only once for each command.
+func (c *client) checkNodeLevel(ctx context.Context, a limpetv1.AdminClient) error {
+	if c.acceptsNodes {
+		return nil
+	}
+	caller, err := a.GetCaller(ctx, &limpetv1.GetCallerRequest{})
+	level := int(caller.GetNodeLevel())
+	if level == 0 && (err == nil || status.Code(err) == codes.Unimplemented) { // before level 11, only this slower call has a level
+		var st *limpetv1.GetClusterStatusResponse
+		st, err = a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{WithoutHashes: true})
+		level = max(int(st.GetLevel()), state.FirstLevel)
+	}
+	switch code := status.Code(err); {
+	case code == codes.PermissionDenied, code == codes.Unimplemented: // the command's own call fails too, with a better error
+		return nil
+	case err != nil:
+		return err
+	case level < levels.OldestPeer:
+		return &exitError{code: exitConflict, err: fmt.Errorf("the cluster has level %d, but limpet %s needs level %d or later: "+
+			"upgrade the nodes first, or use the program of their release", level, release, levels.OldestPeer)}
+	}
+	c.acceptsNodes = true
+	return nil
 }

@@ -66,7 +66,7 @@ func (c *client) setWorkerMode(ctx context.Context, req *limpetv1.SetModeRequest
 
 // endedLeaseNote says how a worker without a lease can return after its mode was set. It returns "" for other workers.
 func endedLeaseNote(w *limpetv1.WorkerInfo) string {
-	status := state.WorkerStatus(output.WorkerStatus(w))
+	status := state.WorkerStatus(w.GetStatus())
 	switch {
 	case w.GetLease() != state.LeaseLost.String():
 		return ""
@@ -96,7 +96,7 @@ func (c *client) getWorker(ctx context.Context, id string) error {
 func (c *client) showWorker(res *limpetv1.GetWorkerResponse) error {
 	w := res.GetWorker()
 	c.printField("worker", w.GetId()+"   "+w.GetName()+strings.TrimSuffix("   "+output.WorkerMode(w), "   -"))
-	lease := fmt.Sprintf("%s for %s, epoch %d", output.WorkerStatus(w), formatSeconds(w.GetLeaseSeconds()), w.GetEpoch())
+	lease := fmt.Sprintf("%s for %s, epoch %d", w.GetStatus(), formatSeconds(w.GetLeaseSeconds()), w.GetEpoch())
 	if w.GetReason() != "" {
 		lease += ": " + w.GetReason()
 	}
@@ -204,7 +204,7 @@ no runs or keys and a newer worker has its name, unless you set --all, --lease o
 		header: "ID NAME LEASE MODE NODE SLOTS RUNNING PINS KEYS ?VERSION ?COMPANION +IDENTITY +ACTIONS +SDK +LABELS REASON",
 		row: func(w *limpetv1.WorkerInfo) []string {
 			return []string{
-				w.GetId(), w.GetName(), output.WorkerStatus(w) + " " + formatSeconds(w.GetLeaseSeconds()), output.WorkerMode(w), orDash(w.GetNode()), orDash(formatSlots(w)), fmt.Sprint(w.GetRunning()), fmt.Sprint(w.GetPins()),
+				w.GetId(), w.GetName(), w.GetStatus() + " " + formatSeconds(w.GetLeaseSeconds()), output.WorkerMode(w), orDash(w.GetNode()), orDash(formatSlots(w)), fmt.Sprint(w.GetRunning()), fmt.Sprint(w.GetPins()),
 				fmt.Sprint(w.GetKeys()), orDash(formatClassVersions(w)), orDash(formatCompanion(w)),
 				orDash(w.GetIdentity()), fmt.Sprint(len(w.GetActions())), orDash(w.GetSdk()), orDash(strings.Join(w.GetLabels(), ",")), orDash(w.GetReason()),
 			}
@@ -271,7 +271,7 @@ func (f *workerFilter) check() error {
 
 func (f *workerFilter) matches(w *limpetv1.WorkerInfo) bool {
 	like := func(want, have string) bool { return want == "" || strings.EqualFold(want, have) }
-	return like(f.lease, w.GetLease()) && like(f.status, output.WorkerStatus(w)) && like(f.mode, w.GetMode()) && like(f.node, w.GetNode()) &&
+	return like(f.lease, w.GetLease()) && like(f.status, w.GetStatus()) && like(f.mode, w.GetMode()) && like(f.node, w.GetNode()) &&
 		!slices.ContainsFunc(f.labels, func(l string) bool { return !slices.Contains(w.GetLabels(), l) })
 }
 

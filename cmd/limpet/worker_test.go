@@ -41,7 +41,6 @@ func TestAdviceForFirstWorkerNamesTheQuickstart(t *testing.T) {
 
 func TestWorkersAreSelectedByLeaseOrByStatus(t *testing.T) {
 	stopped := &limpetv1.WorkerInfo{Lease: "lost", Status: "stopped"}
-	fromOlderNode := &limpetv1.WorkerInfo{Lease: "lost"}
 	for _, c := range []struct {
 		filter workerFilter
 		worker *limpetv1.WorkerInfo
@@ -50,7 +49,6 @@ func TestWorkersAreSelectedByLeaseOrByStatus(t *testing.T) {
 		{workerFilter{lease: "lost"}, stopped, true},
 		{workerFilter{status: "stopped"}, stopped, true},
 		{workerFilter{status: "lost"}, stopped, false},
-		{workerFilter{status: "lost"}, fromOlderNode, true},
 	} {
 		if got := c.filter.matches(c.worker); got != c.want {
 			t.Errorf("%+v selects %v: got %t, want %t", c.filter, c.worker, got, c.want)

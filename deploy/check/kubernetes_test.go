@@ -191,7 +191,7 @@ func shrinkToThree(r *release) {
 	r.run("kubectl wait --for=condition=Ready=false --timeout=2m pod/" + down.name)
 	r.refuseEach(down.name+" has not left", line)
 	waitFor(r.t, "a leader has removed the node", func() error {
-		_, err := r.limpet("cluster remove " + down.name)
+		_, err := r.limpet("cluster remove --yes " + down.name)
 		return err
 	})
 	r.run("kubectl annotate pod " + down.name + " limpet.dev/left=true")

@@ -68,13 +68,6 @@ groups:
         annotations:
           summary: "Calls that add stored state fail, because the disk of a node is nearly full"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetdiskrefusescalls
-      - alert: LimpetStoredStateWrong
-        # A node that repairs its values has the next two alerts instead. Nodes of release 0.3.0 can't do that.
-        expr: limpet_stored_values_wrong == 1 unless limpet_stored_values_damaged == 1
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.instance }} has stored values that don't match their checksums"
-          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetstoredstatewrong
       - alert: LimpetStoredStateDamaged
         # A repair can begin and end between two scrapes, but the disk still needs a look.
         expr: limpet_stored_values_damaged == 1 or increase(limpet_repairs_total[15m]) > 0

@@ -183,9 +183,6 @@ func (s *Service) ChangeSettings(ctx context.Context, r *limpetv1.ChangeSettings
 		out.Changes = append(out.Changes, &limpetv1.SettingChange{Name: name, From: x.format(&have)})
 		named, acts = append(named, name), append(acts, name+"="+value)
 	}
-	// A leader of an older build ignores the field Changed and replaces all settings. So the message also contains the
-	// settings that stay the same.
-	put.Settings = have.Complete(put).GetSettings()
 	err := s.withAudit(ctx, "settings set", strings.Join(named, ", "), strings.Join(acts, ", "), func() error {
 		_, err := s.calls.Propose(ctx, "change settings", &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: put}})
 		return err

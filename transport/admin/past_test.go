@@ -84,7 +84,7 @@ func TestReplayFromHistoryKeepsIdempotencyKey(t *testing.T) {
 			t.Errorf("second run with the same key: got error %v, want a refusal that names the command", err)
 		}
 		again, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: first.GetId()})
-		if err != nil || again.GetNewRun() != "" || len(again.GetTaskRuns()) != 1 {
+		if err != nil || len(again.GetTaskRuns()) != 1 {
 			t.Fatalf("ReplayRun: got %v, error %v", again, err)
 		}
 		now, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: first.GetId()})

@@ -83,8 +83,7 @@ type runPosition struct {
 	end state.RunEnd // zero for a run in memory
 }
 
-// endSeparator stands between the time and the ID in the text of a position. Releases up to 0.0.3 use a dot, and another
-// clock.
+// endSeparator stands between the time and the ID in the text of a position.
 const endSeparator = "~"
 
 func (p runPosition) String() string {
@@ -114,19 +113,6 @@ func parsePosition(text string) (p runPosition, err error) {
 
 func invalidCursor(text string) error {
 	return input.Invalid("cursor", text, "must be the value of `next` from an earlier answer", "omit it to start with the newest run")
-}
-
-// findPosition converts a cursor. It also accepts a cursor in the history from a node of an earlier release.
-func (s *Service) findPosition(ctx context.Context, tenant state.TenantID, cursor string) (runPosition, error) {
-	if _, id, isOld := strings.Cut(cursor, "."); isOld && ids.Valid(id) {
-		if _, a, err := call.Past(ctx, s.cfg.Backend, tenant, id); a != nil || err != nil {
-			if err != nil {
-				return runPosition{}, err
-			}
-			return runPosition{end: state.EndOf(a.Run)}, nil
-		}
-	}
-	return parsePosition(cursor)
 }
 
 // runPage collects one page of a list of runs.
@@ -238,7 +224,7 @@ func (s *Service) ListRuns(ctx context.Context, r *limpetv1.ListRunsRequest) (*l
 	if err != nil {
 		return nil, err
 	}
-	from, err := s.findPosition(ctx, l.filter.Tenant, r.GetCursor())
+	from, err := parsePosition(r.GetCursor())
 	if err != nil {
 		return nil, err
 	}

@@ -138,7 +138,7 @@ func (d *Cluster) CheckSchedule(ctx context.Context, v state.View, x *state.Sche
 }
 
 // checkNewSchedules returns an error if the runs of a new schedule would not get their sticky key. For other faults, it
-// returns a warning, because earlier releases accept such schedules, and a named worker may start later. The schedules must
+// returns a warning, because a named worker may start later. The schedules must
 // have their ids.
 func (d *Cluster) checkNewSchedules(ctx context.Context, t state.TenantID, specs []*limpetv1.ScheduleSpec) (warnings []string, err error) {
 	v := d.Backend.View()

@@ -11,7 +11,6 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 	"github.com/limpet-dev/limpet/internal/text/callinput"
@@ -55,8 +54,8 @@ func Start(ctx context.Context, d *call.Cluster, t state.TenantID, spec *limpetv
 type IdempotencyKey struct {
 	// Field names the header or field in errors, and Text is its value.
 	Field, Text string
-	// Spellings lists header values that mean Text, beginning with the caller's value. Release 0.1.0 stores and
-	// compares such values unchanged.
+	// Spellings lists header values that mean Text, beginning with the caller's value. Keys that release 0.1.0
+	// has stored have such a spelling.
 	Spellings []string
 	// StickyKey is empty unless a method is called. It belongs to the scope of the key, like the workflow, so that two
 	// conversations can number their messages independently.
@@ -89,9 +88,6 @@ func startOnce(ctx context.Context, d *call.Cluster, t state.TenantID, spec *lim
 	}
 	storedForms = slices.Compact(storedForms)
 	spec.CallerKey, spec.CallerKeyTtl = prefix+key.Text, int64(key.TTL)
-	if !d.Backend.View().Has(feature.QuotedCallerKeys) && len(storedForms[0]) <= fsm.MaxKey {
-		spec.CallerKey = storedForms[0] // the caller may repeat the call at a node of release 0.1.0
-	}
 	// A repeated call needs no log entry, so it also succeeds while the cluster refuses new runs.
 	holder, err := findKeyHolder(ctx, d, t, storedForms)
 	if holder == "" && err == nil && key.ErrorIfNew != nil { // another node may have started the first call, and only the leader knows

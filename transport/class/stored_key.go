@@ -201,7 +201,7 @@ func (s *Service) ListStates(ctx context.Context, r *limpetv1.ListStatesRequest)
 	hasLists := func(k *limpetv1.StoredKeyInfo) bool { return len(k.GetLists()) > 0 }
 	if r.GetWithValues() && !r.GetWithItems() && slices.ContainsFunc(page.GetKeys(), hasLists) {
 		s.Cluster.Warn(ctx, "this export lacks the stored lists of its keys, so importing it with --replace would delete them; "+
-			"use limpet 0.3.0 or later, or with_items in your own program")
+			"set with_items")
 	}
 	return page, err
 }

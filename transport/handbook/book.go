@@ -20,9 +20,6 @@ import (
 const (
 	// indexPage is the name of the page that lists all others.
 	indexPage = "index"
-	// movedPage is the name of the page with the table of redirects. It is a page, so that people who have an old path
-	// can read it in the repository too.
-	movedPage = "moved-pages"
 )
 
 // book contains the pages of the handbook, and their sections for the search.
@@ -31,7 +28,6 @@ type book struct {
 	contents []linkGroup
 	sections []section
 	index    func() *searchIndex // built at the first search
-	movedTo  map[string]string   // new addresses of pages that have moved, by their old names
 }
 
 // renderedPage is a page of the handbook as HTML.
@@ -67,28 +63,8 @@ func readBook(files fs.FS) *book {
 	if source, err := fs.ReadFile(files, indexPage+".md"); err == nil {
 		b.contents = parseIndex(string(source))
 	}
-	if source, err := fs.ReadFile(files, movedPage+".md"); err == nil {
-		b.movedTo = parseMoves(string(source))
-	}
 	b.index = sync.OnceValue(func() *searchIndex { return newSearchIndex(b.sections) })
 	return b
-}
-
-// movedRowPattern matches a row of the table in movedPage. It captures the old name, and the link to the new page.
-var movedRowPattern = regexp.MustCompile("(?m)^\\| `docs/(.+?)(?:\\.md|/)` \\| \\[.*\\]\\((.+)\\) \\|$")
-
-// parseMoves returns the new address for each old name in the table of movedPage. A page that has left the manual leads
-// to the table itself, which names the page's file in the repository.
-func parseMoves(source string) map[string]string {
-	movedTo := map[string]string{}
-	for _, row := range movedRowPattern.FindAllStringSubmatch(source, -1) {
-		to, isInManual := linkRewriter{"."}.resolve(row[2])
-		if !isInManual {
-			to = Prefix + movedPage
-		}
-		movedTo[row[1]] = to
-	}
-	return movedTo
 }
 
 func (b *book) add(name string, source []byte) {
@@ -96,7 +72,6 @@ func (b *book) add(name string, source []byte) {
 		goldmark.WithExtensions(extension.GFM),
 		goldmark.WithParserOptions(parser.WithASTTransformers(
 			util.Prioritized(linkRewriter{path.Dir(name)}, 100),
-			util.Prioritized(anchorKeeper{}, 200),
 		)),
 	)
 	ids := parser.NewContext(parser.WithIDs(&headingIDs{taken: map[string]int{}}))
@@ -110,7 +85,7 @@ func (b *book) add(name string, source []byte) {
 	if len(sections) > 0 {
 		title = sections[0].Page
 	}
-	if name != indexPage && name != movedPage { // their links would be hits for every title
+	if name != indexPage { // its links would be hits for every title
 		b.sections = append(b.sections, sections...)
 	}
 	b.pages[name] = renderedPage{title, out.String()}
@@ -178,28 +153,6 @@ func (l linkRewriter) resolve(to string) (at string, ok bool) {
 		at += "#" + anchor
 	}
 	return at, true
-}
-
-// anchorKeeper keeps tags such as <a id="old-heading"></a>, with which a link that a released program prints still
-// leads to the right place. The library leaves out all other HTML.
-type anchorKeeper struct{}
-
-var anchorTag = regexp.MustCompile(`^<a id="[a-z0-9_-]+">$`)
-
-// Transform implements [parser.ASTTransformer].
-func (anchorKeeper) Transform(doc *ast.Document, reader text.Reader, _ parser.Context) {
-	_ = ast.Walk(doc, func(n ast.Node, entering bool) (ast.WalkStatus, error) {
-		tag, ok := n.(*ast.RawHTML)
-		if !ok || !entering {
-			return ast.WalkContinue, nil
-		}
-		if source := string(tag.Segments.Value(reader.Source())); anchorTag.MatchString(source) {
-			anchor := ast.NewString([]byte(source + "</a>"))
-			anchor.SetCode(true) // written without escaping
-			n.Parent().InsertBefore(n.Parent(), n, anchor)
-		}
-		return ast.WalkContinue, nil
-	})
 }
 
 // headingIDs creates the same IDs for the headings of a page as GitHub and similar hosts do, so that links work in both

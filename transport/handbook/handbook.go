@@ -49,10 +49,6 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		name = indexPage
 	}
 	name = strings.TrimSuffix(name, ".md")
-	if to, ok := h.book.movedTo[name]; ok {
-		http.Redirect(w, r, to, http.StatusMovedPermanently)
-		return
-	}
 	v := pageView{contents: h.book.contents, current: name, query: strings.TrimSpace(r.URL.Query().Get("q"))}
 	status := http.StatusOK
 	switch found, ok := h.book.pages[name]; {

@@ -74,17 +74,6 @@ func TestLinksLeadToAllPages(t *testing.T) {
 	}
 }
 
-func TestOnlyPlainAnchorsAreKept(t *testing.T) {
-	page := `# A` + "\n\n" + `<a id="old"></a>Lamps <a id="x" onclick="y"></a>glow.`
-	h := handbook.New(fstest.MapFS{"page.md": {Data: []byte(page)}})
-	if _, body := get(t, h, "/docs/page"); !strings.Contains(body, `<a id="old"></a>`) || strings.Contains(body, "onclick") {
-		t.Errorf("want only the first anchor:\n%s", body)
-	}
-	if _, body := get(t, h, "/docs/?q=lamps"); !strings.Contains(body, "<p><mark>Lamps</mark> glow.") {
-		t.Errorf("want a search hit without the anchors:\n%s", body)
-	}
-}
-
 // Every page has a menu of the pages that the index lists.
 func TestPagesHaveAMenu(t *testing.T) {
 	_, body := get(t, handbook.New(docs.Pages), handbook.Prefix+"cluster/troubleshooting")

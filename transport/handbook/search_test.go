@@ -114,7 +114,6 @@ func TestOrderOfHits(t *testing.T) {
 		{"the reference last", "pin", map[string]string{"reference/a": "# A\n\npin", "z": "# Z\n\npin"}, []string{"z", "reference/a"}},
 		{"recipes first", "pin", map[string]string{"a": "# A\n\npin", "classes/recipes/z": "# Z\n\npin"}, []string{"classes/recipes/z", "a"}},
 		{"several pages first", "pin", map[string]string{"a": "# A\n\npin\n\n## X\n\npin", "b": "# B\n\npin"}, []string{"a", "b", "a#x"}},
-		{"never the moved pages", "pin", map[string]string{"moved-pages": "# Pin"}, nil},
 		{"never the index", "pin", map[string]string{"index": "# Pin"}, nil},
 	} {
 		files := fstest.MapFS{}

@@ -174,15 +174,16 @@ func TestSpellingsOfAnIdempotencyKeyShareTheirRun(t *testing.T) {
 	}
 }
 
-// Release 0.1.0 stores and compares the header with its quotes.
+// Release 0.1.0 has stored the header with its quotes.
 func TestQuotedIdempotencyKeyOutlastsTheUpgrade(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		b := callClusterWith(t, transporttest.Config{Level: 7})
-		first := b.startedRun("/api/v1/call/w", `Idempotency-Key: "k"`)
-		if !strings.HasSuffix(first.Key, `/"k"`) {
-			t.Errorf("the run has the key %s, which older nodes don't find", first.Key)
-		}
-		b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_RaiseLevel{RaiseLevel: &limpetv1.RaiseLevel{Level: state.NewestLevel}}})
+		b := callClusterWith(t, transporttest.Config{})
+		first := b.startedRun("/api/v1/call/w", `Idempotency-Key: other`)
+		run := b.cluster.View().MustRun(state.RunID(first.ID))
+		stored := &limpetv1.RunSpec{Workflow: "w", Input: run.Input, CallerKey: strings.TrimSuffix(first.Key, "other") + `"k"`, CallerKeyTtl: int64(time.Hour)}
+		first.ID = b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{
+			TenantId: string(b.cluster.Tenant), Runs: []*limpetv1.RunSpec{stored},
+		}}}).IDs[0]
 		b.cluster.ReloadSnapshot(t)
 		for _, value := range []string{`"k"`, `k`} {
 			if b.startedRun("/api/v1/call/w", "Idempotency-Key: "+value).ID != first.ID {

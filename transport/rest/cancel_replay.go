@@ -48,7 +48,7 @@ func (s *server) replayTasks(r *http.Request, tenant state.TenantID) (any, error
 	return changedTasksAnswer{ids}, err
 }
 
-// decodeCancelOrReplay reads the body of a request that cancels or replays runs. Release 0.0.1 ignored unknown members, so
+// decodeCancelOrReplay reads the body of a request that cancels or replays runs. Newer SDKs may send unknown members, so
 // requests without a filter may have them. In a request with a filter they are refused: if a misspelt condition was
 // ignored, the filter would select far more runs than the caller meant, up to all runs of the tenant.
 func (s *server) decodeCancelOrReplay(r *http.Request) (*cancelOrReplayRequest, error) {

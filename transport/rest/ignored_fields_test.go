@@ -62,7 +62,6 @@ func TestPartsOfRequestsWithoutEffectCauseWarnings(t *testing.T) {
 			{runs + "?statuses=FAILED&statuses=QUEUED&limit=5&include_num_pages=false", "", nil},
 			{runs + "?status=FAILED", "", []string{"statuses"}},
 			{runs + "?limit=1&limit=2", "", []string{`"limit"`}},
-			{runs + "?additional_metadata_operator=XOR", "", []string{"additional_metadata_operator"}},
 			{runs + "?workflow_ids=" + noWorkflow, "", []string{noWorkflow}},
 			{b.tenantPath("filters") + "?workflowIds=" + noWorkflow, "", []string{noWorkflow}},
 			{b.tenantPath("events") + "?workflowIds=" + noWorkflow, "", []string{noWorkflow}},

@@ -6,7 +6,6 @@ import (
 	"iter"
 	"net/http"
 	"slices"
-	"strings"
 
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -340,12 +339,7 @@ func (q *query) readRunFilter(tenant state.TenantID) *runfilter.Filter {
 		Workflows: q.list("workflow_ids"), Metadata: q.list("additional_metadata"),
 	}, runFilterFieldNames{"since", "until", "statuses", "workflow_ids", "additional_metadata"})
 	q.addError(err)
-	// Release 0.0.1 ignored this parameter, so an unknown operator must not fail the request.
-	operator := q.text("additional_metadata_operator")
-	f.Search.AnyOf = operator == "" || strings.EqualFold(operator, "OR")
-	if !f.Search.AnyOf && !strings.EqualFold(operator, "AND") {
-		q.warnings = append(q.warnings, "additional_metadata_operator must be AND or OR; the request is served as with AND")
-	}
+	f.Search.AnyOf = q.oneOf("additional_metadata_operator", "OR", "AND") == "OR"
 	if only := q.oneOf("running_filter", "ALL", string(runfilter.OnWorker), string(runfilter.Evicted)); only != "ALL" {
 		f.Running = runfilter.RunningFilter(only)
 	}

@@ -533,7 +533,7 @@ type NodeInfo struct {
 	Healthy bool `protobuf:"varint,22,opt,name=healthy,proto3" json:"healthy,omitempty"`
 	// Health of the node in words: why it is not healthy, or when it can vote. Empty if the cluster has no leader.
 	Health string `protobuf:"bytes,23,opt,name=health,proto3" json:"health,omitempty"`
-	// State of the node's files. Releases up to 0.2.0 leave it unset.
+	// State of the node's files.
 	Storage       *NodeStorage `protobuf:"bytes,24,opt,name=storage,proto3" json:"storage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5318,10 +5318,8 @@ func (x *ReplayRunRequest) GetTask() string {
 }
 
 type ReplayRunResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	TaskRuns []string               `protobuf:"bytes,1,rep,name=task_runs,json=taskRuns,proto3" json:"task_runs,omitempty"`
-	// Always empty. Releases up to 0.0.3 start a new run for a run in the history, and return its ID.
-	NewRun        string `protobuf:"bytes,2,opt,name=new_run,json=newRun,proto3" json:"new_run,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TaskRuns      []string               `protobuf:"bytes,1,rep,name=task_runs,json=taskRuns,proto3" json:"task_runs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5361,13 +5359,6 @@ func (x *ReplayRunResponse) GetTaskRuns() []string {
 		return x.TaskRuns
 	}
 	return nil
-}
-
-func (x *ReplayRunResponse) GetNewRun() string {
-	if x != nil {
-		return x.NewRun
-	}
-	return ""
 }
 
 type ListStepsRequest struct {
@@ -6704,7 +6695,7 @@ type ListStickyKeysResponse struct {
 	// For by_last_use: true if the list lacks all parked keys, because over 20,000 of them match space and prefix. Nodes would have
 	// to read each of them from the disk in order to sort them.
 	LacksParkedKeys bool `protobuf:"varint,9,opt,name=lacks_parked_keys,json=lacksParkedKeys,proto3" json:"lacks_parked_keys,omitempty"`
-	// True if the node has applied by_last_use. Earlier releases ignore that field.
+	// True if the node has applied by_last_use.
 	IsByLastUse bool `protobuf:"varint,10,opt,name=is_by_last_use,json=isByLastUse,proto3" json:"is_by_last_use,omitempty"`
 	// For by_last_use: true if the list lacks the keys with the state "stored", because the caller's role can't read stored state.
 	HidesStoredKeys bool `protobuf:"varint,11,opt,name=hides_stored_keys,json=hidesStoredKeys,proto3" json:"hides_stored_keys,omitempty"`
@@ -12568,12 +12559,11 @@ func (x *RestoreSnapshotRequest) GetOtherCluster() bool {
 type RestoreSnapshotResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Numbers of the restored state.
-	LiveRuns int64  `protobuf:"varint,1,opt,name=live_runs,json=liveRuns,proto3" json:"live_runs,omitempty"`
-	Pins     int64  `protobuf:"varint,2,opt,name=pins,proto3" json:"pins,omitempty"`
-	Workers  int64  `protobuf:"varint,3,opt,name=workers,proto3" json:"workers,omitempty"`
-	Seq      uint64 `protobuf:"varint,4,opt,name=seq,proto3" json:"seq,omitempty"`
-	// Nodes of release 0.2.0 and earlier leave it at 0.
-	StoredKeys    int64 `protobuf:"varint,5,opt,name=stored_keys,json=storedKeys,proto3" json:"stored_keys,omitempty"`
+	LiveRuns      int64  `protobuf:"varint,1,opt,name=live_runs,json=liveRuns,proto3" json:"live_runs,omitempty"`
+	Pins          int64  `protobuf:"varint,2,opt,name=pins,proto3" json:"pins,omitempty"`
+	Workers       int64  `protobuf:"varint,3,opt,name=workers,proto3" json:"workers,omitempty"`
+	Seq           uint64 `protobuf:"varint,4,opt,name=seq,proto3" json:"seq,omitempty"`
+	StoredKeys    int64  `protobuf:"varint,5,opt,name=stored_keys,json=storedKeys,proto3" json:"stored_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -13124,10 +13114,9 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x10ReplayRunRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
 	"\tfrom_step\x18\x02 \x01(\x03R\bfromStep\x12\x12\n" +
-	"\x04task\x18\x03 \x01(\tR\x04task\"I\n" +
+	"\x04task\x18\x03 \x01(\tR\x04task\"6\n" +
 	"\x11ReplayRunResponse\x12\x1b\n" +
-	"\ttask_runs\x18\x01 \x03(\tR\btaskRuns\x12\x17\n" +
-	"\anew_run\x18\x02 \x01(\tR\x06newRun\"d\n" +
+	"\ttask_runs\x18\x01 \x03(\tR\btaskRunsJ\x04\b\x02\x10\x03\"d\n" +
 	"\x10ListStepsRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\tR\x04task\x12\x14\n" +

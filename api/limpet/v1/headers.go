@@ -38,8 +38,8 @@ const (
 	// HeaderCleanup is sent with the registration of a workflow. It contains the name of the workflow that frees the state of
 	// its runs, as in `limpet workflow set W cleanup=NAME`. Below level 6, it applies when the level rises.
 	HeaderCleanup = "limpet-cleanup-bin"
-	// HeaderClasses is sent with Register, and contains [WorkerClasses] as a protobuf message. Nodes of release 0.1.0 would
-	// ignore it, so the worker must first register the free workflow of each of these classes with PutClassWorkflow.
+	// HeaderClasses is sent with Register, and contains [WorkerClasses] as a protobuf message. The worker must first
+	// register the free workflow of each of these classes with PutClassWorkflow.
 	HeaderClasses = "limpet-classes-bin"
 	// HeaderNoRun is sent with the response to an event, once for each workflow with a matching trigger that the event did
 	// not start. It contains the ids of the event and the workflow, and the reason.

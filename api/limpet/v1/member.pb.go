@@ -143,7 +143,7 @@ type GetNodesResponse struct {
 	LeaseTtlMs int64 `protobuf:"varint,5,opt,name=lease_ttl_ms,json=leaseTtlMs,proto3" json:"lease_ttl_ms,omitempty"`
 	// The size limit for inputs, outputs and chunks at this node, in bytes.
 	MaxMessage int64 `protobuf:"varint,6,opt,name=max_message,json=maxMessage,proto3" json:"max_message,omitempty"`
-	// True if the output of a method may have the member "hints". Nodes of release 0.1.0 would show it to HTTP callers.
+	// True if the output of a method may have the member "hints".
 	AcceptsHints bool `protobuf:"varint,7,opt,name=accepts_hints,json=acceptsHints,proto3" json:"accepts_hints,omitempty"`
 	// Level of the rules that all nodes follow. It is 0 if the node doesn't support level 11.
 	Level         int32 `protobuf:"varint,8,opt,name=level,proto3" json:"level,omitempty"`
@@ -4482,7 +4482,7 @@ type ListStatesRequest struct {
 	Limit int32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
 	// True to include the fields, and the arguments of timers.
 	WithValues bool `protobuf:"varint,5,opt,name=with_values,json=withValues,proto3" json:"with_values,omitempty"`
-	// Only keys with a timer that has failed. Nodes before 0.3.0 ignore it.
+	// Only keys with a timer that has failed.
 	OnlyFailing bool `protobuf:"varint,6,opt,name=only_failing,json=onlyFailing,proto3" json:"only_failing,omitempty"`
 	// True to include the first items of the stored lists, up to 256 KiB for each key.
 	WithItems     bool `protobuf:"varint,7,opt,name=with_items,json=withItems,proto3" json:"with_items,omitempty"`

@@ -1858,9 +1858,8 @@ type NodeStatusAnswer struct {
 	DataWarning string `protobuf:"bytes,41,opt,name=data_warning,json=dataWarning,proto3" json:"data_warning,omitempty"`
 	// Unix time in seconds of the latest backup in the node's backup-dir; 0 if there is none.
 	LatestBackup int64 `protobuf:"varint,42,opt,name=latest_backup,json=latestBackup,proto3" json:"latest_backup,omitempty"`
-	// Number of the watchers of watched_key at this node. Releases up to 0.2.0 leave it unset.
-	Watchers *int64 `protobuf:"varint,43,opt,name=watchers,proto3,oneof" json:"watchers,omitempty"`
-	// Releases up to 0.2.0 leave it unset.
+	// Number of the watchers of watched_key at this node.
+	Watchers      *int64       `protobuf:"varint,43,opt,name=watchers,proto3,oneof" json:"watchers,omitempty"`
 	Storage       *NodeStorage `protobuf:"bytes,44,opt,name=storage,proto3" json:"storage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

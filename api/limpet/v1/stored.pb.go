@@ -90,7 +90,7 @@ const (
 	// Adds the items of the list in value to the end of the list in the field.
 	FieldChange_APPEND FieldChange_Operation = 2
 	FieldChange_REMOVE FieldChange_Operation = 3
-	// Adds items to the end of a stored list. Nodes before 0.3.0 refuse the operations for stored lists, so no item is lost.
+	// Adds items to the end of a stored list.
 	FieldChange_APPEND_ITEMS FieldChange_Operation = 4
 	// Like APPEND_ITEMS, but clears the list first.
 	FieldChange_REPLACE_ITEMS FieldChange_Operation = 5
@@ -291,8 +291,7 @@ func (x *ClassOptions) GetTimerOnly() bool {
 type WorkerClasses struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Classes []*WorkerClass         `protobuf:"bytes,1,rep,name=classes,proto3" json:"classes,omitempty"`
-	// The names of the classes whose calls are not recorded. Nodes of release 0.2.0 ignore this field, but they would refuse
-	// WorkerClass.unrecorded.
+	// The names of the classes whose calls are not recorded.
 	Unrecorded []string `protobuf:"bytes,2,rep,name=unrecorded,proto3" json:"unrecorded,omitempty"`
 	// The ID of the worker's disk: up to 64 lower-case letters, digits and hyphens. A class with a folder needs it. Since level 10.
 	Disk          string `protobuf:"bytes,3,opt,name=disk,proto3" json:"disk,omitempty"`

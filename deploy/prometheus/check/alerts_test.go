@@ -160,8 +160,6 @@ func TestAlertsFireWhenTheyShould(t *testing.T) {
 		"the disk fills up":             {disk("19", "100"), []string{"LimpetDiskLow"}},
 		"the disk is almost full":       {disk("4", "100"), []string{"LimpetDiskLow", "LimpetDiskNearlyFull"}},
 		"the size of a disk is unknown": {disk("0", "0"), nil},
-		"stored values are right":       {`limpet_stored_values_wrong{job="l",instance="a"} 0x20`, nil},
-		"stored values are wrong":       {`limpet_stored_values_wrong{job="l",instance="a"} 0x19 1`, []string{"LimpetStoredStateWrong"}},
 		"erasure after a start":         {`limpet_erasure_overdue{job="l",instance="a"} 0x15 1x4`, nil},
 		"erasure is stuck":              {`limpet_erasure_overdue{job="l",instance="a"} 1x20`, []string{"LimpetErasureOverdue"}},
 		"a few writes are slow":         {diskWrites("0+95x20"), nil},

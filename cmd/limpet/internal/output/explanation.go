@@ -119,9 +119,6 @@ func QueuePlace(q *limpetv1.QueuePlace) string {
 	return text
 }
 
-// WorkerStatus returns live, suspect, drained, stopped or lost. Nodes of older versions report only the lease.
-func WorkerStatus(w *limpetv1.WorkerInfo) string { return cmp.Or(w.GetStatus(), w.GetLease()) }
-
 // WorkerMode returns the mode of a worker, or "-" if its lease has ended and the mode adds nothing to the status.
 func WorkerMode(w *limpetv1.WorkerInfo) string {
 	wasLostWhileActive := w.GetLease() == "lost" && w.GetMode() == "active"

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -17,7 +16,7 @@ import (
 )
 
 // checkTLS returns an error if TLS settings contradict each other. It also returns an error if other machines can reach
-// a port without TLS, unless --insecure allows that, or the node ran like this before an upgrade.
+// a port without TLS, unless --insecure allows that.
 func (s *Settings) checkTLS() error {
 	switch {
 	case s.TLSCert == "" && s.TLSKey != "":
@@ -35,12 +34,7 @@ func (s *Settings) checkTLS() error {
 	case s.TLSCert == "" && s.Browser != "" && !tlsfiles.OnLoopback(s.Browser):
 		return s.invalidSetting("browser", s.Browser, "other machines can connect, and tickets would be sent unencrypted; set --tls-cert and --tls-key, or use --insecure behind a proxy with TLS")
 	}
-	exposed := s.checkExposed()
-	if err := s.enforceUnlessUpgraded(tlsCheckName, exposed); err != nil {
-		return err
-	}
-	s.Insecure = exposed != nil // if the node starts in spite of the error, treat it like a node with --insecure
-	return nil
+	return s.checkExposed()
 }
 
 // checkExposed returns an error if other machines can reach --grpc or --http without TLS.
@@ -56,22 +50,18 @@ func (s *Settings) checkExposed() error {
 	return nil
 }
 
-// rejectClientFlags returns an error if a node is started with a flag for client commands, such as --tls-ca. Release
-// 0.0.1 ignored --addr, --token and --timeout, so rejectClientFlags only adds a warning for these.
-func (s *Settings) rejectClientFlags(cmd *cobra.Command) (err error) {
+// rejectClientFlags returns an error if a node is started with a flag for client commands, such as --tls-ca. The error
+// omits the value, which can be a token.
+func rejectClientFlags(cmd *cobra.Command) (err error) {
 	cmd.InheritedFlags().VisitAll(func(f *pflag.Flag) {
 		if !f.Changed || f.Name == "output" || err != nil {
-			return
-		}
-		if slices.Contains([]string{"addr", "token", "timeout"}, f.Name) {
-			s.Warnings = append(s.Warnings, "--"+f.Name+" is ignored, because it is for client commands, not for a node")
 			return
 		}
 		next := "remove it"
 		if f.Name == "tls-ca" {
 			next = "for the CA of client certificates, use --tls-client-ca"
 		}
-		err = clusterapi.Mark(fmt.Errorf("--%s is %q: this flag is for client commands, not for a node; %s", f.Name, f.Value, next), ErrSettings)
+		err = clusterapi.Mark(fmt.Errorf("--%s is for client commands, not for a node; %s", f.Name, next), ErrSettings)
 	})
 	return err
 }

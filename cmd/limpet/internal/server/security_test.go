@@ -7,12 +7,11 @@ import (
 	"testing"
 )
 
-// Release 0.0.1 accepted some settings that are now invalid. After an upgrade, nodes must still start with these
-// settings.
-func TestUpgradedNodeStartsWithOldSettings(t *testing.T) {
+// A data directory that a node has used before must not weaken any check.
+func TestUnsafeSettingsAreRefusedForAUsedDirectory(t *testing.T) {
 	for _, c := range []struct {
 		name, file string
-		warning    string
+		want       string
 	}{
 		{"callers without TLS", "cluster-key: " + testClusterKey, `--grpc is "0.0.0.0:7077"`},
 		{"no cluster key", "dev: true\ninsecure: true", `--peer is "0.0.0.0:7078"`},
@@ -21,74 +20,21 @@ func TestUpgradedNodeStartsWithOldSettings(t *testing.T) {
 		{"a negative time", "insecure: true\ncluster-key: " + testClusterKey + "\nsoft-patience: -1s", "soft-patience"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			start := func(dir, more string) (*Settings, error) {
-				t.Helper()
-				s, err := loadSettings(t, nil, "advertise-peer: 10.0.0.1:7078\nadvertise-gossip: 10.0.0.1:7946\ndata-dir: "+dir+"\n"+c.file+more+"\n", nil)
-				if err == nil {
-					err = s.check()
-				}
-				if err == nil {
-					_, err = s.clusterConfig()
-				}
-				return s, err
-			}
-			fresh := t.TempDir()
-			if _, err := start(fresh, ""); err == nil || !strings.Contains(err.Error(), c.warning) {
-				t.Errorf("a new node: got the error %v, want %q", err, c.warning)
-			}
-
-			served := t.TempDir()
-			if err := os.WriteFile(filepath.Join(served, "admin.token"), []byte("x\n"), 0o600); err != nil {
+			dir := t.TempDir()
+			if err := os.WriteFile(filepath.Join(dir, "admin.token"), []byte("x\n"), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			s, err := start(served, "")
-			if err != nil || !strings.Contains(strings.Join(s.securityWarnings(), "\n"), c.warning) {
-				t.Fatalf("a node that served before: got the error %v and the warnings %q, want only the warning %q", err, s.securityWarnings(), c.warning)
+			s, err := loadSettings(t, nil, "advertise-peer: 10.0.0.1:7078\nadvertise-gossip: 10.0.0.1:7946\ndata-dir: "+dir+"\n"+c.file+"\n", nil)
+			if err == nil {
+				err = s.check()
 			}
-			if err := s.writePassedChecks(); err != nil {
-				t.Fatal(err)
+			if err == nil {
+				_, err = s.clusterConfig()
 			}
-			if _, err := start(served, ""); err != nil {
-				t.Errorf("the same node does not start a second time: %v", err)
+			if err == nil || !strings.Contains(err.Error(), c.want) {
+				t.Errorf("got the error %v, want %q", err, c.want)
 			}
 		})
-	}
-}
-
-func TestPassedSettingsChecksStayEnforced(t *testing.T) {
-	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "admin.token"), []byte("x\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	start := func(args ...string) (*Settings, error) {
-		t.Helper()
-		s, err := loadSettings(t, append(args, "--data-dir", dir, "--cluster-key", testClusterKey), "", nil)
-		if err == nil {
-			err = s.check()
-		}
-		return s, err
-	}
-	for _, c := range []struct {
-		name string
-		args []string
-		good bool
-	}{
-		{"without TLS as ever", nil, true},
-		{"with --insecure", []string{"--insecure"}, true},
-		{"without TLS again", nil, true},
-		{"with TLS", []string{"--tls-cert", "a.crt", "--tls-key", "a.key"}, true},
-		{"without TLS after it had TLS", nil, false},
-		{"with --insecure after it had TLS", []string{"--insecure"}, true},
-	} {
-		s, err := start(c.args...)
-		if (err == nil) != c.good {
-			t.Fatalf("%s: %v", c.name, err)
-		}
-		if err == nil {
-			if err := s.writePassedChecks(); err != nil {
-				t.Fatal(err)
-			}
-		}
 	}
 }
 

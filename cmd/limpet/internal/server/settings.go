@@ -98,9 +98,8 @@ type Settings struct {
 	portDomain       weborigin.PortDomain // parsed PortDomain
 	advertiseBrowser string               // host:port for the default of BrowserURL
 
-	configuredDataDir string   // data-dir as configured; DataDir can be a subdirectory of it, see [logstore.Home]
-	mistakes          int      // number of the warnings for which `limpet config validate` fails
-	passedChecks      []string // checks that these settings pass and that release 0.0.1 did not have; see enforceUnlessUpgraded
+	configuredDataDir string // data-dir as configured; DataDir can be a subdirectory of it, see [logstore.Home]
+	mistakes          int    // number of the warnings for which `limpet config validate` fails
 }
 
 // DefaultSettings returns the settings of a node before any flag, variable or file is read.
@@ -304,7 +303,7 @@ func (s *Settings) Format(withDefaults bool) []byte {
 
 // Read loads the settings of a command from its flags, the environment and the settings file.
 func (s *Settings) Read(cmd *cobra.Command, file string) error {
-	if err := s.rejectClientFlags(cmd); err != nil {
+	if err := rejectClientFlags(cmd); err != nil {
 		return err
 	}
 	s.checkVariableNames(os.Environ())

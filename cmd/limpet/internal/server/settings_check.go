@@ -88,13 +88,8 @@ func (s *Settings) checkAddresses() error {
 			return s.invalidSetting(a.name, listen, "must be host:port")
 		}
 		number, err := net.DefaultResolver.LookupPort(context.Background(), "tcp", port)
-		if err != nil {
+		if err != nil || port == "" {
 			return s.invalidSetting(a.name, listen, wantPort)
-		}
-		if port == "" {
-			if err := s.enforceUnlessUpgraded(a.name, s.invalidSetting(a.name, listen, wantPort)); err != nil {
-				return err
-			}
 		}
 		for _, other := range taken[number] {
 			if number > 0 && (listensOn(host, other.host) || listensOn(other.host, host)) {
@@ -104,9 +99,7 @@ func (s *Settings) checkAddresses() error {
 		taken[number] = append(taken[number], place{a.name, host})
 		if *a.advertise != "" {
 			if _, _, err := net.SplitHostPort(*a.advertise); err != nil && a.name != "http" { // --advertise-http needs no port, because it becomes part of a URL
-				if err := s.enforceUnlessUpgraded("advertise-"+a.name, s.invalidSetting("advertise-"+a.name, *a.advertise, "must be host:port")); err != nil {
-					return err
-				}
+				return s.invalidSetting("advertise-"+a.name, *a.advertise, "must be host:port")
 			}
 			continue
 		}
@@ -190,17 +183,10 @@ func (s *Settings) checkOtherSettings() error {
 		return s.invalidSetting("backup-keep", s.BackupKeep, "must be 1 or more")
 	case s.RaftTimeout < leastTimeout:
 		return s.invalidSetting("raft-timeout", s.RaftTimeout, "must be 50ms or more")
-	}
-	for _, d := range []struct {
-		name string
-		got  *time.Duration
-	}{{"soft-patience", &s.SoftPatience}, {"delivery-timeout", &s.DeliveryTimeout}} {
-		if *d.got >= 0 {
-			continue
-		}
-		if err := s.enforceUnlessUpgraded(d.name, s.invalidSetting(d.name, *d.got, "must be 1ms or more, or 0 for the default")); err != nil {
-			return err
-		}
+	case s.SoftPatience < 0:
+		return s.invalidSetting("soft-patience", s.SoftPatience, "must be 1ms or more, or 0 for the default")
+	case s.DeliveryTimeout < 0:
+		return s.invalidSetting("delivery-timeout", s.DeliveryTimeout, "must be 1ms or more, or 0 for the default")
 	}
 	return nil
 }
@@ -222,7 +208,7 @@ func (s *Settings) clusterConfig() (cluster.Config, error) {
 	if err != nil {
 		return cfg, err
 	}
-	if err := s.enforceUnlessUpgraded(clusterKeyCheckName, s.requireClusterKey(len(key) == 0)); err != nil {
+	if err := s.requireClusterKey(len(key) == 0); err != nil {
 		return cfg, err
 	}
 	cfg.Name, cfg.DataDir, cfg.ClusterKey, cfg.Dev = s.Name, s.DataDir, key, s.Dev

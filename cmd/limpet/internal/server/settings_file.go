@@ -22,8 +22,7 @@ import (
 // loadSettingsFile passes each setting in file to set, with its line in the file. It skips settings that a flag or an
 // environment variable has set. The parameter known contains the names of all settings.
 //
-// Release 0.0.1 accepted some content that is probably a mistake. loadSettingsFile does not reject this content,
-// because an upgrade must not keep a node from starting. It calls warn, and uses the value that the release used.
+// It returns an error rather than ignore a part of the file. It calls warn if the file or a value is empty.
 func loadSettingsFile(f *pflag.FlagSet, known map[string]bool, file string, set func(name, value, origin string), warn func(text string)) error {
 	raw, err := textfile.Bytes(file)
 	if err != nil {
@@ -47,9 +46,10 @@ func loadSettingsFile(f *pflag.FlagSet, known map[string]bool, file string, set 
 		err = in.Decode(&second)
 	}
 	if err == nil {
-		warn(fmt.Sprintf("%s:%d: a second document begins here and is ignored; remove the line `---`", file, second.Line))
-	} else if !errors.Is(err, io.EOF) {
-		warn(fmt.Sprintf("settings file %s: what follows the first document is ignored: %v", file, err))
+		return fmt.Errorf("%s:%d: a second document begins here; remove the line `---`", file, second.Line)
+	}
+	if !errors.Is(err, io.EOF) {
+		return fmt.Errorf("settings file %s: %w", file, err)
 	}
 	top := resolveYAMLAlias(doc.Content[0])
 	switch {
@@ -73,15 +73,19 @@ func loadSettingsFile(f *pflag.FlagSet, known map[string]bool, file string, set 
 			continue
 		}
 		if line := given[name]; line > 0 {
-			warn(fmt.Sprintf("%s: setting %s is ignored, because line %d has set it; remove one of the two", at, name, line))
+			errs = append(errs, fmt.Errorf("%s: setting %s is also in line %d; remove one of the two", at, name, line))
 			continue
 		}
 		given[name] = top.Content[i].Line
 		if alreadySet[name] {
 			continue
 		}
-		value, has := settingValue(f.Lookup(name), resolveYAMLAlias(top.Content[i+1]), func(text string) { warn(fmt.Sprintf("%s: setting %s %s", at, name, text)) })
-		if has {
+		node := resolveYAMLAlias(top.Content[i+1])
+		if node.Tag == "!!null" {
+			warn(fmt.Sprintf("%s: setting %s has no value, so its default applies; write a value, or remove the line", at, name))
+		} else if value, err := settingValue(f.Lookup(name), node); err != nil {
+			errs = append(errs, fmt.Errorf("%s: setting %s %w", at, name, err))
+		} else {
 			set(name, value, at)
 		}
 	}
@@ -132,33 +136,27 @@ func parseSettingName(key *yaml.Node, known map[string]bool) (string, error) {
 	return "", fmt.Errorf("unknown setting %q%s; to list all settings, use `limpet server --help`", key.Value, near)
 }
 
-// settingValue returns a value in the form that its flag parses. If the value is missing, as in `name:`, it returns
-// false for has, and the default applies.
-func settingValue(fl *pflag.Flag, n *yaml.Node, warn func(text string)) (value string, has bool) {
-	list := strings.HasSuffix(fl.Value.Type(), "Slice")
+// settingValue returns a value in the form that its flag parses. Its errors continue a sentence about the setting.
+func settingValue(fl *pflag.Flag, n *yaml.Node) (string, error) {
+	isList := strings.HasSuffix(fl.Value.Type(), "Slice")
 	switch {
-	case n.Tag == "!!null":
-		warn("has no value, so its default applies; write a value, or remove the line")
-		return "", false
 	case n.Kind == yaml.MappingNode:
-		warn("has no value; the `name: value` pairs in it are ignored; remove their indentation, or put the value in quotes")
-		return "", true
+		return "", errors.New("has `name: value` pairs instead of a value; remove their indentation, or put the value in quotes")
 	case n.Kind == yaml.ScalarNode:
 		text := strings.TrimSpace(n.Value) // a YAML text in several lines ends with a line break
-		if list && strings.Contains(text, "\n") {
-			warn("has several lines, and only the first is used: write a list, as in [a:1, b:2]")
+		if isList && strings.Contains(text, "\n") {
+			return "", errors.New("has several lines; write a list, as in [a:1, b:2]")
 		}
-		return text, true
-	case !list:
-		warn("is a list: its elements are joined with commas")
+		return text, nil
+	case !isList:
+		return "", errors.New("is a list, but must be one value; put it in quotes if it has brackets or commas")
 	}
 	var texts []string
-	for _, item := range n.Content {
+	for i, item := range n.Content {
 		if item = resolveYAMLAlias(item); item.Kind != yaml.ScalarNode || item.Tag == "!!null" {
-			warn("contains an element that is not text; the element is ignored")
-			continue
+			return "", fmt.Errorf("must be a list of texts, but element %d is no text", i+1)
 		}
 		texts = append(texts, strings.TrimSpace(item.Value))
 	}
-	return strings.Join(texts, ","), true
+	return strings.Join(texts, ","), nil
 }

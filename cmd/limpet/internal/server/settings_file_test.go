@@ -13,7 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
-// A node must not ignore a part of the settings file without a warning.
+// A node must not ignore a part of the settings file.
 func TestSettingsFileFormats(t *testing.T) {
 	checkWording := testkit.RecordedWording(t)
 	right := func(name string, lease time.Duration, join string) func(*Settings) bool {
@@ -34,10 +34,21 @@ func TestSettingsFileFormats(t *testing.T) {
 		{"a value left out", "name: n\nlease-ttl:\njoin: ~\n", right("n", 15*time.Second, ""), ""},
 		{"numbers of all forms", "name: n\nmax-message: 0x100000\nmemory-runs: 1_000\n", func(s *Settings) bool { return s.MaxMessage == 1<<20 && s.MemoryRuns == 1000 }, ""},
 		{"units", "name: n\nlease-ttl: 1d\nmax-live-bytes: 4GiB\n", func(s *Settings) bool { return s.LeaseTTL == 24*time.Hour && s.MaxLiveBytes == 4<<30 }, ""},
+		{"two cluster keys", "cluster-key: |\n  a\n  b\n", func(s *Settings) bool { return s.ClusterKey == "a\nb" }, ""},
+		{"quotes in a list", "name: n\njoin: '\"a:1\",b:2'\n", right("n", 15*time.Second, "a:1 b:2"), ""},
+		{"an empty last document", "name: n\n---\n", right("n", 15*time.Second, ""), ""},
 		{"an empty file", "", func(s *Settings) bool { return s.LeaseTTL == 15*time.Second }, ""},
 		{"comments alone", "# nothing\n", func(s *Settings) bool { return s.LeaseTTL == 15*time.Second }, ""},
 		{"null alone", "null\n", func(s *Settings) bool { return s.LeaseTTL == 15*time.Second }, ""},
 
+		{"a setting twice", "name: a\nlease-ttl: 3s\nname: b\n", nil, "limpet.yaml:3:"},
+		{"a setting with a hyphen and an underscore", "lease-ttl: 3s\nlease_ttl: 4s\n", nil, "limpet.yaml:2:"},
+		{"a second document", "name: a\n---\nname: b\n", nil, "limpet.yaml:2:"},
+		{"something else after the first document", "name: a\n---\nb: *nothing\n", nil, "limpet.yaml"},
+		{"a list for one value", "broadcast-address: ['ipv4:a:1', 'b:1']\n", nil, "limpet.yaml:1:"},
+		{"settings below a setting", "server-url:\n  name: x\n", nil, "limpet.yaml:1:"},
+		{"a list in a list", "join: [[a:1]]\n", nil, "limpet.yaml:1:"},
+		{"lines for a list", "join: |\n  a:1\n  b:2\n", nil, "limpet.yaml:1:"},
 		{"a key as in Go", "name: a\nleaseTTL: 3s\n", nil, "limpet.yaml:2:"},
 		{"a merge", "name: a\n<<: {lease-ttl: 3s}\n", nil, "limpet.yaml:2:"},
 		{"a length of time without a unit", "lease-ttl: 15\n", nil, `limpet.yaml:1: setting lease-ttl is "15"`},
@@ -62,41 +73,6 @@ func TestSettingsFileFormats(t *testing.T) {
 			}
 			if c.fault != "" && (err == nil || !strings.Contains(err.Error(), c.fault)) {
 				t.Errorf("got the error %v, want %q", err, c.fault)
-			}
-		})
-	}
-}
-
-// Release 0.0.1 accepted these files, so nodes must still start with them after an upgrade.
-func TestSettingsFilesOfEarlierReleasesAreRead(t *testing.T) {
-	checkWording := testkit.RecordedWording(t)
-	const two = "MDEyMzQ1Njc4OWFiY2RlZg==\nZmVkY2JhOTg3NjU0MzIxMA=="
-	for _, c := range []struct{ name, file, setting, want, warning string }{
-		{"a setting twice", "name: a\nlease-ttl: 3s\nname: b\n", "name", "a", "limpet.yaml:3:"},
-		{"a setting with a hyphen and an underscore", "lease-ttl: 3s\nlease_ttl: 4s\n", "lease-ttl", "3s", "limpet.yaml:2:"},
-		{"a second document", "name: a\n---\nname: b\n", "name", "a", "limpet.yaml:2:"},
-		{"something else after the first document", "name: a\n---\nb: *nothing\n", "name", "a", "limpet.yaml"},
-		{"a list for one value", "broadcast-address: ['ipv4:a:1', 'b:1']\n", "broadcast-address", "ipv4:a:1,b:1", "limpet.yaml:1:"},
-		{"a list with one number", "bootstrap-expect: [3]\n", "bootstrap-expect", "3", "bootstrap-expect"},
-		{"settings below a setting", "server-url:\n  name: x\n", "server-url", "", "limpet.yaml:1:"},
-		{"a list in a list", "join: [[a:1]]\n", "join", "[]", "join"},
-		{"lines for a list", "join: |\n  a:1\n  b:2\n", "join", "[a:1]", "join"},
-		{"two cluster keys", "cluster-key: |\n  " + strings.ReplaceAll(two, "\n", "\n  ") + "\n", "cluster-key", two, ""},
-		{"quotes in a list", "join: '\"a:1\",b:2'\n", "join", "[a:1,b:2]", ""},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			s, err := loadSettings(t, nil, c.file, nil)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if len(s.Warnings) > 0 {
-				checkWording(c.name, strings.Join(s.Warnings, "\n"))
-			}
-			if got := s.flags.Lookup(c.setting).Value.String(); got != c.want {
-				t.Errorf("%s is %q, want %q", c.setting, got, c.want)
-			}
-			if got := strings.Join(s.Warnings, "\n"); !strings.Contains(got, c.warning) || (c.warning == "" && got != "") {
-				t.Errorf("got the warnings %q, want %q", got, c.warning)
 			}
 		})
 	}

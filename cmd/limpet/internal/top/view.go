@@ -228,7 +228,7 @@ func (m Model) matchingRows() (l listContent) {
 	case Workers:
 		l.header = m.header("NAME LEASE MODE NODE SLOTS RUNNING PINS", "SDK LABELS")
 		for _, w := range m.cluster.Workers {
-			add(w.GetId(), m.shortenName(w.GetName()), output.WorkerStatus(w), output.WorkerMode(w), orDash(w.GetNode()), slotBar(w, m.width), fmt.Sprint(w.GetRunning()), fmt.Sprint(w.GetPins()), orDash(w.GetSdk()), orDash(strings.Join(w.GetLabels(), ",")))
+			add(w.GetId(), m.shortenName(w.GetName()), w.GetStatus(), output.WorkerMode(w), orDash(w.GetNode()), slotBar(w, m.width), fmt.Sprint(w.GetRunning()), fmt.Sprint(w.GetPins()), orDash(w.GetSdk()), orDash(strings.Join(w.GetLabels(), ",")))
 		}
 	case Runs:
 		l.header = m.header("RUN WORKFLOW STATUS STICKY WORKER AGE ?KEY", "?WAITING-FOR TASKS")

@@ -23,7 +23,7 @@ The chart checks this before an upgrade. The admission policy below also covers 
 {{- fail (printf "replicas is %d, but the cluster has %d nodes, and the pod %s doesn't exist. Start all pods first; %s. If the node has left the cluster, add --set upgradeGuard=none" $replicas $nodes $podName $steps) }}
 {{- end }}
 {{- else if or (include "limpet.isReady" $pod) (ne (dig "metadata" "annotations" "limpet.dev/left" "" $pod) "true") }}
-{{- $leave := printf "kubectl --namespace %s exec %s -- limpet cluster leave --addr 127.0.0.1:7077 --token-file /var/lib/limpet/admin.token%s" $namespace $podName (include "limpet.tlsFlags" $) }}
+{{- $leave := printf "kubectl --namespace %s exec %s -- limpet cluster leave --yes --addr 127.0.0.1:7077 --token-file /var/lib/limpet/admin.token%s" $namespace $podName (include "limpet.tlsFlags" $) }}
 {{- $annotate := printf "kubectl --namespace %s annotate pod %s limpet.dev/left=true" $namespace $podName }}
 {{- fail (printf "replicas is %d, but the cluster has %d nodes, and %s has not left it; %s. Set replicas to %d, or run these commands and wait until the pod is not ready:\n  %s\n  %s" $replicas $nodes $podName $steps $nodes $leave $annotate) }}
 {{- end }}

@@ -189,7 +189,7 @@ export interface NodeInfo {
   healthy: boolean;
   /** Health of the node in words: why it is not healthy, or when it can vote. Empty if the cluster has no leader. */
   health: string;
-  /** State of the node's files. Releases up to 0.2.0 leave it unset. */
+  /** State of the node's files. */
   storage?: NodeStorage | undefined;
 }
 
@@ -990,8 +990,6 @@ export interface ReplayRunRequest {
 
 export interface ReplayRunResponse {
   taskRuns: string[];
-  /** Always empty. Releases up to 0.0.3 start a new run for a run in the history, and return its ID. */
-  newRun: string;
 }
 
 export interface ListStepsRequest {
@@ -1227,7 +1225,7 @@ export interface ListStickyKeysResponse {
    * to read each of them from the disk in order to sort them.
    */
   lacksParkedKeys: boolean;
-  /** True if the node has applied by_last_use. Earlier releases ignore that field. */
+  /** True if the node has applied by_last_use. */
   isByLastUse: boolean;
   /** For by_last_use: true if the list lacks the keys with the state "stored", because the caller's role can't read stored state. */
   hidesStoredKeys: boolean;
@@ -2047,7 +2045,6 @@ export interface RestoreSnapshotResponse {
   pins: string;
   workers: string;
   seq: string;
-  /** Nodes of release 0.2.0 and earlier leave it at 0. */
   storedKeys: string;
 }
 

@@ -43,7 +43,7 @@ export interface GetNodesResponse {
   leaseTtlMs: string;
   /** The size limit for inputs, outputs and chunks at this node, in bytes. */
   maxMessage: string;
-  /** True if the output of a method may have the member "hints". Nodes of release 0.1.0 would show it to HTTP callers. */
+  /** True if the output of a method may have the member "hints". */
   acceptsHints: boolean;
   /** Level of the rules that all nodes follow. It is 0 if the node doesn't support level 11. */
   level: number;
@@ -675,7 +675,7 @@ export interface ListStatesRequest {
   limit: number;
   /** True to include the fields, and the arguments of timers. */
   withValues: boolean;
-  /** Only keys with a timer that has failed. Nodes before 0.3.0 ignore it. */
+  /** Only keys with a timer that has failed. */
   onlyFailing: boolean;
   /** True to include the first items of the stored lists, up to 256 KiB for each key. */
   withItems: boolean;

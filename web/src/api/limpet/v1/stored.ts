@@ -26,10 +26,7 @@ export interface ClassOptions {
 /** WorkerClasses is the value of the header limpet-classes-bin. */
 export interface WorkerClasses {
   classes: WorkerClass[];
-  /**
-   * The names of the classes whose calls are not recorded. Nodes of release 0.2.0 ignore this field, but they would refuse
-   * WorkerClass.unrecorded.
-   */
+  /** The names of the classes whose calls are not recorded. */
   unrecorded: string[];
   /** The ID of the worker's disk: up to 64 lower-case letters, digits and hyphens. A class with a folder needs it. Since level 10. */
   disk: string;
@@ -172,7 +169,7 @@ export const FieldChange_Operation = {
   /** APPEND - Adds the items of the list in value to the end of the list in the field. */
   APPEND: "APPEND",
   REMOVE: "REMOVE",
-  /** APPEND_ITEMS - Adds items to the end of a stored list. Nodes before 0.3.0 refuse the operations for stored lists, so no item is lost. */
+  /** APPEND_ITEMS - Adds items to the end of a stored list. */
   APPEND_ITEMS: "APPEND_ITEMS",
   /** REPLACE_ITEMS - Like APPEND_ITEMS, but clears the list first. */
   REPLACE_ITEMS: "REPLACE_ITEMS",

@@ -3,6 +3,7 @@ package main
 import (
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"go/ast"
 	"go/parser"
@@ -31,180 +32,104 @@ import (
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
-// The tests in this file compare the program with records of earlier releases. A record lists what a release offered to
-// its users, such as its commands and flags. The directory testdata/released contains a directory for each release,
-// with a file for each record. The files of a release can leave out lines that a later release has too. Never rewrite them:
-// removing a line means that the program breaks for people who use that release.
+// The tests in this file compare the program with the records of its interfaces in testdata/interfaces. So a change that
+// breaks users' programs is visible in the diff of a record. The records variables.txt, requests.txt and settings.txt are
+// examples of use, and are written by hand. The flag below writes the others.
 
-// readReleased returns the lines of a record, such as commands.txt, for each release that has this record.
-func readReleased(t *testing.T, file string) map[string][]string {
+var rewriteInterfaces = flag.Bool("rewrite-interfaces", false, "write the records of the interfaces in testdata/interfaces")
+
+// recordDir is absolute, because some tests change the current directory.
+var recordDir, _ = filepath.Abs("testdata/interfaces")
+
+func readRecord(t *testing.T, file string) []string {
 	t.Helper()
-	found, err := filepath.Glob(filepath.Join("testdata/released", "*", file))
-	if err != nil || len(found) == 0 {
-		t.Fatalf("no record %s: %v", file, err)
+	raw, err := os.ReadFile(filepath.Join(recordDir, file))
+	if err != nil {
+		t.Fatal(err)
 	}
-	out := map[string][]string{}
-	for _, path := range found {
-		raw, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		out[filepath.Base(filepath.Dir(path))] = strings.Split(strings.TrimSpace(string(raw)), "\n")
-	}
-	return out
+	return strings.Split(strings.TrimSuffix(string(raw), "\n"), "\n")
 }
 
-// sampleValues returns, for each type of flag, values that flags of this type accepted in earlier releases.
-func sampleValues() map[string][]string {
-	return map[string][]string{
-		"bool": {"true", "false", "1", "F"}, "duration": {"0s", "1h2m3.5s", "150ms", "-1s"}, "string": {"", "a b", "ü"},
-		"int": {"0", "12", "-3", "0x10"}, "int32": {"0", "12", "-3"}, "int64": {"0", "4294967297", "-3"}, "uint64": {"0", "4294967297"},
-		"float64": {"0", "2.5", "1e3"}, "intSlice": {"1", "1,2,3"}, "stringSlice": {"", "a", "a,b"},
-		"stringArray": {"", "a", "a,b"}, "age": {"0s", "90s", "168h"},
-		"time": {"24h", "7d", "yesterday", "saturday", "2026-12-26", "2026-12-26 14:00"},
+// requireRecordedLines fails the test for each line of a record that now lacks, and returns the lines that are only in now.
+func requireRecordedLines(t *testing.T, file string, now []string) (added []string) {
+	t.Helper()
+	now = slices.Compact(slices.Sorted(slices.Values(now)))
+	if *rewriteInterfaces {
+		if err := os.WriteFile(filepath.Join(recordDir, file), []byte(strings.Join(now, "\n")+"\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	recorded := readRecord(t, file)
+	for _, line := range recorded {
+		if _, found := slices.BinarySearch(now, line); !found {
+			t.Errorf("%s: %q is gone or has changed. If that breaks programs, users must gain from it, and the changelog needs an upgrade step. "+
+				"Then use -rewrite-interfaces", file, line)
+		}
+	}
+	return slices.DeleteFunc(now, func(line string) bool {
+		_, found := slices.BinarySearch(recorded, line)
+		return found
+	})
+}
+
+// compareRecord fails the test unless a record has exactly the lines now.
+func compareRecord(t *testing.T, file string, now []string) {
+	t.Helper()
+	for _, line := range requireRecordedLines(t, file, now) {
+		t.Errorf("%s: %q is new; to record it, use -rewrite-interfaces", file, line)
 	}
 }
 
 // Each line of commands.txt is `COMMAND` or `COMMAND --FLAG SHORTHAND TYPE DEFAULT`.
-func TestCommandsAndFlagsOfEarlierReleasesAreAccepted(t *testing.T) {
+func TestInterfaceOfCommands(t *testing.T) {
 	t.Setenv("TMPDIR", "/tmp") // the default of `limpet lab run --dir` depends on it
-	newCommands := func() *cobra.Command {
-		root := newRoot(stdio{strings.NewReader(""), &strings.Builder{}, &strings.Builder{}})
-		root.InitDefaultHelpCmd()
-		root.InitDefaultCompletionCmd()
-		return root
-	}
-	records := readReleased(t, "commands.txt")
-	records["this build"] = describeCommands(newCommands()) // so each new type of flag gets its samples before the release
-	writeRecord(t, "commands.txt", records["this build"])
-	tried := map[string]bool{} // most lines are in all records
-	for release, lines := range records {
-		lines = slices.DeleteFunc(lines, func(line string) bool { return tried[line] })
-		var root *cobra.Command
-		for i, line := range lines {
-			tried[line] = true
-			name, flag, hasFlag := strings.Cut(line, " --")
-			if i == 0 || !strings.HasPrefix(lines[i-1], name+" --") { // each command gets new flags, because the test changes them
-				root = newCommands()
-			}
-			cmd, rest, err := root.Find(strings.Fields(name)[1:])
-			if err != nil || len(rest) > 0 {
-				t.Errorf("%s had the command `%s`, which is gone", release, name)
-			} else if hasFlag {
-				if flag == `limit "" int32 "1000"` && (name == "limpet run cancel" || name == "limpet run replay") {
-					flag = `limit "" int32 "0"` // the new default is intended: the old one omitted runs without a warning
-				}
-				if err := acceptsFlag(cmd, flag); err != nil {
-					t.Errorf("%s had %q: %v", release, line, err)
-				}
-			}
+	root := newRoot(stdio{strings.NewReader(""), &strings.Builder{}, &strings.Builder{}})
+	root.InitDefaultHelpCmd()
+	root.InitDefaultCompletionCmd()
+	compareRecord(t, "commands.txt", describeCommands(root))
+}
+
+// describeCommands returns the lines of commands.txt for a command and its subcommands.
+func describeCommands(cmd *cobra.Command) []string {
+	lines := []string{cmd.CommandPath()}
+	cmd.InitDefaultHelpFlag()
+	cmd.InitDefaultVersionFlag()
+	host, _ := os.Hostname()
+	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
+		value := f.Value.String()
+		if f.Name == "name" && value != "" && strings.HasPrefix(strings.ToLower(host), strings.ToLower(value)) {
+			value = "(this host)"
 		}
+		lines = append(lines, fmt.Sprintf("%s --%s %q %s %q", cmd.CommandPath(), f.Name, f.Shorthand, f.Value.Type(), value))
+	})
+	for _, sub := range cmd.Commands() {
+		lines = append(lines, describeCommands(sub)...)
 	}
+	return lines
 }
 
 // Each line of variables.txt is `NAME=VALUE`: a variable that commands read, with a value that keeps them from connecting.
 // So a command that succeeds has ignored the variable.
-func TestVariablesOfCommandsOfEarlierReleasesAreRead(t *testing.T) {
-	records := readReleased(t, "variables.txt")
+func TestInterfaceOfVariables(t *testing.T) {
 	hideClusters(t)
 	t.Setenv("HATCHET_CLIENT_TOKEN", "x")
 	t.Setenv("HATCHET_CLIENT_HOST_PORT", (&fakeNode{value: uniqueValue}).start(t))
 	runSuccessfully(t, "worker", "list")
-	for release, lines := range records {
-		for _, line := range lines {
-			name, value, _ := strings.Cut(line, "=")
-			t.Run(release+"/"+name, func(t *testing.T) {
-				t.Setenv(name, value)
-				if code, _, _ := runCLI(t, "worker", "list"); code == exitOK {
-					t.Errorf("%s read the variable %s, which is ignored", release, name)
-				}
-			})
-		}
-	}
-}
-
-func acceptsFlag(cmd *cobra.Command, line string) error {
-	var name, shorthand, kind, value string
-	if _, err := fmt.Sscanf(line, "%s %q %s %q", &name, &shorthand, &kind, &value); err != nil {
-		return fmt.Errorf("read the record: %w", err)
-	}
-	cmd.InitDefaultHelpFlag()
-	cmd.InitDefaultVersionFlag()
-	f := cmd.Flags().Lookup(name)
-	if f == nil {
-		f = cmd.InheritedFlags().Lookup(name)
-	}
-	switch {
-	case f == nil:
-		return fmt.Errorf("--%s is gone", name)
-	case f.Shorthand != shorthand:
-		return fmt.Errorf("-%s is -%s now", shorthand, f.Shorthand)
-	case kind == "bool" && f.NoOptDefVal != "true":
-		return fmt.Errorf("--%s needs a value now", name)
-	}
-	return checkFlagValues(f, kind, value)
-}
-
-// checkFlagValues sets a flag to values that its former type accepted, and last to its former default.
-func checkFlagValues(f *pflag.Flag, kind, value string) error {
-	samples := sampleValues()[kind]
-	if samples == nil {
-		return fmt.Errorf("no samples for the type %s", kind)
-	}
-	now := f.Value.String()
-	for _, sample := range samples {
-		if err := f.Value.Set(sample); err != nil {
-			return fmt.Errorf("--%s does not take %q: %w", f.Name, sample, err)
-		}
-	}
-	if value == "(this host)" {
-		return nil
-	}
-	list, isList := f.Value.(pflag.SliceValue)
-	if isList {
-		if err := list.Replace(nil); err != nil {
-			return err
-		}
-		value = strings.Trim(value, "[]")
-	}
-	if isList && value == "" {
-		return checkDefault(f, now)
-	}
-	if err := f.Value.Set(value); err != nil {
-		return fmt.Errorf("--%s does not take its former default %q: %w", f.Name, value, err)
-	}
-	return checkDefault(f, now)
-}
-
-func checkDefault(f *pflag.Flag, now string) error {
-	if f.Name == "max-live-bytes" && now == "0" {
-		return nil // 0 lets the cluster choose a limit by the memory of the smallest node
-	}
-	if before := f.Value.String(); before != now {
-		return fmt.Errorf("the default of --%s was %s and is %s", f.Name, before, now)
-	}
-	return nil
-}
-
-// requireRecordedLines fails the test for each line in the records of earlier releases that the list now lacks. This
-// list describes the present program in the format of the records.
-func requireRecordedLines(t *testing.T, file string, now []string) {
-	t.Helper()
-	writeRecord(t, file, slices.Sorted(slices.Values(now)))
-	for release, lines := range readReleased(t, file) {
-		for _, line := range lines {
-			if !slices.Contains(now, line) {
-				t.Errorf("release %s had %q, which is gone or has changed", release, line)
+	for _, line := range readRecord(t, "variables.txt") {
+		name, value, _ := strings.Cut(line, "=")
+		t.Run(name, func(t *testing.T) {
+			t.Setenv(name, value)
+			if code, _, _ := runCLI(t, "worker", "list"); code == exitOK {
+				t.Errorf("the variable %s is ignored", name)
 			}
-		}
+		})
 	}
 }
 
 // Each line of protobuf.txt is a method, or a field or a value of an enumeration that a method sends or receives.
-// Programs in any language that were built with the earlier contracts depend on their numbers and types, and JSON
-// depends on their names.
-func TestMessagesOfEarlierReleasesAreKept(t *testing.T) {
-	requireRecordedLines(t, "protobuf.txt", messageContracts())
+// Programs in any language depend on their numbers and types, and JSON depends on their names.
+func TestInterfaceOfMessages(t *testing.T) {
+	compareRecord(t, "protobuf.txt", messageContracts())
 }
 
 func messageContracts() []string {
@@ -251,69 +176,16 @@ func addMessage(m protoreflect.MessageDescriptor, lines map[string]bool) {
 	}
 }
 
-// Each line of go.txt is an exported declaration of a Go package, or a method or field of one. Worker programs that
-// were written for an earlier release must compile. Generated code follows from the messages, which have a test of
-// their own.
-func TestGoProgramsOfEarlierReleasesCompile(t *testing.T) {
-	methodOfPrivate := regexp.MustCompile(`: func \((\w+ )?\*?[a-z]\w*\) `) // the records contain methods of private types too, but no other program can name these types
-	private := regexp.MustCompile(`\(\*[a-z]\w*\)$`)
-	normalize := func(line string) string { return withoutParameterNames(private.ReplaceAllString(line, "(*private)")) }
-	now := map[string]bool{}
-	declarations := exportedDeclarations(t, "../..")
-	writeRecord(t, "go.txt", declarations)
-	for _, line := range declarations {
-		now[normalize(line)] = true
-	}
-	// Programs implement these interfaces, so a new method would break them too.
-	implemented := regexp.MustCompile(`^client: (Loader|Saver|Propagator|RollbackHandler)[. ]`)
-	records := readReleased(t, "go.txt")
-	released := slices.Concat(slices.Collect(maps.Values(records))...)
-	for line := range now {
-		if implemented.MatchString(line) && !slices.Contains(released, line) && *recordDir == "" {
-			t.Errorf("%q is new in an interface that programs implement: add another interface instead", line)
-		}
-	}
-	for release, lines := range records {
-		for _, line := range lines {
-			if !methodOfPrivate.MatchString(line) && !now[normalize(line)] {
-				t.Errorf("release %s had %q, which is gone or has changed", release, line)
-			}
-		}
-	}
-}
-
-// withoutParameterNames removes the names of the receiver, the parameters and the results from the declaration of a
-// function, because a caller doesn't depend on them. It returns other lines unchanged.
-func withoutParameterNames(line string) string {
-	pkg, decl, _ := strings.Cut(line, ": ")
-	file, err := parser.ParseFile(token.NewFileSet(), "", "package p; "+decl, 0)
-	if err != nil || len(file.Decls) != 1 {
-		return line
-	}
-	f, ok := file.Decls[0].(*ast.FuncDecl)
-	if !ok {
-		return line
-	}
-	for _, list := range []*ast.FieldList{f.Recv, f.Type.Params, f.Type.Results} {
-		if list == nil {
-			continue
-		}
-		var fields []*ast.Field
-		for _, x := range list.List {
-			for range max(1, len(x.Names)) {
-				fields = append(fields, &ast.Field{Type: x.Type})
-			}
-		}
-		list.List = fields
-	}
-	var out strings.Builder
-	_ = printer.Fprint(&out, token.NewFileSet(), f)
-	return pkg + ": " + out.String()
+// Each line of go.txt is an exported declaration of a Go package, or a method or field of one. Generated code follows from
+// the messages, which have a record of their own. A new method of an interface breaks the programs that implement it.
+func TestInterfaceOfGoPackages(t *testing.T) {
+	methodOfPrivate := regexp.MustCompile(`: func \((\w+ )?\*?[a-z]\w*(\[.*?\])?\) `) // no other program can name these types
+	compareRecord(t, "go.txt", slices.DeleteFunc(exportedDeclarations(t, "../.."), methodOfPrivate.MatchString))
 }
 
 func exportedDeclarations(t *testing.T, root string) (out []string) {
 	t.Helper()
-	for _, dir := range []string{"client", "internal/worker/agent", "client/limpettest", "api", "api/limpet/v1", "api/compat", "api/compat/v1"} {
+	for _, dir := range []string{"client", "client/limpettest", "api", "api/limpet/v1", "api/compat", "api/compat/v1"} {
 		files, err := filepath.Glob(filepath.Join(root, dir, "*.go"))
 		if err != nil || len(files) == 0 {
 			t.Fatal(dir, files, err)
@@ -385,38 +257,32 @@ func exportedLines(set *token.FileSet, d ast.Decl) (out []string) {
 
 // Each line of json.txt is `COMMAND: PATH...`. The paths name the members of the JSON that the command prints with -o
 // json. In a path, [] stands for the elements of a list.
-func TestJSONOfEarlierReleasesKeepsItsMembers(t *testing.T) {
-	records := readReleased(t, "json.txt")
-	hideClusters(t) // changes the current directory
+//
+// The test tries the commands of the record, and those of nodeCommands. To add another command, add a line without paths.
+func TestInterfaceOfJSON(t *testing.T) {
+	commands := map[string]bool{}
+	for _, args := range nodeCommands() {
+		commands[strings.Join(args, " ")] = true
+	}
+	for _, line := range readRecord(t, "json.txt") {
+		command, _, _ := strings.Cut(line, ":")
+		commands[command] = true
+	}
+	hideClusters(t)
 	t.Setenv("LIMPET_TOKEN", "x")
 	at := (&fakeNode{value: uniqueValue}).start(t)
-	paths, problems, now := map[string]map[string]bool{}, map[string]string{}, []string{}
-	for _, command := range commandsWithJSON(records) {
-		code, out, errs := runCLI(t, append(strings.Fields(command), "-o", "json", "--addr", at)...)
+	var now []string
+	for command := range commands {
+		_, out, _ := runCLI(t, append(strings.Fields(command), "-o", "json", "--addr", at)...)
 		var answer any
-		if err := json.Unmarshal([]byte(out), &answer); err != nil {
-			problems[command] = fmt.Sprintf("exits with %d: %v: %s", code, err, errs)
+		if json.Unmarshal([]byte(out), &answer) != nil { // some commands print no JSON
 			continue
 		}
-		paths[command] = map[string]bool{}
-		addJSONPaths(answer, "", paths[command])
-		now = append(now, command+": "+strings.Join(slices.Sorted(maps.Keys(paths[command])), " "))
+		paths := map[string]bool{}
+		addJSONPaths(answer, "", paths)
+		now = append(now, command+": "+strings.Join(slices.Sorted(maps.Keys(paths)), " "))
 	}
-	writeRecord(t, "json.txt", now)
-	for release, lines := range records {
-		for _, line := range lines {
-			command, want, _ := strings.Cut(line, ": ")
-			if problem, ok := problems[command]; ok {
-				t.Errorf("%s: `%s` %s", release, command, problem)
-				continue
-			}
-			for path := range strings.FieldsSeq(want) {
-				if !paths[command][path] {
-					t.Errorf("%s: `%s -o json` printed %s, which is gone", release, command, path)
-				}
-			}
-		}
-	}
+	compareRecord(t, "json.txt", now)
 }
 
 // addJSONPaths adds the path of each text, number and other simple value in v to out. The parameter at is the path of
@@ -437,7 +303,7 @@ func addJSONPaths(v any, at string, out map[string]bool) {
 }
 
 // Each line of routes.txt is `METHOD PATH`. The tests of package rest check that a node serves all routes of the contract.
-func TestRoutesOfEarlierReleasesAreKept(t *testing.T) {
+func TestInterfaceOfRoutes(t *testing.T) {
 	raw, err := os.ReadFile("../../api/openapi.yaml")
 	if err != nil {
 		t.Fatal(err)
@@ -452,11 +318,11 @@ func TestRoutesOfEarlierReleasesAreKept(t *testing.T) {
 			now = append(now, strings.ToUpper(method)+" "+path)
 		}
 	}
-	requireRecordedLines(t, "routes.txt", now)
+	compareRecord(t, "routes.txt", now)
 }
 
-// TestANodeServesEarlierReleases asks one node for the metrics, the HTTP requests and the settings that earlier releases served.
-func TestANodeServesEarlierReleases(t *testing.T) { //nolint:tparallel // the subtests share the IDs of objects
+// TestInterfaceOfANode asks one node for the recorded metrics, HTTP requests and settings.
+func TestInterfaceOfANode(t *testing.T) { //nolint:tparallel // the subtests share the IDs of objects
 	t.Parallel()
 	addr, tokenFile := startTestNode(t)
 	host, port, err := net.SplitHostPort(addr)
@@ -490,29 +356,25 @@ func TestANodeServesEarlierReleases(t *testing.T) { //nolint:tparallel // the su
 			return strings.Contains(page, `workflow="idle"`) && strings.Contains(page, `limpet_sticky_keys{space="chat"}`) &&
 				strings.Contains(page, `step="wait"`)
 		})
-		requireRecordedLines(t, "metrics.txt", parseMetrics(page))
+		requireRecordedLines(t, "metrics.txt", parseMetrics(page)) // other metrics can appear by chance, so new lines are no failure
 	})
 	t.Run("requests", func(t *testing.T) { // each line is `METHOD PATH [BODY]`
-		for release, lines := range readReleased(t, "requests.txt") {
-			for _, line := range lines {
-				h.prepareObjects(t)
-				// A node refuses to move a pin in some states of the worker. So the status code 409 is allowed too.
-				if status, answer := h.do(t, line); status/100 != 2 && status != http.StatusConflict {
-					t.Errorf("%s accepted %s, which is answered with %d: %s", release, line, status, answer)
-				}
+		for _, line := range readRecord(t, "requests.txt") {
+			h.prepareObjects(t)
+			// A node refuses to move a pin in some states of the worker. So the status code 409 is allowed too.
+			if status, answer := h.do(t, line); status/100 != 2 && status != http.StatusConflict {
+				t.Errorf("%s is answered with %d: %s", line, status, answer)
 			}
 		}
 	})
 	t.Run("settings", func(t *testing.T) { // each line is a command that changes a setting of the cluster or of a workflow
-		for _, lines := range readReleased(t, "settings.txt") {
-			for _, line := range lines {
-				command(t, line)
-			}
+		for _, line := range readRecord(t, "settings.txt") {
+			command(t, line)
 		}
 	})
 }
 
-type releasedCart struct {
+type recordedCart struct {
 	limpet.Stored[struct{ Lines []string }]
 }
 
@@ -523,8 +385,8 @@ func serveStoredClass(t *testing.T, addr, token string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	class := limpet.NewClass(c, "cart", func() *releasedCart { return &releasedCart{} }, limpet.ClassOptions{})
-	limpet.NewMethod(class, "add", func(x *releasedCart, _ limpet.Context, line string) (int, error) {
+	class := limpet.NewClass(c, "cart", func() *recordedCart { return &recordedCart{} }, limpet.ClassOptions{})
+	limpet.NewMethod(class, "add", func(x *recordedCart, _ limpet.Context, line string) (int, error) {
 		x.State.Lines = append(x.State.Lines, line)
 		return len(x.State.Lines), nil
 	})
