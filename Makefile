@@ -140,8 +140,8 @@ bugs: ## check that the simulator finds each deliberate bug
 	cd faults/sim
 	$(CACHE)/bugs.test -test.run TestEveryBugIsCaught -test.timeout 3h -tries 1000 $(ARGS) -test.v 2>&1 | grep -v -e '^ *--- PASS: .*/' -e '^=== '
 
-# The latest release whose nodes don't support the newest level of the rules.
-UPGRADE_FROM ?= 0.3.0
+# The previous release is the first row of the table in docs/cluster/restart-and-upgrade.md.
+UPGRADE_FROM ?= $(shell awk '$$1 == "|" && $$2 ~ /^[0-9]+\./ { print $$2; exit }' docs/cluster/restart-and-upgrade.md)
 
 # $(call commit-of,RELEASE) is the commit of a release in the table of docs/cluster/restart-and-upgrade.md. Other names stay unchanged.
 commit-of = $(or $(shell awk -v release='$(1)' '$$1 == "|" && $$2 == release { gsub(/`/, "", $$4); print $$4 }' docs/cluster/restart-and-upgrade.md),$(1))
@@ -155,7 +155,7 @@ REQUIRE_RELEASE = $(call has-release,$(UPGRADE_FROM)) || { echo 'UPGRADE_FROM is
 
 # A clone without release 0.0.1 has no history: it is shallow, an exported archive, or a copy of the files in a new
 # repository. Only such a clone may skip the upgrade.
-upgrade: build ## test a rolling upgrade from the last release, or UPGRADE_FROM
+upgrade: build ## test a rolling upgrade from the previous release, or UPGRADE_FROM
 	if ! $(call has-release,$(UPGRADE_FROM)) && ! $(call has-release,0.0.1); then
 		results=$${TEST_RESULTS:-$(CACHE)}
 		mkdir -p "$$results/counts" "$$results/skipped"
@@ -169,7 +169,8 @@ upgrade: build ## test a rolling upgrade from the last release, or UPGRADE_FROM
 	git archive $(call commit-of,$(UPGRADE_FROM)) | tar -x -C $(CACHE)/older
 	(cd $(CACHE)/older && go build -trimpath -ldflags "-s -w" -o ../limpet-older ./cmd/limpet)
 	rm -rf $(CACHE)/older
-	bin/limpet lab run --scenario upgrade --bin $(CACHE)/limpet-older --newer $(CURDIR)/bin/limpet --dir $(CACHE)/upgrade $(ARGS)
+	# The older program runs the scenario, so the workers, clients and agents have its libraries.
+	$(CACHE)/limpet-older lab run --scenario upgrade --bin $(CACHE)/limpet-older --newer $(CURDIR)/bin/limpet --dir $(CACHE)/upgrade $(ARGS)
 
 suite: ## run one test suite: NAME=typescript; without NAME, list them
 	scripts/suite.sh "$(NAME)" $(ARGS)
@@ -198,19 +199,21 @@ generate: ## generate code from api/**/*.proto; ARGS=--check only compares
 	scripts/generate.sh $(ARGS)
 
 golden: ## record the Raft logs that later builds must replay
-	go test ./faults/sim -count=1 -run TestRecordLogs -record $(CURDIR)/fsm/tests/testdata/golden -from 1 -seeds 1000 -v $(ARGS)
+	go test ./faults/sim -count=1 -timeout 1h -run TestRecordLogs -record $(CURDIR)/fsm/tests/testdata/golden -from 1 -seeds 1000 -v $(ARGS)
 
 packages: ## build all packages into dist/, or only ARGS=wheel or ARGS=npm
 	case "$(ARGS)" in wheel) $(NEED) hatchling ;; npm) $(NEED) node ;; *) $(NEED) packagers ;; esac
 	scripts/packages $(ARGS)
 
-record-release: ## record the interfaces and the data of a release: RELEASE=0.2.0
-	scripts/record-release.sh "$(RELEASE)" "$(call commit-of,$(RELEASE))"
+record-release: build ## record the data of this commit as a release: RELEASE=0.2.0
+	$(NEED) typescript agent-libraries node-22
+	go run ./tests/record -version "$(RELEASE)"
+	PYTHONPATH=sdk/python .cache/venv-agents/bin/python tests/libraries/ai/test_recorded_histories.py "$(RELEASE)"
+	cd sdk/typescript
+	PATH="$(CURDIR)/.tools/node-22/bin:$$PATH" RECORD_RELEASE="$(RELEASE)" node --import tsx test/ai/recorded.test.mts
 
 deps: ## install Debian packages for tests (as root), or tools by NAME
 	$(NEED) $(NAME)
 
 clean: ## delete what was built, except for the tools
 	rm -rf bin .cache
-
-include scripts/former-targets.mk

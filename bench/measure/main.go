@@ -39,7 +39,7 @@ type measurement struct {
 func measurements() []measurement {
 	return []measurement{
 		{"workloads", "the workloads of limpet bench, into bench/results (10 min)", "", measureWorkloads},
-		{"release", `runs per second beside a release: ARGS="-release 0.1.0"`, "", measureBesideRelease},
+		{"release", `runs per second beside a release: ARGS="-release 0.4.0"`, "", measureBesideRelease},
 		{"peers", "calls beside Restate and NATS JetStream (50 min)", "peers", measurePeers},
 		{"ports", "requests to a port, beside two nginx proxies (2 min)", "nginx=nginx-light", measurePorts},
 		{"sdks", "runs and calls with the Python and TypeScript SDKs (2 min)", "libraries", measureSDKs},

@@ -89,7 +89,7 @@ func measureBesideRelease(ctx context.Context, args []string) error {
 	loads := flags.String("loads", "1,16,64,256", "numbers of runs in flight, in ascending order")
 	_ = flags.Parse(args)
 	if *release == "" {
-		return errors.New(`no release to compare with: name its version, commit or tag, as in ARGS="-release 0.0.1"`)
+		return errors.New(`no release to compare with: name its version, commit or tag, as in ARGS="-release 0.4.0"`)
 	}
 	older, err := buildRelease(ctx, *release)
 	if err != nil {
