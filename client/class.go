@@ -6,17 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"reflect"
 	"regexp"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat"
@@ -216,17 +212,6 @@ func (c *class) workerOptions(resource *limpetv1.ResourceOptions) *limpetv1.Work
 func (c *class) configureFreeWorkflow(free *workflow) {
 	WithBackoff(1, time.Second).applyToTask(free, free.request.GetTasks()[0]) // gives the store time to recover
 	free.classOptions = &limpetv1.ClassOptions{Unrecorded: c.options.Unrecorded}
-	// Old nodes would ignore the worker's options, so they must refuse this workflow.
-	o := c.workerOptions(nil)
-	free.newFeatures = usedFeatures(map[string]bool{
-		"Unrecorded": c.options.Unrecorded, "NeverEvict": o.GetNeverEvicts(), "OnStop": o.GetKeepsUntilIdle(), "Version": o.GetVersion() != 0,
-		"WithShared": len(o.GetSharedMethods()) > 0, "WithAtMostOnce": len(o.GetAtMostOnceMethods()) > 0, "Folder": c.folder != nil,
-		"Port": c.hasPorts(), "Resource": c.resource != nil,
-	})
-}
-
-func usedFeatures(isUsed map[string]bool) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(isUsed)), func(name string) bool { return !isUsed[name] })
 }
 
 // method returns the method with a name, or nil.
@@ -313,7 +298,7 @@ func WithSave() MethodOption { return methodOption(func(m *methodSettings) { m.s
 func WithShared() MethodOption { return methodOption(func(m *methodSettings) { m.isShared = true }) }
 
 // WithAtMostOnce makes a call fail with [CodeWorkerLost] if its worker is lost, instead of running again on another worker.
-// The method can't have retries, and a timer can't call it. Nodes of release 0.1.0 refuse its class.
+// The method can't have retries, and a timer can't call it.
 func WithAtMostOnce() MethodOption {
 	return methodOption(func(m *methodSettings) { m.isAtMostOnce = true })
 }
@@ -321,7 +306,7 @@ func WithAtMostOnce() MethodOption {
 // WithTimerOnly lets only the timers of its key call a method, so that no caller can skip the checks of the method that sets the
 // timer. The cluster refuses all other calls. The code of the class can still call the Go method directly.
 //
-// The class must embed [Stored], and the method can't have [WithShared] or [WithAtMostOnce]. Nodes up to release 0.3.0 refuse its class.
+// The class must embed [Stored], and the method can't have [WithShared] or [WithAtMostOnce].
 func WithTimerOnly() MethodOption {
 	return methodOption(func(m *methodSettings) { m.isTimerOnly = true })
 }
@@ -393,9 +378,6 @@ func declareMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T,
 func (c *class) addMethod(name string, m *methodSettings) {
 	c.problems = append(c.problems, checkName("the name of a method", name))
 	m.workflow.classOptions = &limpetv1.ClassOptions{Stored: c.stateType != nil, Unrecorded: c.options.Unrecorded, Shared: m.isShared, TimerOnly: m.isTimerOnly}
-	m.workflow.newFeatures = usedFeatures(map[string]bool{
-		"Stored": c.stateType != nil, "Unrecorded": c.options.Unrecorded, "WithShared": m.isShared, "WithTimerOnly": m.isTimerOnly,
-	})
 	if c.stateType != nil { // the plain action stays, for the calls from before the class was stored
 		m.workflow.handlers[m.task.GetAction()+limpetv1.StoredActionSuffix] = m.workflow.handlers[m.task.GetAction()]
 		m.task.Action += limpetv1.StoredActionSuffix
@@ -439,16 +421,12 @@ func (w *Worker) encodeResult(method string, result any, warn warnFunc) (out cal
 	if out.Output, out.Hints, err = encodeValue("output", result, warn); err != nil {
 		return out, NonRetryable(fmt.Errorf("could not encode the result of %s as JSON: %w", method, err))
 	}
-	cluster := w.member.Cluster()
-	if !cluster.GetAcceptsHints() {
-		out.Hints = nil
-	}
 	size := int64(len(out.Output) + len(`{"output":}`))
 	if out.Hints != nil {
 		hints, _ := json.Marshal(out.Hints) // they have only texts and numbers
 		size += int64(len(hints) + len(`,"hints":`))
 	}
-	if limit := cluster.GetMaxMessage(); limit > 0 && size > limit {
+	if limit := w.member.Cluster().GetMaxMessage(); limit > 0 && size > limit {
 		return out, NonRetryable(fmt.Errorf("the result of %d bytes is too large (max-message is %d); store large data elsewhere, and return a reference", size, limit))
 	}
 	return out, nil
@@ -497,16 +475,6 @@ func (w *Worker) declareClasses(ctx context.Context, r *compat.WorkerRegisterReq
 	}
 	encoded, err := proto.Marshal(&declared)
 	return metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderClasses, string(encoded)), err
-}
-
-// explainRefusedClasses adds the likely cause to the refusal of a registration. Nodes of release 0.3.0 refuse the unknown fields
-// for folders, ports and resources, and can't name them.
-func (w *Worker) explainRefusedClasses(err error) error {
-	used := usedFeatures(map[string]bool{"Folder": w.disk != nil, "Port": w.ports != nil, "Resource": len(w.resources) > 0})
-	if len(used) > 0 && status.Code(err) == codes.InvalidArgument && strings.Contains(err.Error(), limpetv1.HeaderClasses) {
-		return fmt.Errorf("a class has a %s, which nodes up to release 0.3.0 refuse: %w", strings.Join(used, " or a "), err)
-	}
-	return err
 }
 
 // addClasses checks the classes of the worker, and adds a key space and a set of instances for each.

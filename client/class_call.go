@@ -91,7 +91,7 @@ func (c *Client) startOnce(ctx context.Context, trigger *compatv1.TriggerWorkflo
 		return err
 	})
 	if err != nil {
-		return nil, explainOldCluster(err)
+		return nil, explainOldNode(err)
 	}
 	return &RunRef{client: c, id: res.GetRunId()}, nil
 }
@@ -111,7 +111,7 @@ func (m *Method[In, Out]) Attach(ctx context.Context, key, runID string) (*Call[
 }
 
 // AttachLatest is like [Method.Attach], but [Call.Stream] begins with the call's latest attempt, without the text of the attempts
-// before it. Attempts that begin later still arrive after a chunk with NewAttempt. Nodes up to release 0.3.0 send all attempts.
+// before it. Attempts that begin later still arrive after a chunk with NewAttempt.
 func (m *Method[In, Out]) AttachLatest(ctx context.Context, key, runID string) (*Call[Out], error) {
 	call, err := m.Attach(ctx, key, runID)
 	if err == nil {
@@ -133,7 +133,7 @@ type UnfinishedCall struct {
 }
 
 // ListCalls returns the calls of a key that run or wait, the oldest first, including shared calls and the calls of timers. It needs
-// no worker. Pass a RunID to [Method.AttachLatest] to follow an answer that is under way. Nodes up to release 0.3.0 return an error.
+// no worker. Pass a RunID to [Method.AttachLatest] to follow an answer that is under way.
 func (c *Client) ListCalls(ctx context.Context, class, key string) ([]UnfinishedCall, error) {
 	if err := errors.Join(checkName("the name of the class", class), checkKey(key)); err != nil {
 		return nil, fmt.Errorf("limpet: list calls: %w", err)
@@ -146,7 +146,7 @@ func (c *Client) ListCalls(ctx context.Context, class, key string) ([]Unfinished
 			return err
 		})
 		if err != nil {
-			return nil, explainOldCluster(err)
+			return nil, explainOldNode(err)
 		}
 		for _, call := range page.GetCalls() {
 			var in struct{ Input json.RawMessage }
@@ -288,7 +288,7 @@ func (c *Call[Out]) Instance(ctx context.Context) (InstanceInfo, error) {
 	}
 	run, err := c.run.client.getCall(ctx, c.run.id)
 	if err == nil && run.GetInstanceId() == "" && hasReachedWorker(run) {
-		err = errors.New("the cluster hasn't recorded it; upgrade its nodes")
+		err = errors.New("the cluster hasn't recorded it")
 	}
 	if err != nil {
 		return InstanceInfo{}, fmt.Errorf("limpet: read the instance of run %s: %w", c.run.id, err)
@@ -359,23 +359,15 @@ type chunkReader struct {
 	hasText bool
 }
 
-// chunkPosition identifies a chunk. Texts count from 1. Nodes up to release 0.3.0 don't name the attempt that has sent a chunk, but an
-// index that doesn't grow begins a new text.
+// chunkPosition identifies a chunk. text is 1 more than the number of the attempt that has begun its text.
 type chunkPosition struct {
 	text  int
 	index int64
-	// isNamed is true if text comes from the number of the attempt.
-	isNamed bool
 }
 
-// next returns the position of the event that follows the chunk at p in a subscription.
-func (p chunkPosition) next(e *compat.WorkflowEvent) chunkPosition {
-	if p.isNamed = e.LimpetTextAttempt != nil; p.isNamed {
-		p.text = int(e.GetLimpetTextAttempt()) + 1
-	} else if p.text == 0 || e.GetEventIndex() <= p.index {
-		p.text++
-	}
-	if p.index = e.GetEventIndex(); e.GetLimpetIsDropped() {
+func positionOf(e *compat.WorkflowEvent) chunkPosition {
+	p := chunkPosition{text: int(e.GetLimpetTextAttempt()) + 1, index: e.GetEventIndex()}
+	if e.GetLimpetIsDropped() {
 		p.index = math.MaxInt64
 	}
 	return p
@@ -415,7 +407,6 @@ func (r *chunkReader) readFrom(ctx context.Context, conn *nodes.Conn, b *backoff
 	if err != nil {
 		return err
 	}
-	var at chunkPosition
 	for {
 		e, err := stream.Recv()
 		if err != nil || e.GetHangup() {
@@ -428,7 +419,10 @@ func (r *chunkReader) readFrom(ctx context.Context, conn *nodes.Conn, b *backoff
 		if e.GetEventType() != compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM {
 			continue
 		}
-		if at = at.next(e); !r.deliver(at, e) {
+		if e.LimpetTextAttempt == nil { // the text of a later attempt would look like a repetition
+			return explainOldNode(status.Error(codes.Unimplemented, "it doesn't name the attempt of a chunk"))
+		}
+		if !r.deliver(positionOf(e), e) {
 			return nil
 		}
 	}
@@ -436,9 +430,6 @@ func (r *chunkReader) readFrom(ctx context.Context, conn *nodes.Conn, b *backoff
 
 // deliver passes a chunk to yield, unless it is a repetition, or belongs to a text that the caller has discarded.
 func (r *chunkReader) deliver(at chunkPosition, e *compat.WorkflowEvent) bool {
-	if at.isNamed != r.last.isNamed { // the nodes of two releases count differently, so the text begins again
-		r.last = chunkPosition{}
-	}
 	isSameText := at.text == r.last.text
 	isRepetition := isSameText && at.index <= r.last.index
 	isDiscarded := isSameText && !r.hasText

@@ -67,7 +67,7 @@ func TestListCallsReadsAllPagesAndExplainsOldNodes(t *testing.T) {
 			t.Errorf("got the calls %+v and the error %v, want two pages", calls, err)
 		}
 		_, err := client.ListCalls(t.Context(), "chat", "old")
-		wantText(t, fmt.Sprint(err), "upgrade its nodes")
+		wantText(t, fmt.Sprint(err), "level 10", "upgrade the nodes first")
 	})
 }
 
@@ -77,13 +77,10 @@ func TestStreamContinuesAtTheAttemptThatANodeNames(t *testing.T) {
 			EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM, LimpetTextAttempt: &attempt, EventIndex: &index, EventPayload: text, LimpetIsDropped: text == "",
 		}
 	}
-	unnamed := chunk(0, 0, "abc")
-	unnamed.LimpetTextAttempt = nil
 	for want, second := range map[string][]*compat.WorkflowEvent{
 		"1 2 3":       {chunk(0, 0, "dead"), chunk(2, 0, "a"), chunk(2, 1, "bb"), chunk(2, 2, "ccc")},
 		"1 2 new 4":   {chunk(2, 0, "a"), chunk(3, 5, "next")},
 		"1 2 dropped": {chunk(2, 1, ""), chunk(2, 1, "")},
-		"1 2 new 3":   {unnamed},
 	} {
 		testkit.Within(t, time.Second, func(t *testing.T) {
 			w, s := newFakeCluster(t), newCounterService(t)

@@ -8,8 +8,6 @@ import (
 	"strings"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/text/input"
@@ -122,14 +120,11 @@ func methodErrorText(err error) string {
 			code = CodeStateLimit
 		}
 	}
-	message, stack = input.Cut(input.Clean(message), maxMarkedBytes), input.Cut(input.Clean(stack), maxMarkedBytes)
-	if guessed := guessFailure(message + stack); message != "" && guessed.Code == code && guessed.Message == message {
-		return message + stack // Go's callers of release 0.1.0 show the whole text, so it has a mark only if it needs one
-	}
-	return taskerror.Mark(code, message, stack)
+	return taskerror.Mark(code, input.Cut(input.Clean(message), maxMarkedBytes), input.Cut(input.Clean(stack), maxMarkedBytes))
 }
 
 // guessFailure returns the code and the message in the error of a call, for the cases in which no node can describe it.
+// The errors of stored runs can lack a mark.
 func guessFailure(text string) RunError {
 	out := RunError{Code: taskerror.Code(text), Message: taskerror.Message(text)}
 	switch prefix, _, _ := strings.Cut(text, ":"); {
@@ -166,12 +161,5 @@ func (c *Client) getCall(ctx context.Context, id string) (run *limpetv1.GetCallR
 		run, err = limpetv1.NewMemberClient(conn).GetCall(ctx, &limpetv1.GetCallRequest{RunId: id})
 		return err
 	})
-	return run, explainOldCluster(err)
-}
-
-func explainOldCluster(err error) error {
-	if status.Code(err) == codes.Unimplemented {
-		return fmt.Errorf("the cluster is too old for this feature; upgrade its nodes: %w", err)
-	}
-	return err
+	return run, explainOldNode(err)
 }

@@ -6,8 +6,6 @@ import (
 	"sync"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
@@ -25,8 +23,8 @@ type fenceRenewals struct {
 
 type fenceRenewal struct {
 	// Tasks that were assigned before a renewal have a fence from first to current.
-	first, current          int64
-	isNeeded, hasFailedSave bool
+	first, current int64
+	isNeeded       bool
 	// isRequested is true while the cluster may have renewed the fence without the worker knowing the result.
 	isRequested bool
 }
@@ -57,9 +55,9 @@ func (f *fenceRenewals) store(key string, r fenceRenewal) {
 }
 
 // require makes the next load with this fence renew it first.
-func (f *fenceRenewals) require(key string, fence int64, hasFailedSave bool) {
+func (f *fenceRenewals) require(key string, fence int64) {
 	r := f.find(key, fence)
-	r.isNeeded, r.hasFailedSave = true, r.hasFailedSave || hasFailedSave
+	r.isNeeded = true
 	f.store(key, r)
 }
 
@@ -89,20 +87,17 @@ func (s *instanceSet) fenceForLoad(task *taskContext, key string, fence int64) (
 	}
 	r.isRequested = true
 	s.renewals.store(key, r)
-	w, old := s.worker, r.current
+	w := s.worker
 	err := w.client.call(task, "get a fence for a new instance", func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		request := &limpetv1.RenewFenceRequest{WorkerId: w.ID(), TaskRunId: task.TaskRunID(), Fence: r.current}
 		res, err := limpetv1.NewMemberClient(conn).RenewFence(w.withIncarnation(ctx), request)
 		r.current = max(r.current, res.GetFence())
 		return err
 	})
-	if err != nil && status.Code(err) != codes.Unimplemented {
+	if err != nil {
 		return 0, fmt.Errorf("%s %q: %w", s.class.name, key, err)
 	}
-	if r.current == old && r.hasFailedSave {
-		s.log.Warn("limpet: the cluster is too old to renew a fence, so the write of a failed Save can still arrive and erase later calls; upgrade its nodes", "key", key)
-	}
-	r.isNeeded, r.hasFailedSave, r.isRequested = false, false, false
+	r.isNeeded, r.isRequested = false, false
 	s.renewals.store(key, r)
 	return r.current, nil
 }

@@ -370,7 +370,7 @@ func TestFolderOnTheWire(t *testing.T) {
 			t.Setenv("LIMPET_DISK", disk)
 			w, err := limpet.NewWorker(c, "w", declare(c), limpet.WithoutGossip())
 			wantNoError(t, err)
-			wantText(t, fmt.Sprint(w.Run(t.Context())), "Folder", "0.3.0")
+			wantText(t, fmt.Sprint(w.Run(t.Context())), "unknown option")
 			id, err := os.ReadFile(filepath.Join(disk, "disk-id"))
 			wantNoError(t, err)
 			want.KeepMs = time.Hour.Milliseconds()

@@ -140,7 +140,7 @@ func (s *instanceSet) save(task *taskContext, e *instanceEntry) error {
 	if saver, ok := e.instance.(Saver); ok {
 		defer task.times.addSince(savePart, time.Now())
 		if err := s.runHook(task, e, "Save", saver.Save); err != nil {
-			s.renewals.require(e.key, e.fence, true)
+			s.renewals.require(e.key, e.fence)
 			return err
 		}
 	}
@@ -191,7 +191,7 @@ func (s *instanceSet) reportUnsaved(e *instanceEntry, log func(string, ...any), 
 func (s *instanceSet) close(e *instanceEntry) {
 	if e.instance != nil {
 		e.gate.shut(sharedGrace)
-		s.renewals.require(e.key, e.fence, false)
+		s.renewals.require(e.key, e.fence)
 		s.removeInstance(e)
 	}
 }

@@ -160,7 +160,7 @@ func (s *instanceSet) assignedKeyOf(ctx Context) (key assignedKey, _ error) {
 	case key.Fence == 0:
 		return key, NonRetryable(errors.New("the task has no fence: a class needs a Limpet cluster, and the key strategy HARD"))
 	case s.class.stateType != nil && !key.hasVersion:
-		return key, NonRetryable(errors.New("the class is stored, but the task has no version: upgrade the nodes"))
+		return key, NonRetryable(errors.New("the class is stored, but the task has no version of its state"))
 	}
 	return key, nil
 }
@@ -304,7 +304,7 @@ func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method fu
 
 // free executes one attempt of a free run. After a failed Save, it keeps the instance if another attempt follows.
 func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
-	// Nodes of release 0.1.0 let clients trigger the free workflow. Only the priority and the input mark a free run.
+	// Stored data can have queued runs of the free workflow that a client has triggered. These lack this priority or input.
 	isFreeRun := parentOf(ctx).action.GetPriority() == freeRunPriority && key.Space == s.class.name && key.Reason != ""
 	if !isFreeRun {
 		return NonRetryable(fmt.Errorf("only the cluster can start %s-free: use `limpet key release` instead", s.class.name))

@@ -221,7 +221,7 @@ func (c *Client) readList(ctx context.Context, id listID, start, limit int) (pag
 			return err
 		})
 		if err != nil {
-			return page, explainOldCluster(err)
+			return page, explainOldNode(err)
 		}
 		if len(page.Items) > 0 && res.GetGeneration() != page.Generation {
 			page.Items = nil

@@ -188,7 +188,7 @@ func (r listRead) loader(ctx context.Context) keystate.ItemLoader {
 		case err != nil && r.task.Err() != nil:
 			return nil, r.explainEndedAttempt(cmp.Or(context.Cause(ctx), err))
 		case err != nil:
-			return nil, cmp.Or(context.Cause(ctx), fmt.Errorf("limpet: %w", explainOldCluster(err)))
+			return nil, cmp.Or(context.Cause(ctx), fmt.Errorf("limpet: %w", explainOldNode(err)))
 		case res.GetIsStale():
 			r.task.execution.discardsResult.Store(true)
 			r.task.worker.takeBack(r.task.execution, ErrCancelled)

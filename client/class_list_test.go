@@ -411,7 +411,7 @@ func TestReadOfItemsOutlastsFailuresOfNodes(t *testing.T) {
 			return status.Error(failures[0], "injected")
 		}
 		_, err := limpet.ReadList[string](t.Context(), s.cluster.Client(), "diary", "k", "lines", 0, 0)
-		wantText(t, fmt.Sprint(err), "too old")
+		wantText(t, fmt.Sprint(err), "upgrade the nodes first")
 		s.wantLoads(s.expectLast(1, "a"), "0+1", "0+1", "0+1")
 	})
 }

@@ -98,6 +98,9 @@ func (s *modelService) interceptCall(ctx context.Context, method string, request
 	err := invoke(ctx, method, request, reply, conn, opts...)
 	switch r := request.(type) {
 	case *limpetv1.ClaimResourceRequest:
+		if r.GetKey().GetSpace() == "level" { // the worker's check of the cluster
+			break
+		}
 		s.claimedFence.Store(r.GetKey().GetFence())
 		_ = s.step(nil, "claim", fmt.Sprint(r.GetAmount()))
 		if answer := s.answerClaim.Swap(nil); answer != nil {
@@ -423,7 +426,7 @@ func TestResourceOnTheWire(t *testing.T) {
 			client := limpettest.New(t, limpet.WithLogger(slog.New(slog.NewTextHandler(s, nil))), limpet.WithDialOptions(grpc.WithChainUnaryInterceptor(s.interceptCall))).Client()
 			w, err := limpet.NewWorker(client, "w", c.declare(client), limpet.WithResources(c.totals), limpet.WithoutGossip())
 			wantNoError(t, err)
-			wantText(t, fmt.Sprint(w.Run(t.Context())), "Resource", "0.3.0")
+			wantText(t, fmt.Sprint(w.Run(t.Context())), "unknown option")
 			if got := declared.GetClasses()[0].GetResource(); !proto.Equal(got, c.want) {
 				t.Errorf("got the resource %v, want %v", got, c.want)
 			}

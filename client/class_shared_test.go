@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"log/slog"
 	"math"
 	"net"
 	"slices"
@@ -529,30 +528,6 @@ func TestWaitForTheInstanceOfARunningCallEndsWithItsContext(t *testing.T) {
 	})
 }
 
-func TestOldNodesCauseClearErrors(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		s := newCounterService(t)
-		cluster := limpettest.New(t, limpet.WithLogger(slog.New(slog.NewTextHandler(s, nil))), intercept(func(request, reply any, send func() error) error {
-			switch request.(type) {
-			case *limpetv1.PutTextRequest, *limpetv1.RenewFenceRequest:
-				return status.Error(codes.Unimplemented, "unknown method")
-			case *limpetv1.GetCallRequest:
-				reply.(*limpetv1.GetCallResponse).Status = "COMPLETED" //nolint:forcetypeassert // the reply to this request has this type
-				return nil
-			}
-			return send()
-		}))
-		cluster.StartWorker(s.declare(cluster.Client(), limpet.ClassOptions{}))
-		s.on("add", func(ctx limpet.Context) error { return limpet.StreamValue(ctx, 1) })
-		s.wantFailure(s.addOnce, "upgrade")
-		_, err := s.start(s.add, "a").Instance(t.Context())
-		wantText(t, fmt.Sprint(err), "upgrade")
-		if s.wantSteps("load a, add a, close a, load a, add a"); strings.Contains(s.log.String(), "renew") {
-			t.Errorf("got a warning without a failed Save: %s", s.log.String())
-		}
-	})
-}
-
 func readChunks[Out any](t *testing.T, call *limpet.Call[Out]) (chunks []limpet.Chunk) {
 	t.Helper()
 	for chunk, err := range call.Stream(t.Context()) {
@@ -595,10 +570,12 @@ func TestLiveClassOnTheWire(t *testing.T) {
 		for _, put := range takeRequests[*limpetv1.PutClassWorkflowRequest](w, "PutClassWorkflow") {
 			var flow compatv1.CreateWorkflowVersionRequest
 			wantNoError(t, proto.Unmarshal(put.GetWorkflow(), &flow))
-			got = append(got, fmt.Sprint(flow.GetName(), " ", put.GetOptions().GetShared()))
+			if put.GetOptions().GetShared() {
+				got = append(got, flow.GetName())
+			}
 		}
-		if want := []string{"counter.peek true", "counter-free false"}; !slices.Equal(got, want) {
-			t.Errorf("got the workflows %q, want %q", got, want)
+		if want := []string{"counter.peek"}; !slices.Equal(got, want) {
+			t.Errorf("got the shared workflows %q, want %q", got, want)
 		}
 		register := w.takeCalls("Register")[0]
 		var declared limpetv1.WorkerClasses
@@ -612,16 +589,6 @@ func TestLiveClassOnTheWire(t *testing.T) {
 			t.Errorf("got the slots %v", r.GetSlotConfig())
 		}
 		wantNoError(t, stop())
-
-		w.answer = func(c fakeCall, _ any) error {
-			return map[string]error{"PutClassWorkflow": status.Error(codes.Unimplemented, "unknown method")}[c.method]
-		}
-		worker, err := limpet.NewWorker(w.client, "w", declareNoOp(w.client, new(withoutHooks), options))
-		wantNoError(t, err)
-		wantText(t, fmt.Sprint(worker.Run(t.Context())), "NeverEvict", "OnStop", "Version", "newer nodes")
-		worker, err = limpet.NewWorker(w.client, "w", declareNoOp(w.client, new(withoutHooks), limpet.ClassOptions{}, limpet.WithAtMostOnce()))
-		wantNoError(t, err)
-		wantText(t, fmt.Sprint(worker.Run(t.Context())), "classes with WithAtMostOnce need newer nodes")
 	})
 }
 

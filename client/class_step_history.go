@@ -157,10 +157,6 @@ func warnOfCallAfterFailedStep(ctx context.Context) {
 // storeError stores an error with the status RAISED or UNSTORABLE. If the cluster refuses it, storeError only warns, because the
 // method needs the error only after a lost worker.
 func (s *methodSteps) storeError(step *methodStep, record *limpetv1.MethodStep) (isStored bool, _ error) {
-	if !s.storesErrors.Load() {
-		s.warnOfUnstoredError(step, "the cluster is too old; upgrade its nodes")
-		return false, nil
-	}
 	s.noteStoredError(step) // a request that fails can still have stored the error
 	_, err := s.sendStep(step, record)
 	if refusal, ok := errors.AsType[*StateError](err); ok {

@@ -193,24 +193,16 @@ func TestErrorThatCannotBeStoredCausesOneWarning(t *testing.T) {
 	for want, c := range map[string]struct {
 		failure error
 		rounds  int
-		isOld   bool
 	}{
 		"lack the type *url.Error": {failure: fmt.Errorf("pay: %w", secret), rounds: 2},
 		"a part of its message":    {failure: errors.New("\xff"), rounds: 2},
 		"all parts of the error":   {failure: (*url.Error)(nil), rounds: 2},
-		"the cluster is too old":   {failure: errInjected, rounds: 2, isOld: true},
 		"store only 1000 errors":   {failure: errInjected, rounds: limpetv1.MaxCallStepErrors + 2},
 	} {
 		testkit.AtOnce(t, func(t *testing.T) {
 			callLog, ran := new(journal), new(journal)
-			b := newStepBed(t, intercept(func(request, reply any, send func() error) error {
+			b := newStepBed(t, intercept(func(request, _ any, send func() error) error {
 				err := send()
-				if res, ok := reply.(*limpetv1.LoadStepsResponse); ok && c.isOld {
-					res.StoresErrors = false
-				}
-				if r, ok := request.(*limpetv1.PutStepRequest); ok && c.isOld && r.GetStep().GetOrder() != 0 {
-					t.Errorf("an old node got %v", r)
-				}
 				if line, ok := request.(*compat.PutLogRequest); ok {
 					callLog.add("%s %s", line.GetLevel(), line.GetMessage())
 				}

@@ -153,9 +153,6 @@ func (s *methodSteps) checkNesting(step *methodStep) error {
 		return NonRetryable(fmt.Errorf("limpet: the step %s is nested too deeply: at most %d steps can be inside each other; call its function directly",
 			step.title(), limpetv1.MaxStepDepth))
 	}
-	if !s.storesErrors.Load() {
-		return NonRetryable(fmt.Errorf("limpet: the cluster is too old for the inner step %s: upgrade all nodes", step.title()))
-	}
 	return nil
 }
 

@@ -221,21 +221,6 @@ func TestMessagesNameTheOuterSteps(t *testing.T) {
 	})
 }
 
-func TestOldClusterRefusesAnInnerStepBeforeItsFunction(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		b := newStepBed(t, intercept(func(_, reply any, send func() error) error {
-			if _, ok := reply.(*limpetv1.LoadStepsResponse); ok {
-				return nil
-			}
-			return send()
-		}))
-		wantCode(t, b.call(func(ctx limpet.Context, _ *stepper) error {
-			return do(ctx, "tool", func(ctx context.Context) error { _, err := limpet.Step(ctx, "pay", b.draw); return err })
-		}), limpet.CodeCrash, "upgrade all nodes")
-		b.wantRuns(0)
-	})
-}
-
 func TestOnlyAFailedOuterFunctionWaitsForItsInnerSteps(t *testing.T) {
 	for want, failure := range map[string]error{"1:tool\x00pay 1 DONE #1": errInjected, "tool 1 DONE #1": nil} {
 		testkit.Within(t, 2*time.Second, func(t *testing.T) {

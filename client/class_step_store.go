@@ -3,7 +3,6 @@ package limpet
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -35,8 +34,6 @@ type methodSteps struct {
 	isLoaded bool
 	// storingErrors is locked while a goroutine stores the kept errors.
 	storingErrors chan struct{}
-	// storesErrors is true if the cluster knows the errors of ordinary steps, the order of steps, and late results.
-	storesErrors atomic.Bool
 	// wasCancelled is true if a step has returned the cancellation of the attempt.
 	wasCancelled atomic.Bool
 
@@ -158,11 +155,8 @@ func (s *methodSteps) release(step *methodStep) {
 	step.isNew, step.scope = false, nil
 }
 
-// takeOrder returns the number of a result or an error whose function has just ended, or 0 if the cluster stores no such numbers.
+// takeOrder returns the number of a result or an error whose function has just ended.
 func (s *methodSteps) takeOrder() int64 {
-	if !s.storesErrors.Load() {
-		return 0
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.lastOrder++
@@ -212,7 +206,6 @@ func (s *methodSteps) load(ctx context.Context) error {
 			return err
 		}
 		steps, after = append(steps, page.GetSteps()...), page.GetNext()
-		s.storesErrors.Store(page.GetStoresErrors())
 		s.isLoaded = after == 0
 	}
 	slices.SortStableFunc(steps, func(a, b *limpetv1.MethodStep) int { return cmp.Compare(a.GetOrder(), b.GetOrder()) })
@@ -250,7 +243,7 @@ func (s *methodSteps) loadPage(ctx context.Context, after int64, onlyCheck bool)
 		page, err = node.LoadSteps(ctx, request)
 		return page.GetIsStale(), err
 	})
-	return page, explainOldCluster(err)
+	return page, explainOldNode(err)
 }
 
 // put stores the start or the outcome of a step. If the step had an outcome already, put returns that outcome.
@@ -275,14 +268,7 @@ func (s *methodSteps) putOutcome(run *runningStep, outcome *limpetv1.MethodStep)
 	}
 	outcome.Streamed = run.streamed(room)
 	s.task.execution.text.flush(s.task) // readers have the text of a step before the step is stored
-	earlier, err = s.put(run.methodStep, outcome)
-	for _, shorter := range []string{droppedChunks, ""} { // older nodes don't drop the text at the limit of a call
-		if _, isTooLarge := errors.AsType[*StateError](err); isTooLarge && outcome.GetStreamed() != "" && outcome.GetStreamed() != shorter {
-			outcome.Streamed = shorter
-			earlier, err = s.put(run.methodStep, outcome)
-		}
-	}
-	return earlier, err
+	return s.put(run.methodStep, outcome)
 }
 
 // sendStep sends a record of a step to a node. It returns a [*StateError] if the record exceeds a limit.
@@ -313,7 +299,7 @@ func (s *methodSteps) putRequest(step *methodStep, record *limpetv1.MethodStep) 
 // It gives up when the method releases its key, because the key's next attempt at this worker may then have loaded its steps.
 func (s *methodSteps) putLate(step *methodStep, result *limpetv1.MethodStep) {
 	request, err := s.putRequest(step, result)
-	if err != nil || !s.storesErrors.Load() {
+	if err != nil {
 		return
 	}
 	w := s.task.worker

@@ -353,23 +353,6 @@ func TestRequestsOfSteps(t *testing.T) {
 	})
 }
 
-func TestOldClusterRefusesAStepBeforeItsFunction(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		b := newStepBed(t, intercept(func(request, _ any, send func() error) error {
-			if _, ok := request.(*limpetv1.LoadStepsRequest); ok {
-				return status.Error(codes.Unimplemented, "unknown method")
-			}
-			return send()
-		}))
-		wantCode(t, b.call(func(ctx limpet.Context, _ *stepper) error {
-			_, first := limpet.Step(ctx, "a", b.draw)
-			_, second := limpet.Step(ctx, "a", b.draw)
-			return errors.Join(first, second)
-		}), limpet.CodeCrash, "upgrade its nodes")
-		b.wantRuns(0)
-	})
-}
-
 // The race detector checks this test too. The method's own goroutine takes one of the branches.
 func TestParallelStepsCanChangeTheStateAfterwards(t *testing.T) {
 	const branches, rounds = 8, 10

@@ -296,7 +296,7 @@ func ReadState[S any](ctx context.Context, c *Client, class, key string) (state 
 		return err
 	})
 	if err != nil || res.GetStored() == nil {
-		return state, false, explainOldCluster(err)
+		return state, false, explainOldNode(err)
 	}
 	fields, err := fieldsOf(res.GetStored().GetFields())
 	if err != nil {
@@ -339,7 +339,7 @@ func (c *Client) DeleteKey(ctx context.Context, class, key string) (hadData bool
 		res, err = limpetv1.NewAdminClient(conn).DeleteStoredKeys(ctx, &limpetv1.DeleteStoredKeysRequest{Space: class, Keys: []string{key}})
 		return err
 	})
-	return len(res.GetDeleted()) > 0, explainOldCluster(err)
+	return len(res.GetDeleted()) > 0, explainOldNode(err)
 }
 
 // KeyRange selects a page of stored keys.
@@ -370,7 +370,7 @@ func (c *Client) ListKeys(ctx context.Context, class string, r KeyRange) (keys [
 			return err
 		})
 		if err != nil {
-			return nil, explainOldCluster(err)
+			return nil, explainOldNode(err)
 		}
 		for _, stored := range page.GetKeys() {
 			keys = append(keys, stored.GetKey())

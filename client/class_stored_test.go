@@ -366,7 +366,7 @@ func TestCallWithAnotherVersionWaitsForTheEarlierReport(t *testing.T) {
 }
 
 func TestRefusedCommitFailsTheCallAtOnce(t *testing.T) {
-	for _, code := range []codes.Code{codes.ResourceExhausted, codes.Unimplemented} {
+	for _, code := range []codes.Code{codes.ResourceExhausted, codes.InvalidArgument} {
 		testkit.AtOnce(t, func(t *testing.T) {
 			s := startChats(t, intercept(func(request, _ any, send func() error) error {
 				if _, isCommit := request.(*limpetv1.CommitCallRequest); isCommit {
@@ -381,14 +381,17 @@ func TestRefusedCommitFailsTheCallAtOnce(t *testing.T) {
 
 func TestCompletedCallThatWasNotRecorded(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		s := startChats(t, intercept(func(_, reply any, send func() error) error {
+		s := startChats(t, intercept(func(request, reply any, send func() error) error {
+			if report, ok := request.(*compat.StepActionEvent); ok && report.GetEventPayload() != "" {
+				report.EventPayload = "gone" // a node sends such a result as an error without a mark
+			}
 			if call, ok := reply.(*limpetv1.GetCallResponse); ok {
 				call.Status, call.Code, call.Error = "COMPLETED", limpet.CodeNotRecorded, "the result was not recorded"
 				return nil
 			}
 			return send()
 		}))
-		err := s.run("x", failStep) // a node sends such a result as an error without a mark
+		err := s.run("x", failStep)
 		wantCode(t, err, limpet.CodeNotRecorded)
 		if failed, _ := errors.AsType[*limpet.RunError](err); !failed.HasCompleted {
 			t.Errorf("got %#v, want a completed call", failed)

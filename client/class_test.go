@@ -400,23 +400,25 @@ func TestStreamMarksNewAttempts(t *testing.T) {
 }
 
 func TestStreamContinuesAtAnotherNode(t *testing.T) {
-	chunk := func(attempt int32, index int64, text string) any {
-		return &compat.WorkflowEvent{EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM, RetryCount: &attempt, EventIndex: &index, EventPayload: text}
+	chunk := func(latest, attempt int32, index int64, text string) any {
+		return &compat.WorkflowEvent{
+			EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM, RetryCount: &latest, LimpetTextAttempt: &attempt, EventIndex: &index, EventPayload: text,
+		}
 	}
 	restarted := &compat.WorkflowEvent{EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STARTED, RetryCount: new(int32(1))}
 	down, end := status.Error(codes.Unavailable, "down"), &compat.WorkflowEvent{Hangup: true}
 	for want, second := range map[string][]any{
-		"abc":    {chunk(0, 0, "a"), chunk(0, 1, "b"), chunk(0, 2, "c"), end},
-		"ab|":    {restarted, chunk(1, 0, "a"), chunk(1, 1, "b"), chunk(1, 2, "c"), end},
-		"ab|xy":  {restarted, chunk(1, 0, "a"), chunk(1, 1, "b"), chunk(1, 0, "x"), chunk(1, 1, "y"), end},
-		"ab|x|z": {restarted, chunk(2, 0, "a"), chunk(2, 1, "b"), chunk(2, 0, "x"), chunk(2, 0, "z"), end},
+		"abc":    {chunk(0, 0, 0, "a"), chunk(0, 0, 1, "b"), chunk(0, 0, 2, "c"), end},
+		"ab|":    {restarted, chunk(1, 0, 0, "a"), chunk(1, 0, 1, "b"), chunk(1, 0, 2, "c"), end},
+		"ab|xy":  {restarted, chunk(1, 0, 0, "a"), chunk(1, 0, 1, "b"), chunk(1, 1, 0, "x"), chunk(1, 1, 1, "y"), end},
+		"ab|x|z": {restarted, chunk(2, 0, 0, "a"), chunk(2, 0, 1, "b"), chunk(2, 1, 0, "x"), chunk(2, 2, 0, "z"), end},
 		"ab":     {status.Error(codes.NotFound, "deleted")},
 	} {
 		testkit.Within(t, time.Second, func(t *testing.T) {
 			w, s := newFakeCluster(t), newCounterService(t)
 			call := s.start(limpet.NewCaller[amount, int](w.client, "counter", "add"), "a")
 			go func() {
-				for _, messages := range [][]any{{chunk(0, 0, "a"), chunk(0, 1, "b"), down}, second} {
+				for _, messages := range [][]any{{chunk(0, 0, 0, "a"), chunk(0, 0, 1, "b"), down}, second} {
 					stream := <-w.streams
 					for _, m := range messages {
 						stream.replies <- m
@@ -565,7 +567,9 @@ func TestClassOnTheWire(t *testing.T) {
 			t.Errorf("the label is %q", label)
 		}
 		var got []string
-		for _, flow := range takeRequests[*compatv1.CreateWorkflowVersionRequest](w, "PutWorkflow") {
+		for _, put := range takeRequests[*limpetv1.PutClassWorkflowRequest](w, "PutClassWorkflow") {
+			var flow compatv1.CreateWorkflowVersionRequest
+			wantNoError(t, proto.Unmarshal(put.GetWorkflow(), &flow))
 			task := flow.GetTasks()[0]
 			got = append(got, fmt.Sprint(task.GetAction(), " ", task.GetRetries(), " ", task.GetTimeout()))
 			for _, limit := range flow.GetConcurrencyArr() {
@@ -815,8 +819,6 @@ func TestFenceIsRenewedAfterFailedSave(t *testing.T) {
 		fence  int64
 	}{
 		{nil, served, 5},
-		{status.Error(codes.Unimplemented, "unknown method"), served, 1},
-		{nil, served, 1}, // during an upgrade
 		{status.Error(codes.FailedPrecondition, "the task run has ended"), "", 0},
 	} {
 		testkit.AtOnce(t, func(t *testing.T) {

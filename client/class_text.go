@@ -6,8 +6,6 @@ import (
 	"sync"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
@@ -36,9 +34,6 @@ type textSender struct {
 	// progress is closed and replaced after each request. It is nil while the goroutine isn't running.
 	progress  chan struct{}
 	isDropped bool
-	// knowsValues is true once a node has accepted PutText. tooOld is the error of a node that lacks it, as in release 0.1.0.
-	knowsValues bool
-	tooOld      error
 }
 
 // sendChunk records a chunk in the running steps, and queues it. It waits only if the queue is full.
@@ -56,18 +51,6 @@ func (c *taskContext) sendChunk(text string, isJSON bool) error {
 		return fmt.Errorf("stream a chunk: %w", err)
 	}
 	return nil
-}
-
-// sendValue is like sendChunk for JSON. The first value of an attempt waits for a node's answer, which shows whether it knows values.
-func (c *taskContext) sendValue(text string) error {
-	if err := c.sendChunk(text, true); err != nil {
-		return err
-	}
-	s := &c.execution.text
-	s.await(c, func() bool { return s.knowsValues || s.tooOld != nil })
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return explainOldCluster(s.tooOld)
 }
 
 // dropText tells the readers and the running steps that the rest of the attempt's text is missing.
@@ -134,8 +117,8 @@ func (s *textSender) run(task *taskContext) {
 		batch, first := s.nextBatch()
 		var err error
 		if batch[0] == nil {
-			_ = putText(task, &limpetv1.PutTextRequest{DroppedIndex: &first}) // older nodes refuse it
-		} else if err = s.send(task, batch); err != nil && task.Err() == nil {
+			_ = putText(task, &limpetv1.PutTextRequest{DroppedIndex: &first}) // the call must complete even if its readers aren't told
+		} else if err = putText(task, &limpetv1.PutTextRequest{Chunks: batch}); err != nil && task.Err() == nil {
 			text := fmt.Sprintf("limpet: the rest of the call's streamed text is dropped, because a node has refused it: %v. The call goes on", err)
 			task.worker.client.cfg.warningLogger().Warn(text, "key", task.scope.key, "run", task.RunID())
 			task.putLog("WARN", text, func(error) {}) // the same limit can refuse the line
@@ -158,12 +141,7 @@ func (s *textSender) joinRound(task *taskContext) (stored []*limpetv1.TextChunk)
 	if isUrgent {
 		return nil
 	}
-	if stored = task.worker.texts.join(task, hurry); stored != nil {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.knowsValues = true
-	}
-	return stored
+	return task.worker.texts.join(task, hurry)
 }
 
 // nextBatch returns the oldest chunks that fit into one request, and the index of the first chunk.
@@ -198,30 +176,6 @@ func (s *textSender) endBatch(batch []*limpetv1.TextChunk, isRefused bool) (hasM
 	}
 	s.progress = make(chan struct{})
 	return true
-}
-
-// send sends a batch. A node without PutText gets a request for each chunk of text, and no values.
-func (s *textSender) send(task *taskContext, batch []*limpetv1.TextChunk) error {
-	if s.tooOld == nil { // only this goroutine writes the field
-		err := putText(task, &limpetv1.PutTextRequest{Chunks: batch})
-		s.mu.Lock()
-		if s.knowsValues = err == nil; status.Code(err) == codes.Unimplemented {
-			s.tooOld = err
-		}
-		s.mu.Unlock()
-		if s.tooOld == nil {
-			return err
-		}
-	}
-	for _, chunk := range batch {
-		if chunk.GetIsJson() {
-			continue
-		}
-		if err := task.putChunk(chunk.GetIndex(), []byte(chunk.GetText())); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 func putText(task *taskContext, request *limpetv1.PutTextRequest) error {

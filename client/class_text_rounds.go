@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -19,8 +17,6 @@ const (
 	minRoundPause, maxRoundPause = 40 * time.Millisecond, 80 * time.Millisecond
 	// maxRoundBytes limits a request of a round. Every node accepts this size.
 	maxRoundBytes = 60_000
-	// askForRoundsAgain is the time after which a node that lacks PutTexts may have been upgraded.
-	askForRoundsAgain = time.Minute
 )
 
 // textRounds sends the text of all attempts of a worker together, in rounds, because a request costs the nodes far
@@ -29,11 +25,10 @@ const (
 //
 // The zero value is ready for use. mu is locked before the mutex of a [textSender].
 type textRounds struct {
-	mu           sync.Mutex
-	waiting      []*roundMember
-	isOff        bool // in a fake cluster, whose readers get each chunk at once, also in virtual time
-	isRunning    bool // until a round has found no text
-	unknownUntil time.Time
+	mu        sync.Mutex
+	waiting   []*roundMember
+	isOff     bool // in a fake cluster, whose readers get each chunk at once, also in virtual time
+	isRunning bool // until a round has found no text
 }
 
 // roundMember is an attempt that waits for a round.
@@ -105,31 +100,20 @@ func (r *textRounds) sendRound() {
 		m.text = &limpetv1.PutTextRequest{TaskRunId: m.task.TaskRunID(), Attempt: m.task.RetryCount(), Chunks: chunks}
 		more := proto.Size(m.text)
 		if count+len(chunks) > limpetv1.MaxChunksPerCall || size+more > maxRoundBytes {
-			go r.send(r.waiting[first:i])
+			go sendTogether(r.waiting[first:i])
 			first, count, size = i, 0, 0
 		}
 		count, size = count+len(chunks), size+more
 	}
-	go r.send(r.waiting[first:])
+	go sendTogether(r.waiting[first:])
 	r.waiting = nil
 }
 
-// send sends one request of a round, and answers its members.
-func (r *textRounds) send(members []*roundMember) {
-	r.mu.Lock()
-	isShared := len(members) > 1 && !time.Now().Before(r.unknownUntil)
-	r.mu.Unlock()
-	var err error
-	if isShared {
-		err = putTexts(members)
-	}
-	if status.Code(err) == codes.Unimplemented {
-		r.mu.Lock()
-		r.unknownUntil = time.Now().Add(askForRoundsAgain)
-		r.mu.Unlock()
-	}
+// sendTogether sends one request of a round, and answers its members.
+func sendTogether(members []*roundMember) {
+	isStored := len(members) > 1 && putTexts(members) == nil
 	for _, m := range members {
-		m.isStored <- isShared && err == nil
+		m.isStored <- isStored
 	}
 }
 

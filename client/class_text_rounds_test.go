@@ -76,12 +76,11 @@ func TestTextLeavesInRounds(t *testing.T) {
 		scripts    []string
 		want       string
 	}{
-		"one call":                {nil, []string{"a 10 b 20 c 30 d 60 e 200"}, "000:a 010:b 050:cd 091:e"},
-		"a quiet worker":          {nil, []string{"a 10 b 60 c 200"}, "000:a 010:b 060:c"},
-		"the last words":          {nil, []string{"a 10 b 20 c 30 d 35"}, "000:a 010:b 035:cd"},
-		"two calls":               {nil, two, "000:a 010:b 015:A 050:B+cd 092:C+e"},
-		"a refused round":         {status.Error(codes.NotFound, "injected"), two, "000:a 010:b 015:A 050:B 050:B+cd 050:cd 092:C 092:C+e 092:e"},
-		"a node without PutTexts": {status.Error(codes.Unimplemented, "injected"), two, "000:a 010:b 015:A 050:B 050:B+cd 050:cd 092:C 092:e"},
+		"one call":        {nil, []string{"a 10 b 20 c 30 d 60 e 200"}, "000:a 010:b 050:cd 091:e"},
+		"a quiet worker":  {nil, []string{"a 10 b 60 c 200"}, "000:a 010:b 060:c"},
+		"the last words":  {nil, []string{"a 10 b 20 c 30 d 35"}, "000:a 010:b 035:cd"},
+		"two calls":       {nil, two, "000:a 010:b 015:A 050:B+cd 092:C+e"},
+		"a refused round": {status.Error(codes.NotFound, "injected"), two, "000:a 010:b 015:A 050:B 050:B+cd 050:cd 092:C 092:C+e 092:e"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testkit.Within(t, time.Second, func(t *testing.T) {

@@ -187,26 +187,21 @@ func TestStepRepeatsTheChunksThatFitAndThenTheDrop(t *testing.T) {
 	})
 }
 
-func TestOlderNodesFailNoCallForItsText(t *testing.T) {
-	for want, code := range map[string]codes.Code{"1 2": codes.Unimplemented, "": codes.ResourceExhausted} {
-		testkit.AtOnce(t, func(t *testing.T) {
-			b := newStepBed(t, intercept(func(request, _ any, send func() error) error {
-				if _, ok := request.(*limpetv1.PutTextRequest); ok {
-					return status.Error(code, "injected")
-				}
-				if r, ok := request.(*limpetv1.PutStepRequest); ok && strings.Contains(r.GetStep().GetStreamed(), "x") {
-					return status.Error(codes.InvalidArgument, "the steps are too large")
-				}
-				return send()
-			}))
-			call := b.start(func(ctx limpet.Context, _ *stepper) error {
-				return errors.Join(streamChunks(ctx, 1, 1), do(ctx, "a", func(ctx context.Context) error { return streamChunks(ctx, 1, 2) }))
-			})
-			wantChunkSizes(t, call, want)
-			_, err := call.Result(t.Context())
-			wantNoError(t, err)
+func TestRefusedTextFailsNoCall(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newStepBed(t, intercept(func(request, _ any, send func() error) error {
+			if _, ok := request.(*limpetv1.PutTextRequest); ok {
+				return status.Error(codes.ResourceExhausted, "injected")
+			}
+			return send()
+		}))
+		call := b.start(func(ctx limpet.Context, _ *stepper) error {
+			return errors.Join(streamChunks(ctx, 1, 1), do(ctx, "a", func(ctx context.Context) error { return streamChunks(ctx, 1, 2) }))
 		})
-	}
+		wantChunkSizes(t, call, "")
+		_, err := call.Result(t.Context())
+		wantNoError(t, err)
+	})
 }
 
 func TestStepsOfACallStoreTheirTextUpToALimitOfItsOwn(t *testing.T) {

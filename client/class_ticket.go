@@ -68,7 +68,7 @@ func (c *Client) CreateTicket(ctx context.Context, class, key string, o TicketOp
 		res, err = limpetv1.NewMemberClient(conn).CreateTicket(ctx, request)
 		return err
 	})
-	return res.GetTicket(), explainOldCluster(err)
+	return res.GetTicket(), explainOldNode(err)
 }
 
 func (o TicketOptions) request(class, key string) (*limpetv1.CreateTicketRequest, error) {
@@ -141,7 +141,7 @@ func (c *Client) CreateURL(ctx context.Context, class, key, port string, o URLOp
 		res, err = limpetv1.NewMemberClient(conn).CreateUrl(ctx, request)
 		return err
 	})
-	return res.GetUrl(), explainOldCluster(err)
+	return res.GetUrl(), explainOldNode(err)
 }
 
 // User returns the user in the ticket that has started the call to which ctx belongs, in a method or hook of any class. It

@@ -71,14 +71,9 @@ func TestWorkerRefusesACallOfATimerOnlyMethodThatTheClusterHasAccepted(t *testin
 	})
 }
 
-func TestTimerOnlyNeedsAStoredClassAndNewNodes(t *testing.T) {
+func TestTimerOnlyNeedsAStoredClass(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		c := limpettest.New(t, intercept(func(request, _ any, send func() error) error {
-			if r, ok := request.(*limpetv1.PutClassWorkflowRequest); ok && r.GetOptions().GetTimerOnly() {
-				return status.Error(codes.InvalidArgument, "unknown option")
-			}
-			return send()
-		})).Client()
+		c := limpettest.New(t).Client()
 		none, option := limpet.ClassOptions{}, limpet.WithTimerOnly()
 		for want, class := range map[string]limpet.WorkerOption{
 			"embeds limpet.Stored":            declareNoOp(c, new(withoutHooks), none, option),
@@ -88,8 +83,5 @@ func TestTimerOnlyNeedsAStoredClassAndNewNodes(t *testing.T) {
 			_, err := limpet.NewWorker(c, "w", class)
 			wantText(t, fmt.Sprint(err), want)
 		}
-		worker, err := limpet.NewWorker(c, "w", declareNoOp(c, new(stepper), none, option), limpet.WithoutGossip())
-		wantNoError(t, err)
-		wantText(t, fmt.Sprint(worker.Run(t.Context())), "WithTimerOnly", "unknown option")
 	})
 }

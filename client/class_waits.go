@@ -8,9 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
 
@@ -18,8 +15,6 @@ const (
 	// waitTick is longer than most waits, so these are never reported.
 	waitTick         = 100 * time.Millisecond
 	repeatWaitsAfter = time.Second
-	// oldClusterPause is the time without reports after a node of release 0.1.0 has refused one.
-	oldClusterPause = 30 * time.Second
 )
 
 // waitReporter reports which calls the methods of a worker wait for, so that the cluster can find keys that wait for each
@@ -82,23 +77,22 @@ func (r *waitReporter) reportRegularly(w *Worker) {
 			continue
 		}
 		reported, reportedAt = lasting, time.Now()
-		if status.Code(reportWaits(w, lasting)) == codes.Unimplemented {
-			pause = oldClusterPause
-		}
+		reportWaits(w, lasting)
 	}
 }
 
 // reportWaits makes one try to report the waits, and ends those that close a circle.
-func reportWaits(w *Worker, waits map[*limpetv1.CallWait]*waiter) error {
+func reportWaits(w *Worker, waits map[*limpetv1.CallWait]*waiter) {
 	conn, err := w.client.nodes.Get()
 	if err != nil {
-		return err
+		return
 	}
 	ctx, cancel := context.WithTimeout(w.withIncarnation(w.reportContext), 2*repeatWaitsAfter)
 	defer cancel()
 	list := slices.Collect(maps.Keys(waits))
 	list = list[:min(len(list), limpetv1.MaxWaitsPerCall)]
-	res, err := limpetv1.NewMemberClient(conn).ReportWaits(ctx, &limpetv1.ReportWaitsRequest{WorkerId: w.ID(), Waits: list})
+	// After an error, the report is repeated while a wait lasts.
+	res, _ := limpetv1.NewMemberClient(conn).ReportWaits(ctx, &limpetv1.ReportWaitsRequest{WorkerId: w.ID(), Waits: list})
 	for _, circle := range res.GetCircles() {
 		for _, wait := range list {
 			if wait.GetTaskRunId() == circle.GetWait().GetTaskRunId() && wait.GetRunId() == circle.GetWait().GetRunId() {
@@ -107,5 +101,4 @@ func reportWaits(w *Worker, waits map[*limpetv1.CallWait]*waiter) error {
 			}
 		}
 	}
-	return err
 }

@@ -90,7 +90,7 @@ func advanceCursor(cursor string, events int) (string, error) {
 	start := strings.LastIndexByte(cursor, '.') + 1
 	n, err := strconv.ParseInt(cursor[start:], 10, 64)
 	if err != nil {
-		return "", NonRetryable(fmt.Errorf("the cluster has sent the cursor %q, which doesn't end with a number: upgrade the nodes", cursor))
+		return "", NonRetryable(fmt.Errorf("the cluster has sent the cursor %q, which doesn't end with a number", cursor))
 	}
 	return cursor[:start] + strconv.FormatInt(n+int64(events), 10), nil
 }
@@ -218,7 +218,7 @@ func (w *keyWatcher) receive(ctx context.Context) error {
 			return fail(context.Cause(ctx))
 		}
 		if !w.canWatchAgain(err) {
-			return fail(explainOldCluster(err))
+			return fail(explainOldNode(err))
 		}
 		w.client.cfg.log.Debug("watch failed, connecting to another node", "node", w.conn.Addr, "error", err)
 		w.client.nodes.Abandon(w.conn, err)

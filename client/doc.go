@@ -109,6 +109,6 @@
 // # Other servers
 //
 // The package uses the protocol of the published Hatchet SDKs, and works with any server that
-// supports it. Features that only Limpet has are then disabled. Durable tasks need Limpet, because other servers may apply a
-// step twice if a connection breaks.
+// supports it. Features that only Limpet has are then disabled. Classes need Limpet, and so do durable tasks, because other
+// servers may apply a step twice if a connection breaks.
 package limpet

@@ -66,8 +66,8 @@ const (
 )
 
 // StepChangedError means that a durable task has taken another step than an earlier attempt at the same position. Usually,
-// the program of the worker has changed since then. A task gets this error only after the replay of a run that had ended, or
-// in a cluster below level 7. Otherwise, the cluster stops the attempt, and holds the task until its program fits again.
+// the program of the worker has changed since then. A task gets this error only after the replay of a run that had ended.
+// Otherwise, the cluster stops the attempt, and holds the task until its program fits again.
 type StepChangedError struct {
 	// TaskRunID is the id of the task run. Branch and Node are the position of the step.
 	TaskRunID    string

@@ -19,8 +19,7 @@ import (
 const (
 	// maxPause limits the pause between two tries.
 	maxPause = time.Second
-	// tryTimeout limits one try at one node. During an election, a node delays a call for up to 8 s, and a node of an
-	// older release for up to 10 s.
+	// tryTimeout limits one try at one node. During an election, a node delays a call for up to 8 s.
 	tryTimeout = 12 * time.Second
 )
 

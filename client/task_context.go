@@ -314,7 +314,7 @@ func (c *taskContext) streamValue(value any) error {
 	if err := c.endText(); err != nil {
 		return err
 	}
-	return c.sendValue(string(raw))
+	return c.sendChunk(string(raw), true)
 }
 
 func (c *taskContext) RefreshTimeout(by time.Duration) error {

@@ -263,7 +263,7 @@ func (w *Worker) Run(ctx context.Context) error {
 		if setUp.Err() != nil {
 			return nil // stopped before the worker was registered
 		}
-		return w.explainRefusedClasses(err)
+		return err
 	}
 	w.log.Info("worker registered", "id", w.ID(), "slots", w.slots, "gossip", w.member.Name() != "")
 	var loops sync.WaitGroup
@@ -309,7 +309,13 @@ func (w *Worker) Run(ctx context.Context) error {
 	return cmp.Or(err, classes.closeInstances())
 }
 
+// registerDefinitions waits for the cluster's level first, if the worker has classes. Workflows also run on other servers.
 func (w *Worker) registerDefinitions(ctx context.Context) error {
+	if len(w.classes) > 0 {
+		if err := w.client.waitForLevel(ctx); err != nil {
+			return err
+		}
+	}
 	for _, d := range w.definitions {
 		if err := d.registerDefinition(ctx); err != nil {
 			return err

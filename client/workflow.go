@@ -9,9 +9,7 @@ import (
 	"strings"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat/v1"
@@ -46,8 +44,6 @@ type workflow struct {
 	durableTasks map[string]*durableTask
 	// classOptions is nil unless the workflow belongs to a class.
 	classOptions *limpetv1.ClassOptions
-	// newFeatures names the features of the class that nodes of release 0.1.0 lack.
-	newFeatures []string
 }
 
 // handler executes a task. It gets the input as JSON, and returns an output that can be encoded as
@@ -152,7 +148,7 @@ func (w *workflow) registerDefinition(ctx context.Context) error {
 		ctx = metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderCleanup, w.cleanup.request.GetName())
 	}
 	return w.client.call(ctx, fmt.Sprintf("register workflow %q", w.request.GetName()), func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		if len(w.newFeatures) > 0 { // older nodes know only PutWorkflow
+		if w.classOptions != nil {
 			return w.registerWithClassOptions(ctx, warningConn{conn, w.client})
 		}
 		_, err := compatv1.NewAdminServiceClient(warningConn{conn, w.client}).PutWorkflow(ctx, w.request)
@@ -164,13 +160,6 @@ func (w *workflow) registerWithClassOptions(ctx context.Context, conn grpc.Clien
 	encoded, err := proto.Marshal(w.request)
 	if err == nil {
 		_, err = limpetv1.NewMemberClient(conn).PutClassWorkflow(ctx, &limpetv1.PutClassWorkflowRequest{Workflow: encoded, Options: w.classOptions})
-	}
-	if status.Code(err) == codes.Unimplemented {
-		return fmt.Errorf("classes with %s need newer nodes: %w", strings.Join(w.newFeatures, " and "), err)
-	}
-	// Older nodes refuse an unknown option as an invalid argument, and can't name it.
-	if status.Code(err) == codes.InvalidArgument && w.classOptions.GetTimerOnly() {
-		return fmt.Errorf("the method has WithTimerOnly, which nodes up to release 0.3.0 refuse: %w", err)
 	}
 	return err
 }

@@ -3,8 +3,8 @@
 //
 // The stream is an interceptor below the client's retries, and only an optimisation:
 //
-//   - A call never waits for a stream to open. It is made separately until the node has confirmed the stream. So older
-//     nodes, agents and other servers get only separate calls.
+//   - A call never waits for a stream to open. It is made separately until the node has confirmed the stream. So
+//     agents and other servers get only separate calls.
 //   - Large calls, calls with other headers, and calls beyond the stream's limits are made separately too.
 //   - If a stream breaks, its calls fail with Unavailable, and the client repeats them with the same request ids.
 //   - An unused stream is closed, so that an idle client sends nothing and proxies needn't end the stream.

@@ -3,7 +3,6 @@ package callstream
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -29,8 +28,6 @@ const maxUnsentBytes = 128 << 10
 // stream is one call of Member.StreamCalls. It is used once: it opens, accepts calls, and ends.
 type stream struct {
 	unsent *outbox.Outbox[*limpetv1.StreamedCall]
-	// acceptsTimes is true if the node accepts text. Older nodes would log a warning about the unknown field call_times.
-	acceptsTimes atomic.Bool
 
 	mu sync.Mutex
 	// openCalls contains the calls without an answer, also cancelled ones, because the node still counts them. It is nil
@@ -66,9 +63,6 @@ func (s *stream) send(call *limpetv1.StreamedCall) <-chan *limpetv1.StreamedAnsw
 		return nil
 	}
 	s.hasProgress = s.hasProgress || len(s.openCalls) == 0
-	if !s.acceptsTimes.Load() {
-		call.CallTimes = ""
-	}
 	s.lastID++
 	call.Id = s.lastID
 	answered := make(chan *limpetv1.StreamedAnswer, 1)
@@ -121,9 +115,6 @@ func (s *stream) run(conn *grpc.ClientConn, onFollower func()) error {
 			defer s.mu.Unlock()
 			s.end(status.Convert(err).Message())
 			return err
-		}
-		if response.GetAcceptsText() {
-			s.acceptsTimes.Store(true)
 		}
 		s.deliver(response.GetAnswers())
 		if onFollower != nil && !response.GetIsLeader() {

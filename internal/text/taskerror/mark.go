@@ -39,7 +39,7 @@ const (
 //	    at limpet: code=limpet.crash bytes=24+39
 //
 // The first length is necessary because a message can quote a stack trace, and the second because another error can quote
-// the whole text. The line looks like a part of a stack trace, so that nodes of release 0.1.0 hide it from HTTP callers.
+// the whole text. Stored runs contain this form, so it must stay readable.
 const markStart = "\n    at limpet: "
 
 var markFields = regexp.MustCompile(`^code=([\w.-]{1,64}) bytes=(\d{1,9})\+(\d{1,9})$`)

@@ -77,8 +77,8 @@ func (h holder) processState(now holder, start func(pid int) (ticks uint64, exis
 
 // String describes the process for error messages.
 func (h holder) String() string {
-	if h.PID == 0 {
-		return "an agent with an older version"
+	if h.PID == 0 { // a stored record can lack the process
+		return "an unknown process"
 	}
 	text := fmt.Sprintf("process %d on %s with the data directory %q", h.PID, h.Host, h.Dir)
 	if h.Endpoint != "" {

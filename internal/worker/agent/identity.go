@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
@@ -45,8 +43,6 @@ func (a *Agent) awaitFreeIdentity(ctx context.Context, worker string, last holde
 		switch {
 		case ctx.Err() != nil:
 			return true, nil //nolint:nilerr // the call failed because the agent is stopping
-		case status.Code(err) == codes.Unimplemented:
-			return false, nil
 		case err != nil:
 			a.log.Warn("failed to check whether another process uses this identity, retrying", "worker", worker, "error", err)
 			return false, nil

@@ -17,9 +17,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/status"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -138,8 +136,8 @@ func TestForeignDataDirAsksCluster(t *testing.T) {
 	}{
 		{"another machine, where the worker lives", holder{PID: 7, Boot: "b", Host: "box", Dir: "/srv/gpu-1", Identity: "gpu-1"}, true},
 		{"another machine, and nobody has the place", holder{PID: 7, Boot: "b", Host: "box", Dir: "/srv/gpu-1", Identity: "gpu-1"}, false},
-		{"an older build, whose worker lives", holder{}, true},
-		{"an older build, and nobody has the place", holder{}, false},
+		{"a stored record without its process, whose worker lives", holder{}, true},
+		{"a stored record without its process, and nobody has the place", holder{}, false},
 		{"a copy for another place", holder{PID: 7, Boot: "b", Identity: "gpu-2"}, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -244,7 +242,7 @@ func TestAgentWaitsForFreeIdentity(t *testing.T) {
 // The agent must wait up to 45 seconds for its identity, but only as long as another process uses it.
 func TestWaitForIdentityDuration(t *testing.T) {
 	const s = time.Second
-	old, down := status.Error(codes.Unimplemented, "unknown service"), nodetest.UnavailableError()
+	down := nodetest.UnavailableError()
 	for name, c := range map[string]struct {
 		held           time.Duration // time until which another process uses the identity
 		fails          error
@@ -255,7 +253,6 @@ func TestWaitForIdentityDuration(t *testing.T) {
 		"nobody has it":             {},
 		"its process is found dead": {held: 10 * s, want: 10 * s},
 		"its process lives":         {held: time.Hour, want: 44*s + s/2, taken: true},
-		"the nodes are older":       {held: time.Hour, fails: old},
 		"no node answers":           {held: time.Hour, fails: down, want: 30 * s},
 		"the agent is to end":       {held: time.Hour, ends: 3 * s, want: 3 * s, stopped: true},
 		"it is to end unanswered":   {held: time.Hour, fails: down, ends: 3 * s, want: 3 * s, stopped: true},

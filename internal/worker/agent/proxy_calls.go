@@ -22,8 +22,7 @@ import (
 const (
 	// callTimeout limits a call for which the program has set no shorter deadline.
 	callTimeout = 60 * time.Second
-	// attemptTimeout limits one attempt. During an election, a node can hold a call for up to 8 s, and a node of an older
-	// release for up to 10 s.
+	// attemptTimeout limits one attempt. During an election, a node can hold a call for up to 8 s.
 	attemptTimeout = 12 * time.Second
 	// progressInterval is how often a program with a waiting call learns that the agent is transferring data.
 	progressInterval = 2 * time.Second

@@ -114,7 +114,7 @@ func (a *Agent) reportExit(ctx context.Context, l startRecord, reason string) {
 			}
 			return err
 		})
-		if code := status.Code(err); code != codes.OK && code != codes.NotFound && code != codes.Unimplemented {
+		if code := status.Code(err); code != codes.OK && code != codes.NotFound {
 			a.log.Warn("failed to report the exit of the worker, its lease will expire", "worker", worker, "error", err)
 		}
 	}

@@ -7,7 +7,6 @@ import (
 
 const (
 	// detachVariable contains the ID of a worker that must have no child process, because it may wait for all its children.
-	// It is a variable, so that a program of an earlier release ignores it.
 	detachVariable = "LIMPET_COMPANION_DETACH_FROM"
 	// detachedVariable is set for the process that detach starts.
 	detachedVariable = "LIMPET_COMPANION_IS_DETACHED"

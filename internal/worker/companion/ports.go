@@ -4,7 +4,7 @@ package companion
 // names an instance's ports and M a request. Both are unique in the process, also among the IDs of folders.
 //
 //	library:   {"has_ports": true, "instances": [...]}     in the first line
-//	companion: {"ports": true}                             in the line with the name; an earlier release doesn't send it
+//	companion: {"ports": true}                             in the line with the name
 //	library:   {"open_ports": {"id": N, "space": ..., "key": ..., "fence": F, "folder": ID or 0,
 //	                           "ports": [{"name": ..., "grace_ms": ...}]}}
 //	companion: {"answer": {"id": N, "numbers": {NAME: NUMBER}}} or {"answer": {"id": N, "error": TEXT}}

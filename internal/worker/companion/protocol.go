@@ -168,7 +168,7 @@ type message struct {
 	Lost      *int64  `json:"lost,omitempty"`
 	Info      string  `json:"info,omitempty"`
 
-	// ServesPorts lets a library refuse the program of an earlier release, which would ignore the lines about ports.
+	// ServesPorts confirms that the companion serves ports. The previous release's libraries refuse a companion without it.
 	ServesPorts bool `json:"ports,omitempty"`
 }
 

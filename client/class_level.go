@@ -1,0 +1,58 @@
+package limpet
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/google/uuid"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+)
+
+const (
+	// neededLevel is the lowest level of a cluster that can serve classes. The code for classes relies on it.
+	neededLevel = 10
+	levelPause  = time.Second
+)
+
+func newOldClusterError(found error) error {
+	return fmt.Errorf("this library needs a cluster at level %d or higher, so upgrade the nodes first: %w", neededLevel, found)
+}
+
+// explainOldNode adds the cause to the error of a node that lacks a method. It returns other errors unchanged.
+func explainOldNode(err error) error {
+	if status.Code(err) == codes.Unimplemented {
+		return newOldClusterError(fmt.Errorf("a node supports only a lower level (%w)", err))
+	}
+	return err
+}
+
+// waitForLevel waits while new nodes still have a lower level, as after an upgrade or a restore. It returns an error for an old node.
+//
+// It claims a resource, which needs the level, for a worker that doesn't exist. Every node that supports the level answers
+// this: it first refuses a lower level and names it, and only then looks for the worker.
+func (c *Client) waitForLevel(ctx context.Context) error {
+	request := &limpetv1.ClaimResourceRequest{WorkerId: uuid.Nil.String(), Key: &limpetv1.FencedKey{Space: "level", Key: "level", Fence: 1}, Amount: 1}
+	for tries := 0; ; tries++ {
+		err := c.call(ctx, "check the cluster's level", func(ctx context.Context, conn grpc.ClientConnInterface) error {
+			_, err := limpetv1.NewMemberClient(conn).ClaimResource(ctx, request)
+			return err
+		})
+		if status.Code(err) == codes.NotFound {
+			return nil
+		}
+		if status.Code(err) != codes.FailedPrecondition {
+			return explainOldNode(err)
+		}
+		if tries == 0 {
+			c.cfg.warningLogger().Warn("limpet: the worker waits, because " + newOldClusterError(err).Error())
+		}
+		if !sleep(ctx, levelPause) {
+			return context.Cause(ctx)
+		}
+	}
+}

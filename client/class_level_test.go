@@ -1,0 +1,70 @@
+package limpet_test
+
+import (
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/limpet-dev/limpet/api/compat"
+	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+)
+
+func TestWorkerWithAClassRegistersNothingAtAnOldNode(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newFakeCluster(t)
+		w.answer = func(fakeCall, any) error { return status.Error(codes.Unimplemented, "unknown method") }
+		worker, err := limpet.NewWorker(w.client, "w", declareNoOp(w.client, new(withoutHooks), limpet.ClassOptions{}, limpet.WithAtMostOnce()))
+		wantNoError(t, err)
+		wantText(t, fmt.Sprint(worker.Run(t.Context())), "level 10", "upgrade the nodes first")
+		if w.takeCalls("ClaimResource"); len(w.calls) > 0 {
+			t.Errorf("got the calls %v, want only the check", w.calls)
+		}
+	})
+}
+
+func TestWorkerWaitsForTheLevelAtItsStartAndAfterARestore(t *testing.T) {
+	const lowLevel, rise = "the cluster's level is 9", 10 * time.Second
+	testkit.Within(t, 3*rise, func(t *testing.T) {
+		s := newCounterService(t)
+		w := newFakeCluster(t, limpet.WithLogger(slog.New(slog.NewTextHandler(s, nil))))
+		risesAt := time.Now().Add(rise)
+		w.answer = func(c fakeCall, _ any) error {
+			switch isLow := c.at.Before(risesAt); {
+			case c.method == "ClaimResource" && isLow:
+				return status.Error(codes.FailedPrecondition, lowLevel)
+			case c.method == "ClaimResource":
+				return status.Error(codes.NotFound, "unknown worker")
+			case isLow && (c.method == "PutClassWorkflow" || c.method == "Register"):
+				t.Errorf("got %s before the level has risen", c.method)
+			}
+			return nil
+		}
+		stream, stop := w.startWorker(t, declareNoOp(w.client, new(withoutHooks), limpet.ClassOptions{}))
+		stream.send() // waits until the worker is idle
+		risesAt = time.Now().Add(rise)
+		stream.send(status.Error(codes.NotFound, "unknown worker"))
+		<-w.streams
+		wantNoError(t, stop())
+		if got := len(w.takeCalls("Register")); got != 2 || strings.Count(s.log.String(), lowLevel) != 2 {
+			t.Errorf("got %d registrations and the log %s, want two of them and two warnings", got, &s.log)
+		}
+	})
+}
+
+func TestTextWithoutItsAttemptNamesTheNeededLevel(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newFakeCluster(t)
+		call := newCounterService(t).start(limpet.NewCaller[amount, int](w.client, "counter", "add"), "a")
+		go func() {
+			(<-w.streams).replies <- &compat.WorkflowEvent{EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM, EventPayload: "a"}
+		}()
+		_, err := streamText(t.Context(), call)
+		wantText(t, fmt.Sprint(err), "level 10", "upgrade the nodes first")
+	})
+}
