@@ -283,18 +283,6 @@ def _inherit_options(classes: Sequence[type[Any]], name: str) -> MethodOptions:
     return replace(found[0] if found else MethodOptions(), **kept)
 
 
-def _warn_of_inherited_options(found: Method, function: Any) -> None:
-    """Warns because an override had the default options in release 0.1.0, and may not be safe to repeat."""
-    options, default = found.options, MethodOptions()
-    differs_from_default = options.retries or options.timeout != default.timeout
-    if differs_from_default and not hasattr(function, "_limpet_options"):
-        stated = f'retries={options.retries}, timeout="{options.timeout.total_seconds():.0f}s"'
-        _log.warning(
-            f"{found.title} inherits {stated} from the method that it overrides: to confirm that, decorate it with "
-            f"@limpet.method({stated}), or else with @limpet.method()"
-        )
-
-
 @dataclass(frozen=True)
 class FolderOptions:
     is_hard: bool
@@ -413,7 +401,6 @@ def find_methods(cls: type[Any], base: type[Any], *, is_stored: bool, has_ports:
             )
         if found.options.save and cls.save is base.save:
             raise TypeError(f"{found.title} has save=True, but the class has no hook: add async def save(self)")
-        _warn_of_inherited_options(found, function)
         methods[name] = found
     if not methods and not has_ports:
         raise TypeError(f"{cls.__name__} has no method to call: add a public async method")

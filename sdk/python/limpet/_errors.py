@@ -178,7 +178,7 @@ def guess_error(run_id: str, text: str) -> CallError:
         return error
     if not text:
         return CallError(run_id, "CANCELLED", "")
-    try:  # a TypeScript worker of release 0.1.0 reports JSON
+    try:  # stored runs of TypeScript workers can have their error as JSON
         message = str(json.loads(text)["message"])
     except (ValueError, LookupError, TypeError):
         message = re.split(r"\n(?:Traceback \(|goroutine \d+ \[)", text)[0].replace("\\\n", "\n")

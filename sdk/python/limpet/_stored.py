@@ -95,7 +95,7 @@ class Stored(Stateful, Generic[S]):
         scope = _method_scope(self, "read the cursor")
         prefix, _, number = (scope.task.cursor if scope.task else "").rpartition(".")
         if not number:
-            raise NonRetryableError("the task has no cursor: upgrade the nodes")
+            raise NonRetryableError("the task has no cursor")
         return f"{prefix}.{int(number) + (0 if scope.is_shared else len(self._limpet_state.events))}"
 
     def destroy(self) -> Awaitable[None]:

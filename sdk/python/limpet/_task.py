@@ -165,7 +165,6 @@ class Task(Protocol):
     has_steps: bool  # true if earlier attempts have stored steps
     has_children: bool  # true if they have called other keys
     earlier_calls: EarlierCalls
-    stores_errors: bool  # true if the nodes accept inner steps and the errors of ordinary steps; `load_steps` sets it
     is_abandoned: bool  # true if the worker no longer holds the key for this attempt, although its code still runs
 
     @property
@@ -194,7 +193,7 @@ class Task(Protocol):
         """Raises an error if the cluster would fail the call after all, because of its output or a streamed value."""
 
     async def renew_fence(self, fence: int) -> int:
-        """Returns a higher fence for the key, or the given one if the cluster is too old to renew fences."""
+        """Returns a higher fence for the key."""
 
     async def load_state(self) -> tuple[str, dict[str, bytes], Lists]:
         """Returns the current version, fields and lists of the key. `stored_version` and `cursor` follow."""

@@ -11,6 +11,10 @@ from limpet._wire import thread
 pytest_plugins = ["pytest_limpet"]
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--rewrite-interface", action="store_true", help="write the public names to interface.txt")
+
+
 @pytest.fixture
 def caplog(caplog: pytest.LogCaptureFixture) -> Iterator[pytest.LogCaptureFixture]:
     """The library's thread outlives a test. Seconds after the test's node has stopped, its tasks warn of an outage."""

@@ -103,34 +103,35 @@ async def test_completed_call_without_a_result_is_recognized_after_failed_tries(
     assert (caught.value.status, caught.value.code) == ("COMPLETED", "limpet.not_recorded")
 
 
-def chunks(attempt: int, text: str) -> list[dict[str, Any]]:
-    """Returns an event for each character. A dot stands for a lost chunk."""
-    fields = {"event_type": 6, "retry_count": attempt}
-    return [fields | {"event_index": index, "event_payload": one} for index, one in enumerate(text) if one != "."]
+def text_of(attempt: int, latest: int, text: str) -> list[dict[str, Any]]:
+    """Returns an event for each character. A dot stands for a lost chunk, and an exclamation mark for a drop."""
+    fields = {"event_type": 6, "retry_count": latest, "limpet_text_attempt": attempt}
+    return [
+        fields | {"event_index": index} | ({"limpet_is_dropped": True} if one == "!" else {"event_payload": one})
+        for index, one in enumerate(text)
+        if one != "."
+    ]
 
 
 @pytest.mark.parametrize(
     ("second", "third", "want"),
     [
-        (chunks(0, "abc"), chunks(0, "abcd"), "abcd"),
-        (chunks(0, "a"), chunks(0, "abc"), "abc"),
-        (chunks(0, "ab.d"), chunks(0, "ab.d..g"), "ab.d..g"),
-        (chunks(1, "ab") + chunks(1, "x"), chunks(1, "ab") + chunks(1, "xy"), "ab|xy"),
-        (chunks(1, "ab") + chunks(1, "x"), chunks(2, "ab") + chunks(2, "xy") + chunks(2, ".z"), "ab|x|.z"),
+        (text_of(0, 0, "abc"), text_of(0, 0, "abcd"), "abcd"),
+        (text_of(0, 0, "a"), text_of(0, 0, "abc"), "abc"),
+        (text_of(0, 0, "ab.d"), text_of(0, 0, "ab.d..g"), "ab.d..g"),
+        (text_of(0, 1, "ab") + text_of(1, 1, "x"), text_of(0, 1, "ab") + text_of(1, 1, "xy"), "ab|xy"),
+        (
+            text_of(0, 1, "ab") + text_of(1, 1, "x"),
+            text_of(0, 2, "ab") + text_of(1, 2, "xy") + text_of(2, 2, ".z"),
+            "ab|x|.z",
+        ),
     ],
 )
 async def test_text_arrives_once_after_two_reconnects(node: Node, second: Any, third: Any, want: str) -> None:
     call = await attach(node)
-    scripts = [[*chunks(0, "ab"), DOWN], [*second, DOWN], [*third, {"hangup": True}]]
+    scripts = [[*text_of(0, 0, "ab"), DOWN], [*second, DOWN], [*third, {"hangup": True}]]
     node.scripts["SubscribeToWorkflowEvents"] = scripts
     assert "".join(["|" if chunk.restart else "." * chunk.missing + chunk.text async for chunk in call]) == want
-
-
-def text_of(attempt: int, latest: int, text: str) -> list[dict[str, Any]]:
-    """Like `chunks`, from a node that names the attempt of each text. An exclamation mark stands for a drop."""
-    events = [one | {"limpet_text_attempt": attempt} for one in chunks(latest, text)]
-    dropped = {"event_payload": "", "limpet_is_dropped": True}
-    return [one | dropped if one["event_payload"] == "!" else one for one in events]
 
 
 @pytest.mark.parametrize(
@@ -139,9 +140,8 @@ def text_of(attempt: int, latest: int, text: str) -> list[dict[str, Any]]:
         (text_of(0, 1, "x") + text_of(1, 1, "abc"), "abc"),
         (text_of(1, 1, "ab!"), "ab!"),
         (text_of(1, 2, "a") + text_of(2, 2, "..z"), "ab|..z"),
-        (chunks(1, "abc"), "ab|abc"),
     ],
-    ids=["dead attempt", "drop", "later attempt", "older node"],
+    ids=["dead attempt", "drop", "later attempt"],
 )
 async def test_latest_attempt_continues_after_a_reconnect(node: Node, second: Any, want: str) -> None:
     call = await attach(node, latest_attempt=True)
@@ -166,7 +166,10 @@ def test_list_of_calls_has_all_pages(node: Node) -> None:
     assert sent == [("ns_room", "17", ""), ("ns_room", "17", "n")]
 
 
-def test_older_nodes_cannot_list_calls(node: Node) -> None:
+async def test_old_node_causes_an_error_that_names_the_needed_level(node: Node) -> None:
     node.scripts["ListCalls"] = [[grpc.StatusCode.UNIMPLEMENTED]]
-    with pytest.raises(limpet.ClusterError, match="upgrade its nodes"):
-        limpet.blocking.list_calls(Room, 17)
+    with pytest.raises(limpet.ClusterError, match=r"level 10.*upgrade the nodes first"):
+        await limpet.list_calls(Room, "k")
+    node.scripts["SubscribeToWorkflowEvents"] = [[{"event_type": 6, "event_payload": "without its attempt"}]]
+    with pytest.raises(limpet.ClusterError, match=r"level 10.*upgrade the nodes first"):
+        await anext(aiter(await attach(node)))

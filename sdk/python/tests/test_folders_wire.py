@@ -13,8 +13,6 @@ import limpet
 import pytest
 from limpet._base._settings import Settings
 from limpet._wire.companion import Companion, Disk, Duties
-from limpet._wire.connection import Code, RpcError
-from limpet._wire.link import FOLDER, Link, Offer, Registration
 from limpet._wire.thread import on_wire, wire_loop
 
 SETTINGS = Settings("token", ("127.0.0.1:1",), "", None)
@@ -73,7 +71,6 @@ def start(duties: Duties = DISK) -> Companion:
     [
         (None, "folders need `limpet companion`, but LIMPET_BIN is"),
         ("exit 3", "has ended with status 3"),
-        ("""echo '{"name": "n", "resume": "r"}'; read first; read stop""", "too old for folders"),
         ("""echo '{"name": "n", "disk_error": "permission denied"}'""", "the disk /disk: permission denied"),
     ],
 )
@@ -151,14 +148,3 @@ async def test_full_pipe_blocks_neither_the_loop_nor_the_answers(monkeypatch: An
             opening.cancel()
         await asyncio.wait(openings)
     await on_wire(companion.stop())
-
-
-async def test_refusal_by_an_old_node_names_the_folder(monkeypatch: Any) -> None:
-    async def refuse(*args: Any, **kwargs: Any) -> None:
-        raise RpcError(Code.INVALID_ARGUMENT, "unknown option; upgrade the nodes")
-
-    link = Link(SETTINGS)
-    link._definitions = [Registration("PutClassWorkflow", b"", [FOLDER])]
-    monkeypatch.setattr(link.nodes, "call", refuse)
-    with pytest.raises(RpcError, match=r"limpet\.Folder.*upgrade the nodes"):
-        await link.serve(Offer("w", [], {}, {}, b""), object, print)

@@ -8,7 +8,7 @@ from typing import Any
 import limpet
 import pytest
 from limpet._base._step_name import inner_prefix, outer_steps, quote_name
-from limpet._task import StepRecord, StepStatus, current_scope
+from limpet._task import StepRecord, StepStatus
 from limpet.testing._fake_steps import FakeSteps
 from scripted import keys_of
 from virtual_time import in_virtual_time, now
@@ -165,16 +165,6 @@ async def test_depth_is_limited() -> None:
         with pytest.raises(limpet.CallError, match="up to 8 steps") as caught:
             await keys.run(lambda _: limpet.step("a", descend))
     assert len(depths) == 8 and "\\0" not in caught.value.reason
-
-
-async def test_older_nodes_refuse_an_inner_step_before_its_function() -> None:
-    async def method(_: Any) -> None:
-        current_scope().task.stores_errors = False
-        await limpet.step("tool", limpet.step, "pay", pytest.fail, returns=None)
-
-    async with keys_of(dict) as keys:
-        with pytest.raises(limpet.CallError, match="upgrade all nodes"):
-            await keys.run(method)
 
 
 @pytest.mark.parametrize("fails", [False, True])

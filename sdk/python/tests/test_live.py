@@ -472,7 +472,7 @@ def test_override_keeps_shared_and_at_most_once_unless_it_sets_them() -> None:
     assert override("once", timeout="1s").at_most_once and not override("once", at_most_once=False).at_most_once
 
 
-def test_only_new_options_need_new_nodes() -> None:
+def test_options_of_a_class_are_registered() -> None:
     @limpet.App().stateful()
     class Plain(limpet.Stateful):
         async def run(self) -> None: ...
@@ -492,12 +492,10 @@ def test_only_new_options_need_new_nodes() -> None:
         workflow = _workflows.method_workflow("s", method) if method else _workflows.free_workflow("s")
         return _workflows.register(cls, workflow, method)[0]
 
-    assert {register(plain, name).method for name in ("run", None)} == {"PutWorkflow"}
-    once = rpc("PutWorkflow").request.FromString(register(kept, "once").request).tasks[0]
+    workflow = rpc("PutClassWorkflow").request.FromString(register(kept, "once").request).workflow
+    once = rpc("PutWorkflow").request.FromString(workflow).tasks[0]
     assert once.HasField("max_reassignments_allowed") and once.max_reassignments_allowed == 0
     assert rpc("PutClassWorkflow").request.FromString(register(kept, "peek").request).options.shared
-    assert register(only_once, None)[::2] == ("PutClassWorkflow", ["at_most_once=True"])
-    assert register(kept, None).features == ["evict=False", "on_stop", "version", "shared=True", "at_most_once=True"]
     header = _workflows.worker_classes({"a": plain, "b": kept, "c": only_once})
     one, other = message_type("WorkerClasses").FromString(header).classes
     assert (one.shared_methods, one.at_most_once_methods) == (["peek"], ["once"])

@@ -1,12 +1,9 @@
-"""Checks the table of tests/releases with a fake cluster, and the warnings and errors for values that change."""
+"""Checks value_table.py with a fake cluster, and the warnings and errors for values that change."""
 
 import asyncio
-import importlib.util
 import math
-import sys
 from collections import deque
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
 import limpet
@@ -17,9 +14,7 @@ from pydantic import AfterValidator, BaseModel, PlainSerializer, RootModel
 from pydantic.dataclasses import dataclass
 from typing_extensions import TypedDict
 
-spec = importlib.util.spec_from_file_location("table", Path(__file__).parents[3] / "tests/releases/values.py")
-table = sys.modules["table"] = importlib.util.module_from_spec(spec)
-spec.loader.exec_module(table)
+from tests import value_table as table
 
 # A fake cluster passes the method's exception on, so that a test shows its traceback.
 CASES = [case for case in table.cases() if case.name != "cause of an error"]
@@ -180,37 +175,3 @@ async def test_text_of_a_reader_between_calls_reaches_no_call() -> None:
         await output.join()
         assert [chunk.text async for chunk in call] == ["a"]
         assert await table.text_of(key.run, "b") == "b"
-
-
-def test_override_warns_if_it_inherits_retries_or_a_timeout(caplog: pytest.LogCaptureFixture) -> None:
-    class Base(limpet.Stateful):
-        @limpet.method(retries=2)
-        async def retried(self) -> None: ...
-
-        @limpet.method(timeout="5m")
-        async def slow(self) -> None: ...
-
-        @limpet.method(retries=2)
-        async def confirmed(self) -> None: ...
-
-        @limpet.method(retries=2)
-        async def kept(self) -> None: ...
-
-        @limpet.method(shared=True)
-        async def shared(self) -> None: ...
-
-    @limpet.App().stateful()
-    class Child(Base):
-        async def retried(self) -> None: ...
-
-        async def slow(self) -> None: ...
-
-        @limpet.method(retries=2)
-        async def confirmed(self) -> None: ...
-
-        async def shared(self) -> None: ...
-
-    assert [message.partition(" from")[0] for message in warnings_in(caplog, "inherits")] == [
-        'Child.retried inherits retries=2, timeout="60s"',
-        'Child.slow inherits retries=0, timeout="300s"',
-    ]

@@ -10,12 +10,10 @@ import pytest
 from limpet._declare import PortOptions
 from limpet._task import Command
 from limpet._wire.companion import Duties
-from limpet._wire.connection import Code, RpcError
-from limpet._wire.link import PORT, Link, Offer, Registration
 from limpet._wire.ports import CompanionPorts, Ports
 from limpet._wire.requests import Line, Requests
 from limpet._wire.thread import on_wire
-from tests.test_folders_wire import PROGRAM, SETTINGS, install, next_process, start
+from tests.test_folders_wire import PROGRAM, install, next_process, start
 from tests.virtual_time import in_virtual_time, now
 
 DUTIES = Duties("w", None, has_ports=True, is_only_job=True)
@@ -28,7 +26,6 @@ COMMAND = Command(["serve"], "/", {"A": "1"})
     [
         (None, "the worker w can't serve its ports: ports need `limpet companion`, but LIMPET_BIN is"),
         ("exit 3", "has ended with status 3"),
-        ("""echo '{"name": "n", "resume": "r"}'; read first; read stop""", "too old for ports"),
     ],
 )
 async def test_worker_without_a_companion_says_why(script: Any, problem: str, monkeypatch: Any, tmp_path: Path) -> None:
@@ -39,17 +36,6 @@ async def test_worker_without_a_companion_says_why(script: Any, problem: str, mo
     with pytest.raises(RuntimeError, match=problem):
         await on_wire(companion.wait_for_duties())
     await on_wire(companion.stop())
-
-
-async def test_refusal_by_an_old_node_names_the_port(monkeypatch: Any) -> None:
-    async def refuse(*args: Any, **kwargs: Any) -> None:
-        raise RpcError(Code.INVALID_ARGUMENT, "unknown option; upgrade the nodes")
-
-    link = Link(SETTINGS)
-    link._definitions = [Registration("PutClassWorkflow", b"", [PORT])]
-    monkeypatch.setattr(link.nodes, "call", refuse)
-    with pytest.raises(RpcError, match=r"limpet\.Port.*upgrade the nodes"):
-        await link.serve(Offer("w", [], {}, {}, b""), object, print)
 
 
 async def test_next_companion_gets_the_instances_and_a_stop_closes_them(monkeypatch: Any, tmp_path: Path) -> None:

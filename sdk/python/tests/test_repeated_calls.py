@@ -28,7 +28,7 @@ LETTERS = list("abcdefgh")
         (Any, {"a": [frozenset(LETTERS)]}, {"a": [LETTERS]}),
         (set[Tagged], {Tagged(Tags=LETTERS[1:]), Tagged(Tags=LETTERS)}, [{"Tags": LETTERS}, {"Tags": LETTERS[1:]}]),
         (set[int], {8, 0}, [0, 8]),
-        (set[int], {1, 8}, [8, 1]),  # as earlier releases have sent it
+        (set[int], {1, 8}, [8, 1]),  # as in the stored keys of child calls
     ],
 )
 def test_sets_in_arguments_have_a_fixed_order(annotation: Any, value: Any, want: Any) -> None:

@@ -35,7 +35,7 @@ class Node:
 
     def stream_calls(self, frames: Iterator[bytes], context: Any) -> Iterator[bytes]:
         method = rpc("StreamCalls")
-        yield method.response(accepts_text=True).SerializeToString()
+        yield method.response().SerializeToString()
         for frame in frames:
             for call in method.request.FromString(frame).calls:
                 if (outcome := self.record(call.kind, call.request)) == "end":
@@ -64,7 +64,7 @@ class Node:
 
     def put_text(self, request: bytes, context: Any) -> bytes:
         self.record(Kind.TEXT, request)
-        context.abort(grpc.StatusCode.INVALID_ARGUMENT, "like an older node")
+        context.abort(grpc.StatusCode.INVALID_ARGUMENT, "as scripted")
 
     def listen(self, request: bytes, context: Any) -> Iterator[bytes]:
         context.add_callback((has_ended := threading.Event()).set)

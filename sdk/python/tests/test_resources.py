@@ -18,7 +18,7 @@ from limpet._instances._instances import Instances
 from limpet._instances._resource_pool import ResourcePool
 from limpet._wire import thread
 from limpet._wire.connection import Code, RpcError
-from limpet._wire.link import COMPLETED, FAILED, RESOURCE, START, Link, Offer
+from limpet._wire.link import COMPLETED, FAILED, START, Link
 from limpet._wire.messages import Message, message_type, rpc
 from limpet.testing import DevCluster, FakeCluster
 from tests.test_folders import declare
@@ -111,19 +111,6 @@ def test_registration_has_the_totals_and_warns_of_likely_mistakes(logged: list[s
     unknown, lacking = logged
     assert "'RAM'" in unknown and unknown.endswith("'gpu', 'ram'")
     assert "gets no keys of Thing" in lacking and "'ram'" in lacking
-
-
-async def test_refusal_by_an_old_node_names_the_resource(monkeypatch: Any) -> None:
-    async def refuse(*args: Any, **kwargs: Any) -> None:
-        raise RpcError(Code.INVALID_ARGUMENT, "unknown option; upgrade the nodes")
-
-    cls, link = declaration_of(declare(gpu=limpet.Resource(1))).cls, Link(SETTINGS)
-    registration, _ = _workflows.register(cls, _workflows.free_workflow("thing"), None)
-    assert (registration.method, registration.features) == ("PutClassWorkflow", [RESOURCE])
-    link._definitions = [registration]
-    monkeypatch.setattr(link.nodes, "call", refuse)
-    with pytest.raises(RpcError, match=r"limpet\.Resource.*upgrade the nodes"):
-        await link.serve(Offer("w", [], {}, {}, b""), object, print)
 
 
 @pytest.mark.parametrize("base", [limpet.Stateful, limpet.Stored])

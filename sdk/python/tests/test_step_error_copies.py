@@ -112,7 +112,7 @@ async def test_ordinary_step_stores_no_inexact_error(
     assert run.steps.errors == {} and ["'card'" in line and ADVICE in line for line in caplog.messages] == [True]
 
 
-def test_error_of_urllib_from_the_last_release_raises_no_key_error() -> None:
+def test_stored_error_of_urllib_without_its_missing_parts_raises_no_key_error() -> None:
     stored = json.loads(encode_error(urllib.error.HTTPError("url", 402, "no", {}, None)).json)
     del stored["python"]["missing"]
     with pytest.raises(AttributeError, match=ADVICE):

@@ -138,7 +138,7 @@ async def test_error_is_stored_before_a_call_and_calls_keep_their_order(how: str
 
 @pytest.mark.parametrize(
     ("case", "words"),
-    [("inexact", "would lack args"), ("old nodes", "upgrade"), ("many", "1000 errors"), ("large", "1048576 bytes")],
+    [("inexact", "would lack args"), ("many", "1000 errors"), ("large", "1048576 bytes")],
 )
 async def test_error_that_cannot_be_stored_is_a_warning(
     case: str, words: str, caplog: pytest.LogCaptureFixture
@@ -147,9 +147,8 @@ async def test_error_that_cannot_be_stored_is_a_warning(
     bank = Bank(errors.get(case), card={"many": 1001, "large": 20}.get(case, 2))
 
     async def method(self: Any) -> None:
-        self._limpet_task.stores_errors = case != "old nodes"
         for _ in range(2):
-            for _ in range(max(bank.failures["card"] - (case in ("inexact", "old nodes")), 1)):
+            for _ in range(max(bank.failures["card"] - (case == "inexact"), 1)):
                 with contextlib.suppress(Declined):
                     await bank.step("card")
             await bank.step("wallet")
@@ -259,7 +258,7 @@ async def test_many_branches_reach_a_repeated_name_in_the_same_order() -> None:
         assert await keys.run(method) == list(range(100))
 
 
-async def test_steps_of_the_last_release_come_first_in_the_order_of_their_list() -> None:
+async def test_stored_steps_without_numbers_come_first_in_the_order_of_their_list() -> None:
     ends = []
 
     async def take(name: str) -> None:
@@ -332,7 +331,7 @@ async def test_calls_are_found_in_any_order(place: str) -> None:
     assert booked == list("aabac")
     digests = [hashlib.sha256(f'{{"input": "{item}", "key": "ledger"}}'.encode()).hexdigest()[:32] for item in booked]
     expected = [f"{position}-{digest}" for position, digest in zip(range(5), digests, strict=True)]
-    assert [key[37:] if place == "step" else key for key in keys] == expected  # the form of release 0.3.0
+    assert [key[37:] if place == "step" else key for key in keys] == expected  # the form of stored keys
 
 
 @pytest.mark.parametrize(("end", "expected"), [("kill", ["-card", "wallet"]), ("error", ["-card", "wallet", "-card"])])

@@ -111,7 +111,7 @@ async def in_method(*script: Code | dict[str, Any], max_message: int = 2**22) ->
             patch.setattr(_steps, "time", SimpleNamespace(monotonic=lambda: node.now))
             patch.setattr(steps, "_FIRST_PAUSE_SECONDS", 0.001)
             patch.setattr(attempt, "enter", lambda scope: None)
-            with ScopeBlock(None, "key", attempt, is_hook=False):
+            with ScopeBlock(SimpleNamespace(name="thing", state_type=None), "key", attempt, is_hook=False):
                 yield node
     finally:
         link.post(link.nodes.close)
@@ -154,34 +154,23 @@ async def test_requests_are_repeated_and_the_first_outcome_counts() -> None:
     assert node.events == ["load0", "load0", "a", *["DONE"] * 4]
 
 
-@pytest.mark.parametrize("code", [Code.UNIMPLEMENTED, Code.FAILED_PRECONDITION])
-async def test_old_nodes_are_noticed_before_the_function_runs(code: Code) -> None:
-    async with in_method(code) as node:
-        with pytest.raises(limpet.NonRetryableError, match="newer nodes"):
-            await node.step("a")
-    assert node.events == ["load0"]
-
-
 async def test_step_above_max_message_is_not_sent() -> None:
     async with in_method(max_message=1000) as node:
         with pytest.raises(limpet.StateError, match="max-message is 1000") as caught:
             await limpet.step("a", str, "x" * 1000)
-    assert (caught.value.code, node.events) == ("limpet.state_limit", ["load0"])
+    assert (caught.value.code, node.events) == ("limpet.state_limit", ["load0", "UNSTORABLE"])
 
 
 @pytest.mark.parametrize(
-    ("stores_errors", "answer", "events", "warnings"),
+    ("answer", "events", "warnings"),
     [
-        (True, {}, "load0 RAISED b DONE", 0),
-        (True, Code.INVALID_ARGUMENT, "load0 RAISED b DONE", 1),
-        (False, {}, "load0 b DONE", 1),
+        ({}, "load0 RAISED b DONE", 0),
+        (Code.INVALID_ARGUMENT, "load0 RAISED b DONE", 1),
     ],
 )
-async def test_error_is_stored_if_the_nodes_accept_it(
-    stores_errors: bool, answer: Any, events: str, warnings: int
-) -> None:
+async def test_error_is_stored_if_the_nodes_accept_it(answer: Any, events: str, warnings: int) -> None:
     lines = []
-    async with in_method({"stores_errors": stores_errors}, *[answer] * (1 + bool(answer))) as node:
+    async with in_method({}, *[answer] * (1 + bool(answer))) as node:
         current_scope().task.executor.link.log = lambda *line: lines.append(line)
         with pytest.raises(ValueError, match="literal"):
             await limpet.step("a", int, "x")
@@ -204,18 +193,11 @@ async def test_result_of_a_stale_attempt_is_sent_again_as_a_late_result(timer: s
 
 async def test_child_keys_come_in_pages_or_not_at_all() -> None:
     pages = [{"children": [{"workflow": "w", "key": key}], "next": after} for key, after in [("a", "x"), ("b", "")]]
-    async with in_method(*pages, Code.UNIMPLEMENTED, STALE) as node:
+    async with in_method(*pages, STALE) as node:
         task = current_scope().task
         assert await task.load_child_keys() == [("w", "a"), ("w", "b")]
-        assert await task.load_child_keys() == [] and not task.is_cancelled
         assert await task.load_child_keys() == [] and task.is_cancelled
-    assert node.events == ["keys", "keysx", "keys", "keys"]
-
-
-async def test_items_need_newer_nodes() -> None:
-    async with in_method(Code.UNIMPLEMENTED):
-        with pytest.raises(limpet.NonRetryableError, match="upgrade"):
-            await current_scope().task.load_items("notes", "v1", 0, 1)
+    assert node.events == ["keys", "keysx", "keys"]
 
 
 async def test_items_are_requested_until_a_node_answers_or_the_attempt_is_over() -> None:

@@ -60,7 +60,6 @@ CASES = {
     "a cancelled attempt": (["a 10 b 20 c 30 abort"], None, "0:a 10:b"),
     "two calls": (TWO, None, "0:a 10:b 15:A 50:cd+B 92:e+C"),
     "a refused round": (TWO, Code.NOT_FOUND, "0:a 10:b 15:A 50:cd+B 50:cd 50:B 92:e+C 92:e 92:C"),
-    "a node without PutTexts": (TWO, Code.UNIMPLEMENTED, "0:a 10:b 15:A 50:cd+B 50:cd 50:B 92:e 92:C"),
 }
 
 

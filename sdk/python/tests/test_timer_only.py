@@ -4,11 +4,8 @@ from typing import Any
 
 import limpet
 import pytest
-from limpet._base._settings import Settings
 from limpet._call import declaration_of
 from limpet._cluster import _workflows
-from limpet._wire.connection import Code, RpcError
-from limpet._wire.link import Link
 from limpet._wire.messages import rpc
 from limpet.testing import FakeCluster
 
@@ -70,18 +67,7 @@ def test_option_is_registered(name: str) -> None:
     method = cls.methods[name]
     registration, _ = _workflows.register(cls, _workflows.method_workflow("order", method), method)
     is_set = rpc(registration.method).request.FromString(registration.request).options.timer_only
-    assert is_set == ("timer_only=True" in registration.features) == (name == "charge")
-
-
-async def test_refusal_of_an_older_node_names_the_option(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def refuse(*_: Any, **__: Any) -> None:
-        raise RpcError(Code.INVALID_ARGUMENT, "has an option that this version doesn't know: upgrade the nodes")
-
-    cls, link = declaration_of(Order).cls, Link(Settings("token", ("127.0.0.1:1",), "", None))
-    method = cls.methods["charge"]
-    monkeypatch.setattr(link.nodes, "retry", refuse)
-    with pytest.raises(limpet.ClusterError, match=r"timer_only=True.*upgrade the nodes"):
-        await link.put_workflows([_workflows.register(cls, _workflows.method_workflow("order", method), method)[0]])
+    assert is_set == (name == "charge")
 
 
 @pytest.mark.parametrize(

@@ -14,9 +14,7 @@ Sink = Callable[[str, str], object]
 
 def _write(level: int, message: str) -> None:
     """Logs a message, or prints it if the program has no handler for it."""
-    # Programs of release 0.1.0 configure the logger hatchet.limpet, or its parent.
-    known = logging.root.manager.loggerDict
-    logger = logging.getLogger("hatchet.limpet" if "hatchet" in known else "limpet")
+    logger = logging.getLogger("limpet")
     if logger.hasHandlers():
         logger.log(level, "%s", message)
     elif level >= logger.level and not logger.disabled:

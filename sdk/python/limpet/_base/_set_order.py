@@ -30,7 +30,7 @@ def in_fixed_order(items: set[Any] | frozenset[Any]) -> Any:
     """Returns an equal set whose order depends only on its items."""
     try:
         if all(map(_has_fixed_hash, items)):
-            # Earlier releases have sent Python's order, and their attempts can be repeated after an upgrade.
+            # The stored keys of child calls contain Python's order, and a later attempt must find these calls.
             ordered = list(set(sorted(items)))
         else:
             ordered = sorted(items, key=lambda item: to_json(item, bytes_mode="base64", serialize_unknown=True))

@@ -16,17 +16,13 @@ _DEPENDENCIES = {"pydantic", "opentelemetry"}
 
 
 def stack_of(error: BaseException) -> str:
-    """Returns the traceback, or "" if none of its frames belongs to the user's code.
-
-    It always begins with the word by which nodes of release 0.1.0 recognize a traceback.
-    """
+    """Returns the traceback, or "" if none of its frames belongs to the user's code."""
     summary = traceback.TracebackException.from_exception(error, compact=True)
     if not _trim(summary):
         return ""
     while not summary.stack and summary.__cause__:  # the library has wrapped the error of a hook
         summary = summary.__cause__
-    text = "".join(summary.format()).rstrip()
-    return text if text.startswith("Traceback (") else f"Traceback (most recent call last):\n{text}"
+    return "".join(summary.format()).rstrip()
 
 
 def _trim(summary: traceback.TracebackException) -> bool:

@@ -96,7 +96,7 @@ class Attempt:
     cursor = ""
     user: str | None = None
     commit: dict[str, Any] | None = None
-    has_steps = has_children = stores_errors = is_abandoned = is_last_call = False
+    has_steps = has_children = is_abandoned = is_last_call = False
     is_warning = False  # true while `warn` writes to the worker's log
 
     def __init__(self, executor: "Executor", assignment: Assignment, handler: Handler) -> None:
@@ -142,7 +142,7 @@ class Attempt:
             return
         self.assignment.add_text(text, is_json)
         self._unconfirmed += max(len(text), _UNCONFIRMED_CHARACTERS // 1000)
-        if self._unconfirmed >= _UNCONFIRMED_CHARACTERS or self.assignment.text_error:
+        if self._unconfirmed >= _UNCONFIRMED_CHARACTERS:
             await self._confirm_text()
         else:
             await asyncio.sleep(0)  # a loop that only streams must not starve the other keys
@@ -196,9 +196,7 @@ class Attempt:
             if not self.has_ended:
                 self.cancel(_TAKEN_BACK)
             return []
-        if not only_check:
-            self.stores_errors = answer[1]
-        return answer[0]
+        return answer
 
     async def put_step(self, record: StepRecord) -> StepRecord | None:
         nodes = self.executor.link.nodes
@@ -238,8 +236,6 @@ class Attempt:
 
     def encode_output(self, output: dict[str, Any]) -> str:
         nodes = self.executor.link.nodes
-        if not nodes.accepts_hints:
-            output = {"output": output["output"]}
         text = dump_compactly(output)
         if (size := len(text.encode())) > nodes.max_message:
             raise NonRetryableError(describe_too_large(size, f"max-message is {nodes.max_message}"))
@@ -278,8 +274,6 @@ class Attempt:
         if self._unconfirmed:
             self._unconfirmed = 0
             await thread.on_wire(self.assignment.flush())
-        if self.assignment.text_error:
-            raise NonRetryableError(self.assignment.text_error)
 
 
 class Executor:
@@ -463,7 +457,7 @@ class Executor:
 
 
 def _is_free_run(action: Message, run_input: Any, space: str) -> bool:
-    """Nodes of release 0.1.0 let clients trigger the free workflow. Only the priority and the input mark a free run."""
+    """Stored data can have queued runs of the free workflow that a client has triggered. These lack this form."""
     return (
         action.priority == _FREE_RUN_PRIORITY
         and isinstance(run_input, dict)

@@ -34,6 +34,7 @@ from limpet._wire import thread
 from limpet._wire.addresses import Addresses
 from limpet._wire.call_stream import Kind
 from limpet._wire.connection import Code, RpcError
+from limpet._wire.level import describe_old_node
 from limpet._wire.messages import Message, rpc
 from limpet._wire.nodes import Nodes
 from limpet._wire.results import PATIENCE_SECONDS, Results, TextReader, cannot_wait
@@ -326,7 +327,7 @@ class _Client:
             return InstanceInfo(run.instance_id, run.is_new_instance)
         is_workers_error = run.code == BAD_ARGUMENT or (run.code and not run.code.startswith("limpet."))
         if run.status == "COMPLETED" or is_workers_error:
-            raise ClusterError(f"the cluster doesn't know the instance of the run {run_id}; upgrade its nodes")
+            raise ClusterError(f"the cluster doesn't know the instance of the run {run_id}")
         return None
 
     async def read_text(self, run_id: str, reader: TextReader, watch: Watch) -> None:
@@ -402,5 +403,5 @@ async def _plain_errors(work: Coroutine[Any, Any, T]) -> T:
         return await work
     except RpcError as error:
         if error.code == Code.UNIMPLEMENTED:
-            raise ClusterError(f"the cluster is too old for this feature; upgrade its nodes: {error.detail}") from None
+            raise ClusterError(describe_old_node(error.detail)) from None
         raise ClusterError(str(error)) from None

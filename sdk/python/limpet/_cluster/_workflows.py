@@ -6,7 +6,7 @@ from typing import Any
 
 from limpet._declare import Class, Method
 from limpet._instances._leftovers import FREE_RETRIES, FREE_SECONDS
-from limpet._wire.link import FOLDER, PORT, RESOURCE, TIMER_ONLY, Registration
+from limpet._wire.link import Registration
 from limpet._wire.messages import Message, message_type, rpc
 
 SHARED_SLOT_TYPE = "limpet.shared"
@@ -15,12 +15,6 @@ SHARED_SLOTS = 100
 _GROUP_ROUND_ROBIN = 3
 _MILLISECOND = timedelta(milliseconds=1)
 _STORED_SUFFIX = ":stored"
-_FEATURES = {
-    "stored": "limpet.Stored",
-    "unrecorded": "record=False",
-    "shared": "shared=True",
-    "timer_only": TIMER_ONLY,
-}
 
 
 def label(space: str, cls: Class) -> tuple[str, str]:
@@ -47,7 +41,7 @@ def worker_classes(classes: dict[str, Class], disk_id: str = "", totals: Mapping
             "resource": _resource_options(c, totals or {}),
         }
         for space, c in classes.items()
-        if _worker_options(c)
+        if _has_worker_options(c)
     ]
     unrecorded = [space for space, c in classes.items() if not c.is_recorded]
     message = message_type("WorkerClasses")(classes=declared, unrecorded=unrecorded, disk=disk_id)
@@ -71,11 +65,10 @@ def _keep_ms(cls: Class) -> int:
     return cls.keep // _MILLISECOND if cls.keep else 0
 
 
-def _worker_options(cls: Class) -> list[str]:
-    options = {"evict=False": not cls.evicts, "on_stop": cls.keeps_until_idle, "version": cls.version > 0}
-    options |= {f"{name}=True": bool(_methods_with(cls, name)) for name in ("shared", "at_most_once")}
-    options |= {FOLDER: cls.folder is not None, PORT: bool(cls.ports), RESOURCE: cls.resource is not None}
-    return [name for name, is_set in options.items() if is_set]
+def _has_worker_options(cls: Class) -> bool:
+    has_methods = _methods_with(cls, "shared") or _methods_with(cls, "at_most_once")
+    has_members = cls.folder is not None or cls.ports or cls.resource is not None
+    return bool(not cls.evicts or cls.keeps_until_idle or cls.version > 0 or has_methods or has_members)
 
 
 def _methods_with(cls: Class, option: str) -> list[str]:
@@ -119,17 +112,11 @@ def register(cls: Class, workflow: Message, method: Method | None) -> tuple[Regi
         "shared": method is not None and bool(method.options.shared),
         "timer_only": method is not None and bool(method.options.timer_only),
     }
-    features = [_FEATURES[name] for name, is_set in options.items() if is_set]
-    if method is None:  # nodes of release 0.1.0 would ignore the worker's options, so they must refuse this workflow
-        features += _worker_options(cls)
     if options["stored"]:  # the plain action serves calls from before the class was stored
         workflow.tasks[0].action += _STORED_SUFFIX
         actions.append(workflow.tasks[0].action)
-    encoded = workflow.SerializeToString()
-    if not features:  # nodes of release 0.1.0 know only this method
-        return Registration("PutWorkflow", encoded), actions
-    request = rpc("PutClassWorkflow").request(workflow=encoded, options=options)
-    return Registration("PutClassWorkflow", request.SerializeToString(), features), actions
+    request = rpc("PutClassWorkflow").request(workflow=workflow.SerializeToString(), options=options)
+    return Registration("PutClassWorkflow", request.SerializeToString()), actions
 
 
 def _workflow(name: str, task: str, **options: Any) -> Message:

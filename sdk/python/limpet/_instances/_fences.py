@@ -7,7 +7,6 @@ a key again. A key has a record from a failed `save` or a closed instance until 
 
 from dataclasses import dataclass
 
-from limpet._base import _log
 from limpet._task import Task
 
 
@@ -16,7 +15,6 @@ class _Record:
     first: int  # tasks that were assigned before a renewal have a fence from `first` to `current`
     current: int
     needs_renewal: bool = False
-    has_failed_save: bool = False
 
 
 class Fences:
@@ -30,10 +28,6 @@ class Fences:
         """Returns the fence of a task, or the fence that has replaced it in a renewal."""
         record = self._records.get(task.key)
         return record.current if record and record.first <= task.fence <= record.current else task.fence
-
-    def note_failed_save(self, key: str, fence: int) -> None:
-        self.note_closed(key, fence)
-        self._records[key].has_failed_save |= self._records[key].current == fence
 
     def note_closed(self, key: str, fence: int) -> None:
         """Notes that no further instance may have this fence."""
@@ -50,13 +44,8 @@ class Fences:
         """Returns the fence for a new instance. It renews a fence that an earlier instance has had."""
         if self.needs_renewal(task):
             record = self._records[task.key]
-            renewed = await task.renew_fence(record.current)
-            if renewed == record.current and record.has_failed_save:
-                _log.warning(
-                    "the cluster is too old to renew a fence, so the write of a failed save can still arrive and erase "
-                    "later calls; upgrade its nodes"
-                )
-            record.current, record.needs_renewal, record.has_failed_save = renewed, False, False
+            record.current = await task.renew_fence(record.current)
+            record.needs_renewal = False
             return record.current
         return self.of_task(task)
 

@@ -266,7 +266,7 @@ class Hooks:
             with self._time_hook("save", task):
                 await self.run_hook("save", instance.save, instance.key, task)
         except BaseException:
-            self._fences.note_failed_save(instance.key, instance.fence)
+            self._fences.note_closed(instance.key, instance.fence)
             raise
         entry.has_changes = False
 

@@ -137,7 +137,7 @@ class Instances:
             raise NonRetryableError(method.describe_timer_only())
         invoke = method.decode_argument(run_input)
         if self._class.state_type and task.stored_version is None:
-            raise NonRetryableError(f"{method.title} is stored, but the task has no version: upgrade the nodes")
+            raise NonRetryableError(f"{method.title} is stored, but the task has no version of its state")
         self._cancel_outdated_work(task)
         if method.options.shared:
             return await self._call_shared(task, method, invoke)

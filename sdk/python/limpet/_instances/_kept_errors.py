@@ -41,9 +41,7 @@ class KeptErrors:
     def keep(self, record: StepRecord, problem: str) -> None:
         """Adds an error. With a `problem`, the attempt warns about the error instead of storing it."""
         records = self._records.setdefault(record.name, deque())
-        if not self._task.stores_errors:
-            problem = "the nodes are too old for that: upgrade them"
-        elif len(records) >= MAX_ERRORS:
+        if len(records) >= MAX_ERRORS:
             problem = f"a call can have only {MAX_ERRORS} errors: retry inside the function"
         if problem:
             self._problems.setdefault(record.name, problem)

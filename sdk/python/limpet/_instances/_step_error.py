@@ -152,7 +152,7 @@ def _rebuild_as(cls: type[Exception], name: str, message: str, is_final: bool, s
     error = create(cls)
     lacks_finality = is_final and not _failure.describe(error).is_final
     is_alike = cls.__name__ == name and _message_of(error) == message and not lacks_finality
-    # Release 0.3.0 didn't list the missing parts. A class's own __getattr__ can raise any error without them.
+    # A stored error can lack the list of missing parts. A class's own __getattr__ can raise any error without them.
     missing = details.get("missing", "some attributes" if hasattr(cls, "__getattr__") else "")
     if is_alike and not missing:
         return error

@@ -219,8 +219,6 @@ class Steps:
         try:
             if self._confirmed_at is None:
                 await self._wait_for_load(step)
-            if parent is not self._method and not self._task.stores_errors:
-                raise NonRetryableError(f"the inner step {quote_name(name)} needs newer nodes: upgrade all nodes")
             if identity in self._pending:
                 return await self._deliver(step, self._pending.pop(identity), is_pending=True)
             if errors := self._errors.get(identity):
@@ -543,12 +541,10 @@ class Steps:
             try:
                 if record.status != StepStatus.UNSTORABLE:
                     ending.earlier = await self._put(record)
-                elif self._task.stores_errors:
+                else:
                     self._kept_errors.note_stored(record.name)
                     await self._put(record)
                     ending.has_stored_error = True
-                else:
-                    self._kept_errors.warn(record.name, "the nodes are too old for that: upgrade them")
             except StateError as refusal:
                 if ending.is_once:
                     raise
@@ -645,7 +641,7 @@ class Steps:
                 self._confirmed_at = max(sent_at, self._confirmed_at or 0)
 
     def _add_stored(self, records: list[StepRecord]) -> None:
-        # The outcomes of release 0.3.0 have no number, and come first. An interrupted function hadn't ended when the
+        # Stored outcomes can lack their number, and then come first. An interrupted function hadn't ended when the
         # others did, so it must not win a race against them.
         last = max(record.order for record in records) + 0.5
         numbered = [

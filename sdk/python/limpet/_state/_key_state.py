@@ -422,7 +422,7 @@ class KeyState:
         settle = functools.partial(settle_options, self.value, containers, find_fixed, may_reset=may_reset)
         field, lost = settle(can_store=self._type.can_store_options)
         if field and OPTIONS_FIELD not in base.stored and _size_of(stored | {OPTIONS_FIELD: field}) > MAX_KEY_BYTES:
-            field, lost = settle(can_store=False)  # a key of release 0.2.0 may have no room for options
+            field, lost = settle(can_store=False)  # a key that was stored without options may have no room
         for place in lost:
             if may_reset or id(place[0]) not in self._earlier:
                 when = "after this call" if may_reset else "at the next load, unless load sets it again"

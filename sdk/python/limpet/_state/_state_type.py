@@ -59,7 +59,7 @@ class StateType:
 
     @functools.cached_property
     def can_store_options(self) -> bool:
-        """True if release 0.2.0 ignores `OPTIONS_FIELD` with this type. A dict or a strict model would fail there."""
+        """True if the type ignores `OPTIONS_FIELD`, so that the stored JSON fits it. A dict or strict model doesn't."""
         with contextlib.suppress(Exception):  # the user's validators can raise anything
             return OPTIONS_FIELD not in repr(self.encode(self._adapter.validate_json(to_json({OPTIONS_FIELD: [[]]}))))
         return False

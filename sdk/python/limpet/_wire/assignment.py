@@ -12,9 +12,8 @@ from typing import Any
 
 from limpet._base import _log
 from limpet._base._times import CallTimes
-from limpet._errors import ClusterError, describe_dropped_text, mark_error
+from limpet._errors import ClusterError, describe_dropped_text
 from limpet._wire.call_stream import Kind
-from limpet._wire.connection import Code, RpcError
 from limpet._wire.link import COMPLETED, FAILED, STARTED, Link
 from limpet._wire.messages import Message, rpc
 from limpet._wire.text_rounds import Text
@@ -82,7 +81,6 @@ class Assignment:
     def __init__(self, link: Link, starts: DelayedStarts, action: Message) -> None:
         self.action = action
         self.is_cancelled = False
-        self.text_error = ""  # why the cluster has refused a JSON value
         self._is_dropping = False  # true once all further text is dropped
         self._was_refused = False
         self._dropped_index: int | None = None  # of the first dropped chunk, until it is reported
@@ -96,7 +94,6 @@ class Assignment:
         self._sender: asyncio.Task[None] | None = None
         self._flushes = 0
         self._reported: asyncio.Future[None] | None = None  # only commits need it
-        self._has_batches = True  # nodes of release 0.1.0 accept only single chunks
         starts.add(self)
 
     def begin(self) -> None:
@@ -161,7 +158,7 @@ class Assignment:
         if kind == FAILED:
             self._starts.report_now(self)
         self._starts.discard(self)
-        if kind == COMPLETED and not (self._unsent or self._sender or self.text_error):
+        if kind == COMPLETED and not (self._unsent or self._sender):
             self._link.send_report(self.action, kind, payload, self.times.as_header(), commit, self._reported)
             return
         sending = self._link.send_later(self._report_after_text(kind, payload, commit, fields))
@@ -172,8 +169,6 @@ class Assignment:
         self, kind: int | None, payload: str, commit: dict[str, Any] | None, fields: dict[str, Any]
     ) -> None:
         await self.flush()
-        if kind == COMPLETED and self.text_error:
-            kind, payload, fields = FAILED, mark_error(self.text_error), {"should_not_retry": True}
         if kind == COMPLETED:
             await self._link.send_report(self.action, kind, payload, self.times.as_header(), commit)
         elif kind is not None:
@@ -186,7 +181,7 @@ class Assignment:
 
     async def _send_text(self) -> None:
         try:
-            while self._unsent and not (self.is_cancelled or self.text_error or self._was_refused):
+            while self._unsent and not (self.is_cancelled or self._was_refused):
                 # The first word, text that somebody waits for, and a full request don't wait for a round.
                 is_urgent = self._unsent[0][0] == 0 or self._flushes or self.next_text().is_full
                 stored = 0 if is_urgent else await self._link.texts.join(self)
@@ -202,43 +197,22 @@ class Assignment:
     async def _send_or_drop(self, batch: list[tuple[int, str, bool]]) -> None:
         try:
             await self._send_batch(batch)
-        except RpcError as error:
+        except ClusterError as error:
             self._was_refused = self._is_dropping = True
             self._dropped_index = batch[0][0]
             warning = describe_dropped_text(self.action.workflow_run_id, f"the cluster has refused it: {error}")
             asyncio.get_running_loop().call_soon(_log.warning, warning)  # the program's log handler can raise an error
             self._link.log(self.action.task_run_external_id, self.action.retry_count, "WARN", warning)
-        except ClusterError as error:
-            self.text_error = f"the cluster has refused streamed text: {error}"
 
     async def _report_drop(self) -> None:
         index, self._dropped_index = self._dropped_index, None
         if index is not None and not self.is_cancelled:
             fields = {"task_run_id": self.action.task_run_external_id, "attempt": self.action.retry_count}
-            with contextlib.suppress(ClusterError):  # older nodes can't tell the readers
+            with contextlib.suppress(ClusterError):  # the call must complete even if its readers aren't told
                 await self._link.nodes.call("PutText", patience=_DROP_REPORT_SECONDS, dropped_index=index, **fields)
 
     async def _send_batch(self, batch: list[tuple[int, str, bool]]) -> None:
-        link, task_run_id = self._link, self.action.task_run_external_id
-        if self._has_batches:
-            chunks = [{"index": index, "text": text, "is_json": is_json} for index, text, is_json in batch]
-            request = rpc("PutText").request(task_run_id=task_run_id, attempt=self.action.retry_count, chunks=chunks)
-            try:
-                await link.nodes.call_quickly("PutText", Kind.TEXT, request.SerializeToString(), patience=math.inf)
-                return
-            except RpcError as error:
-                if error.code == Code.FAILED_PRECONDITION and any(is_json for _, _, is_json in batch):
-                    raise ClusterError(str(error)) from None  # some nodes don't know JSON values yet
-                if error.code != Code.UNIMPLEMENTED:
-                    raise
-                self._has_batches = False
-        for index, text, is_json in batch:
-            if is_json:
-                raise ClusterError("JSON values need newer nodes")
-            if not self.is_cancelled:
-                fields: dict[str, Any] = {
-                    "task_run_external_id": task_run_id,
-                    "event_index": index,
-                    "message": text.encode(),
-                }
-                await link.nodes.call("PutStreamEvent", patience=math.inf, **fields)
+        chunks = [{"index": index, "text": text, "is_json": is_json} for index, text, is_json in batch]
+        fields = {"task_run_id": self.action.task_run_external_id, "attempt": self.action.retry_count, "chunks": chunks}
+        request = rpc("PutText").request(**fields).SerializeToString()
+        await self._link.nodes.call_quickly("PutText", Kind.TEXT, request, patience=math.inf)

@@ -38,7 +38,6 @@ class CallStream:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._stream: Stream | None = None  # set while the node has confirmed a stream
-        self._accepts_text = False
         self._open_at = 0.0  # the earliest time for the next stream
         self._ids = itertools.count(1)
         self._open_calls: dict[int, tuple[float, OnOutcome]] = {}  # with their start times, the oldest first
@@ -55,7 +54,6 @@ class CallStream:
             len(request) <= _MAX_REQUEST_BYTES
             and len(self._open_calls) < _MAX_OPEN_CALLS
             and len(self._stream.unsent) < _MAX_UNSENT_BYTES
-            and (kind != Kind.TEXT or self._accepts_text)
         )
 
     @property
@@ -88,7 +86,6 @@ class CallStream:
             self._send_frame()
         if not self._frame_bytes:
             self._connection.call_before_write(self._send_frame)
-        times = times if self._accepts_text else ""  # older nodes would log a warning about the unknown field
         number = next(self._ids)
         self._frame.calls.add(id=number, kind=kind, request=request, incarnation=incarnation, call_times=times)
         self._frame_bytes += len(request) + len(times) + _ENVELOPE_BYTES
@@ -119,7 +116,7 @@ class CallStream:
         method, stream = rpc("StreamCalls"), None
         try:
             stream = await self._connection.start(method.path)
-            self._accepts_text = method.response.FromString(await stream.receive()).accepts_text
+            await stream.receive()  # the node's confirmation
             self._stream = stream
             stream.on_message = self._deliver_frame
             while True:  # reads the messages that have arrived before, and then waits for the end

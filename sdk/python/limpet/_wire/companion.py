@@ -1,8 +1,8 @@
-"""Keeps `limpet companion` running beside a worker. The Go package internal/worker/companion describes its job and its lines.
+"""Keeps `limpet companion` running beside a worker. Go's internal/worker/companion describes its job and its lines.
 
 A program may call `os.wait()` until it has no child left, so the companion detaches itself: the started process starts
-the real companion, and ends. The program of release 0.3.0 doesn't know that, and remains a child. In both cases, the
-companion has ended when its output ends, and it is in the process group of the started process.
+the real companion, and ends. Where that is impossible or needless, it remains a child. In both cases, the companion has
+ended when its output ends, and it is in the process group of the started process.
 
 A worker with folders or ports can't work without its companion, which has the locks (`folders`), and the processes and
 tunnels (`ports`). The lines about them can fill the pipe, so a further thread writes them.
@@ -259,14 +259,11 @@ class Companion:
             self.ports.mark_lost(line["lost"])
 
     def _check_duties(self, duties: Duties, line: Line) -> None:
-        too_old = "the program limpet is too old for {}: install the version of this library, or set LIMPET_BIN"
         disk, found, problem = duties.disk, line.get("disk") or "", ""
         if disk and not found:
-            problem = f"can't use the disk {disk.path}: {line.get('disk_error') or too_old.format('folders')}"
+            problem = f"can't use the disk {disk.path}: {line.get('disk_error')}"
         elif disk and self._has_accepted and found != self._disk_id:
             problem = f"can't use the disk {disk.path}: it has another ID now; restart the worker"
-        elif duties.has_ports and not line.get("ports"):
-            problem = f"can't serve its ports: {too_old.format('ports')}"
         if not self._has_accepted:
             self._disk_id, self._problem, self._has_accepted = found, problem, not problem
         elif problem:

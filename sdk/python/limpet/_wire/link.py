@@ -20,6 +20,7 @@ from limpet._wire.addresses import Addresses
 from limpet._wire.call_stream import Kind
 from limpet._wire.companion import Companion, Duties
 from limpet._wire.connection import Code, Connection, RpcError
+from limpet._wire.level import wait_for_level
 from limpet._wire.listener import listen
 from limpet._wire.messages import Message, rpc
 from limpet._wire.nodes import Nodes
@@ -65,18 +66,11 @@ class Offer:
     classes: bytes
 
 
-TIMER_ONLY = "timer_only=True"
-FOLDER = "limpet.Folder"
-PORT = "limpet.Port"
-RESOURCE = "limpet.Resource"
-
-
 class Registration(NamedTuple):
-    """The gRPC method and the encoded request that register a workflow, and its features that old nodes lack."""
+    """The gRPC method and the encoded request that register a workflow."""
 
     method: str
     request: bytes
-    features: Sequence[str] = ()
 
 
 class Link:
@@ -106,28 +100,18 @@ class Link:
         return await self.nodes.call(name, patience=patience, incarnation=self.incarnation, **fields)
 
     async def put_workflows(self, definitions: Sequence[Registration]) -> None:
+        """Waits for the cluster's level first. It runs again after a restore, which can lower the level."""
         self._definitions = definitions
+        await wait_for_level(self.nodes)
 
         async def put(definition: Registration) -> None:
-            try:
-                await self.nodes.retry(
-                    lambda connection: self.nodes.call_separately(connection, definition.method, definition.request),
-                    patience=math.inf,
-                    try_seconds=_REGISTER_SECONDS,
-                )
-            except RpcError as error:
-                # Nodes of release 0.3.0 refuse an unknown option with this code, and can't name the option.
-                if error.code != Code.INVALID_ARGUMENT or TIMER_ONLY not in definition.features:
-                    raise
-                raise RpcError(error.code, f"a method with {TIMER_ONLY} was refused: {error.detail}") from None
+            await self.nodes.retry(
+                lambda connection: self.nodes.call_separately(connection, definition.method, definition.request),
+                patience=math.inf,
+                try_seconds=_REGISTER_SECONDS,
+            )
 
-        try:
-            await asyncio.gather(*map(put, definitions))
-        except RpcError as error:
-            features = ", ".join(dict.fromkeys(name for one in definitions for name in one.features))
-            if error.code != Code.UNIMPLEMENTED or not features:
-                raise
-            raise RpcError(error.code, f"classes with {features} need newer nodes: {error.detail}") from None
+        await asyncio.gather(*map(put, definitions))
 
     async def serve(self, offer: Offer, on_open: Callable[[], object], on_action: Callable[[Message], object]) -> None:
         """Registers the worker, and receives its assignments. It returns only by raising the cluster's refusal.
@@ -152,17 +136,7 @@ class Link:
                 self.is_listening = False
 
         while True:
-            try:
-                await self._register(offer)
-            except RpcError as error:
-                # As in `put_workflows`, nodes of release 0.3.0 can't name the option that they don't know.
-                features = {name for one in self._definitions for name in one.features}
-                used = [name for name in (FOLDER, PORT, RESOURCE) if name in features]
-                if error.code != Code.INVALID_ARGUMENT or not used:
-                    raise
-                raise RpcError(
-                    error.code, f"a worker with a {' and a '.join(used)} was refused: {error.detail}"
-                ) from None
+            await self._register(offer)
             await self.nodes.describe()
             try:
                 await self.nodes.retry(listen_at, patience=math.inf)
@@ -266,13 +240,11 @@ class Link:
             await asyncio.sleep(_DRAIN_POLL_SECONDS)
 
     async def renew_fence(self, task_run_id: str, fence: int) -> int:
-        """Returns a higher fence for the key of a task run, or the given one if the cluster is too old."""
+        """Returns a higher fence for the key of a task run."""
         try:
             return int((await self.call("RenewFence", _RENEW_SECONDS, task_run_id=task_run_id, fence=fence)).fence)
         except RpcError as error:
-            if error.code != Code.UNIMPLEMENTED:
-                raise ClusterError(f"can't get a fence for a new instance: {error}") from None
-            return fence
+            raise ClusterError(f"can't get a fence for a new instance: {error}") from None
 
     async def claim_resource(self, space: str, key: str, fence: int, amount: int) -> bool:
         """Returns False if the worker no longer holds the key with this fence. The call's timeout ends the wait."""
@@ -292,17 +264,9 @@ class Link:
         """Returns the task runs of those assignments whose attempts the cluster has taken from this worker."""
         attempts = [{"task_run_id": one.task_run_external_id, "attempt": one.retry_count} for one in actions]
         stale: list[str] = []
-        try:
-            for first in range(0, len(attempts), _KEYS_PER_REQUEST):
-                answer = await self.call("FindStaleAttempts", 0, attempts=attempts[first : first + _KEYS_PER_REQUEST])
-                stale += [item.task_run_id for item in answer.attempts]
-        except RpcError as error:
-            if error.code != Code.UNIMPLEMENTED:
-                raise
-            for action in actions:  # nodes of release 0.2.0 only know whether a run has ended
-                run = await self.nodes.call("GetCall", patience=0, run_id=action.workflow_run_id)
-                if run.status in ("COMPLETED", "FAILED", "CANCELLED"):
-                    stale.append(action.task_run_external_id)
+        for first in range(0, len(attempts), _KEYS_PER_REQUEST):
+            answer = await self.call("FindStaleAttempts", 0, attempts=attempts[first : first + _KEYS_PER_REQUEST])
+            stale += [item.task_run_id for item in answer.attempts]
         return stale
 
     async def leave(self, *, is_reachable: bool) -> None:

@@ -2,8 +2,8 @@
 
 import math
 
-from limpet._errors import ClusterError, NonRetryableError
-from limpet._wire.connection import Code, RpcError
+from limpet._errors import ClusterError
+from limpet._wire.connection import RpcError
 from limpet._wire.messages import Message
 from limpet._wire.nodes import Nodes
 from limpet._wire.steps import attempt_of, repeat_while_full
@@ -17,8 +17,6 @@ async def load_items(
     try:
         page = await repeat_while_full(lambda: nodes.call("LoadItems", patience=math.inf, **fields))
     except RpcError as error:
-        if error.code == Code.UNIMPLEMENTED:
-            raise NonRetryableError(f"stored lists need newer nodes and agents: upgrade them; {error.detail}") from None
         raise ClusterError(f"can't read the list {name!r}: {error}") from None
     if page.is_stale:
         return None

@@ -20,7 +20,7 @@ from limpet._wire.time_limit import seconds_left, within
 
 T = TypeVar("T")
 
-# During an election, a node delays a call for up to 8 s, and a node of an older release for up to 10 s.
+# During an election, a node delays a call for up to 8 s.
 _TRY_SECONDS = 12
 _RETRYABLE = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.ABORTED, Code.CANCELLED)
 _MAX_PAUSE_SECONDS = 0.5
@@ -55,7 +55,6 @@ class Nodes:
 
     def __init__(self, addresses: Addresses) -> None:
         self.max_message = math.inf  # until a node has named its limit
-        self.accepts_hints = False
         self._addresses = addresses
         self._current: Connection | None = None
         self._calls: dict[Connection, CallStream] = {}
@@ -182,17 +181,12 @@ class Nodes:
 
     async def describe(self) -> None:
         """Asks for the addresses and limits of the cluster. An error changes nothing."""
-        for name in ("DescribeCluster", "GetNodes"):  # nodes of release 0.1.0 have only the second
-            try:
-                if connection := self._current:
-                    async with asyncio.timeout(_TRY_SECONDS):
-                        answer = await self.call_separately(connection, name, b"")
-                    self._addresses.learn(node.grpc for node in answer.nodes)
-                    self.max_message, self.accepts_hints = answer.max_message or math.inf, answer.accepts_hints
-                return
-            except (RpcError, TimeoutError) as error:
-                if getattr(error, "code", None) != Code.UNIMPLEMENTED:
-                    return
+        if connection := self._current:
+            with contextlib.suppress(RpcError, TimeoutError):
+                async with asyncio.timeout(_TRY_SECONDS):
+                    answer = await self.call_separately(connection, "DescribeCluster", b"")
+                self._addresses.learn(node.grpc for node in answer.nodes)
+                self.max_message = answer.max_message or math.inf
 
     def leave(self, connection: Connection, reason: str) -> None:
         """Closes the connection to a node that has failed."""

@@ -8,6 +8,7 @@ from limpet._base._values import decode_streamed
 from limpet._errors import ClusterError
 from limpet._task import Chunk
 from limpet._wire.connection import Connection, Stream
+from limpet._wire.level import describe_old_node
 from limpet._wire.messages import Message, rpc
 from limpet._wire.nodes import Nodes
 from limpet._wire.thread import spawn
@@ -96,21 +97,20 @@ class TextReader:
     """Passes each chunk of a run on once, although each new subscription repeats all chunks.
 
     The position of a chunk is the number of its text, from 1, and its index. The number follows from the attempt that
-    has begun the text. Older nodes don't name that attempt: there, an index that doesn't grow begins the next text.
+    has begun the text.
     """
 
     def __init__(self, run_id: str, deliver: Callable[[Chunk], object], latest_attempt: bool = False) -> None:
         self._run_id = run_id
         self._deliver = deliver
         self._latest_attempt = latest_attempt
-        self._knows_attempts = False  # whether the number in `_last` follows from an attempt
         self._last = (0, -1)  # the position of the latest delivered chunk
         self._attempt = 0  # the attempt that the task had then
         self._has_text = False  # whether text was delivered since the latest mark of a new attempt
 
     async def read_from(self, connection: Connection) -> None:
         """Returns when the run has ended."""
-        method, position = rpc("SubscribeToWorkflowEvents"), (0, -1)
+        method = rpc("SubscribeToWorkflowEvents")
         with contextlib.closing(await connection.start(method.path)) as stream:
             # After the first chunk, the position skips the earlier attempts, and the begun text must stay complete.
             omits_earlier = self._latest_attempt and not self._last[0]
@@ -120,20 +120,12 @@ class TextReader:
                 if event.retry_count > self._attempt:
                     self._mark_new_attempt()
                 if event.event_type == _STREAM_EVENT:
-                    position = self._find_position(position, event)
-                    self._add(position, event)
+                    self._add(event)
 
-    def _find_position(self, previous: tuple[int, int], event: Message) -> tuple[int, int]:
-        knew_attempts, self._knows_attempts = self._knows_attempts, event.HasField("limpet_text_attempt")
-        if self._knows_attempts:
-            return event.limpet_text_attempt + 1, event.event_index
-        if knew_attempts:  # an older node numbers the texts differently, so the reader must start again
-            self._mark_new_attempt()
-            self._last = (0, -1)
-        text, index = previous
-        return text + (text == 0 or event.event_index <= index), event.event_index
-
-    def _add(self, position: tuple[int, int], event: Message) -> None:
+    def _add(self, event: Message) -> None:
+        if not event.HasField("limpet_text_attempt"):  # the text of a later attempt would look like a repetition
+            raise ClusterError(describe_old_node("it doesn't name the attempt of a chunk"))
+        position = event.limpet_text_attempt + 1, event.event_index
         is_same_text = position[0] == self._last[0]
         is_repetition, is_discarded = position <= self._last, is_same_text and not self._has_text
         if is_repetition or is_discarded:

@@ -5,7 +5,7 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 
 from limpet._base._step_name import quote_name
-from limpet._errors import STATE_LIMIT, ClusterError, NonRetryableError, StateError
+from limpet._errors import STATE_LIMIT, ClusterError, StateError
 from limpet._task import StepRecord, StepStatus
 from limpet._wire.call_stream import Kind
 from limpet._wire.connection import Code, RpcError
@@ -16,35 +16,31 @@ _FIRST_PAUSE_SECONDS, _MAX_PAUSE_SECONDS = 0.1, 2
 _REPORT_SECONDS = 2  # the completion of a call waits for the report of its unused steps
 
 
-async def load_steps(nodes: Nodes, action: Message, *, only_check: bool) -> tuple[list[StepRecord], bool] | None:
-    """Returns the steps of all pages and whether the nodes store errors, or None if the attempt is over."""
+async def load_steps(nodes: Nodes, action: Message, *, only_check: bool) -> list[StepRecord] | None:
+    """Returns the steps of all pages, or None if the attempt is over."""
     records: list[StepRecord] = []
     fields = {**attempt_of(action), "only_check": only_check, "with_errors": True, "after": 0}
     while True:
         try:
             page = await repeat_while_full(lambda: nodes.call("LoadSteps", patience=math.inf, **fields))
         except RpcError as error:
-            if error.code in (Code.UNIMPLEMENTED, Code.FAILED_PRECONDITION):
-                raise NonRetryableError(f"limpet.step needs newer nodes: upgrade all nodes; {error.detail}") from None
             raise ClusterError(f"can't load the steps of the call: {error}") from None
         if page.is_stale:
             return None
         records += map(read_step, page.steps)
         if not page.next:
-            return records, page.stores_errors
+            return records
         fields["after"] = page.next
 
 
 async def load_child_keys(nodes: Nodes, action: Message) -> list[tuple[str, str]] | None:
-    """Returns the workflows and keys of all pages, or None if the attempt is over. Older nodes return no keys."""
+    """Returns the workflows and keys of all pages, or None if the attempt is over."""
     children: list[tuple[str, str]] = []
     fields = {**attempt_of(action), "after": ""}
     while True:
         try:
             page = await repeat_while_full(lambda: nodes.call("LoadChildKeys", patience=math.inf, **fields))
         except RpcError as error:
-            if error.code in (Code.UNIMPLEMENTED, Code.FAILED_PRECONDITION):
-                return []
             raise ClusterError(f"can't load the calls of earlier attempts: {error}") from None
         if page.is_stale:
             return None

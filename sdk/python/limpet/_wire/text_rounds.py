@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, Protocol
 
 from limpet._errors import ClusterError
-from limpet._wire.connection import Code, RpcError
 from limpet._wire.messages import Message
 from limpet._wire.thread import spawn
 
@@ -17,7 +16,6 @@ _MAX_PAUSE_MS = 80
 _MAX_CHUNKS = 1000
 _MAX_BYTES = 60_000
 _TEXT_BYTES = 48  # without the chunks
-_ASK_AGAIN_SECONDS = 60  # a node that lacks PutTexts may have been upgraded after this time
 
 
 class Text(NamedTuple):
@@ -48,7 +46,6 @@ class TextRounds:
         self._put = put
         self._waiting: dict[TextSource, asyncio.Future[int]] = {}
         self._is_running = False  # until a round has found no text
-        self._unknown_until = 0.0
 
     async def join(self, source: TextSource) -> int:
         """Returns the number of chunks that the next round has stored. With 0, the attempt must send its text itself.
@@ -90,14 +87,13 @@ class TextRounds:
         spawn(self._send(group))
 
     async def _send(self, group: list[tuple[Text, asyncio.Future[int]]]) -> None:
-        now, is_stored = asyncio.get_running_loop().time, False
+        is_stored = False
         try:
-            if len(group) > 1 and now() >= self._unknown_until:
+            if len(group) > 1:
                 await self._put([text.as_request() for text, _ in group])
                 is_stored = True
-        except ClusterError as error:
-            if isinstance(error, RpcError) and error.code == Code.UNIMPLEMENTED:
-                self._unknown_until = now() + _ASK_AGAIN_SECONDS
+        except ClusterError:
+            pass  # each attempt repeats its own text
         finally:
             for text, stored in group:
                 _resolve(stored, len(text.chunks) if is_stored else 0)

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from limpet._errors import CircleError, ClusterError
-from limpet._wire.connection import Code, RpcError
 from limpet._wire.messages import Message
 from limpet._wire.thread import spawn
 
@@ -59,10 +58,7 @@ class Waits:
             reported, reported_at = lasting, time.monotonic()
             try:
                 answer = await self._report([wait.fields for wait in lasting])
-            except ClusterError as error:
-                if isinstance(error, RpcError) and error.code == Code.UNIMPLEMENTED:  # a node of release 0.1.0
-                    reported = []
-                    await asyncio.sleep(30)
+            except ClusterError:
                 continue
             circles = {(found.wait.task_run_id, found.wait.run_id): found.keys for found in answer.circles}
             for wait in lasting:

@@ -156,7 +156,6 @@ class _Attempt:
     is_taken_back: bool = False  # true if the call starts again without using a retry, although its worker lives
     is_abandoned: bool = False
     is_last_call: bool = False
-    stores_errors: bool = True
     max_message: float = _MAX_MESSAGE_BYTES
     text_bytes: int = 0
     is_dropping_text: bool = False

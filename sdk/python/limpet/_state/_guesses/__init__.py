@@ -1,8 +1,8 @@
 """The rules for stored state that can be wrong, because Python doesn't show what a program means.
 
-Released programs rely on these rules, so they stay. Add none: a correct program comes before the protection of a faulty
-one. tests/libraries/contract/state_table.py has ordinary programs that meet them. Each guess below is followed by what happens if
-it is wrong.
+Programs rely on these rules, so they stay. Add none: a correct program comes before the protection of a faulty one.
+tests/libraries/contract/state_table.py has ordinary programs that meet them. Each guess below is followed by what
+happens if it is wrong.
 
 Objects that keys share:
 

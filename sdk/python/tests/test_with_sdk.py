@@ -1,4 +1,4 @@
-"""A program for release 0.1.0, which uses only public names. It must work with every later release, so never change it.
+"""A program that combines classes with Hatchet's SDK: its context, its client, its workflows and a lifespan.
 
 The tests start this file as their worker.
 """
@@ -30,7 +30,7 @@ class Message(BaseModel):
     text: str
 
 
-@app.stateful(name="old-chat", max_keys=5, idle="1h", age=timedelta(days=1))
+@app.stateful(name="sdk-chat", max_keys=5, idle="1h", age=timedelta(days=1))
 class Chat(limpet.Stateful):
     async def load(self) -> None:
         hooks.append("load")
@@ -79,18 +79,18 @@ async def lifespan() -> AsyncGenerator[str, None]:
 
 
 def serve() -> None:
-    @app.hatchet.task(name="old-task", input_validator=Message)
+    @app.hatchet.task(name="sdk-task", input_validator=Message)
     async def task(message: Message, context: Context) -> dict[str, Any]:
         return {"count": await Chat.key("task").say(message), "worker": context.worker_id}
 
-    @app.hatchet.durable_task(name="old-durable", input_validator=Message)
+    @app.hatchet.durable_task(name="sdk-durable", input_validator=Message)
     async def durable(message: Message, context: DurableContext) -> dict[str, Any]:
         return {"count": await Chat.key("durable").say(message), "worker": context.worker_id}
 
-    logging.getLogger("hatchet.limpet").addHandler(handler := logging.StreamHandler(sys.stdout))
+    logging.getLogger("limpet").addHandler(handler := logging.StreamHandler(sys.stdout))
     handler.setFormatter(logging.Formatter("logged by %(name)s"))
     worker = app.worker(
-        "old-worker",
+        "sdk-worker",
         classes=[Chat, Relay],
         workflows=[task, durable],
         slots=7,
@@ -148,7 +148,7 @@ class TestRealCluster:
         assert isinstance(worker.process, subprocess.Popen)
         assert worker.stop() == 0
         assert "the lifespan has ended" in worker.output()
-        assert "logged by hatchet.limpet" in worker.output()
+        assert "logged by limpet" in worker.output()
 
     def test_members_of_the_cluster(self, limpet_cluster: DevCluster) -> None:
         assert limpet_cluster.data_dir.is_dir()
@@ -159,10 +159,10 @@ class TestRealCluster:
 
     def test_options_reach_the_cluster(self, limpet_cluster: DevCluster, worker: WorkerProcess) -> None:
         info = ask(limpet_cluster, "worker", "get", worker.id)["worker"]
-        assert info["name"] == "old-worker"
+        assert info["name"] == "sdk-worker"
         assert {slot["type"]: slot["total"] for slot in info["slots"]} == {"default": 7, "durable": 3}
         assert "zone=north" in info["labels"]
-        assert {space["space"]: space["max"] for space in info["key_spaces"]} == {"old-chat": 5, "relay": 0}
+        assert {space["space"]: space["max"] for space in info["key_spaces"]} == {"sdk-chat": 5, "relay": 0}
 
     async def test_context(self, worker: WorkerProcess) -> None:
         described = await Chat.key("context", metadata={"user": "17"}).describe()
@@ -176,7 +176,7 @@ class TestRealCluster:
 
     async def test_workflows_of_the_sdk(self, worker: WorkerProcess) -> None:
         assert isinstance(app.hatchet, Hatchet)
-        for name in ("old-task", "old-durable"):  # in one test, because the SDK's client works in only one event loop
+        for name in ("sdk-task", "sdk-durable"):  # in one test, because the SDK's client works in only one event loop
             outputs = await app.hatchet.workflow(name=name, input_validator=Message).aio_run(Message(text="hello"))
             assert outputs == {name: {"count": 1, "worker": worker.id}}
 
@@ -184,7 +184,7 @@ class TestRealCluster:
         answer = call_over_http(limpet_cluster, "relay/k/forward", "hello")
         assert answer["output"] == 1
         children = ask(limpet_cluster, "run", "list", "--parent", answer["run_id"])
-        assert [child["workflow"] for child in children] == ["old-chat.say"]
+        assert [child["workflow"] for child in children] == ["sdk-chat.say"]
 
     async def test_app_with_a_client(self, limpet_cluster: DevCluster, monkeypatch: pytest.MonkeyPatch) -> None:
         client = limpet_cluster.client()
@@ -193,7 +193,7 @@ class TestRealCluster:
         other = limpet.App(hatchet=client)
         assert other.hatchet is client
 
-        @other.stateful(name="old-chat")
+        @other.stateful(name="sdk-chat")
         class Stub(limpet.Stateful):
             async def say(self, message: Message) -> int:
                 raise NotImplementedError

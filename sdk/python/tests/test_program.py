@@ -1,6 +1,6 @@
-"""A program for release 0.2.0, which uses only public names. It must work with every later release, so never change it.
+"""One program with only public names, in a fake cluster and with a worker in its own event loop.
 
-It uses the members and options that this release has added.
+It also uses `limpet.blocking`, and the attributes of errors and of the fake cluster.
 """
 
 import asyncio
@@ -27,14 +27,17 @@ class Memory(BaseModel):
     picture: bytes = b""
 
 
-@app.stateful(name="v2-room", keep="30d", version=2)
+@app.stateful(name="program-room", keep="30d", version=2)
 class Room(limpet.Stored[Memory]):
+    said = limpet.StoredList(str)
+
     async def rollback(self) -> None:
         rollbacks.append(list(self.state.lines))
 
     @limpet.method(retries=1, backoff="1s", start_timeout="1h")
     async def say(self, text: str) -> int:
         self.state.lines.append(text)
+        self.said.append(text)
         self.publish({"text": text, "user": limpet.current_user()})
         if text == "rude":
             raise limpet.AppError("too_rude", "be polite")
@@ -73,13 +76,13 @@ class Secrets:
     words: list[str] = field(default_factory=list)
 
 
-@app.stateful(name="v2-vault", record=False)
+@app.stateful(name="program-vault", record=False)
 class Vault(limpet.Stored[Secrets]):
     async def add(self, word: str) -> None:
         self.state.words.append(word)
 
 
-@app.stateful(name="v2-shell", fenced=True, evict=False, max_keys=9, on_stop="keep_until_idle", idle="1h")
+@app.stateful(name="program-shell", fenced=True, evict=False, max_keys=9, on_stop="keep_until_idle", idle="1h")
 class Shell(limpet.Stateful):
     async def load(self) -> None:
         self.tries, self.may_end = 0, asyncio.Event()
@@ -191,6 +194,9 @@ def use_blocking_calls() -> None:
     limits = {"ttl": "1m", "requests_per_second": 5, "max_argument_bytes": 100}
     ticket = limpet.blocking.create_ticket(Room, "blocking", user="ada", methods=["say"], watch=True, **limits)
     assert claims_of(ticket)["user"] == "ada"
+    page = limpet.blocking.read_list(Room, "blocking", "said", start=1, limit=5)
+    assert isinstance(page, limpet.ListPage) and (page.items, page.length) == (["two"], 2)
+    assert [limpet.blocking.delete_key(Room, "blocking") for _ in range(2)] == [True, False]
 
 
 async def use_all() -> None:
@@ -245,6 +251,11 @@ def test_attributes_of_errors() -> None:
     error = limpet.AppError("sold_out", "no more")
     assert (error.code, error.message, isinstance(error, limpet.NonRetryableError)) == ("sold_out", "no more", True)
     assert limpet.RetryAfterError(after=timedelta(seconds=3)).after == timedelta(seconds=3)
+    assert limpet.RetryAfterError(after="7s").after == timedelta(seconds=7)
+    interrupted = limpet.StepInterrupted("pay", "id")
+    assert (interrupted.name, interrupted.step_id) == ("pay", "id") and isinstance(
+        interrupted, limpet.NonRetryableError
+    )
     assert limpet.CallError("run", "FAILED", "no more", "sold_out").code == "sold_out"
 
 
@@ -255,7 +266,7 @@ def cluster(limpet_cluster: DevCluster) -> Iterator[DevCluster]:
 
 
 async def test_worker_in_the_event_loop_of_the_program(cluster: DevCluster) -> None:
-    worker = app.worker("v2-worker", labels=[limpet.WorkerLabel("zone", "south")])
+    worker = app.worker("program-worker", labels=[limpet.WorkerLabel("zone", "south")])
     assert worker.id is None
     async with worker:
         stopped = asyncio.create_task(worker.wait())
@@ -263,13 +274,13 @@ async def test_worker_in_the_event_loop_of_the_program(cluster: DevCluster) -> N
         await use_all()
 
         await Room.key("ticket").plan(datetime.now(UTC) + timedelta(days=1))
-        timers = ask(cluster, "key", "get", "v2-room/ticket")["stored"]["timers"]
+        timers = ask(cluster, "key", "get", "program-room/ticket")["stored"]["timers"]
         assert [timer["name"] for timer in timers] == ["soon", "dated", "later"]
 
         limits = {"ttl": timedelta(hours=1), "requests_per_second": 5, "max_argument_bytes": 100}
         ticket = await limpet.create_ticket(Room, "ticket", user="ada", methods=["say"], watch=False, **limits)
         url, headers = (
-            f"{claims_of(ticket)['url']}/api/v1/call/v2-room/ticket/say",
+            f"{claims_of(ticket)['url']}/api/v1/call/program-room/ticket/say",
             {"Authorization": f"Bearer {ticket}"},
         )
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))

@@ -1,16 +1,14 @@
-"""Ordinary values and habits of Python programs, with today's outcomes. It must run with the library of each release.
+"""Ordinary values and habits of Python programs, with their outcomes.
 
-    values.py worker        serves the classes
-    values.py caller FILE   writes the outcome and the expected outcome of each row to the file
-
-The variable CLASS_SUFFIX ends the names of the classes. sdk/python/tests/test_ordinary_values.py uses a fake cluster.
+test_ordinary_values.py checks the rows with a fake cluster. tests/libraries/contract/test_value_tables.py runs this
+file as a program with real nodes: it serves the classes, and writes the outcome and the expected outcome of each row
+to the file in its argument.
 """
 
 import asyncio
 import enum
 import json
 import math
-import os
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -394,7 +392,6 @@ VALUES = [
 ]
 
 app = limpet.App()
-SUFFIX = os.environ.get("CLASS_SUFFIX", "")
 
 
 def methods_for(number: int, row: Value) -> dict[str, Any]:
@@ -407,7 +404,7 @@ def methods_for(number: int, row: Value) -> dict[str, Any]:
     return {f"take{number}": take, f"give{number}": give}
 
 
-Values: Any = app.stateful(name=f"values{SUFFIX}")(
+Values: Any = app.stateful(name="values")(
     type("Values", (limpet.Stateful,), {k: f for n, row in enumerate(VALUES) for k, f in methods_for(n, row).items()})
 )
 
@@ -417,7 +414,7 @@ class Payments(limpet.Stateful):
     async def pay(self) -> None: ...
 
 
-@app.stateful(name=f"habits{SUFFIX}")
+@app.stateful(name="habits")
 class Habits(Payments):
     async def load(self) -> None:
         self.attempts = 0
@@ -527,7 +524,8 @@ async def outcome_of(case: Case) -> tuple[str, str]:
 
 async def report() -> dict[str, dict[str, str]]:
     rows = list(cases())
-    outcomes = await asyncio.gather(*map(outcome_of, rows))
+    async with app.worker("values"):
+        outcomes = await asyncio.gather(*map(outcome_of, rows))
     return {
         case.name: {"got": got, "want": case.want, "error": error}
         for case, (got, error) in zip(rows, outcomes, strict=True)
@@ -535,7 +533,4 @@ async def report() -> dict[str, dict[str, str]]:
 
 
 if __name__ == "__main__":
-    if sys.argv[1] == "worker":
-        app.worker("values").start()
-    else:
-        Path(sys.argv[2]).write_text(json.dumps(asyncio.run(report())))
+    Path(sys.argv[1]).write_text(json.dumps(asyncio.run(report())))

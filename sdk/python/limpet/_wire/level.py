@@ -1,0 +1,45 @@
+"""The check that the cluster has the level that this library needs. The rest of the library relies on it."""
+
+import asyncio
+import math
+import uuid
+
+from limpet._base import _log
+from limpet._wire.connection import Code, RpcError
+from limpet._wire.nodes import Nodes
+
+NEEDED_LEVEL = 10
+_PAUSE_SECONDS = 1
+
+
+def describe_old_cluster(found: str) -> str:
+    return f"this library needs a cluster at level {NEEDED_LEVEL} or higher, so upgrade the nodes first: {found}"
+
+
+def describe_old_node(detail: str) -> str:
+    return describe_old_cluster(f"a node supports only a lower level ({detail})")
+
+
+async def wait_for_level(nodes: Nodes) -> None:
+    """Waits while new nodes still have a lower level, as after an upgrade or a restore. An old node causes `RpcError`.
+
+    It claims a resource, which needs the level, for a worker that doesn't exist. Every node that supports the level
+    answers this: it first refuses a lower level and names it, and only then looks for the worker.
+    """
+    fields = {"worker_id": str(uuid.UUID(int=0)), "key": {"space": "level", "key": "level", "fence": 1}, "amount": 1}
+    has_warned = False
+    while True:
+        try:
+            await nodes.call("ClaimResource", patience=math.inf, **fields)
+            return
+        except RpcError as error:
+            if error.code == Code.NOT_FOUND:
+                return
+            if error.code == Code.UNIMPLEMENTED:
+                raise RpcError(error.code, describe_old_node(error.detail)) from None
+            if error.code != Code.FAILED_PRECONDITION:
+                raise
+            if not has_warned:
+                has_warned = True
+                _log.warning(f"the worker waits, because {describe_old_cluster(error.detail)}")
+        await asyncio.sleep(_PAUSE_SECONDS)
