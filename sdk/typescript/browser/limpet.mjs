@@ -989,7 +989,7 @@ function encodeArgument(method, argument, warn) {
       warn(`${path} ${loss}`);
     }
     paths.set(item, path);
-    return item; // it may have bytesKey, with which pages for release 0.2.0 send binary data
+    return item; // it may have bytesKey, because a page can send binary data in the form of the HTTP API
   };
   const body = JSON.stringify(argument, replace);
   if (body === undefined) throw invalid(method, 'the argument', argument, 'a JSON value');

@@ -24,7 +24,7 @@ export class CallError extends Error {
   constructor(
     /** Undefined for calls from a durable task, because the SDK doesn't report the ID there. */
     readonly runId: string | undefined,
-    /** It is 'COMPLETED' if `hasCompleted` is true. The type lacks this value, so that released programs compile. */
+    /** It is 'COMPLETED' if `hasCompleted` is true. The type lacks this value, so that a program's exhaustive checks still compile. */
     readonly status: 'FAILED' | 'CANCELLED',
     /** The error of the last attempt. */
     readonly reason: string,
@@ -207,7 +207,7 @@ export function guessError(runId: string | undefined, text: string): CallError {
   return readMarkedError(runId, text) ?? new CallError(runId, 'FAILED', withoutStack(text), code);
 }
 
-/** withoutStack reads the error of a worker of release 0.1.0, which is JSON in TypeScript, and text in Python and Go. */
+/** withoutStack reads an error without a mark. Stored runs can have one: JSON from TypeScript, or text from Python and Go. */
 function withoutStack(text: string): string {
   try {
     const error: unknown = JSON.parse(text);

@@ -54,7 +54,7 @@ export interface Task extends FencedKey {
   interrupt?(reason: Error): void;
   /** Throws if the cluster would fail the call after all, because of its output or its text. */
   checkCompletion?(output: unknown): Promise<void>;
-  /** Returns a higher fence for the key, or the given one if the cluster is too old. Only calls need it. */
+  /** Returns a higher fence for the key. Only calls need it. */
   renewFence?(fence: number): Promise<number>;
   /** Only the calls of stored classes have it. */
   readonly store?: TaskStore | undefined;
@@ -195,7 +195,7 @@ export interface TaskStore {
 /** storeOf returns the store of a call of a stored class. */
 export function storeOf({ store }: Task, { title }: Definition): TaskStore {
   if (store) return store;
-  throw new NonRetryableError(`${title} is stored, but the task has no version: upgrade the nodes`);
+  throw new NonRetryableError(`${title} is stored, but the task has no version of its state`);
 }
 
 /** maxWarnings limits the warnings of one scope, because a loop can use any number of step names. */
@@ -348,7 +348,7 @@ function currentPlace(): Scope | StepScope | undefined {
 
 /**
  * placeOfSteps is like currentPlace, but doesn't skip an ended step that has taken inner steps. A late step is refused there,
- * because the function's next execution would take it again with another ID. Programs of release 0.3.0 have no such steps.
+ * because the function's next execution would take it again with another ID.
  */
 export function placeOfSteps(): Scope | StepScope | undefined {
   const origin = storage.getStore();

@@ -118,7 +118,7 @@ export abstract class Stored<State extends object> extends Stateful {
     const shared = sharedScopeOf(bindingOf(this))?.shared?.state;
     if (!shared) requireMethodOrStep(this, 'read the cursor');
     const { cursor } = shared ?? this.#keyState.events;
-    if (!cursor) throw new NonRetryableError('the task has no cursor: upgrade the nodes');
+    if (!cursor) throw new NonRetryableError('the task has no cursor');
     return cursor;
   }
 

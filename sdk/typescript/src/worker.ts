@@ -165,7 +165,7 @@ export class Worker {
         ...(definition.loadMethod ? [definition.loadMethod] : []),
         undefined,
       ]) {
-        this.#registrations.push(registrationOf(space, definition, method, !!instances.declared.resource));
+        this.#registrations.push(registrationOf(space, definition, method));
         for (const action of actionsOf(space, definition, method))
           this.#handlers.set(action, { space, instances, method });
       }

@@ -295,7 +295,7 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
       retries: 2,
       fn: async (_, context) => {
         if (context.retryCount() === 0) {
-          await context.spawnChild('files.take', { key: 'k', input: data } as never); // as release 0.1.0 sends it
+          await context.spawnChild('files.take', { key: 'k', input: data } as never); // a form that stored steps can have
           throw new Error('again');
         }
         const areBuffers = [await files.key('k').take(data), await files.key('k').take(data)];

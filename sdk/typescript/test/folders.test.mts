@@ -319,7 +319,6 @@ const jobs = { workerName: 'w', watchesWorker: false, disk: { path: '/disk', cla
 
 for (const [script, problem] of [
   ['exit 3', /folders need `limpet companion`, but .* status 3/],
-  [`echo '{"name": "n", "resume": "r"}'; read first; read stop`, /too old for folders/],
   [`echo '{"name": "n", "disk_error": "permission denied"}'`, /the disk \/disk: permission denied/],
 ] as const) {
   test(`a worker without the ID of its disk says why: ${script}`, async (t) => {

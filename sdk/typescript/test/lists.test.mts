@@ -385,13 +385,9 @@ test('readList begins again if the generation changes between short pages', asyn
   assert.deepEqual(page, { items: ['b1', 'b2'], length: 3, generation: 'b' });
 });
 
-test('the refusals of a node become public errors', async () => {
-  for (const [code, want] of [
-    ['UNIMPLEMENTED', { name: 'NonRetryableError', message: /upgrade/ }],
-    ['FAILED_PRECONDITION', { name: 'ClusterError', status: 409, message: /'lines'/ }],
-  ] as const) {
-    const nodes: Loose = { call: () => Promise.reject(new RpcError(code, 'no')) };
-    const store = new ClusterItemStore(nodes, {} as Loose, new AbortController().signal, fail);
-    await assert.rejects(store.load({ list: 'lines', generation: 'g', start: 0, limit: 1 }), want);
-  }
+test('the refusal of a node becomes a public error', async () => {
+  const nodes: Loose = { call: () => Promise.reject(new RpcError('FAILED_PRECONDITION', 'no')) };
+  const store = new ClusterItemStore(nodes, {} as Loose, new AbortController().signal, fail);
+  const want = { name: 'ClusterError', status: 409, message: /'lines'/ };
+  await assert.rejects(store.load({ list: 'lines', generation: 'g', start: 0, limit: 1 }), want);
 });

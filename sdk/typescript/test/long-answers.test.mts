@@ -89,14 +89,7 @@ test('the first chunk leaves at once, and a refusal drops its batch and all late
     for (let i = 0; i < 100; i++) assignment.addText('word ', false);
     await assignment.flush();
   }
-  assert.deepEqual([requests, warnings.length, assignment.textError], [[1, 99, 'dropped 1'], 1, '']);
-});
-
-test('JSON values remain an error if the nodes do not know them', async () => {
-  const { assignment } = playedAssignment(new RpcError('FAILED_PRECONDITION', 'upgrade'));
-  for (let i = 0; i < 2; i++) assignment.addText('1', true);
-  await assignment.flush();
-  assert.match(assignment.textError, /upgrade/);
+  assert.deepEqual([requests, warnings.length], [[1, 99, 'dropped 1'], 1]);
 });
 
 test('a reader of the latest attempt neither repeats nor loses text when it reconnects', async () => {

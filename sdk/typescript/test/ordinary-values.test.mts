@@ -194,7 +194,7 @@ async function resume(inputs: unknown[], earlier?: unknown[]) {
   return outcome;
 }
 
-test('a resumed durable task repeats the steps of release 0.1.0 in their form and order', async () => {
+test('a resumed durable task repeats stored steps with unmarked binary data in their form and order', async () => {
   const { sent } = await resume([marked, text, marked, marked], [unmarked, text, unmarked]);
   assert.deepEqual(sent, [unmarked, text, unmarked, marked]);
 });

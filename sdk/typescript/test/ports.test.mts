@@ -397,7 +397,6 @@ const jobs = { workerName: 'w', watchesWorker: false, portClass: 'Site' };
 
 for (const [script, problem] of [
   ['exit 3', /w can't serve the ports of Site: ports need `limpet companion`, but .* status 3/],
-  [`echo '{"name": "n", "resume": "r"}'; read first; read stop`, /too old for ports/],
 ] as const) {
   test(`a worker without a companion for its ports says why: ${script}`, async (t) => {
     const [link] = startLink(t, jobs, () => `#!/bin/sh\n${script}\n`);

@@ -237,17 +237,17 @@ test("the worker's option is checked, and names that match no class get a warnin
   assert.match(warnings.join('\n'), /^.*no keys of Model.* resource gpu.*\n.*resources\.GPU .*declare gpu, memory$/);
 });
 
-test('a worker registers its totals, and names its resources if an older cluster refuses it', async (t) => {
+test('a worker registers its totals', async (t) => {
   captureWarnings(t);
   let declared = '';
   t.mock.method(Link.prototype, 'start', () => {});
   t.mock.method(Nodes.prototype, 'call', async (name: string, _request: unknown, _tries: unknown, headers: Loose) => {
     if (name !== 'Register') return {};
     declared = headers['limpet-classes-bin'];
-    throw new RpcError('INVALID_ARGUMENT', 'unknown option');
+    throw new RpcError('INVALID_ARGUMENT', 'end of the test');
   });
   const worker = appWithResources().worker('w', { resources: { gpu: 23.5 }, handleSignals: false });
-  await assert.rejects(worker.start(), /a worker with a Resource was refused/);
+  await assert.rejects(worker.start(), /end of the test/);
   const { classes } = decode('WorkerClasses', Buffer.from(declared, 'base64')) as Loose;
   assert.deepEqual(
     classes.map(({ space, resource }: Loose) => [space, resource.name, resource.total]),
@@ -353,7 +353,6 @@ for (const [event, error, isFinal] of [
   ['size 7', new Error('no'), false],
   ['size 7', new NonRetryableError('no'), true],
   ['claim 7000 at 1', new RpcError('FAILED_PRECONDITION', 'no'), false],
-  ['claim 7000 at 1', new RpcError('UNIMPLEMENTED', 'no'), true],
 ] as const) {
   test(`${error.name} "${error.message}" in "${event}" is a failed load`, async (t) => {
     const { events, reports, instances, send } = playedWorker(t, { [event]: () => Promise.reject(error) });

@@ -5,7 +5,7 @@ import { once } from 'node:events';
 import { type TestContext, test } from 'node:test';
 import { setImmediate as settle } from 'node:timers/promises';
 import { Stateful, Stored } from 'limpet';
-import { registrationOf, workerClassOf } from '../dist/cluster/workflows.js';
+import { workerClassOf } from '../dist/cluster/workflows.js';
 import { define } from '../dist/declare.js';
 import type { Definition } from '../dist/definition.js';
 import { Instances } from '../dist/instances/instances.js';
@@ -89,7 +89,7 @@ const forever = () => new Promise(() => {});
 const untilInterrupted = (self: Stateful) => once(self.signal, 'abort');
 const fail = () => Promise.reject(new Error('broken'));
 
-test('a worker declares its shared and atMostOnce methods, so they need new nodes', () => {
+test('a worker declares its shared and atMostOnce methods', () => {
   class Shop extends Stateful {
     payNow() {}
     book() {}
@@ -97,13 +97,12 @@ test('a worker declares its shared and atMostOnce methods, so they need new node
   const declare = (options: { shared?: true; atMostOnce?: true }) => {
     const definition = define(Shop, { methods: { payNow: options, book: options } });
     const declared = workerClassOf('shop', definition);
-    const [rpc, , features] = registrationOf('shop', definition, undefined);
-    return [declared?.sharedMethods, declared?.atMostOnceMethods, rpc, features];
+    return [declared?.sharedMethods, declared?.atMostOnceMethods];
   };
   const names = ['book', 'paynow'];
-  assert.deepEqual(declare({}), [undefined, undefined, 'PutWorkflow', undefined]);
-  assert.deepEqual(declare({ shared: true }), [names, [], 'PutClassWorkflow', 'shared methods']);
-  assert.deepEqual(declare({ atMostOnce: true }), [[], names, 'PutClassWorkflow', 'methods with atMostOnce']);
+  assert.deepEqual(declare({}), [undefined, undefined]);
+  assert.deepEqual(declare({ shared: true }), [names, []]);
+  assert.deepEqual(declare({ atMostOnce: true }), [[], names]);
 });
 
 test('a shared call loads the key itself, also after a failed load, and does not hold the turn', async (t) => {
@@ -243,17 +242,6 @@ test('a shared call keeps its instance from being swept, but is no unsaved chang
   assert.deepEqual(steps, ['load 1']);
   await instances.closeLeftovers();
   assert.deepEqual([steps, instances.unsaved], [['load 1', 'close 1'], 0]);
-});
-
-test('an old cluster causes a warning only if a save has failed', async (t) => {
-  const { hooks, logged, call } = setUp(t);
-  const old = { renewFence: async (fence: number) => fence };
-  const warnings = () => logged.filter((line) => line.includes('too old')).length;
-  await call('saved', fail, old);
-  assert.deepEqual([await call('saved', fenceOf, old), warnings()], [1, 0]);
-  hooks.save?.push(fail);
-  await call('saved', fenceOf, old);
-  assert.deepEqual([await call('saved', fenceOf, old), warnings()], [1, 1]);
 });
 
 test('a worker that keeps its keys does not leave when the cluster is silent', async (t) => {

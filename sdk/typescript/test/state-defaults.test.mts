@@ -17,7 +17,7 @@ class Key {
     return Object.fromEntries([...this.#state.stored].map(([name, json]) => [name, JSON.parse(json)]));
   }
 
-  /** writeElsewhere sets a field as release 0.2.0, another language or an import does. */
+  /** writeElsewhere sets a field as a writer that lists no deletions does, such as another language or an import. */
   writeElsewhere(name: string, value: unknown): this {
     this.#state = { version: 'a1', stored: new Map(this.#state.stored).set(name, JSON.stringify(value)) };
     return this;
@@ -75,7 +75,7 @@ test('a change marks the key of another writer, so that later defaults arrive', 
   assert.deepEqual([whole.warnings.length, reduced.warnings.length], [0, 1]);
 });
 
-test('a deletion by release 0.2.0 counts after this library has marked the key, and has listed another one', () => {
+test('a deletion by another writer counts after this library has marked the key, and has listed another one', () => {
   const key = new Key();
   key.call(newer, (state) => delete state.access.owner);
   assert.deepEqual(key.writeElsewhere('access', {}).call(newer), []);

@@ -117,19 +117,6 @@ test('an attempt that is over runs no function, and its loop lets other work run
   assert.deepEqual([hasTicked, requests], [true, ['load 0', 'put a', 'late a']]);
 });
 
-test('old nodes are refused before a function runs', async () => {
-  const { take } = setUp(new RpcError('UNIMPLEMENTED', 'unknown method'));
-  await assert.rejects(take('a', fail), { name: 'NonRetryableError', message: /newer nodes/ });
-});
-
-test('an inner step needs nodes that store errors', async () => {
-  const { take } = setUp({ storesErrors: false });
-  await assert.rejects(
-    take('tool', () => step('pay', fail)),
-    /'pay' in 'tool'.*upgrade all nodes/,
-  );
-});
-
 test('a loop that retries an outer step stores neither its errors nor the last inner ones', async () => {
   const { requests, take } = setUp();
   const tool = () => step('look', () => 1).then(() => step('pay', fail));
@@ -221,20 +208,15 @@ test('parallel fallbacks wait until the errors are stored, with numbers after th
   );
 });
 
-for (const [cause, answers, problem] of [
-  ['old nodes', [{ storesErrors: false }], /nodes are too old/],
-  ['the limit of a node', [{}, new RpcError('INVALID_ARGUMENT', 'too many errors')], /too many errors/],
-] as const) {
-  test(`the method goes on with one warning if its error is not stored because of ${cause}`, async () => {
-    const { take, warnings } = setUp(...answers);
-    for (let i = 0; i < 2; i++) {
-      await assert.rejects(take('card', fail), /no/);
-      assert.equal(await take('wallet', () => 1), 1);
-    }
-    assert.equal(warnings.length, 1);
-    assert.match(warnings.join(), problem);
-  });
-}
+test('the method goes on with one warning if a node refuses to store its error', async () => {
+  const { take, warnings } = setUp({}, new RpcError('INVALID_ARGUMENT', 'too many errors'));
+  for (let i = 0; i < 2; i++) {
+    await assert.rejects(take('card', fail), /no/);
+    assert.equal(await take('wallet', () => 1), 1);
+  }
+  assert.equal(warnings.length, 1);
+  assert.match(warnings.join(), /too many errors/);
+});
 
 test('a write that overtakes an earlier one does not change the winner of a race', async () => {
   const write = new Gate();
@@ -309,7 +291,7 @@ test('the steps that a method has not asked for are reported, apart from raised 
 
 test('a refused or unanswered report of unused steps does not fail the call', async (t) => {
   t.mock.timers.enable({ apis: ['setTimeout'] });
-  for (const answer of [new RpcError('UNIMPLEMENTED', 'unknown method'), new Gate().opened]) {
+  for (const answer of [new RpcError('INVALID_ARGUMENT', 'no'), new Gate().opened]) {
     const { requests, complete } = setUp({ steps: [stored('pay', done, '1')] }, answer);
     const completing = complete();
     await settle();

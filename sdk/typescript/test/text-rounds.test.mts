@@ -56,7 +56,6 @@ for (const [name, scripts, want, roundError] of [
   ['a cancelled attempt', ['a 10 b 20 c 30 abort'], '0:a 10:b'],
   ['two calls', two, '0:a 10:b 15:A 50:cd+B 92:e+C'],
   ['a refused round', two, '0:a 10:b 15:A 50:cd+B 50:cd 50:B 92:e+C 92:e 92:C', new RpcError('NOT_FOUND', '')],
-  ['a node without PutTexts', two, '0:a 10:b 15:A 50:cd+B 50:cd 50:B 92:e 92:C', new RpcError('UNIMPLEMENTED', '')],
 ] as [string, string[], string, Error?][]) {
   test(`text leaves in rounds: ${name}`, async (t) => {
     assert.equal((await play(t, scripts, roundError)).join(' '), want);

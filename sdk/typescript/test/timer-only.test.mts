@@ -48,11 +48,10 @@ test('a worker fails a call with timerOnly that no timer has started, before it 
   assert.equal(instances.size, 0);
 });
 
-test('timerOnly is registered, and named for nodes that are too old', () => {
+test('timerOnly is registered', () => {
   const { definition, charge } = declare();
-  const [, request, features] = registrationOf('order', definition, charge) as Loose;
+  const [, request] = registrationOf('order', definition, charge) as Loose;
   assert.equal(request.options.timerOnly, true);
-  assert.match(features, /timerOnly/);
 });
 
 test('a subclass inherits timerOnly', async () => {

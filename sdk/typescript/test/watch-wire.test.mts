@@ -259,7 +259,7 @@ test('a refusal rejects watch, or follows the unread updates', async (t) => {
   for (const [code, status, message] of [
     [codes.notFound, 404, /^can't watch Room: NOT_FOUND: no$/],
     [codes.invalid, 400, /INVALID_ARGUMENT/],
-    [codes.unimplemented, 501, /upgrade its nodes/],
+    [codes.unimplemented, 501, /level 10.*upgrade the nodes first/],
   ] as const) {
     void nextCall().then((call) => call.end(code));
     await assert.rejects(rooms.watch('k'), { name: 'ClusterError', status, message });
@@ -446,7 +446,9 @@ test('a signal ends the wait for the cause of a failure with its own reason', as
 
 /** chunks returns an event for each character. A dot stands for a lost chunk. */
 function chunks(retryCount: number, ...texts: string[]): object[] {
-  const events = texts.flatMap((text) => [...text].map((eventPayload, eventIndex) => ({ eventPayload, eventIndex })));
+  const events = texts.flatMap((text, limpetTextAttempt) =>
+    [...text].map((eventPayload, eventIndex) => ({ eventPayload, eventIndex, limpetTextAttempt })),
+  );
   return events.filter(({ eventPayload }) => eventPayload !== '.').map((one) => ({ ...one, eventType: 6, retryCount }));
 }
 
@@ -472,3 +474,10 @@ for (const [second, third, want] of [
     assert.equal(got, want);
   });
 }
+
+test('text without its attempt causes an error that names the needed level', async (t) => {
+  const { server, attach } = await setUp(t);
+  const call = await attach();
+  server.on('call', (asked: MockCall) => asked.reply('SubscribeToWorkflowEvents', { eventType: 6, eventPayload: 'a' }));
+  await assert.rejects(call[Symbol.asyncIterator]().next(), /level 10.*upgrade the nodes first/);
+});

@@ -9,7 +9,7 @@ import { invalid, isObject, show } from './options.js';
 // Binary data has these forms:
 //
 //   Uint8Array     {"$limpet.bytes": BASE64}
-//   Buffer         {"type": "Buffer", "data": [0, 255], "$limpet.bytes": true}, which programs of release 0.1.0 can read
+//   Buffer         {"type": "Buffer", "data": [0, 255], "$limpet.bytes": true}; stored keys of child calls depend on this form
 //   long Buffer    {"type": "Buffer", "$limpet.bytes": BASE64}
 //   Go's []byte    a Base64 string, whose path is in the hints of the envelope
 

@@ -37,6 +37,7 @@ import { kinds } from '../wire/call-stream.js';
 import { decodeResponse, encodeRequest, hasCode, RpcError } from '../wire/connection.js';
 import type { UnfinishedCall, WorkflowRunEvent } from '../wire/generated.js';
 import { KeyReader } from '../wire/key-reader.js';
+import { describeOldNode } from '../wire/level.js';
 import { Nodes, type Tries } from '../wire/nodes.js';
 import { cannotWait, patienceMs, Results, TextReader } from '../wire/results.js';
 import { Attempt } from './executor.js';
@@ -48,7 +49,6 @@ const childStartMs = 90_000;
 const smallTriggerBytes = 4 << 20;
 /** The streams of text and of watchers on one connection. Proxies allow about 100 streams, and calls need some too. */
 const maxReaders = 80;
-const tooOld = 'the cluster is too old for this feature; upgrade its nodes';
 
 /** Started has the ID of a run. If the caller awaits a short run, it also has the encoded result. */
 type Started = [runId: string, result?: Uint8Array | undefined];
@@ -306,7 +306,7 @@ export class ClusterBackend implements Backend {
     if (instanceId) return { id: instanceId, isNew: isNewInstance };
     const isMethodsError = code !== '' && !code.startsWith('limpet.');
     const hasRun = status === 'COMPLETED' || isMethodsError;
-    if (hasRun) throw new ClusterError(`${problem}: ${tooOld}`, 501);
+    if (hasRun) throw new ClusterError(`${problem}: the cluster hasn't recorded it`, 501);
     return undefined;
   }
 
@@ -371,8 +371,8 @@ async function publicly<T>(what: string, work: Promise<T>): Promise<T> {
 
 function publicError(what: string, error: unknown): unknown {
   if (!(error instanceof ClusterError)) return error;
-  const advice = hasCode(error, 'UNIMPLEMENTED') ? `${tooOld}: ` : '';
-  return new ClusterError(`${what}: ${advice}${error.message}`, error.status);
+  const problem = hasCode(error, 'UNIMPLEMENTED') ? describeOldNode(error.message) : error.message;
+  return new ClusterError(`${what}: ${problem}`, error.status);
 }
 
 function decodeResult(envelope: Envelope, { method }: Address): unknown {

@@ -149,7 +149,7 @@ export class Attempt implements Task {
     if (this.signal.aborted) return;
     if (text) this.assignment.addText(text, isJson);
     this.#unconfirmed += Math.max(text.length, maxUnconfirmedLength / 1000);
-    if (this.#unconfirmed >= maxUnconfirmedLength || this.assignment.textError) return this.#confirmText();
+    if (this.#unconfirmed >= maxUnconfirmedLength) return this.#confirmText();
     // Text leaves only when the event loop runs, and a loop that only streams must not starve the other keys. Neither
     // matters if the text waits for a round, and the event loop has run since the previous chunk.
     const previousTurn = this.#loopTurn;
@@ -199,7 +199,6 @@ export class Attempt implements Task {
   async #confirmText(): Promise<void> {
     this.#unconfirmed = 0;
     await this.assignment.flush();
-    if (this.assignment.textError) throw new NonRetryableError(this.assignment.textError);
   }
 }
 
@@ -368,7 +367,7 @@ export function encodeOutput(envelope: unknown, maxMessage: number): string {
 
 type FreeInput = Partial<Record<'space' | 'key' | 'fence' | 'reason', string>>;
 
-/** Nodes of release 0.1.0 let clients trigger the free workflow. Only the priority and the input mark a free run. */
+/** Stored data can have queued runs of the free workflow that a client has triggered. These lack this priority or input. */
 function isFreeRun({ priority }: AssignedAction, input: FreeInput | null, space: string): boolean {
   const hasTexts = [input?.key, input?.fence, input?.reason].every((value) => typeof value === 'string');
   return priority === freeRunPriority && input?.space === space && hasTexts;

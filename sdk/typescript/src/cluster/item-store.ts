@@ -1,7 +1,5 @@
 import { show } from '../base/options.js';
-import { messageOf, NonRetryableError } from '../errors.js';
 import type { ItemRequest, ItemStore } from '../scope.js';
-import { hasCode } from '../wire/connection.js';
 import type { LoadItemsResponse } from '../wire/generated.js';
 import { AttemptStore, publicError } from './attempt-store.js';
 
@@ -11,8 +9,7 @@ export class ClusterItemStore extends AttemptStore implements ItemStore {
     try {
       return await this.send(() => this.nodes.call('LoadItems', { ...this.attempt, ...request }, this.tries));
     } catch (error) {
-      if (!hasCode(error, 'UNIMPLEMENTED')) throw publicError(`can't read the list ${show(request.list)}`, error);
-      throw new NonRetryableError(`stored lists need newer nodes and agents; upgrade them: ${messageOf(error)}`);
+      throw publicError(`can't read the list ${show(request.list)}`, error);
     }
   }
 }

@@ -1,6 +1,6 @@
 import { showStep } from '../base/step-name.js';
 import { within } from '../base/waiting.js';
-import { codes, messageOf, NonRetryableError, StateError } from '../errors.js';
+import { codes, StateError } from '../errors.js';
 import type { StepPage, StepStore } from '../scope.js';
 import { kinds } from '../wire/call-stream.js';
 import { encodeRequest, hasCode, type RpcError } from '../wire/connection.js';
@@ -39,9 +39,6 @@ export class ClusterStepStore extends AttemptStore implements StepStore {
       const request = { ...this.attempt, ...page, withErrors: true };
       return await this.send(() => this.nodes.call('LoadSteps', request, this.tries));
     } catch (error) {
-      if (hasCode(error, 'UNIMPLEMENTED') || hasCode(error, 'FAILED_PRECONDITION')) {
-        throw new NonRetryableError(`steps need newer nodes and agents; upgrade them: ${messageOf(error)}`);
-      }
       throw publicError("can't load the steps of the call", error);
     }
   }

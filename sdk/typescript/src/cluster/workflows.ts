@@ -46,7 +46,7 @@ export function workerClassOf(
   policy?: FolderPolicy,
   resource?: ResourceOptions,
 ): Partial<WorkerClass> | undefined {
-  if (!policy && workerFeaturesOf(definition, !!resource).length === 0) return undefined;
+  if (!policy && !resource && !hasWorkerOptions(definition)) return undefined;
   const { version, neverEvicts, keepsUntilIdle, methods, loadMethod, keepSeconds = 0 } = definition;
   const folder = policy && { folder: { ...policy, keepMs: keepSeconds * 1000 } };
   const ports = loadMethod && { ports: { keepMs: keepSeconds * 1000 } };
@@ -69,27 +69,13 @@ export function workerClassOf(
   };
 }
 
-/** workerFeaturesOf describes the options that a worker must declare for a class. */
-function workerFeaturesOf(
-  { version, neverEvicts, keepsUntilIdle, methods, loadMethod }: Definition,
-  hasResource: boolean,
-): string[] {
-  return [
-    (version > 0 || neverEvicts || keepsUntilIdle) && 'the options evict, onStop and version',
-    methods.some(({ shared }) => shared) && 'shared methods',
-    methods.some(({ atMostOnce }) => atMostOnce) && 'methods with atMostOnce',
-    !!loadMethod && 'ports',
-    hasResource && 'resources',
-  ].filter((feature) => feature !== false);
+function hasWorkerOptions({ version, neverEvicts, keepsUntilIdle, methods, loadMethod }: Definition): boolean {
+  const hasMethods = methods.some(({ shared, atMostOnce }) => shared || atMostOnce);
+  return version > 0 || neverEvicts || keepsUntilIdle || hasMethods || !!loadMethod;
 }
 
 /** registrationOf returns the request that registers the workflow of a method, or without one the free workflow. */
-export function registrationOf(
-  space: string,
-  definition: Definition,
-  method: Method | undefined,
-  hasResource = false,
-): Registration {
+export function registrationOf(space: string, definition: Definition, method: Method | undefined): Registration {
   const workflow = workflowOf(space, definition, method);
   const options = {
     stored: !!(method && definition.stateType),
@@ -97,15 +83,7 @@ export function registrationOf(
     shared: !!method?.shared,
     timerOnly: !!method?.timerOnly,
   };
-  // Nodes of release 0.1.0 know only PutWorkflow. They must refuse a class whose options they would ignore.
-  const features = [
-    (options.stored || options.unrecorded) && 'stored classes and the option record',
-    options.shared && 'shared methods',
-    options.timerOnly && 'methods with timerOnly',
-    ...(method ? [] : workerFeaturesOf(definition, hasResource)),
-  ].filter(Boolean);
-  if (features.length === 0) return ['PutWorkflow', workflow];
-  return ['PutClassWorkflow', { workflow: encodeRequest('PutWorkflow', workflow), options }, features.join(', and ')];
+  return ['PutClassWorkflow', { workflow: encodeRequest('PutWorkflow', workflow), options }];
 }
 
 function workflowOf(space: string, definition: Definition, method: Method | undefined): Request<'PutWorkflow'> {

@@ -26,7 +26,7 @@ export class EarlierSteps {
     this.lastOrder = steps.reduce((highest, { order }) => Math.max(highest, order), 0);
     this.size = steps.filter((step) => !isOrdinaryError(step)).length;
     for (const [index, step] of steps.entries()) {
-      // An interrupted function has lost every race. Release 0.3.0 has stored no numbers.
+      // An interrupted function has lost every race. Stored outcomes can lack their number.
       const order = step.status === stepStatuses.started ? this.lastOrder + 0.5 : step.order || index - steps.length;
       const queue = this.#queues.get(keyOf(step)) ?? [];
       queue.push({ ...step, order });

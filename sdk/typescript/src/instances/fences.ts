@@ -1,12 +1,11 @@
-import type { Log } from '../base/log.js';
 import type { FencedKey, Task } from '../scope.js';
 
 interface Renewal {
   /** Tasks that were assigned before a renewal have a fence from first to current. */
   readonly first: number;
   current: number;
-  /** Why the current fence must not be used for another load. */
-  need: 'failed save' | 'closed instance' | undefined;
+  /** True if the current fence must not be used for another load. */
+  isRetired: boolean;
 }
 
 /**
@@ -18,8 +17,6 @@ interface Renewal {
 export class Fences {
   readonly #renewals = new Map<string, Renewal>();
 
-  constructor(private readonly log: Pick<Log, 'warn'>) {}
-
   list(): FencedKey[] {
     return [...this.#renewals].map(([key, { current }]) => ({ key, fence: current }));
   }
@@ -30,29 +27,22 @@ export class Fences {
   }
 
   /** retire makes the next load with this fence renew it first. */
-  retire({ key, fence }: FencedKey, need: NonNullable<Renewal['need']>): void {
+  retire({ key, fence }: FencedKey): void {
     const renewal = this.#renewals.get(key);
-    if (!renewal || renewal.current < fence) this.#renewals.set(key, { first: fence, current: fence, need });
-    else if (renewal.current === fence && renewal.need !== 'failed save') renewal.need = need;
+    if (!renewal || renewal.current < fence) this.#renewals.set(key, { first: fence, current: fence, isRetired: true });
+    else if (renewal.current === fence) renewal.isRetired = true;
   }
 
   needsRenewal(task: Task): boolean {
-    return this.#find(task)?.need !== undefined;
+    return this.#find(task)?.isRetired ?? false;
   }
 
   /** forLoad returns the fence for a new instance. If the task's fence is retired, it renews the fence first. */
   async forLoad(task: Task): Promise<number> {
     const renewal = this.#find(task);
-    if (renewal?.need) {
-      const renewed = await task.renewFence?.(renewal.current);
-      if (renewed === renewal.current && renewal.need === 'failed save') {
-        this.log.warn(
-          'the cluster is too old to renew a fence, so the write of a failed save can still arrive and erase later calls; ' +
-            'upgrade its nodes',
-        );
-      }
-      renewal.current = renewed ?? renewal.current;
-      renewal.need = undefined;
+    if (renewal?.isRetired) {
+      renewal.current = (await task.renewFence?.(renewal.current)) ?? renewal.current;
+      renewal.isRetired = false;
     }
     return renewal?.current ?? task.fence;
   }

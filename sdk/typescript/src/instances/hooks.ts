@@ -206,7 +206,7 @@ export class Hooks {
       await this.during(entry, task, 'save', () => entry.instance?.save?.());
       entry.hasChanges = false;
     } catch (cause) {
-      this.fences.retire(entry, 'failed save');
+      this.fences.retire(entry);
       throw this.reportFailure('save', entry, cause);
     }
   }
@@ -216,7 +216,7 @@ export class Hooks {
     if (this.entries.get(entry.key) !== entry) return;
     await this.dismissShared(entry, sharedGraceMs);
     if (entry.ports) await entry.ports.cut();
-    if (entry.wasLoaded) this.fences.retire(entry, 'closed instance');
+    if (entry.wasLoaded) this.fences.retire(entry);
     // When the free run ends, the cluster gives the amount of a resource to other keys.
     const seconds = entry.resource ? stalledHookSeconds : stalledSeconds;
     const giveUp = () => entry.running?.giveUp(new Error(`it hasn't returned within ${seconds} s`));

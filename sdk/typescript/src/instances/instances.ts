@@ -41,7 +41,7 @@ const higherFence = 'its key has a higher fence, because it has moved or the clu
  * Invariants:
  *
  * - An instance serves only attempts with its own fence. If a loaded instance is closed and its key stays, the next
- *   instance gets a higher fence, unless the nodes are too old to renew one.
+ *   instance gets a higher fence.
  * - An instance is closed without a save whenever its state may differ from the state that the next load must see. If a
  *   method has run since its last save, that is logged and counted.
  * - The instance of a stored class has the version that its call names. Otherwise, it is closed and loaded again.
@@ -73,7 +73,7 @@ export class Instances {
   ) {
     this.declared = findDeclarations(definition, log, resources.names);
     this.#entries = new Entries(definition, log, (key) => this.#shared.admit(key));
-    this.#fences = new Fences(log);
+    this.#fences = new Fences();
     this.#shared = new SharedCalls(definition, log, {
       findOpen: (task) => {
         const entry = this.#entries.get(task.key);

@@ -1,7 +1,7 @@
 import { createHash } from 'node:crypto';
 import { outerStepsOf, ownNameOf, prefixInside, showStep } from '../base/step-name.js';
 import { within } from '../base/waiting.js';
-import { codes, messageOf, NonRetryableError, StateError, StepInterrupted } from '../errors.js';
+import { codes, messageOf, StateError, StepInterrupted } from '../errors.js';
 import { type Scope, StepScope, type StepStore, stepStatuses, type Task } from '../scope.js';
 import { itemsOf } from '../state/json.js';
 import { maxStepErrorBytes, maxSteps, maxStepValueBytes, maxUnusedSteps } from '../state/limits.js';
@@ -95,7 +95,6 @@ export class Steps {
   #earlier = new EarlierSteps([]);
   #loading: Promise<void> | undefined;
   #isLoaded = false;
-  #storesErrors = false;
   #lastOrder = 0;
   /** The steps that are stored or running. */
   #size = 0;
@@ -145,11 +144,6 @@ export class Steps {
     try {
       await this.#loadOnce();
       frame.throwIfOver();
-      if (frame.outer && !this.#storesErrors) {
-        throw new NonRetryableError(
-          `${titleOfStep(name)} is an inner step, which needs newer nodes; upgrade all nodes`,
-        );
-      }
       stored = position.outcome ?? this.#earlier.take(position);
       if (stored) use.slot = this.#order.reserve(stored.order);
       ending = { value: await (stored ? this.#replay(use, stored, body) : this.#run(use, body)) };
@@ -245,7 +239,6 @@ export class Steps {
       do {
         const page = await loadPage({ after });
         steps.push(...page.steps);
-        this.#storesErrors = page.storesErrors;
         after = page.next;
       } while (after !== 0);
       this.#earlier = new EarlierSteps(steps);
@@ -446,7 +439,6 @@ export class Steps {
   }
 
   async #putError(error: MethodStep): Promise<void> {
-    if (!this.#storesErrors) throw new Error('the nodes are too old to store it; upgrade them');
     await this.#ask(() => this.#store.put(error));
   }
 

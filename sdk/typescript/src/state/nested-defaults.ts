@@ -4,10 +4,10 @@ import { type Fields, isObjectJson, isPlainObject, joinMembers, membersOf } from
 // A stored object gets the members of its default that it lacks, because newer code has added them. But a method can also
 // delete such a member. The key then stores the member's path in a field that the class doesn't see.
 //
-// Release 0.2.0, the other languages and imports don't maintain that field, so it can be incomplete. If such a key got
+// That field can be incomplete in stored data, because the other languages and imports don't maintain it. If such a key got
 // its defaults, a deleted permission could return. So this library marks the versions that it writes, and only a marked key
 // gets nested defaults. A mark in a field would appear in each key, where it breaks readers with a strict type, and it would
-// outlast a deletion by a worker of release 0.2.0.
+// outlast a deletion by such a writer.
 
 export const deletedField = '$limpet.deleted';
 

@@ -1,7 +1,7 @@
 import { CallTimes } from '../base/times.js';
-import { markError, messageOf } from '../errors.js';
+import { messageOf } from '../errors.js';
 import { kinds } from './call-stream.js';
-import { encodeRequest, hasCode, RpcError } from './connection.js';
+import { encodeRequest } from './connection.js';
 import type { AssignedAction, Commit, StepActionEvent, TextChunk } from './generated.js';
 import { forever, type Link, reportTypes } from './link.js';
 import type { Init } from './protobuf.js';
@@ -23,8 +23,6 @@ export function describeDrop(problem: string): string {
 
 /** Assignment sends everything about one attempt of a method: its start, its text and its end. */
 export class Assignment implements TextSource {
-  /** Why the cluster has refused JSON values, or empty. Any other refusal only drops text. */
-  textError = '';
   readonly times = new CallTimes();
   #startTimer: NodeJS.Timeout | undefined = setTimeout(() => this.#reportStart(true), startDelayMs).unref();
   /** Removes the start that the thread of the heartbeats reports if the timer can't run. */
@@ -35,8 +33,6 @@ export class Assignment implements TextSource {
   #flushes = 0;
   /** The index of the first dropped chunk, from the drop on. */
   #droppedIndex: number | undefined;
-  /** Nodes of release 0.1.0 accept only single chunks. */
-  #hasBatches = true;
   #commit: Commit | undefined;
   #markReported = () => {};
 
@@ -131,13 +127,7 @@ export class Assignment implements TextSource {
     if (fields.eventType === reportTypes.failed) this.times.noteFailure();
     const times = this.times.finish();
     await this.flush();
-    const isRefused = this.textError && fields.eventType === reportTypes.completed;
-    const refusal = isRefused && {
-      eventType: reportTypes.failed,
-      eventPayload: markError(this.textError),
-      shouldNotRetry: true,
-    };
-    const report = reportOf(this.action, refusal || fields);
+    const report = reportOf(this.action, fields);
     const commit = report.eventType === reportTypes.completed ? this.#commit : undefined;
     this.#commit = undefined; // background work of the method can keep this object alive
     const sending = commit ? this.link.commit(report, commit, times) : this.link.report(report, times);
@@ -147,11 +137,11 @@ export class Assignment implements TextSource {
 
   #startSending(): void {
     this.#reportStart(true);
-    if (!this.signal.aborted && !this.textError) this.#sending ??= this.#sendText();
+    if (!this.signal.aborted) this.#sending ??= this.#sendText();
   }
 
   async #sendText(): Promise<void> {
-    while (this.#unsent.length > 0 && !this.signal.aborted && !this.textError) {
+    while (this.#unsent.length > 0 && !this.signal.aborted) {
       const round = this.#isUrgent() ? undefined : this.link.texts.join(this);
       const stored = round ? await round : 0;
       const batch = this.#unsent.splice(0, stored || this.nextText().count);
@@ -161,7 +151,7 @@ export class Assignment implements TextSource {
     if (this.#droppedIndex !== undefined) {
       const { taskRunExternalId: taskRunId, retryCount: attempt } = this.action;
       const request = { taskRunId, attempt, droppedIndex: this.#droppedIndex };
-      // Nodes below level 10 refuse it, so their readers aren't told.
+      // The call must complete even if its readers aren't told.
       await this.link.nodes.call('PutText', request, { ...forever, signal: this.signal }).catch(() => {});
     }
     this.#sending = undefined;
@@ -174,36 +164,14 @@ export class Assignment implements TextSource {
 
   #handleRefusal(batch: readonly TextChunk[], error: unknown): void {
     const problem = `the cluster has refused streamed text: ${messageOf(error)}`;
-    const lacksValues = hasCode(error, 'FAILED_PRECONDITION') && batch.some(({ isJson }) => isJson);
-    if (lacksValues || !(error instanceof RpcError)) {
-      this.textError = problem;
-      return;
-    }
     this.#unsent.length = 0;
     this.#droppedIndex = batch[0]?.index;
     this.attempt.warn(describeDrop(problem));
   }
 
   async #sendBatch(chunks: TextChunk[]): Promise<void> {
-    const { taskRunExternalId, retryCount: attempt } = this.action;
-    if (this.#hasBatches) {
-      try {
-        const request = encodeRequest('PutText', { taskRunId: taskRunExternalId, attempt, chunks });
-        await this.link.nodes.callQuickly('PutText', kinds.text, request, forever);
-        return;
-      } catch (error) {
-        if (!hasCode(error, 'UNIMPLEMENTED')) throw error;
-        this.#hasBatches = false;
-      }
-    }
-    for (const { index: eventIndex, text, isJson } of chunks) {
-      if (this.signal.aborted) return;
-      if (isJson) throw new Error('values other than strings need newer nodes and agents; upgrade them');
-      await this.link.nodes.call(
-        'PutStreamEvent',
-        { taskRunExternalId, eventIndex, message: Buffer.from(text) },
-        forever,
-      );
-    }
+    const { taskRunExternalId: taskRunId, retryCount: attempt } = this.action;
+    const request = encodeRequest('PutText', { taskRunId, attempt, chunks });
+    await this.link.nodes.callQuickly('PutText', kinds.text, request, forever);
   }
 }

@@ -20,7 +20,6 @@ const maxUnsentBytes = 128 << 10;
 export class CallStream {
   /** Set while the node has confirmed a stream. */
   #stream: Stream<'StreamCalls'> | undefined;
-  #acceptsText = false;
   /** The earliest time for the next stream. */
   #openAt = 0;
   #lastId = 0;
@@ -30,7 +29,7 @@ export class CallStream {
 
   constructor(private readonly connection: Connection) {}
 
-  accepts(kind: Kind, request: Buffer): boolean {
+  accepts(request: Buffer): boolean {
     if (!this.#stream) {
       if (performance.now() >= this.#openAt) this.#open();
       return false;
@@ -38,8 +37,7 @@ export class CallStream {
     return (
       request.length <= maxRequestBytes &&
       this.#answers.size < maxOpenCalls &&
-      this.#stream.unsentBytes() < maxUnsentBytes &&
-      (kind !== kinds.text || this.#acceptsText)
+      this.#stream.unsentBytes() < maxUnsentBytes
     );
   }
 
@@ -48,8 +46,7 @@ export class CallStream {
     if (this.#frameBytes + request.length > maxFrameBytes) this.#sendFrame();
     if (this.#frameBytes === 0) setImmediate(() => this.#sendFrame());
     const id = ++this.#lastId;
-    // Nodes that accept no text would log a warning about the unknown field.
-    this.#frame.push({ id, kind, request, callTimes: this.#acceptsText ? callTimes : undefined });
+    this.#frame.push({ id, kind, request, callTimes });
     this.#frameBytes += request.length + callTimes.length + envelopeBytes;
     const answer = await new Promise<StreamedAnswer | RpcError>((resolve) => this.#answers.set(id, resolve));
     if (answer instanceof RpcError) throw answer;
@@ -67,9 +64,8 @@ export class CallStream {
   #open(): void {
     this.#openAt = Number.POSITIVE_INFINITY;
     const stream: Stream<'StreamCalls'> = this.connection.start('StreamCalls', {
-      onMessage: ({ answers, acceptsText }) => {
+      onMessage: ({ answers }) => {
         this.#stream = stream;
-        this.#acceptsText ||= acceptsText;
         for (const answer of answers) {
           this.#answers.get(answer.id)?.(answer);
           this.#answers.delete(answer.id);
@@ -79,7 +75,6 @@ export class CallStream {
     void stream.ended.then(({ code, detail }) => {
       this.#openAt = performance.now() + (code === 'UNIMPLEMENTED' ? 60_000 : 1000);
       this.#stream = undefined;
-      this.#acceptsText = false;
       this.#sendFrame(); // drops it
       // The outcome is unknown, whatever has ended the stream.
       const error = new StreamEndedError(`the stream for calls has ended: ${detail}`);

@@ -30,7 +30,6 @@ export interface Notice {
   disk?: string;
   diskError?: string;
   /** True if the program can serve ports. */
-  hasPorts?: boolean;
   answer?: Answer;
   /** The ID of a folder or of an instance's ports that a restarted companion couldn't restore. */
   lost?: number;
@@ -189,17 +188,7 @@ export function supervise(load: (name: string) => unknown, port: MessagePort, la
 
     receive(line: string): void {
       try {
-        const {
-          name,
-          resume,
-          warning,
-          info,
-          disk,
-          disk_error: diskError,
-          ports: hasPorts,
-          answer,
-          lost,
-        } = JSON.parse(line);
+        const { name, resume, warning, info, disk, disk_error: diskError, answer, lost } = JSON.parse(line);
         if (resume) firstLine.resume = resume;
         if (firstLine.disk ? disk : resume) hasAnswered = true;
         const answered = answer && folders.get(answer.id);
@@ -208,7 +197,7 @@ export function supervise(load: (name: string) => unknown, port: MessagePort, la
         if (answer) steps.rememberPortsAnswer(answer);
         folders.delete(lost);
         instances.delete(lost);
-        port.postMessage({ name, warning, info, disk, diskError, hasPorts, answer, lost } satisfies Notice);
+        port.postMessage({ name, warning, info, disk, diskError, answer, lost } satisfies Notice);
       } catch {
         // Another program can print anything.
       }

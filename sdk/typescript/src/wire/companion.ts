@@ -111,13 +111,12 @@ export class Companion {
   }
 
   /** receiveGreeting handles the first answer of each companion. The program can be replaced while the worker runs. */
-  #receiveGreeting({ disk: id = '', diskError: diskProblem, hasPorts }: Notice): void {
+  #receiveGreeting({ disk: id = '', diskError: diskProblem = '' }: Notice): void {
     const { jobs } = this;
     let problem: Error | undefined;
-    if (jobs.disk && !id) problem = diskError(jobs, diskProblem || describeOldProgram('folders'));
+    if (jobs.disk && !id) problem = diskError(jobs, diskProblem);
     else if (this.#diskId && id !== this.#diskId)
       problem = diskError(jobs, 'it has another ID now; restart the worker');
-    else if (jobs.portClass && !hasPorts) problem = portError(jobs, describeOldProgram('ports'));
     if (!this.#canWork) [this.#canWork, this.#diskId, this.#problem] = [!problem, id, problem];
     else if (problem) warnOnce(this.log, `after a restart of the companion, ${problem.message}`);
   }
@@ -144,7 +143,7 @@ function launchOf({ addresses, token, tls }: Settings, incarnation: string, jobs
   return {
     program,
     cwd: dirname(program),
-    // The program of release 0.3.0 ignores `authorities`, but on Linux it trusts SSL_CERT_FILE.
+    // If a flag of Node.js chooses the authorities, `authorities` can lack the extra ones.
     env: { SSL_CERT_FILE: path(process.env.NODE_EXTRA_CA_CERTS), ...process.env, GOMAXPROCS: '1' },
     firstLine: {
       parent: process.pid,
@@ -174,10 +173,6 @@ function portError({ workerName, portClass }: Jobs, problem: string): Error {
 function absenceError(jobs: Jobs, reason: string): Error {
   const problem = `need \`limpet companion\`, but ${reason}`;
   return jobs.disk ? diskError(jobs, `folders ${problem}`) : portError(jobs, `ports ${problem}`);
-}
-
-function describeOldProgram(feature: string): string {
-  return `the program limpet is too old for ${feature}: install the version of this library, or set LIMPET_BIN`;
 }
 
 function logAbsence(log: Log, reason: string): void {

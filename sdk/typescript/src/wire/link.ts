@@ -2,7 +2,7 @@ import { randomUUID } from 'node:crypto';
 import type { Log } from '../base/log.js';
 import type { Settings } from '../base/settings.js';
 import { pause, within } from '../base/waiting.js';
-import { ClusterError, describeTooLarge, markError, messageOf, NonRetryableError } from '../errors.js';
+import { describeTooLarge, markError, messageOf } from '../errors.js';
 import type { FencedKey } from '../scope.js';
 import type { LoadedState } from '../state/key-state.js';
 import { Addresses } from './addresses.js';
@@ -21,6 +21,7 @@ import {
 import type { Folders } from './folders.js';
 import type { AssignedAction, Commit, LoadStateResponse, StepActionEvent, WorkerClass } from './generated.js';
 import { Heartbeats } from './heartbeats.js';
+import { waitForLevel } from './level.js';
 import { LogLines } from './log-lines.js';
 import { Nodes } from './nodes.js';
 import type { Ports } from './ports.js';
@@ -62,10 +63,9 @@ export interface Offer {
   readonly unrecorded: readonly string[];
 }
 
-/** Registration is the gRPC method and the request that register a workflow, and the features that need new nodes. */
+/** Registration is the gRPC method and the request that register a workflow. */
 export type Registration =
-  | ['PutWorkflow', Request<'PutWorkflow'> | Buffer]
-  | ['PutClassWorkflow', Request<'PutClassWorkflow'>, features: string];
+  ['PutWorkflow', Request<'PutWorkflow'> | Buffer] | ['PutClassWorkflow', Request<'PutClassWorkflow'>];
 
 export interface Listener {
   onOpen(): void;
@@ -150,14 +150,10 @@ export class Link {
     this.#heartbeats?.close();
   }
 
+  /** putWorkflows waits for the cluster's level first. It runs again after a restore, which can lower the level. */
   async putWorkflows(registrations: readonly Registration[]): Promise<void> {
-    const put = ([name, request, features]: Registration) =>
-      this.nodes.call(name, request, forever).catch((error: unknown) => {
-        if (name === 'PutWorkflow' || !hasCode(error, 'UNIMPLEMENTED')) throw error;
-        const message = `${features} need newer nodes: ${messageOf(error)}`;
-        throw new ClusterError(message, (error as ClusterError).status);
-      });
-    await Promise.all(registrations.map(put));
+    await waitForLevel(this.nodes, this.log);
+    await Promise.all(registrations.map(([name, request]) => this.nodes.call(name, request, forever)));
   }
 
   /** serve registers the worker, and receives its assignments. It throws if the cluster refuses it, or after close. */
@@ -185,22 +181,13 @@ export class Link {
   async findStaleAttempts(actions: readonly AssignedAction[], patienceMs = 0): Promise<Set<string>> {
     const all = actions.map((action) => ({ taskRunId: action.taskRunExternalId, attempt: action.retryCount }));
     const stale = new Set<string>();
-    try {
-      while (all.length > 0) {
-        const { attempts } = await this.#call(
-          'FindStaleAttempts',
-          { attempts: all.splice(0, keysPerRequest) },
-          patienceMs,
-        );
-        for (const { taskRunId } of attempts) stale.add(taskRunId);
-      }
-    } catch (error) {
-      if (!hasCode(error, 'UNIMPLEMENTED')) throw error;
-      // Nodes of release 0.2.0 only know whether a run has ended.
-      for (const action of actions) {
-        const { status } = await this.nodes.call('GetCall', { runId: action.workflowRunId }, { patienceMs });
-        if (['COMPLETED', 'FAILED', 'CANCELLED'].includes(status)) stale.add(action.taskRunExternalId);
-      }
+    while (all.length > 0) {
+      const { attempts } = await this.#call(
+        'FindStaleAttempts',
+        { attempts: all.splice(0, keysPerRequest) },
+        patienceMs,
+      );
+      for (const { taskRunId } of attempts) stale.add(taskRunId);
     }
     return stale;
   }
@@ -286,10 +273,9 @@ export class Link {
     }
   }
 
-  /** renewFence returns a higher fence for the key of a task run, or the given one if the cluster is too old. */
+  /** renewFence returns a higher fence for the key of a task run. */
   async renewFence(taskRunId: string, fence: number): Promise<number> {
     const renewed = await this.#call('RenewFence', { taskRunId, fence }, renewMs).catch((error: unknown) => {
-      if (hasCode(error, 'UNIMPLEMENTED')) return { fence };
       throw new Error(`can't get a new fence for the next instance: ${messageOf(error)}`);
     });
     return renewed.fence;
@@ -301,8 +287,7 @@ export class Link {
     try {
       return !(await this.nodes.call('ClaimResource', request, { ...forever, signal }, this.#headers)).isStale;
     } catch (error) {
-      if (!hasCode(error, 'UNIMPLEMENTED')) throw new Error(`can't claim its resource: ${messageOf(error)}`);
-      throw new NonRetryableError(`resources need newer nodes and agents; upgrade them: ${messageOf(error)}`);
+      throw new Error(`can't claim its resource: ${messageOf(error)}`);
     }
   }
 
@@ -368,23 +353,7 @@ export class Link {
       ...(companion && { 'limpet-companion': companion }),
       ...(declared && { 'limpet-classes-bin': declared }),
     };
-    try {
-      ({ workerId: this.workerId } = await this.nodes.call('Register', request, tries, headers));
-    } catch (error) {
-      // Nodes of release 0.3.0 refuse an unknown option with this code, and can't name the option.
-      const options = [
-        disk && 'a Folder',
-        classes.some(({ ports }) => ports) && 'a Port',
-        classes.some(({ resource }) => resource) && 'a Resource',
-      ]
-        .filter(Boolean)
-        .join(' and ');
-      if (!options || !hasCode(error, 'INVALID_ARGUMENT')) throw error;
-      throw new ClusterError(
-        `a worker with ${options} was refused: ${messageOf(error)}`,
-        (error as ClusterError).status,
-      );
-    }
+    ({ workerId: this.workerId } = await this.nodes.call('Register', request, tries, headers));
     this.#companion?.setWorker(this.workerId, this.nodes.address);
   }
 

@@ -8,7 +8,6 @@ import {
   decodeResponse,
   encodeRequest,
   type Headers,
-  hasCode,
   type Name,
   type Request,
   type Response,
@@ -16,7 +15,7 @@ import {
   StreamEndedError,
 } from './connection.js';
 
-/** During an election, a node delays a call for up to 8 s, and a node of an older release for up to 10 s. */
+/** During an election, a node delays a call for up to 8 s. */
 const defaultTryMs = 12_000;
 const retryable = ['UNAVAILABLE', 'DEADLINE_EXCEEDED', 'ABORTED', 'CANCELLED'];
 const maxPauseMs = 500;
@@ -107,7 +106,7 @@ export class Nodes {
     times = '',
   ): Promise<[Response<N>, Uint8Array?]> {
     const attempt = async (connection: Connection, calls: CallStream): Promise<[Response<N>, Uint8Array?]> => {
-      if (!calls.accepts(kind, request)) {
+      if (!calls.accepts(request)) {
         return [
           await this.callSeparately(connection, name, request, times ? { 'limpet-call-times': times } : undefined),
         ];
@@ -182,10 +181,7 @@ export class Nodes {
   async describe(): Promise<void> {
     const connection = this.#current?.connection;
     if (!connection) return;
-    const ask = (name: 'DescribeCluster' | 'GetNodes') => this.callSeparately(connection, name, Buffer.alloc(0));
-    const answer = await ask('DescribeCluster')
-      .catch((error) => (hasCode(error, 'UNIMPLEMENTED') ? ask('GetNodes') : undefined)) // a node of release 0.1.0
-      .catch(() => undefined);
+    const answer = await this.callSeparately(connection, 'DescribeCluster', Buffer.alloc(0)).catch(() => undefined);
     if (!answer) return;
     this.#addresses.learn(answer.nodes.map((node) => node.grpc));
     this.maxMessage = answer.maxMessage || Number.POSITIVE_INFINITY;

@@ -1,8 +1,9 @@
 import type { SentChunk } from '../base/values.js';
 import { untilAborted } from '../base/waiting.js';
 import { ClusterError, messageOf } from '../errors.js';
-import type { Connection, Stream } from './connection.js';
+import { type Connection, RpcError, type Stream } from './connection.js';
 import type { WorkflowEvent, WorkflowRunEvent } from './generated.js';
+import { describeOldNode } from './level.js';
 import type { Nodes } from './nodes.js';
 
 /** A caller gives up if no node has answered for this time. */
@@ -84,22 +85,13 @@ export function cannotWait(runId: string, error: unknown): ClusterError {
   return new ClusterError(`can't wait for the run ${runId}, which may continue: ${messageOf(error)}`, status);
 }
 
-/** TextPosition identifies a chunk of a run. */
-interface TextPosition {
-  /** The number of the chunk's text in its subscription, from 1. */
-  text: number;
-  /** The attempt that has begun the text. Nodes of release 0.3.0 don't name it. */
-  textAttempt: number | undefined;
-  index: number;
-}
-
 /**
- * TextReader passes each chunk of a run on once, although each new subscription repeats the chunks. A text is identified by
- * its attempt. If the events don't name that attempt, the reader counts the texts: an index that doesn't grow begins a new one.
+ * TextReader passes each chunk of a run on once, although each new subscription repeats the chunks. A chunk is identified by
+ * the attempt that has begun its text, and its index.
  */
 export class TextReader {
-  /** The position of the latest delivered chunk, and the attempt that the task had then. */
-  #last: TextPosition & { attempt: number } = { text: 0, textAttempt: undefined, index: -1, attempt: 0 };
+  /** The latest delivered chunk, and the attempt that the task had then. */
+  #last = { textAttempt: -1, index: -1, attempt: 0 };
   /** Whether text was delivered since the latest mark of a new attempt. */
   #hasText = false;
 
@@ -111,42 +103,38 @@ export class TextReader {
 
   /** readFrom returns when the run has ended. */
   async readFrom(connection: Connection, signal: AbortSignal): Promise<void> {
-    const position: TextPosition = { text: 0, textAttempt: undefined, index: -1 };
     let hasEnded = false;
+    let isOldNode = false;
     const onMessage = (event: WorkflowEvent) => {
       hasEnded ||= event.hangup;
       if ((event.retryCount ?? 0) > this.#last.attempt) this.#markNewAttempt();
       if (event.eventType !== streamEvent) return;
-      const { eventIndex: index = 0, limpetTextAttempt: textAttempt } = event;
-      if (position.text === 0 || index <= position.index || textAttempt !== position.textAttempt) position.text++;
-      position.index = index;
-      position.textAttempt = textAttempt;
-      this.#add(position, event);
+      // Without the attempt, the text of a later attempt would look like a repetition.
+      if (event.limpetTextAttempt !== undefined) return this.#add(event.limpetTextAttempt, event);
+      isOldNode = true;
+      stream.close();
     };
     const stream = connection.start('SubscribeToWorkflowEvents', { onMessage });
-    // A reader that has counted the texts needs all of them again.
-    const hasCounted = this.#last.text > 0 && this.#last.textAttempt === undefined;
     stream.sendLast({
       workflowRunId: this.runId,
-      limpetLatestAttempt: this.latestAttempt && !hasCounted,
+      limpetLatestAttempt: this.latestAttempt,
       limpetWithDrops: true,
     });
     const reason = await untilAborted(stream.ended, [signal]).finally(stream.close);
+    if (isOldNode) throw new RpcError('UNIMPLEMENTED', describeOldNode("it doesn't name the attempt of a chunk"));
     if (!hasEnded) throw reason;
   }
 
-  #add(position: TextPosition, event: WorkflowEvent): void {
-    const { text, textAttempt, index } = position;
-    const { text: lastText, textAttempt: lastAttempt } = this.#last;
-    const advance =
-      textAttempt === undefined || lastAttempt === undefined ? text - lastText : textAttempt - lastAttempt;
+  #add(textAttempt: number, event: WorkflowEvent): void {
+    const index = event.eventIndex ?? 0;
+    const advance = textAttempt - this.#last.textAttempt;
     const isSameText = advance === 0;
     const isRepetition = isSameText && index <= this.#last.index;
     const isDiscarded = isSameText && !this.#hasText;
     if (advance < 0 || isRepetition || isDiscarded) return;
     if (!isSameText) this.#markNewAttempt();
     const missing = index - (isSameText ? this.#last.index + 1 : 0);
-    this.#last = { ...position, attempt: event.retryCount ?? 0 };
+    this.#last = { textAttempt, index, attempt: event.retryCount ?? 0 };
     this.#hasText = true;
     const { eventPayload, limpetIsJson: isJson, limpetIsDropped: dropped } = event;
     this.deliver({

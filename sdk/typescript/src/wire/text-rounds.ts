@@ -1,4 +1,3 @@
-import { hasCode } from './connection.js';
 import type { PutTextRequest } from './generated.js';
 import type { Init } from './protobuf.js';
 
@@ -9,8 +8,6 @@ const maxPauseMs = 80;
 const maxChunks = 1000;
 const maxBytes = 60_000;
 const textBytes = 48; // without the chunks
-/** A node that lacks PutTexts may have been upgraded after this time. */
-const askAgainMs = 60_000;
 
 /** Text is the oldest unsent text of an attempt. `bytes` is the encoded size of its chunks. */
 export interface Text {
@@ -35,7 +32,6 @@ export class TextRounds {
   #waiting = new Map<TextSource, Done>();
   /** True until a round has found no text. */
   #isRunning = false;
-  #unknownUntil = 0;
 
   constructor(private readonly put: (texts: Init<PutTextRequest>[]) => Promise<unknown>) {}
 
@@ -84,12 +80,12 @@ export class TextRounds {
 
   async #send(group: readonly [Text, Done][]): Promise<void> {
     let isStored = false;
-    if (group.length > 1 && performance.now() >= this.#unknownUntil) {
+    if (group.length > 1) {
       try {
         await this.put(group.map(([text]) => text.request));
         isStored = true;
-      } catch (error) {
-        if (hasCode(error, 'UNIMPLEMENTED')) this.#unknownUntil = performance.now() + askAgainMs;
+      } catch {
+        // Each attempt repeats its own text.
       }
     }
     for (const [text, done] of group) done(isStored ? text.count : 0);

@@ -1,6 +1,5 @@
 import { pause } from '../base/waiting.js';
 import { CircleError } from '../errors.js';
-import { hasCode } from './connection.js';
 import type { CallWait, ReportWaitsResponse } from './generated.js';
 
 /** Most waits are shorter than a tick, and are never reported. */
@@ -47,8 +46,8 @@ export class Waits {
             this.#waits.get(wait)?.abort(new CircleError(wait.runId, keys));
           }
         }
-      } catch (error) {
-        if (hasCode(error, 'UNIMPLEMENTED')) await pause(30_000); // a node of release 0.1.0
+      } catch {
+        // The report is repeated while a wait lasts.
       }
     }
     this.#isReporting = false;

@@ -384,8 +384,7 @@ class FencedProbe extends Probe {
 
 const constant = ['start'];
 
-// The last release lacks the base class.
-class StoredProbe extends (limpet.Stored ?? Object) {
+class StoredProbe extends limpet.Stored {
   async load() {
     writeFileSync(fileOf(this.key, 'seen'), JSON.stringify(this.state.lines));
     beginHook(this.key, 'load');
@@ -524,7 +523,7 @@ function bareClass(name) {
 
 /** liveClass returns the class and the options with the methods peek and once. */
 function liveClass(Base, options) {
-  const hasLists = Base === StoredProbe && limpet.StoredList; // earlier releases lack them
+  const hasLists = Base === StoredProbe;
   class Live extends Base {
     static isLive = true;
     constructor() {
@@ -602,8 +601,8 @@ function declare(name) {
       : isFenced(name)
         ? [FencedProbe, { name, maxKeys: 3, methods, fenced: true }]
         : [Probe, { name, maxKeys: 3, methods }];
-  // Callers know all methods, except with the last release, which has neither these options nor Stored.
-  const hasLiveMethods = mode === 'caller' ? limpet.Stored : isLive(name);
+  // Callers know all methods.
+  const hasLiveMethods = mode === 'caller' || isLive(name);
   let declared = hasLiveMethods ? liveClass(type, options) : [type, options];
   if (name.includes('folder')) declared[0] = withFolder(declared[0]);
   if (name.includes('ports')) declared[0] = withPorts(declared[0]);
@@ -663,7 +662,7 @@ const operations = {
   nan: (request) => methodOf(request)({ ratio: Number.NaN }),
   start: async (request) => remember(await methodOf(request).start(request.argument), request.key),
   async attach(request) {
-    const options = request.latest_attempt ? [{ latestAttempt: true }] : []; // earlier releases lack it
+    const options = request.latest_attempt ? [{ latestAttempt: true }] : [];
     return remember(await methodOf(request).attach(request.run, ...options), request.key);
   },
   result: ({ run }) => calls.get(run).call.result(),
@@ -720,7 +719,7 @@ const [mode, name, drainSeconds] = process.argv.slice(2);
 if (mode === 'worker') {
   const slots = isLive(name) ? 2 : undefined;
   const classes = name.split(',').map(declare);
-  const gpu = process.env.GPU && { slots: 1, resources: { gpu: Number(process.env.GPU) } }; // earlier releases lack it
+  const gpu = process.env.GPU && { slots: 1, resources: { gpu: Number(process.env.GPU) } };
   await app.worker('probe', { classes, slots, drainTimeout: `${drainSeconds}s`, ...gpu }).start();
 } else {
   for await (const line of createInterface({ input: process.stdin })) {

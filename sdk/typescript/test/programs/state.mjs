@@ -1,4 +1,4 @@
-// The TypeScript classes for tests/libraries/contract/state_table.py. They must work with the library of each release since 0.2.0.
+// The TypeScript classes for tests/libraries/contract/state_table.py.
 import { createInterface } from 'node:readline';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { App, Stored } from 'limpet';

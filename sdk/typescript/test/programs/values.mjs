@@ -1,9 +1,6 @@
-// Ordinary values and habits of TypeScript programs, with today's outcomes. It must run with the library of each release.
-//
-//   values.mjs caller FILE   serves the classes, and writes the outcome and the expected outcome of each row to the file
-//   values.mjs durable       serves a durable task that sends binary data before and after the event "go"
-//
-// The variable CLASS_SUFFIX ends all names. ordinary-values.test.mts uses a fake cluster.
+// Ordinary values and habits of TypeScript programs, with their outcomes. ordinary-values.test.mts checks the rows with a
+// fake cluster. tests/libraries/contract/test_value_tables.py runs this file as a program with real nodes: it serves the
+// classes, and writes the outcome and the expected outcome of each row to the file in its argument.
 import { writeFileSync } from 'node:fs';
 import { PassThrough } from 'node:stream';
 import { fileURLToPath } from 'node:url';
@@ -12,7 +9,6 @@ import * as limpet from 'limpet';
 import { z } from 'zod';
 
 const error = 'an error';
-const suffix = process.env.CLASS_SUFFIX ?? '';
 const show = (value) => inspect(value, { depth: 5, breakLength: Number.POSITIVE_INFINITY });
 
 class Point {
@@ -136,9 +132,6 @@ class Habits extends limpet.Stateful {
   unchecked(argument) {
     return argument;
   }
-  measure(data) {
-    return Buffer.isBuffer(data) ? 'Buffer' : 'JSON';
-  }
 }
 
 const schemasOfId = {
@@ -151,9 +144,9 @@ const schemasOfId = {
 for (const name of Object.keys(schemasOfId)) Habits.prototype[name] = (argument) => argument;
 
 export const app = new limpet.App();
-const declaredValues = app.stateful(Values, { name: `values${suffix}` });
+const declaredValues = app.stateful(Values, { name: 'values' });
 const habits = app.stateful(Habits, {
-  name: `habits${suffix}`,
+  name: 'habits',
   methods: {
     ignoring: { input: z.object({ name: z.string() }) },
     reading: { input: z.object({ id: z.number() }) },
@@ -247,29 +240,11 @@ export function outcomeOf({ run, want }) {
   );
 }
 
-function declareDurableTask() {
-  const [buffer, bytes] = [Buffer.from([0, 255]), Uint8Array.of(1)];
-  return app.hatchet.durableTask({
-    name: `durable${suffix}`,
-    fn: async (_, context) => {
-      const key = habits.key('durable');
-      // The step without binary data must not overtake the others.
-      const before = await Promise.all([key.measure(buffer), key.measure({ bytes }), key.measure('text')]);
-      await context.waitFor({ eventKey: `go${suffix}` });
-      return { before, after: await key.measure(buffer) };
-    },
-  });
-}
-
 if (process.argv[1] === fileURLToPath(import.meta.url)) {
-  if (process.argv[2] === 'durable') {
-    await app.worker('durable', { classes: [habits], workflows: [declareDurableTask()] }).start();
-  } else {
-    const worker = app.worker('values');
-    void worker.start();
-    await worker.waitUntilReady();
-    const outcomes = await Promise.all(cases.map(async (row) => [row.name, await outcomeOf(row)]));
-    writeFileSync(process.argv[3], JSON.stringify(Object.fromEntries(outcomes)));
-    process.exit(0);
-  }
+  const worker = app.worker('values');
+  void worker.start();
+  await worker.waitUntilReady();
+  const outcomes = await Promise.all(cases.map(async (row) => [row.name, await outcomeOf(row)]));
+  writeFileSync(process.argv[2], JSON.stringify(Object.fromEntries(outcomes)));
+  process.exit(0);
 }

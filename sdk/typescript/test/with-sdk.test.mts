@@ -1,12 +1,10 @@
-// A program for release 0.1.0, which uses only public names. It must work with every later release, so never change it.
-// released-0.1.0.types.mts has the types.
+// A program that combines classes with Hatchet's SDK: its context, its errors, its client and its workflows.
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { existsSync } from 'node:fs';
-import { createRequire } from 'node:module';
 import { after, before, describe, test } from 'node:test';
 import { Context, HatchetClient, NonRetryableError } from '@hatchet-dev/typescript-sdk/v1/index.js';
-import { App, CallError, ClusterError, Stateful, type Worker } from 'limpet';
+import { App, ClusterError, Stateful, type Worker } from 'limpet';
 import { DevCluster, FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
 
@@ -48,7 +46,7 @@ class Chat extends Stateful {
 
 function declareChat(app: App) {
   return app.stateful(Chat, {
-    name: 'old-chat',
+    name: 'sdk-chat',
     maxKeys: 5,
     idle: '1h',
     age: '1d',
@@ -56,20 +54,7 @@ function declareChat(app: App) {
   });
 }
 
-test('the published package has the entry points of 0.1.0', () => {
-  const require = createRequire(new URL('../../../package.json', import.meta.url));
-  const library = { App, CallError, ClusterError, Stateful };
-  for (const [entry, names] of Object.entries({ limpet: library, 'limpet/testing': { DevCluster, FakeCluster } })) {
-    for (const [name, value] of Object.entries(names)) assert.equal(require(entry)[name], value, `${entry}: ${name}`);
-  }
-  // Older tools read main and typesVersions instead of exports.
-  const { main, typesVersions, bin } = require('limpet/package.json');
-  assert.equal(require(main).App, App);
-  assert.ok(require.resolve(typesVersions['*'].testing[0]));
-  assert.ok(require.resolve(`./${bin.limpet}`));
-});
-
-test('a program for 0.1.0 works with a FakeCluster', async () => {
+test('the program works with a FakeCluster', async () => {
   const app = new App();
   const chats = declareChat(app);
   const cluster = new FakeCluster(app, { context: { retryCount: () => 7 } });
@@ -94,7 +79,7 @@ test('a program for 0.1.0 works with a FakeCluster', async () => {
   assert.deepEqual(cluster.errors, []);
 });
 
-describe('a program for 0.1.0 works with a DevCluster', { timeout: 200_000 }, () => {
+describe('the program works with a DevCluster', { timeout: 200_000 }, () => {
   class Relay extends Stateful {
     forward(text: string) {
       return chats.key('relayed').say(text);
@@ -116,15 +101,15 @@ describe('a program for 0.1.0 works with a DevCluster', { timeout: 200_000 }, ()
     cluster = await DevCluster.start();
     cluster.connect(app);
     const task = app.hatchet.task({
-      name: 'old-task',
+      name: 'sdk-task',
       fn: async (_, context) => ({ count: await chats.key('task').say('hello'), worker: context.worker.id() }),
     });
     const durable = app.hatchet.durableTask({
-      name: 'old-durable',
+      name: 'sdk-durable',
       fn: async (_, context) => ({ count: await chats.key('durable').say('hello'), worker: context.worker.id() }),
     });
     worker = await cluster.startWorker(app, {
-      name: 'old-worker',
+      name: 'sdk-worker',
       classes: [chats, relays],
       workflows: [task, durable],
       slots: 7,
@@ -145,11 +130,11 @@ describe('a program for 0.1.0 works with a DevCluster', { timeout: 200_000 }, ()
     const info = (await ask('worker', 'get', worker.id ?? '')).worker;
     const column = (rows: Record<string, unknown>[], key: string, value: string) =>
       Object.fromEntries(rows.map((row) => [row[key], row[value]]));
-    assert.equal(info.name, 'old-worker');
+    assert.equal(info.name, 'sdk-worker');
     assert.deepEqual(column(info.slots, 'type', 'total'), { default: 7, durable: 3 });
     assert.ok(info.labels.includes('zone=north'));
-    assert.deepEqual(column(info.key_spaces, 'space', 'max'), { 'old-chat': 5, relay: 0 });
-    for (const [name, want] of Object.entries({ 'old-chat.say': [2, '1m30s'], 'relay.forward': [0, '1m0s'] })) {
+    assert.deepEqual(column(info.key_spaces, 'space', 'max'), { 'sdk-chat': 5, relay: 0 });
+    for (const [name, want] of Object.entries({ 'sdk-chat.say': [2, '1m30s'], 'relay.forward': [0, '1m0s'] })) {
       const [{ retries, timeout }] = (await ask('workflow', 'get', name)).definition;
       assert.deepEqual([retries, timeout], want);
     }
@@ -163,7 +148,7 @@ describe('a program for 0.1.0 works with a DevCluster', { timeout: 200_000 }, ()
 
   test('workflows of the SDK run on the same worker', async () => {
     assert.ok(app.hatchet instanceof HatchetClient);
-    for (const name of ['old-task', 'old-durable']) {
+    for (const name of ['sdk-task', 'sdk-durable']) {
       assert.deepEqual((await callOverHttp(name, '{}')).output, { count: 1, worker: worker.id });
     }
   });
@@ -172,7 +157,7 @@ describe('a program for 0.1.0 works with a DevCluster', { timeout: 200_000 }, ()
     const answer = await callOverHttp('relay/k/forward', '"hello"');
     assert.equal(answer.output, 1);
     const [child] = await ask('run', 'list', '--parent', answer.run_id);
-    assert.equal(child.workflow, 'old-chat.say');
+    assert.equal(child.workflow, 'sdk-chat.say');
   });
 
   test('an app with a client, and a worker that handles signals by default', async () => {

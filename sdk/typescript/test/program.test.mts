@@ -1,7 +1,5 @@
-// A program for release 0.2.0, which uses only public names. It must work with every later release, so never change it.
-// It uses the members and options that this release has added. released-0.2.0.types.mts has the types.
+// One program with only public names, in a fake cluster, with real nodes, and from a page.
 import assert from 'node:assert/strict';
-import { createRequire } from 'node:module';
 import { after, before, describe, test } from 'node:test';
 import {
   App,
@@ -13,6 +11,7 @@ import {
   RetryAfterError,
   StateError,
   Stateful,
+  StepInterrupted,
   Stored,
 } from 'limpet';
 import { connect, LimpetError } from 'limpet/browser';
@@ -94,7 +93,7 @@ class Shell extends Stateful {
 function declareClasses() {
   const app = new App();
   const rooms = app.stateful(Room, {
-    name: 'v2-room',
+    name: 'room',
     state: { lines: [] },
     keep: '30d',
     version: 2,
@@ -169,16 +168,15 @@ async function useLiveSession({ shells }: Classes) {
   assert.deepEqual([await retried.result(), first?.isNew, second?.isNew, second?.id], [2, true, false, first?.id]);
 }
 
-test('the published package has the entry points of 0.2.0', () => {
-  const require = createRequire(new URL('../../../package.json', import.meta.url));
-  const added = { AppError, currentUser, log, NonRetryableError, RetryAfterError, StateError, Stored };
-  for (const [name, value] of Object.entries(added)) assert.equal(require('limpet')[name], value, name);
-  assert.equal(require.resolve('limpet/browser'), createRequire(import.meta.url).resolve('limpet/browser'));
+test('errors have their members', () => {
   assert.equal(new CallError('run', 'FAILED', 'no more', 'sold_out').code, 'sold_out');
   assert.ok(new AppError('sold_out', 'no more') instanceof NonRetryableError);
+  const error = new StepInterrupted('pay', 'id');
+  assert.deepEqual([error.stepName, error.stepId, error.code], ['pay', 'id', 'limpet.step_interrupted']);
+  assert.ok(error instanceof NonRetryableError);
 });
 
-describe('a program for 0.2.0 works with a FakeCluster', () => {
+describe('the program works with a FakeCluster', () => {
   for (const use of [useState, useEvents, useLiveSession]) {
     test(use.name, async (t) => {
       const classes = declareClasses();
@@ -221,7 +219,7 @@ describe('a program for 0.2.0 works with a FakeCluster', () => {
   });
 });
 
-describe('a program for 0.2.0 works with a DevCluster', { timeout: 200_000 }, () => {
+describe('the program works with a DevCluster', { timeout: 200_000 }, () => {
   const classes = declareClasses();
   const { app, rooms } = classes;
   let cluster: DevCluster;
@@ -236,7 +234,7 @@ describe('a program for 0.2.0 works with a DevCluster', { timeout: 200_000 }, ()
 
   test('timers reach the cluster', async () => {
     await rooms.key('timers').plan(Date.now() + 86_400_000);
-    const { timers } = JSON.parse(await cluster.run('key', 'get', 'v2-room/timers', '-o', 'json')).stored;
+    const { timers } = JSON.parse(await cluster.run('key', 'get', 'room/timers', '-o', 'json')).stored;
     assert.deepEqual(
       timers.map(({ name }: { name: string }) => name),
       ['soon', 'dated', 'later'],
@@ -246,7 +244,7 @@ describe('a program for 0.2.0 works with a DevCluster', { timeout: 200_000 }, ()
   test('a page calls and watches a key with a ticket', async (t) => {
     const limits = { ttl: '1h', requestsPerSecond: 1000, maxArgumentBytes: 100 };
     const getTicket = () =>
-      rooms.createTicket('page', { user: 'ada', methods: ['say', 'read'], watch: true, ...limits });
+      rooms.createTicket('page', { user: 'ada', methods: ['say', 'read', 'draw'], watch: true, ...limits });
     const page = connect(getTicket, { retryForMs: 120_000 });
     assert.equal(await page.call('say', 'before', { idempotencyKey: '1' }), 1);
     const event = await new Promise((onEvent, onError) => {
@@ -265,6 +263,22 @@ describe('a program for 0.2.0 works with a DevCluster', { timeout: 200_000 }, ()
     const refusal = await page.call('say', 'rude').catch((error: unknown) => error);
     assert.ok(refusal instanceof LimpetError);
     assert.deepEqual([refusal.code, refusal.message], ['too_rude', 'be polite']);
+    assert.deepEqual([...(await page.call<Uint8Array>('draw', Uint8Array.of(0, 255)))], [255, 0]);
     await assert.rejects(page.call('end'), { httpStatus: 403 });
+  });
+
+  test('a page learns that its call waits for a worker', async (t) => {
+    const other = new App();
+    const absent = other.stateful(Room, { name: 'absent', state: { lines: [] } });
+    await (await cluster.startWorker(other)).stop();
+    const page = connect(() => absent.createTicket('k', { user: 'ada', methods: ['say'], watch: true }));
+    const problem = await new Promise((resolve, onError) => {
+      const load = ({ signal }: { signal: AbortSignal }) => page.call<string>('say', 'lamp', { signal });
+      const watcher = page.watch({ load, onStatus: (status) => status && resolve(status), onError });
+      watcher.ready.catch(() => {});
+      t.after(() => watcher.close());
+    });
+    assert.ok(problem instanceof LimpetError);
+    assert.equal(problem.code, 'limpet.no_worker');
   });
 });
