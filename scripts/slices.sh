@@ -12,7 +12,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # Prints a line "NAME|NEEDS|COMMAND" for each slice. NEEDS are names of scripts/deps.sh, beyond those that the command
 # installs itself. " ; " separates commands. If a slice grows too long, raise its number of shards.
 table() {
-	local sdks="debian libraries sdks" release
+	local sdks="debian libraries sdks"
 	shards 4 conformance "$sdks" 'make conformance ARGS="--shard K/N"'
 	shards 2 sdk-scenarios "$sdks" 'make sdk-test ARGS="--release scenarios K/N"'
 	shards 4 sdk-contract "$sdks" 'make sdk-test ARGS="--release contract K/N"'
@@ -29,12 +29,7 @@ table() {
 	shards 1 conversation-typescript "$sdks" 'make suite NAME=conversation ARGS="-k typescript"'
 	shards 1 agents "$sdks" 'make suite NAME=agents-cluster ; make trial NAME=agents ARGS="--language python --kills 40" ; make trial NAME=agents ARGS="--language typescript --kills 40"'
 	shards 1 deploy debian 'make suite NAME=deploy'
-	for release in $(scripts/older-libraries.sh --list); do
-		shards 1 "older-$release" "$sdks" "make suite NAME=older-libraries ARGS=\"--no-table $release\""
-	done
-	# This upgrade moves stored state from memory to the disks. make long-test upgrades only from the last release.
-	shards 1 older-nodes "$sdks" 'make upgrade UPGRADE_FROM=0.2.0'
-	shards 1 older-table "$sdks" 'make suite NAME=older-libraries ARGS=--table'
+	shards 1 previous-release "$sdks" 'make suite NAME=previous-release'
 }
 
 # shards N NAME NEEDS COMMAND: prints the slices NAME-1 to NAME-N, or NAME if N is 1. The shard replaces K/N in the command.
@@ -57,20 +52,16 @@ check_names() {
 	done
 }
 
-# A shallow clone, an exported archive and a copy of the files in a new repository lack the commit of the first release.
-has_history() {
-	git cat-file -e "$(awk '$1 == "|" && $2 == "0.0.1" { gsub(/`/, "", $4); print $4 }' docs/cluster/restart-and-upgrade.md)^{commit}" 2>/dev/null
-}
-
 # Prints the slice of this commit. Without the history, the number of commits would select the same slice forever, so
 # the commit's hash takes its place, or the day if there is no commit.
 pick() {
 	local turn candidates=$names
-	if has_history; then
+	# A shallow clone, an exported archive and a copy of the files in a new repository lack the previous release.
+	if scripts/previous-release.sh --commit >/dev/null 2>&1; then
 		turn=$(git rev-list --count HEAD)
 	else
-		echo "this clone has no history, so the slices older-* get no turn; git fetch --unshallow gets it" >&2
-		candidates=$(grep -v ^older- <<<"$names")
+		echo "this clone has no history, so the slice previous-release gets no turn; git fetch --unshallow gets it" >&2
+		candidates=$(grep -vx previous-release <<<"$names")
 		if turn=$(git rev-parse --verify --quiet HEAD 2>/dev/null); then turn=$((16#${turn:0:8})); else turn=$(($(date +%s) / 86400)); fi
 	fi
 	sed -n "$((turn % $(wc -l <<<"$candidates") + 1))p" <<<"$candidates"

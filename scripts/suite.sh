@@ -22,9 +22,9 @@ typescript) # the TypeScript library, also with real clusters
 	need limpet typescript
 	scripts/typescript-test.sh "$@"
 	;;
-older-libraries) # this build with each release since 0.1.0, or ARGS=0.2.0
+previous-release) # this build together with the previous release; ARGS go to the contract's pytest
 	need limpet node python probes
-	scripts/older-libraries.sh "$@"
+	scripts/previous-release.sh "$@"
 	;;
 dashboard-tour) # the dashboard's unit tests, and its main screens
 	tour_dashboard

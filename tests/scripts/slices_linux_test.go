@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// releasesTable returns a table of releases whose first release has the given commit.
+// releasesTable returns a table of releases whose newest release has the given commit.
 func releasesTable(commit string) string {
-	return "| 7.0.0 | `b` |\n| 0.1.0 | `a` |\n| 0.0.1 | `" + commit + "` |\n"
+	return "| 7.0.0 | `" + commit + "` |\n| 0.1.0 | `a` |\n"
 }
 
 func sliceNames(t *testing.T, dir string) []string {
@@ -20,13 +20,12 @@ func sliceNames(t *testing.T, dir string) []string {
 }
 
 // tests/hatchet/driver/test_slices.py checks the steps of the SDKs and of the conformance table.
-func TestSlicesHaveEachSuiteBugAndRelease(t *testing.T) {
+func TestSlicesHaveEachSuiteAndBug(t *testing.T) {
 	t.Parallel()
 	dir := newCheckout(t, map[string]string{releasesPage: releasesTable("c")})
 	listed := mustRun(t, dir, "scripts/slices.sh list")
 	want := []string{
-		"make suite NAME=examples ARGS=--model\n", "make suite NAME=older-libraries ARGS=--table\n",
-		`ARGS="--no-table 0.1.0"`, `ARGS="--no-table 7.0.0"`,
+		"make suite NAME=examples ARGS=--model\n",
 		`NAME=conversation ARGS="-k python"`, `NAME=conversation ARGS="-k typescript"`,
 	}
 	shards := max(1, strings.Count(listed, "make bugs "))
@@ -42,8 +41,8 @@ func TestSlicesHaveEachSuiteBugAndRelease(t *testing.T) {
 	calls := listed + readFile(t, filepath.Join(dir, "Makefile"))
 	suites := regexp.MustCompile(`(?m)^([a-z-]+)\) # `).FindAllStringSubmatch(readFile(t, filepath.Join(dir, "scripts/suite.sh")), -1)
 	for _, suite := range suites {
-		// The step features/contracts runs sdk-gaps, and the other two suites are checked above.
-		if name := suite[1]; name != "sdk-gaps" && name != "older-libraries" && name != "conversation" {
+		// The step features/contracts runs sdk-gaps, and conversation is checked above.
+		if name := suite[1]; name != "sdk-gaps" && name != "conversation" {
 			if times := len(regexp.MustCompile(`make suite NAME=`+name+`(\n| ;)`).FindAllString(calls, -1)); times != 1 {
 				t.Errorf("the tiers and the slices run the suite %s %d times, want once", name, times)
 			}
@@ -72,14 +71,14 @@ func TestCommitsTakeTheSlicesInTurn(t *testing.T) {
 		return strings.Fields(mustRun(t, dir, loop))
 	}
 
-	// An archive and a clone without the first release must not take a slice that needs the releases.
+	// An archive and a clone without the previous release must not take the slice that needs it.
 	picks := strings.Fields(mustRun(t, dir, "scripts/slices.sh pick 2>/dev/null && git init -q 2>/dev/null"))
 	picks = append(picks, picksOfCommits()...)
 	if len(picks) != len(names)+1 || len(slices.Compact(slices.Clone(picks[1:]))) == 1 {
 		t.Errorf("without the history, the slices are %v, want one for each commit, and not always the same", picks)
 	}
 	for _, pick := range picks {
-		if !slices.Contains(names, pick) || strings.HasPrefix(pick, "older-") {
+		if !slices.Contains(names, pick) || pick == "previous-release" {
 			t.Errorf("without the history, the slice is %q", pick)
 		}
 	}

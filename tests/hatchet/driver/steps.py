@@ -81,7 +81,7 @@ def all_steps() -> list[Step]:
             )
             for language in ("python", "typescript", "go")
             for suffix, selection in [
-                ("", ["-m", "not slow and not slow_link and not last_release"]),
+                ("", ["-m", "not slow and not slow_link and not previous_release"]),
                 ("-slow", ["-m", "slow", "-k", f"not (test_live.py or {STATE_FILES} or {REPLAY_FILES})"]),
                 ("-slow-replay", ["-m", "slow", "-k", f"({REPLAY_FILES}) and not (test_live.py or {STATE_FILES})"]),
                 ("-slow-state", ["-m", "slow", "-k", STATE_FILES]),

@@ -22,7 +22,7 @@ def pytest_configure(config):
     config.addinivalue_line("markers", "slow: a scenario that waits for long with real nodes, and belongs to a release")
     config.addinivalue_line("markers", "slow_with_fakes: a scenario that waits for long even with a fake's clock")
     config.addinivalue_line("markers", "slow_link: a scenario of a release that tests all languages side by side")
-    config.addinivalue_line("markers", "last_release: a scenario that needs the programs of the last release")
+    config.addinivalue_line("markers", "previous_release: a scenario that needs the programs of the previous release")
     config.addinivalue_line("markers", "languages: a scenario only for the workers of the given languages")
     config.addinivalue_line("markers", "needs_nodes: a scenario that makes no sense with a fake cluster")
     config.addinivalue_line("markers", "needs_fake: a scenario that moves the clock, or uses other tools of a fake")
@@ -59,10 +59,9 @@ def pytest_collection_modifyitems(config, items):
 @pytest.fixture(scope="session")
 def new_bed(tmp_path_factory):
     @contextlib.contextmanager
-    def start(*, parks_soon=True, park_after="100ms", **options):
-        """Nodes of release 0.2.0 and earlier need parks_soon=False."""
+    def start(*, park_after="100ms", **options):
         cluster = DevCluster(**options)
-        cluster._lab_flags = [f"--lab-park-after={park_after}"] if parks_soon else []
+        cluster._lab_flags = [f"--lab-park-after={park_after}"]
         with cluster, contextlib.ExitStack() as cleanup:
             yield Bed(cluster, tmp_path_factory.mktemp("store"), cleanup)
 

@@ -32,7 +32,7 @@ LACKS_LARGE_EVENT_NUMBERS = ("typescript",)
 # A caller gives up by itself if no node answers. In Go, its context decides.
 GIVES_UP = ("python", "typescript")
 
-# A caller finds further nodes by itself, also through LIMPET_URL, whose scheme turns TLS on. Go's released rule is that
+# A caller finds further nodes by itself, also through LIMPET_URL, whose scheme turns TLS on. Go's rule is that
 # a client without a worker uses only the given addresses, and only the variables for TLS.
 FINDS_NODES = ("python", "typescript")
 

@@ -89,11 +89,11 @@ WAIT_SECONDS = 45
 EVENT_STREAM = {"Accept": "text/event-stream"}
 
 
-def probe(language, sdk=ROOT / "sdk"):
-    """Returns the command of a probe. `sdk` contains the libraries for Python and TypeScript."""
+def probe(language):
+    """Returns the command of a probe."""
     return {
-        "python": ["env", f"PYTHONPATH={sdk / 'python'}", sys.executable, str(ROOT / "tests/libraries/contract/probe.py")],
-        "typescript": ["node", str(sdk / "typescript/test/programs/probe.mjs")],
+        "python": ["env", f"PYTHONPATH={ROOT / 'sdk/python'}", sys.executable, str(Path(__file__).parent / "probe.py")],
+        "typescript": ["node", str(ROOT / "sdk/typescript/test/programs/probe.mjs")],
         "go": [os.environ.get("LIMPET_GO_PROBE", str(ROOT / ".cache/probe"))],
     }[language]
 

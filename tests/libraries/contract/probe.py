@@ -446,8 +446,6 @@ class StateWithOther(State):
 
 
 def define_stored_probe(state_type):
-    """The last release lacks the base class."""
-
     class StoredProbe(limpet.Stored[state_type]):
         async def load(self) -> None:
             file_of(self.key, "seen").write_text(json.dumps(self.state.lines))
@@ -576,11 +574,11 @@ def define_bare_probe():
 
 
 def add_live_methods(base, version):
-    """Returns a subclass with peek and once. The last release lacks their options."""
+    """Returns a subclass with peek and once."""
     has_options = "WITHOUT_OPTIONS" not in os.environ
 
     class LiveProbe(base):
-        if base is not Probe and hasattr(limpet, "StoredList"):  # the last release lacks it
+        if base is not Probe:
             lines = limpet.StoredList(str)
             notes = limpet.StoredList(str)
             checked = limpet.StoredList(Annotated[str, AfterValidator(check_text)])
@@ -688,7 +686,7 @@ def declare(name):
         base = define_stored_probe(StateWithOther if "twice" in name else State)
         is_recorded = "unrecorded" not in name or "RECORDED" in os.environ
         options = {"record": is_recorded, "keep": "30d", "idle": "2h", "age": "3d"}
-    else:  # the last release has only max_keys
+    else:
         base, options = Probe, {"max_keys": 3} | ({"fenced": True} if name.startswith("fenced") else {})
     if "live" in name:
         options |= {"max_keys": 3, "version": int(os.environ.get("CLASS_VERSION", "0"))}
@@ -718,11 +716,9 @@ watchers = {}
 
 
 def describe_chunk(chunk):
-    """Earlier releases lack `dropped` and `value`."""
-    if getattr(chunk, "dropped", False):
+    if chunk.dropped:
         return {"dropped": True, "text": chunk.text}
-    value = getattr(chunk, "value", None)
-    return None if chunk.restart else chunk.text if value is None else {"value": value}
+    return None if chunk.restart else chunk.text if chunk.value is None else {"value": chunk.value}
 
 
 def describe_call(call):
@@ -774,8 +770,8 @@ async def answer(request):
             if request["op"] == "start":
                 call = await limpet.start(method_of(request), request["argument"])
             else:
-                options = {"latest_attempt": True} if request.get("latest_attempt") else {}  # earlier releases lack it
-                call = await limpet.attach(method_of(request), request["run"], **options)
+                latest = bool(request.get("latest_attempt"))
+                call = await limpet.attach(method_of(request), request["run"], latest_attempt=latest)
             calls[call.run_id] = call, request["key"]
             return call.run_id
         case "result":
@@ -859,7 +855,7 @@ async def serve_requests(answer):
 
 def serve_classes(names, drain_seconds):
     options = {"slots": 2 if "live" in names else None, "drain_timeout": f"{drain_seconds}s"}
-    if "GPU" in os.environ:  # earlier releases lack the option
+    if "GPU" in os.environ:
         options |= {"slots": 1, "resources": {"gpu": float(os.environ["GPU"])}}
     app.worker("probe", classes=[declare(name) for name in names.split(",")], **options).start()
 

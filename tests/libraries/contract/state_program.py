@@ -1,4 +1,4 @@
-"""The Python classes for state_table.py. They must work with the library of each release since 0.2.0."""
+"""The Python classes for state_table.py."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Ordinary programs that meet the libraries' guesses about stored state, with their results today and in releases.
+"""Ordinary programs that meet the libraries' guesses about stored state, with their results.
 
 Each language has one program with a class for each row: state_program.py, state_program/main.go, and
 sdk/typescript/test/programs/state.mjs. A program runs its worker and its calls in one process, so that it can change
@@ -14,7 +14,7 @@ A row's steps are "KEY.METHOD", "KEY leaves" and "update". Its result has the re
 the codes of the errors, and a last item "warning" if the worker has logged one warning with the row's `warns_of`.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 REFUSED = "limpet.bad_state"
 
@@ -23,8 +23,7 @@ REFUSED = "limpet.bad_state"
 class Row:
     cls: str
     steps: str
-    today: dict[str, list]  # by language; a language without a result can't express the program
-    released: dict[tuple[str, str], list] = field(default_factory=dict)  # by release and language, unless as today
+    results: dict[str, list]  # by language; a language without a result can't express the program
     stored: dict | None = None  # the state that the key "ann" has at the start
     warns_of: str = ""
 
@@ -34,79 +33,49 @@ def in_all_languages(result):
 
 
 TABLE = {
-    # The default of `access` has the member "everyone". Release 0.2.0 has deleted it, and has left no trace of that.
+    # The default of `access` has the member "everyone". The stored key lacks it, with no trace of the deletion.
     "a deleted nested default stays deleted": Row(
         "document",
         "ann.view, ann.view, ann leaves, ann.view",
         stored={"access": {"ann": "write"}, "views": 0},
         warns_of="state.access.everyone",
-        today={"python": [["ann"]] * 3, "typescript": [["ann"]] * 3 + ["warning"], "go": [["ann"]] * 3},
-        released={
-            ("0.2.0", "typescript"): [["ann"], ["ann"], ["ann"]],
-            ("0.3.0", "typescript"): [["ann", "everyone"], ["ann", "everyone"], ["ann", "everyone"]],
-        },
+        results={"python": [["ann"]] * 3, "typescript": [["ann"]] * 3 + ["warning"], "go": [["ann"]] * 3},
     ),
     "a nested default that a method deletes stays deleted": Row(
         "document",
         "bob.view, bob.hide, bob leaves, bob.view",
         warns_of="state.access.everyone",
-        today=in_all_languages([["everyone"], []]),
+        results=in_all_languages([["everyone"], []]),
     ),
     # `upgrade` assigns a shallow copy of a global plan, and the program adds a feature to the plan's list.
     "a plan gets a feature between calls": Row(
         "account",
         "ann.upgrade, update, bob.upgrade, ann.upgrade, ann leaves, update, cat.upgrade",
-        today=in_all_languages([["f0"], ["f0", "f1"], ["f0", "f1"], ["f0", "f1", "f2"]]),
-        released={
-            ("0.2.0", "typescript"): [["f0"], ["f0", "f1"], ["f0"], ["f0", "f1"]],
-            ("0.3.0", "typescript"): [["f0"], REFUSED, ["f0", "f1"], REFUSED],
-        },
+        results=in_all_languages([["f0"], ["f0", "f1"], ["f0", "f1"], ["f0", "f1", "f2"]]),
     ),
     # `add` appends the product itself, which the catalogue has got only after the worker's first call. The class has
     # a hook, so its instances may keep references into their state.
     "a price changes between calls": Row(
         "cart",
         "ann.look, update, ann.add, update, ann.look, bob.add, ann.add, ann leaves, update, cat.add, ann.add",
-        today=in_all_languages([[], [1], [1], [2], [1, 2], [3], [1, 2, 3]]),
-        released={
-            ("0.2.0", "typescript"): [[], [1], [1], [1], [1, 1], [2], [1, 1, 2]],
-            ("0.3.0", "python"): [[], [1], [1], [1], [1, 1], REFUSED, [1, 1, 2]],
-            ("0.3.0", "go"): [[], [1], [1], REFUSED, REFUSED, REFUSED, REFUSED],
-        },
+        results=in_all_languages([[], [1], [1], [2], [1, 2], [3], [1, 2, 3]]),
     ),
     # `take` assigns a global map. Go can't tell the program's new entry from an entry that bob's own call has added.
     "a map gets an entry between calls": Row(
         "exchange",
         "ann.take, update, bob.take, bob.take, cat.take",
-        today={"python": [1, 2, 2, 2], "typescript": [1, 2, 2, 2], "go": [1, REFUSED, 2, 2]},
-        released={
-            ("0.2.0", "go"): [1, 2, 2, 2],
-            ("0.3.0", "typescript"): [1, REFUSED, REFUSED, REFUSED],
-            ("0.3.0", "go"): [1, REFUSED, REFUSED, REFUSED],
-        },
+        results={"python": [1, 2, 2, 2], "typescript": [1, 2, 2, 2], "go": [1, REFUSED, 2, 2]},
     ),
     # `wait` assigns the global rates, and waits until a background task has updated them. `take` only assigns them.
     "a refresher updates rates during a call, and the key leaves": Row(
         "quote",
         "ann.wait, bob.take, ann leaves, bob.take, update, cat.take",
-        today={"python": [2, REFUSED, 2, 3], "typescript": [2, REFUSED, 2, 3], "go": [2, 2, 2, 3]},
-        released={
-            ("0.2.0", "python"): [2, 2, 2, 3],
-            ("0.2.0", "typescript"): [2, 2, 2, 3],
-            ("0.3.0", "python"): [2, REFUSED, REFUSED, REFUSED],
-            ("0.3.0", "typescript"): [2, REFUSED, REFUSED, REFUSED],
-            ("0.3.0", "go"): [2, 2, 2, REFUSED],
-        },
+        results={"python": [2, REFUSED, 2, 3], "typescript": [2, REFUSED, 2, 3], "go": [2, 2, 2, 3]},
     ),
     "a refresher updates rates during a call, and again later": Row(
         "offer",
         "ann.wait, update, bob.take, cat.take",
-        today=in_all_languages([2, 3, 3]),
-        released={
-            ("0.3.0", "python"): [2, REFUSED, REFUSED],
-            ("0.3.0", "typescript"): [2, REFUSED, REFUSED],
-            ("0.3.0", "go"): [2, REFUSED, REFUSED],
-        },
+        results=in_all_languages([2, 3, 3]),
     ),
     # `clear` assigns a new list, and keeps it in a global map too. `write` appends x through the state, and then
     # prepends y through the map.
@@ -114,39 +83,23 @@ TABLE = {
         "notes",
         "ann.clear, ann.write",
         warns_of="state.lines",
-        today={"python": [["y", "x"]], "typescript": [["x", "y"], "warning"], "go": [["y", "x"]]},
-        released={
-            ("0.2.0", "typescript"): [["y", "x"]],
-            ("0.3.0", "typescript"): [["x", "y"]],
-        },
+        results={"python": [["y", "x"]], "typescript": [["x", "y"], "warning"], "go": [["y", "x"]]},
     ),
     # `clear` assigns a global empty list. The next row's class only adds comments that look like code.
     "a reset assigns a constant": Row(
         "basket",
         "ann.clear, ann.add, bob.clear, bob.add",
-        today=in_all_languages([["ann"], ["bob"]]),
-        released={
-            ("0.2.0", "python"): [["ann"], ["ann", "bob"]],
-            ("0.2.0", "typescript"): [["ann"], ["ann", "bob"]],
-        },
+        results=in_all_languages([["ann"], ["bob"]]),
     ),
     "a reset assigns a constant, beside comments": Row(
         "commented",
         "ann.clear, ann.add, bob.clear, bob.add",
-        today=in_all_languages([["ann"], ["bob"]]),
-        released={
-            ("0.2.0", "python"): [["ann"], ["ann", "bob"]],
-            ("0.2.0", "typescript"): [["ann"], ["ann", "bob"]],
-            ("0.3.0", "typescript"): [["ann"], REFUSED, ["bob"]],
-        },
+        results=in_all_languages([["ann"], ["bob"]]),
     ),
     # `reap` starts a process, and waits for it. Then it asks whether a wait for any child would block.
     "a method waits until no child is left": Row(
         "parent",
         "ann.reap",
-        today={"python": ["no child"], "go": ["no child"]},
-        released={
-            ("0.3.0", "python"): ["a wait would hang"],
-        },
+        results={"python": ["no child"], "go": ["no child"]},
     ),
 }

@@ -1,11 +1,10 @@
-"""Runs the rows of state_table.py with today's libraries, and with the libraries of a release in LIMPET_RELEASE."""
+"""Runs the rows of state_table.py."""
 
 import contextlib
 import functools
 import json
 import os
 import queue
-import shutil
 import subprocess
 import sys
 import threading
@@ -16,19 +15,14 @@ from driver import ROOT, WAIT_SECONDS, unique_class, wait_until
 from state_table import TABLE
 
 
-def command_of(language, source, folder):
-    """Returns the command of a language's program, with the library in the checkout `source`."""
+def command_of(language, folder):
+    here = Path(__file__).parent
     if language == "python":
-        program = ROOT / "tests/libraries/contract/state_program.py"
-        return ["env", f"PYTHONPATH={source / 'sdk/python'}", sys.executable, program]
-    path = {"typescript": "sdk/typescript/test/programs/state.mjs", "go": "tests/libraries/contract/state_program/main.go"}
-    program = source / path[language]
-    if source != ROOT:
-        program.parent.mkdir(exist_ok=True)
-        shutil.copy(ROOT / path[language], program)
+        return ["env", f"PYTHONPATH={ROOT / 'sdk/python'}", sys.executable, here / "state_program.py"]
     if language == "typescript":
-        return ["node", program]
-    subprocess.run(["go", "build", "-trimpath", "-o", folder / "program", program], cwd=source, check=True)
+        return ["node", ROOT / "sdk/typescript/test/programs/state.mjs"]
+    source = here / "state_program/main.go"
+    subprocess.run(["go", "build", "-trimpath", "-o", folder / "program", source], cwd=ROOT, check=True)
     return [folder / "program"]
 
 
@@ -90,25 +84,16 @@ def program_of(request, tmp_path_factory):
     with contextlib.ExitStack() as cleanup:
 
         @functools.cache
-        def start(language, source):
-            command = command_of(language, source, tmp_path_factory.mktemp("program"))
+        def start(language):
+            command = command_of(language, tmp_path_factory.mktemp("program"))
             return cleanup.enter_context(contextlib.closing(Program(command, bed)))
 
         yield start
 
 
-ROWS = [pytest.param(row, id=name, marks=pytest.mark.languages(*row.today)) for name, row in TABLE.items()]
+ROWS = [pytest.param(row, id=name, marks=pytest.mark.languages(*row.results)) for name, row in TABLE.items()]
 
 
 @pytest.mark.parametrize("row", ROWS)
-def test_row_has_todays_result(program_of, language, row):
-    assert program_of(language, ROOT).play(row) == row.today[language]
-
-
-@pytest.mark.needs_nodes
-@pytest.mark.last_release
-@pytest.mark.parametrize("row", ROWS)
-def test_row_has_its_recorded_result_since_0_2_0(program_of, language, row):
-    release = Path(os.environ["LIMPET_RELEASE"])
-    want = row.released.get((release.name, language), row.today[language])
-    assert program_of(language, release).play(row) == want
+def test_row_has_its_result(program_of, language, row):
+    assert program_of(language).play(row) == row.results[language]

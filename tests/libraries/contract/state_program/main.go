@@ -1,6 +1,6 @@
 //go:build unix
 
-// State_program has the Go classes for state_table.py. It must compile with the library of each release since 0.2.0.
+// State_program has the Go classes for state_table.py.
 package main
 
 import (

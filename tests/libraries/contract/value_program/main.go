@@ -1,7 +1,5 @@
-// Program tries ordinary values and habits of Go programs. It must compile with the library of each release.
-//
-// With the arguments "caller FILE", it serves a class, and writes the outcome and the expected outcome of each row to the file.
-// The variable CLASS_SUFFIX ends the name of the class.
+// Value_program tries ordinary values and habits of Go programs, for test_value_tables.py. It serves a class, and writes the
+// outcome and the expected outcome of each row to the file in its argument.
 package main
 
 import (
@@ -131,7 +129,7 @@ func run(ctx context.Context, file string) error {
 	if err != nil {
 		return err
 	}
-	t := &table{client: client, name: "values" + os.Getenv("CLASS_SUFFIX")}
+	t := &table{client: client, name: "values"}
 	t.class = limpet.NewClass(client, t.name, func() *shell { return &shell{} }, limpet.ClassOptions{})
 	t.addRows()
 	worker, err := limpet.NewWorker(client, "values", limpet.WithClasses(t.class))
@@ -158,7 +156,7 @@ func run(ctx context.Context, file string) error {
 }
 
 func main() {
-	if err := run(context.Background(), os.Args[len(os.Args)-1]); err != nil {
+	if err := run(context.Background(), os.Args[1]); err != nil {
 		log.Fatal(err)
 	}
 }
