@@ -1,18 +1,22 @@
 package limpet_test
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
+	"net"
 	"strings"
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestWorkerWithAClassRegistersNothingAtAnOldNode(t *testing.T) {
@@ -67,4 +71,28 @@ func TestTextWithoutItsAttemptNamesTheNeededLevel(t *testing.T) {
 		_, err := streamText(t.Context(), call)
 		wantText(t, fmt.Sprint(err), "level 10", "upgrade the nodes first")
 	})
+}
+
+// The check of all three libraries depends on the order in which a node refuses the parts of its request.
+func TestRealServicesAnswerTheCheckOfTheLevel(t *testing.T) {
+	for level, mayRegister := range map[int32]bool{9: false, 10: true} {
+		testkit.Within(t, time.Minute, func(t *testing.T) {
+			cluster, s := transporttest.New(t, transporttest.Config{Level: level}), newCounterService(t)
+			dial := grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return cluster.Nodes[0].Connect(ctx) })
+			client, err := limpet.New(limpet.WithToken(cluster.Token), limpet.WithEndpoints("node:0"), limpet.WithDialOptions(dial),
+				limpet.WithLogger(slog.New(slog.NewTextHandler(s, nil))))
+			wantNoError(t, err)
+			defer client.Close()
+			worker, err := limpet.NewWorker(client, "w", declareNoOp(client, new(withoutHooks), limpet.ClassOptions{}), limpet.WithoutGossip(), limpet.WithDrainTimeout(0))
+			wantNoError(t, err)
+			time.AfterFunc(5*time.Second, worker.Stop)
+			wantNoError(t, worker.Run(t.Context()))
+			if (worker.ID() != "") != mayRegister {
+				t.Errorf("level %d: the worker has the ID %q", level, worker.ID())
+			}
+			if !mayRegister {
+				s.wantLog("level 10", "upgrade the nodes first", `cluster level \"9\"`)
+			}
+		})
+	}
 }

@@ -1,9 +1,12 @@
-"""Checks value_table.py with a fake cluster, and the warnings and errors for values that change."""
+"""Checks the contract's table of values with a fake cluster, and the warnings and errors for values that change."""
 
 import asyncio
+import importlib.util
 import math
+import sys
 from collections import deque
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
 import limpet
@@ -14,7 +17,10 @@ from pydantic import AfterValidator, BaseModel, PlainSerializer, RootModel
 from pydantic.dataclasses import dataclass
 from typing_extensions import TypedDict
 
-from tests import value_table as table
+path = Path(__file__).parents[3] / "tests/libraries/contract/value_program.py"
+spec = importlib.util.spec_from_file_location("table", path)
+table = sys.modules["table"] = importlib.util.module_from_spec(spec)
+spec.loader.exec_module(table)
 
 # A fake cluster passes the method's exception on, so that a test shows its traceback.
 CASES = [case for case in table.cases() if case.name != "cause of an error"]

@@ -10,8 +10,9 @@ from driver import ROOT
 
 pytestmark = [pytest.mark.needs_nodes, pytest.mark.slow]
 
+FOLDER = "./tests/libraries/contract"
 PROGRAMS = {
-    "python": ["env", f"PYTHONPATH={ROOT / 'sdk/python'}", sys.executable, "sdk/python/tests/value_table.py"],
+    "python": ["env", f"PYTHONPATH={ROOT / 'sdk/python'}", sys.executable, f"{FOLDER}/value_program.py"],
     "typescript": ["node", "sdk/typescript/test/programs/values.mjs"],
 }
 TIMEOUT_SECONDS = 180
@@ -20,7 +21,7 @@ TIMEOUT_SECONDS = 180
 def test_rows_have_their_expected_outcomes(new_bed, language, tmp_path):
     command, file = PROGRAMS.get(language, [tmp_path / "program"]), tmp_path / "rows.json"
     if language == "go":
-        source = "./tests/libraries/contract/value_program"
+        source = f"{FOLDER}/value_program"
         subprocess.run(["go", "build", "-trimpath", "-o", *command, source], cwd=ROOT, check=True)
     with new_bed() as bed:
         env = {"PATH": os.environ["PATH"], **bed.cluster.env}

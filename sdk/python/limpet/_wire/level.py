@@ -26,11 +26,11 @@ async def wait_for_level(nodes: Nodes) -> None:
     It claims a resource, which needs the level, for a worker that doesn't exist. Every node that supports the level
     answers this: it first refuses a lower level and names it, and only then looks for the worker.
     """
-    fields = {"worker_id": str(uuid.UUID(int=0)), "key": {"space": "level", "key": "level", "fence": 1}, "amount": 1}
+    worker_id, key = str(uuid.UUID(int=0)), {"space": "level", "key": "level", "fence": 1}
     has_warned = False
     while True:
         try:
-            await nodes.call("ClaimResource", patience=math.inf, **fields)
+            await nodes.call("ClaimResource", patience=math.inf, worker_id=worker_id, key=key, amount=1)
             return
         except RpcError as error:
             if error.code == Code.NOT_FOUND:

@@ -1,8 +1,8 @@
 """Ordinary values and habits of Python programs, with their outcomes.
 
-test_ordinary_values.py checks the rows with a fake cluster. tests/libraries/contract/test_value_tables.py runs this
-file as a program with real nodes: it serves the classes, and writes the outcome and the expected outcome of each row
-to the file in its argument.
+sdk/python/tests/test_ordinary_values.py checks the rows with a fake cluster. test_value_tables.py runs this file as a
+program with real nodes: it serves the classes, and writes the outcome and the expected outcome of each row to the file
+in its argument.
 """
 
 import asyncio
