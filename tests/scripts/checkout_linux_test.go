@@ -32,7 +32,9 @@ func newCheckout(t *testing.T, files map[string]string) string {
 	}
 	names := []string{"Makefile", ".ci/run", releasesPage}
 	for _, script := range scripts {
-		names = append(names, "scripts/"+script.Name())
+		if !script.IsDir() {
+			names = append(names, "scripts/"+script.Name())
+		}
 	}
 	all := fstest.MapFS{}
 	for _, name := range names {
