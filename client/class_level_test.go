@@ -82,7 +82,7 @@ func TestRealServicesAnswerTheCheckOfTheLevel(t *testing.T) {
 			client, err := limpet.New(limpet.WithToken(cluster.Token), limpet.WithEndpoints("node:0"), limpet.WithDialOptions(dial),
 				limpet.WithLogger(slog.New(slog.NewTextHandler(s, nil))))
 			wantNoError(t, err)
-			defer client.Close()
+			defer func() { _ = client.Close() }()
 			worker, err := limpet.NewWorker(client, "w", declareNoOp(client, new(withoutHooks), limpet.ClassOptions{}), limpet.WithoutGossip(), limpet.WithDrainTimeout(0))
 			wantNoError(t, err)
 			time.AfterFunc(5*time.Second, worker.Stop)
