@@ -16,7 +16,6 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/reload"
-	"github.com/limpet-dev/limpet/internal/dev/agentdev"
 	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 	"github.com/limpet-dev/limpet/internal/dev/devenv"
 	"github.com/limpet-dev/limpet/internal/worker/agent"
@@ -70,7 +69,7 @@ func (d *devCommand) prepareProgram() (err error) {
 		return &exitError{code: exitUsage, err: fmt.Errorf("--drain-timeout is %s: must be more than 0", p.drainTimeout)}
 	}
 	if _, err := exec.LookPath(p.command[0]); err != nil {
-		code, err := agentdev.ExplainStartError(p.command[0], err)
+		code, err := agent.ExplainStartError(p.command[0], err)
 		return &exitError{code: code, err: err}
 	}
 	if p.files, err = reload.NewFiles(p.watched, p.ignored, p.command, d.cluster.Dir); err != nil {

@@ -61,9 +61,9 @@ var layers = []layer{
 	{dir: "internal", allowedDirs: []string{"api", "internal/text"}, deniedLibs: []string{raftLib, metricsLib}},
 	// This package runs the program limpet and uses its API.
 	{dir: "internal/dev/devcluster", allowedDirs: []string{"api", "internal/dev/devenv", "internal/host/files", "internal/host/textfile", "internal/net/tlsfiles", "internal/text/shell", "internal/worker/workerdisk"}, deniedLibs: []string{raftLib, memberlistLib}},
-	// The state machine imports these packages, so they must not import any other part.
-	{dir: "internal/text", deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
-	{dir: "internal/worker", allowedDirs: []string{"api", "internal/dev/agentdev", "internal/host/files", "internal/net", "internal/text"}, deniedLibs: []string{raftLib, metricsLib}, testOnlyDirs: []string{"client", "transport/transporttest"}},
+	// The state machine imports these packages, so they must import no other part than api.
+	{dir: "internal/text", allowedDirs: []string{"api"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
+	{dir: "internal/worker", allowedDirs: []string{"api", "internal/host/files", "internal/net", "internal/text"}, deniedLibs: []string{raftLib, metricsLib}, testOnlyDirs: []string{"client", "transport/transporttest"}},
 	{dir: "scripts/tools", allowedDirs: []string{"api"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}},
 	{dir: testTools, allowedDirs: []string{"api"}, deniedLibs: []string{raftLib, metricsLib}},
 	{dir: testTools + "/tables", allowedDirs: []string{"fsm"}, deniedLibs: []string{raftLib, metricsLib}},
@@ -130,7 +130,7 @@ func TestLayersRuleFindsMistakes(t *testing.T) {
 		{"same layer in an external test", pkg{ImportPath: m + "scheduler", XTestImports: []string{m + "cluster"}}, "scheduler may not import cluster"},
 		{"scheduler in external tests of fsm", pkg{ImportPath: m + "fsm", XTestImports: []string{m + "scheduler"}}, ""},
 		{"lower layer imports higher layer", pkg{ImportPath: m + "fsm", Imports: []string{m + "scheduler"}}, "fsm may not import scheduler"},
-		{"row of the longest directory", pkg{ImportPath: m + "internal/text/shell", Imports: []string{m + "api/limpet/v1"}}, "may not import"},
+		{"row of the longest directory", pkg{ImportPath: m + "internal/text/shell", Imports: []string{m + "internal/host/files"}}, "may not import"},
 		{"raft in fsm", pkg{ImportPath: m + "fsm", Imports: []string{raftLib}}, "fsm may not import " + raftLib},
 		{"raft in transport", pkg{ImportPath: m + "transport/rest", Imports: []string{raftLib}}, "may not import " + raftLib},
 		{"metrics library in another package", pkg{ImportPath: m + "cluster", Imports: []string{metricsLib + "/client_golang/prometheus"}}, "may not import " + metricsLib},

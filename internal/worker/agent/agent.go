@@ -19,7 +19,6 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/dev/agentdev"
 	"github.com/limpet-dev/limpet/internal/net/netlimit"
 	"github.com/limpet-dev/limpet/internal/net/tlsfiles"
 	"github.com/limpet-dev/limpet/internal/worker/member"
@@ -36,7 +35,7 @@ var ErrTaken = errors.New("another process uses this identity")
 // Agent runs one program and forwards its calls to the cluster.
 type Agent struct {
 	cfg      Config
-	dev      *agentdev.Mode // nil, except in `limpet dev`
+	dev      *DevMode // nil, except in `limpet dev`
 	log      *slog.Logger
 	dataDir  *dataDir
 	nodes    *nodes.Set
@@ -59,7 +58,7 @@ func Run(ctx context.Context, cfg Config) (code int, err error) {
 	if err := cfg.setDefaultsAndCheck(); err != nil {
 		return 0, err
 	}
-	a := &Agent{cfg: cfg, log: cfg.Logger, dev: agentdev.ModeOf(ctx), maxIdentityChecks: maxIdentityChecks}
+	a := &Agent{cfg: cfg, log: cfg.Logger, dev: cfg.Dev, maxIdentityChecks: maxIdentityChecks}
 	if a.dataDir, err = openDataDir(cfg.DataDir, cfg.Identity); err != nil {
 		return 0, err
 	}

@@ -44,6 +44,8 @@ type Config struct {
 	// Executable is the path of the program limpet, or empty. The program gets it as LIMPET_BIN, unless that variable is set,
 	// because a Python or TypeScript worker with folders starts `limpet companion`.
 	Executable string
+	// Dev is nil, except in `limpet dev`.
+	Dev *DevMode
 	// Addrs contains the host:port of one or more nodes. The agent finds the other nodes through them.
 	Addrs []string
 	// Token is the API token for the agent and the program.

@@ -1,15 +1,15 @@
 package agent
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"runtime"
 	"sync/atomic"
 	"syscall"
 	"time"
-
-	"github.com/limpet-dev/limpet/internal/dev/agentdev"
 )
 
 // signalExitBase is the number that shells add to a signal to get the exit code of a program.
@@ -84,7 +84,7 @@ func (e *StartError) Error() string { return e.err.Error() }
 func (e *StartError) Unwrap() error { return e.err }
 
 func startError(program string, err error) error {
-	code, err := agentdev.ExplainStartError(program, err)
+	code, err := ExplainStartError(program, err)
 	return &StartError{Code: code, err: err}
 }
 
@@ -116,4 +116,23 @@ func (p *process) stop(by syscall.Signal, patience time.Duration, killNow <-chan
 	p.mayFinish.Store(false)
 	_ = p.signal(syscall.SIGKILL)
 	<-p.ended
+}
+
+// ExplainStartError adds advice to the error of a program that can't be started. It also returns the exit code that a shell
+// would return.
+func ExplainStartError(program string, err error) (int, error) {
+	const notRunnable, notFound = 126, 127
+	code, hint := notRunnable, ""
+	switch {
+	case errors.Is(err, exec.ErrNotFound), errors.Is(err, fs.ErrNotExist):
+		code = notFound
+		if _, err := os.Stat(program); err == nil {
+			hint = "; the file exists, but the interpreter in its first line or its loader does not"
+		}
+	case errors.Is(err, syscall.ENOEXEC):
+		hint = "; a script needs a first line such as #!/bin/sh; or run it with its interpreter: -- sh " + program
+	case errors.Is(err, fs.ErrPermission):
+		hint = "; make it executable with `chmod +x " + program + "`"
+	}
+	return code, fmt.Errorf("CMD is %q: could not run the program: %w%s", program, err, hint)
 }

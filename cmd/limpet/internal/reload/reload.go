@@ -19,7 +19,6 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/dev/agentdev"
 	"github.com/limpet-dev/limpet/internal/text/input"
 	"github.com/limpet-dev/limpet/internal/worker/agent"
 )
@@ -124,7 +123,7 @@ func (r *reloader) start(ctx context.Context, number int) *version {
 	}
 	cfg := r.Agent
 	cfg.State, cfg.Restart, cfg.NoGossip, cfg.Signals = agent.StateMemory, agent.RestartNever, true, v.signals
-	mode := &agentdev.Mode{
+	cfg.Dev = &agent.DevMode{
 		Env:        r.Env,
 		OnServing:  func(name string) { offer(v.serving, name) },
 		OnAttempt:  r.watcher.calls.record,
@@ -137,7 +136,7 @@ func (r *reloader) start(ctx context.Context, number int) *version {
 		defer close(v.ended)
 		defer r.watcher.calls.endVersion()
 		var err error
-		if v.code, err = runAgent(context.WithoutCancel(ctx), cfg, mode); err != nil {
+		if v.code, err = runAgent(context.WithoutCancel(ctx), cfg); err != nil {
 			v.code, v.outcome = 1, "failed: "+err.Error()
 		}
 	}()
@@ -145,14 +144,14 @@ func (r *reloader) start(ctx context.Context, number int) *version {
 }
 
 // runAgent runs an agent with a new data directory. So it has a new identity, and never waits for the lease of an earlier one.
-func runAgent(ctx context.Context, cfg agent.Config, mode *agentdev.Mode) (code int, err error) {
+func runAgent(ctx context.Context, cfg agent.Config) (code int, err error) {
 	if cfg.DataDir, err = os.MkdirTemp(cfg.DataDir, "agent-"); err != nil {
 		return 0, fmt.Errorf("create the directory of the agent: %w", err)
 	}
 	defer func() { _ = os.RemoveAll(cfg.DataDir) }()
 	// SIGTERM ends `go run` before it has deleted its build. A GOTMPDIR of the user comes later, and so takes precedence.
-	mode.Env = append([]string{"GOTMPDIR=" + cfg.DataDir}, mode.Env...)
-	return agent.Run(agentdev.WithMode(ctx, mode), cfg)
+	cfg.Dev.Env = append([]string{"GOTMPDIR=" + cfg.DataDir}, cfg.Dev.Env...)
+	return agent.Run(ctx, cfg)
 }
 
 // awaitChange prints the status changes of a version, until files have changed. It returns their paths, or nil if ctx is done.
