@@ -190,7 +190,7 @@ func (l *Lab) checkEndedOnce() error {
 // returns to the old program. The cluster must stay at the old level of its rules until all nodes run the new program,
 // and must reach the new level soon after that. Clients also call and watch stored keys.
 //
-// Libraries need nodes of their own release or a later one, so the old program must run this scenario itself.
+// Users upgrade their nodes first. So `make upgrade` lets the old program run this scenario, with its own libraries.
 func upgradeAllNodes(ctx context.Context, l *Lab, c *client) (string, error) {
 	if l.cfg.Newer == "" {
 		return "", errors.New("--newer is empty: must name the program of the new build")

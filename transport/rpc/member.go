@@ -37,8 +37,7 @@ type unimplementedMember struct {
 
 // GetNodes returns the addresses of the nodes, and the keys and the label that a worker needs to join their gossip.
 func (m *memberService) GetNodes(context.Context, *limpetv1.GetNodesRequest) (*limpetv1.GetNodesResponse, error) {
-	view := m.cfg.Backend.View()
-	out := &limpetv1.GetNodesResponse{MaxMessage: int64(m.cfg.MaxMessage), AcceptsHints: view.Has(feature.ValueHints), Level: int32(view.Level())}
+	out := &limpetv1.GetNodesResponse{MaxMessage: int64(m.cfg.MaxMessage), AcceptsHints: m.cfg.Backend.View().Has(feature.ValueHints)}
 	if m.cfg.Membership == nil {
 		return out, nil
 	}
@@ -54,7 +53,7 @@ func (m *memberService) GetNodes(context.Context, *limpetv1.GetNodesRequest) (*l
 // DescribeCluster returns the limits of the cluster, and the gRPC addresses of its nodes.
 func (m *memberService) DescribeCluster(ctx context.Context, r *limpetv1.GetNodesRequest) (*limpetv1.GetNodesResponse, error) {
 	all, err := m.GetNodes(ctx, r)
-	out := &limpetv1.GetNodesResponse{MaxMessage: all.GetMaxMessage(), AcceptsHints: all.GetAcceptsHints(), Level: all.GetLevel()}
+	out := &limpetv1.GetNodesResponse{MaxMessage: all.GetMaxMessage(), AcceptsHints: all.GetAcceptsHints()}
 	for _, n := range all.GetNodes() {
 		out.Nodes = append(out.Nodes, &limpetv1.MemberNode{Grpc: n.GetGrpc()})
 	}

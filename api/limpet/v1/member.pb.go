@@ -144,9 +144,7 @@ type GetNodesResponse struct {
 	// The size limit for inputs, outputs and chunks at this node, in bytes.
 	MaxMessage int64 `protobuf:"varint,6,opt,name=max_message,json=maxMessage,proto3" json:"max_message,omitempty"`
 	// True if the output of a method may have the member "hints".
-	AcceptsHints bool `protobuf:"varint,7,opt,name=accepts_hints,json=acceptsHints,proto3" json:"accepts_hints,omitempty"`
-	// Level of the rules that all nodes follow. It is 0 if the node doesn't support level 11.
-	Level         int32 `protobuf:"varint,8,opt,name=level,proto3" json:"level,omitempty"`
+	AcceptsHints  bool `protobuf:"varint,7,opt,name=accepts_hints,json=acceptsHints,proto3" json:"accepts_hints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -228,13 +226,6 @@ func (x *GetNodesResponse) GetAcceptsHints() bool {
 		return x.AcceptsHints
 	}
 	return false
-}
-
-func (x *GetNodesResponse) GetLevel() int32 {
-	if x != nil {
-		return x.Level
-	}
-	return 0
 }
 
 type MemberNode struct {
@@ -4627,7 +4618,7 @@ var File_limpet_v1_member_proto protoreflect.FileDescriptor
 const file_limpet_v1_member_proto_rawDesc = "" +
 	"\n" +
 	"\x16limpet/v1/member.proto\x12\tlimpet.v1\x1a\x17limpet/v1/command.proto\x1a\x14limpet/v1/port.proto\x1a\x16limpet/v1/stored.proto\x1a\x15limpet/v1/watch.proto\"\x11\n" +
-	"\x0fGetNodesRequest\"\xa0\x02\n" +
+	"\x0fGetNodesRequest\"\x8a\x02\n" +
 	"\x10GetNodesResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12+\n" +
@@ -4639,8 +4630,7 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"leaseTtlMs\x12\x1f\n" +
 	"\vmax_message\x18\x06 \x01(\x03R\n" +
 	"maxMessage\x12#\n" +
-	"\raccepts_hints\x18\a \x01(\bR\facceptsHints\x12\x14\n" +
-	"\x05level\x18\b \x01(\x05R\x05level\"v\n" +
+	"\raccepts_hints\x18\a \x01(\bR\facceptsHints\"v\n" +
 	"\n" +
 	"MemberNode\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +

@@ -16,7 +16,6 @@ import limpet
 
 NAME, KIND, STORE = sys.argv[1:]
 HOOK_SECONDS = 0.03
-HAS_LISTS = "LAB_WITHOUT_LISTS" not in os.environ
 RECENT_PERIOD, RECENT_KEPT, LAST_COUNT = 8, 4, 3  # see faults/history/stored_lists.go
 Fields = dict[str, Any]
 
@@ -101,8 +100,6 @@ class StoredValues(limpet.Stored[dict[str, list[int]]]):
             self.recent.append(values[-1])
 
     async def _read_items(self) -> Fields:
-        if not HAS_LISTS:
-            return {}
         stored = {
             "length": len(self.items),
             "last": await self.recent.last(LAST_COUNT),
@@ -115,8 +112,7 @@ class StoredValues(limpet.Stored[dict[str, list[int]]]):
     async def _adding(self, argument: Fields) -> AsyncIterator[Fields]:
         """Appends the value, and shows it to shared calls until the end of the block."""
         self.state.setdefault("list", []).append(argument["value"])
-        if HAS_LISTS:
-            self._append_item(self.state["list"])
+        self._append_item(self.state["list"])
         self.running = argument["value"]
         try:
             yield self._result() | await self._read_items()

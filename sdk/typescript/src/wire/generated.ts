@@ -240,17 +240,6 @@ export interface PutLogRequest {
 export interface PutLogResponse {
 }
 
-export interface PutStreamEventRequest {
-  taskRunExternalId: string;
-  createdAt?: Timestamp;
-  message: Uint8Array;
-  metadata: string;
-  eventIndex?: number;
-}
-
-export interface PutStreamEventResponse {
-}
-
 export interface TriggerWorkflowRequest {
   name: string;
   input: string;
@@ -415,7 +404,6 @@ export interface GetNodesResponse {
   leaseTtlMs: number;
   maxMessage: number;
   acceptsHints: boolean;
-  level: number;
 }
 
 export interface MemberNode {
@@ -957,7 +945,6 @@ export interface Methods {
   Unsubscribe: [WorkerUnsubscribeRequest, WorkerUnsubscribeResponse];
   GetVersion: [GetVersionRequest, GetVersionResponse];
   PutLog: [PutLogRequest, PutLogResponse];
-  PutStreamEvent: [PutStreamEventRequest, PutStreamEventResponse];
   TriggerWorkflow: [TriggerWorkflowRequest, TriggerWorkflowResponse];
   CancelTasks: [CancelTasksRequest, CancelTasksResponse];
   PutWorkflow: [CreateWorkflowVersionRequest, CreateWorkflowVersionResponse];
@@ -965,7 +952,6 @@ export interface Methods {
   DrainWorker: [DrainWorkerRequest, DrainWorkerResponse];
   FindStaleKeys: [FindStaleKeysRequest, FindStaleKeysResponse];
   GetCall: [GetCallRequest, GetCallResponse];
-  GetNodes: [GetNodesRequest, GetNodesResponse];
   PutText: [PutTextRequest, PutTextResponse];
   RenewFence: [RenewFenceRequest, RenewFenceResponse];
   ReportWaits: [ReportWaitsRequest, ReportWaitsResponse];
@@ -1004,7 +990,6 @@ export const methods = {
   Unsubscribe: ['/Dispatcher/Unsubscribe', 'WorkerUnsubscribeRequest', 'WorkerUnsubscribeResponse'],
   GetVersion: ['/Dispatcher/GetVersion', 'GetVersionRequest', 'GetVersionResponse'],
   PutLog: ['/EventsService/PutLog', 'PutLogRequest', 'PutLogResponse'],
-  PutStreamEvent: ['/EventsService/PutStreamEvent', 'PutStreamEventRequest', 'PutStreamEventResponse'],
   TriggerWorkflow: ['/WorkflowService/TriggerWorkflow', 'TriggerWorkflowRequest', 'TriggerWorkflowResponse'],
   CancelTasks: ['/v1.AdminService/CancelTasks', 'CancelTasksRequest', 'CancelTasksResponse'],
   PutWorkflow: ['/v1.AdminService/PutWorkflow', 'CreateWorkflowVersionRequest', 'CreateWorkflowVersionResponse'],
@@ -1012,7 +997,6 @@ export const methods = {
   DrainWorker: ['/limpet.v1.Member/DrainWorker', 'DrainWorkerRequest', 'DrainWorkerResponse'],
   FindStaleKeys: ['/limpet.v1.Member/FindStaleKeys', 'FindStaleKeysRequest', 'FindStaleKeysResponse'],
   GetCall: ['/limpet.v1.Member/GetCall', 'GetCallRequest', 'GetCallResponse'],
-  GetNodes: ['/limpet.v1.Member/GetNodes', 'GetNodesRequest', 'GetNodesResponse'],
   PutText: ['/limpet.v1.Member/PutText', 'PutTextRequest', 'PutTextResponse'],
   RenewFence: ['/limpet.v1.Member/RenewFence', 'RenewFenceRequest', 'RenewFenceResponse'],
   ReportWaits: ['/limpet.v1.Member/ReportWaits', 'ReportWaitsRequest', 'ReportWaitsResponse'],
@@ -1256,15 +1240,6 @@ export const fields: Record<string, [number: number, name: string, kind: string,
   ],
   PutLogResponse: [
   ],
-  PutStreamEventRequest: [
-    [1, 'taskRunExternalId', 'string', 'single'],
-    [2, 'createdAt', 'Timestamp', 'optional'],
-    [3, 'message', 'bytes', 'single'],
-    [5, 'metadata', 'string', 'single'],
-    [6, 'eventIndex', 'int', 'optional'],
-  ],
-  PutStreamEventResponse: [
-  ],
   TriggerWorkflowRequest: [
     [1, 'name', 'string', 'single'],
     [2, 'input', 'string', 'single'],
@@ -1421,7 +1396,6 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [5, 'leaseTtlMs', 'int', 'single'],
     [6, 'maxMessage', 'int', 'single'],
     [7, 'acceptsHints', 'bool', 'single'],
-    [8, 'level', 'int', 'single'],
   ],
   MemberNode: [
     [1, 'name', 'string', 'single'],

@@ -51,7 +51,6 @@ class List extends Stateful {
 }
 
 const hookMs = 30;
-const hasLists = !process.env.LAB_WITHOUT_LISTS;
 const [recentPeriod, recentKept, lastCount] = [8, 4, 3]; // see faults/history/stored_lists.go
 
 class StoredValues extends Stored {
@@ -86,7 +85,6 @@ class StoredValues extends Stored {
   }
 
   async #readItems() {
-    if (!hasLists) return null;
     const { length } = this.items;
     const items = [];
     for await (const item of this.items) items.push(item);
@@ -96,7 +94,7 @@ class StoredValues extends Stored {
   /** Appends the value, and shows it to shared calls until rest has returned further fields of the result. */
   async #add(value, rest) {
     this.state.list.push(value);
-    if (hasLists) this.#appendItem(this.state.list);
+    this.#appendItem(this.state.list);
     this.#running = value;
     try {
       return { ...(await rest?.()), ...this.#result(), stored: await this.#readItems() };

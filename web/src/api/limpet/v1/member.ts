@@ -45,8 +45,6 @@ export interface GetNodesResponse {
   maxMessage: string;
   /** True if the output of a method may have the member "hints". */
   acceptsHints: boolean;
-  /** Level of the rules that all nodes follow. It is 0 if the node doesn't support level 11. */
-  level: number;
 }
 
 export interface MemberNode {
