@@ -35,6 +35,9 @@ func TestTokenAddressWorksWithoutAnyOneNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	if strings.Contains(claims.GRPCAddress, ",") {
+		t.Fatalf("the token has the list %q, want one address", claims.GRPCAddress)
+	}
 	secure, err := d.TLSConfig()
 	if err != nil {
 		t.Fatal(err)
@@ -60,7 +63,7 @@ func TestTokenAddressWorksWithoutAnyOneNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	status := func() error {
-		code, _, errs := runCLI(t, "cluster", "status", "--addr", d.AnyGRPC(), "--token", formed.Token, "--tls-ca", d.Path("tls", "ca.crt"))
+		code, _, errs := runCLI(t, "cluster", "status", "--addr", claims.GRPCAddress, "--token", formed.Token, "--tls-ca", d.Path("tls", "ca.crt"))
 		if code != exitOK {
 			return fmt.Errorf("gRPC: exit %d with %s", code, errs)
 		}

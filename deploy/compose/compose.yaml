@@ -15,6 +15,8 @@
 #   docker compose exec node-1 limpet token create --token-file /var/lib/limpet/admin.token
 #   HATCHET_CLIENT_HOST_PORT=ipv4:127.0.0.1:7077,127.0.0.1:7177,127.0.0.1:7277
 #   HATCHET_CLIENT_TLS_ROOT_CA_FILE=tls/ca.crt HATCHET_CLIENT_TLS_SERVER_NAME=limpet
+#
+# With this list, the SDK for TypeScript starts runs only through node-1. docs/cluster/proxy.md shows one address for all nodes.
 name: limpet
 
 x-node: &node

@@ -112,7 +112,7 @@ func Output(cmd *exec.Cmd) (string, error) {
 // LibraryEnv returns the environment variables with which workers and callers use the cluster, the libraries of the work
 // tree, and the measured program as their companion.
 func (c *Cluster) LibraryEnv() []string {
-	return append(c.Env(c.AdminToken), "PYTHONPATH="+Abs("sdk/python"), "LIMPET_BIN="+c.Program)
+	return append(c.Env(c.AdminToken), "HATCHET_CLIENT_HOST_PORT="+c.HostPort(), "PYTHONPATH="+Abs("sdk/python"), "LIMPET_BIN="+c.Program)
 }
 
 // Worker is a worker that has connected.

@@ -55,8 +55,8 @@ type Cluster struct {
 	Key   string `json:"cluster_key,omitempty"`
 	Nodes int    `json:"nodes"`
 	TLS   string `json:"tls,omitempty"` // "", [WithTLS] or [WithMTLS]
-	// Balanced is true if a process runs [Cluster.Balance]. Then tokens contain the HTTP address that this process serves.
-	// Otherwise, they contain the address of the first node.
+	// Balanced is true if a process runs [Cluster.Balance]. Then tokens contain the addresses that this process serves.
+	// Otherwise, they contain the HTTP address of the first node, and the gRPC addresses of all nodes.
 	Balanced bool `json:"balanced,omitempty"`
 	// Browsers is true if the nodes have a port for browsers, which pages on this machine can use.
 	Browsers bool `json:"browsers,omitempty"`
@@ -155,7 +155,7 @@ func (d *Cluster) portDomain() string {
 func (d *Cluster) BrowserPort(n int) string { return d.scheme() + "://" + d.addr(n, browserPort) }
 
 // AnyGRPC returns a gRPC address that works while any node is ready: [Cluster.Balance] passes connections to it on to
-// such a node. It is for SDKs that accept only one address.
+// such a node.
 func (d *Cluster) AnyGRPC() string { return d.addr(0, anyGRPCPort) }
 
 // Path returns the path of a file in the cluster's directory.
@@ -163,7 +163,19 @@ func (d *Cluster) Path(parts ...string) string {
 	return filepath.Join(append([]string{d.Dir}, parts...)...)
 }
 
-// HostPort returns the gRPC addresses of all nodes, separated by commas, as the published SDKs read them.
+// SDKAddress returns the gRPC address for tokens and SDKs. If possible, it is a single address that works while any node
+// is down, because the SDK for Go refuses a list, and the SDK for TypeScript starts runs only through its first address.
+func (d *Cluster) SDKAddress() string {
+	switch {
+	case d.Balanced:
+		return d.AnyGRPC()
+	case d.Nodes == 1:
+		return d.GRPC(0)
+	}
+	return d.HostPort()
+}
+
+// HostPort returns the gRPC addresses of all nodes as a list in gRPC's form.
 func (d *Cluster) HostPort() string {
 	all := make([]string, d.Nodes)
 	for n := range all {
@@ -177,7 +189,7 @@ func (d *Cluster) args(n int) []string {
 	out := []string{
 		"server", "--name", d.Name(n), "--data-dir", d.Path(d.Name(n)), "--cluster-key-file", d.Path("cluster.key"),
 		"--grpc", d.GRPC(n), "--peer", d.addr(n, peerPort), "--gossip", d.addr(n, gossipPort), "--http", d.addr(n, httpPort),
-		"--bootstrap-expect", strconv.Itoa(d.Nodes), "--broadcast-address", d.HostPort(), "--server-url", d.URL(),
+		"--bootstrap-expect", strconv.Itoa(d.Nodes), "--broadcast-address", d.SDKAddress(), "--server-url", d.URL(),
 	}
 	if !d.NoFaults {
 		out = append(out, "--lab-cluster", d.Dir)

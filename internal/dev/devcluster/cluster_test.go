@@ -59,7 +59,7 @@ func TestArgumentsOfANode(t *testing.T) {
 	// If each node has its own host, all nodes use the same port numbers.
 	d = &Cluster{Dir: "/d", Base: 7000, Nodes: 1, NoFaults: true, Hosts: []string{"10.0.0.1"}, Flags: func(n int) []string { return []string{"--flag", d.Name(n)} }}
 	want = "server --name node-1 --data-dir /d/node-1 --cluster-key-file /d/cluster.key --grpc 10.0.0.1:7000 --peer 10.0.0.1:7001 --gossip 10.0.0.1:7002 --http 10.0.0.1:7003" +
-		" --bootstrap-expect 1 --broadcast-address ipv4:10.0.0.1:7000 --server-url http://10.0.0.1:7003 --flag node-1"
+		" --bootstrap-expect 1 --broadcast-address 10.0.0.1:7000 --server-url http://10.0.0.1:7003 --flag node-1"
 	if got := strings.Join(d.args(0), " "); got != want {
 		t.Errorf("with other hosts: got %s, want %s", got, want)
 	}

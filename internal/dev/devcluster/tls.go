@@ -131,7 +131,7 @@ func (d *Cluster) checkTLS() error {
 
 // Env returns the environment variables of an SDK as NAME=value.
 func (d *Cluster) Env(token string) []string {
-	return slices.Concat([]string{"HATCHET_CLIENT_TOKEN=" + token}, d.tlsEnv(), []string{"HATCHET_CLIENT_HOST_PORT=" + d.HostPort()})
+	return slices.Concat([]string{"HATCHET_CLIENT_TOKEN=" + token}, d.tlsEnv(), []string{"HATCHET_CLIENT_HOST_PORT=" + d.SDKAddress()})
 }
 
 // WriteEnv writes the token, the addresses and the variables of SDKs to files, where commands and shells find them.

@@ -29,10 +29,10 @@ def example(sdk: Sdk, directory: Path, report: Report, tls: str = "", victim: st
         for name in ("worker-1", "worker-2"):
             bed.start_program(name, 1, [*worker, name])
         bed.wait_until_ready()
-        check_program(directory / "run.log", report, runner, bed.env(1))
+        check_program(directory / "run.log", report, runner, bed.env(1, runner))
         if victim:
             bed.cluster.kill(bed.cluster.leader() if victim == "leader" else 1)
-            check_program(directory / "run-after-kill.log", report, runner, bed.env(1))
+            check_program(directory / "run-after-kill.log", report, runner, bed.env(1, runner))
 
 
 def batches(sdk: Sdk, directory: Path, report: Report) -> None:

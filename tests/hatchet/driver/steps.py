@@ -89,10 +89,17 @@ def all_steps() -> list[Step]:
             ]
         ),
         *(
-            Step(f"contract/fakes{suffix}", partial(commands.pytest, ["tests/libraries/contract", "--fakes", "-m", marks]))
+            Step(
+                f"contract/fakes{suffix}",
+                partial(commands.pytest, ["tests/libraries/contract", "--fakes", "-m", marks]),
+            )
             for suffix, marks in [("", "not slow_with_fakes"), ("-slow", "slow_with_fakes")]
         ),
-        Step("contract/slow-link", partial(commands.pytest, ["tests/libraries/contract", "-m", "slow_link"]), is_alone=True),
+        Step(
+            "contract/slow-link",
+            partial(commands.pytest, ["tests/libraries/contract", "-m", "slow_link"]),
+            is_alone=True,
+        ),
         Step("check/examples", partial(commands.check_types, "examples/typescript")),
         Step("check/typescript", partial(commands.check_types, "tests/hatchet/typescript")),
         Step("check/python", partial(commands.pytest, ["tests/hatchet/driver", "tests/hatchet/conformance"])),

@@ -92,21 +92,23 @@ class Testbed:
         each(lambda process: end(process, signal.SIGTERM, 3), processes)
         self.cluster.stop()
 
-    def env(self, node: int, **settings: Any) -> dict[str, str]:
+    def env(self, node: int, command: Sequence[str] = (), **settings: Any) -> dict[str, str]:
         """Returns the environment of a program that connects to this node first."""
         # The HTTP clients of the SDKs for Go and Ruby have no setting for a certificate authority.
         trust = {"SSL_CERT_FILE": self.cluster.authority} if self.cluster.authority else {}
-        return {**self.cluster.env(node), "TEST_SETTINGS": json.dumps(self._settings | settings), **trust}
+        return {**self.cluster.env(node, command), "TEST_SETTINGS": json.dumps(self._settings | settings), **trust}
 
     def start_program(self, name: str, node: int, command: Sequence[str], **settings: Any) -> None:
         """Starts a program that registers a worker with this name."""
-        self.workers[name] = start(self.directory / f"{name}.log", self.env(node, name=name, **settings), *command)
+        env = self.env(node, command, name=name, **settings)
+        self.workers[name] = start(self.directory / f"{name}.log", env, *command)
 
     def start_worker(self, sdk: Sdk, name: str, slots: int, node: int, offers: Sequence[str]) -> None:
         self.start_program(name, node, sdk.command("worker"), slots=slots, offers=list(offers))
 
     def start_caller(self, sdk: Sdk, node: int) -> None:
-        self.call = Caller(self.directory / "caller.log", self.env(node), sdk.command("caller"))
+        command = sdk.command("caller")
+        self.call = Caller(self.directory / "caller.log", self.env(node, command), command)
         self._callers.append(self.call)
 
     def wait_until_ready(self) -> None:

@@ -10,9 +10,11 @@ import subprocess
 import time
 import urllib.request
 import uuid
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from balancer import Balancer
 from limpet.testing import DevCluster
 from limpet.testing._dev_cluster import _unrelated_env
 from processes import cleanup, is_ours, signal_if_there, until
@@ -35,7 +37,7 @@ class Cluster:
         self.program, self.token = self._dev.program, self._dev.token
         self.tenant = self._dev.env["HATCHET_CLIENT_TENANT_ID"]
         # The cluster has reserved 49 ports from this port on, and uses the first 30.
-        self.base_port = int(self._dev.env["HATCHET_CLIENT_HOST_PORT"].split(",")[0].rpartition(":")[2])
+        self.base_port = int((self._dev.data_dir / "addr").read_text().split(",")[0].rpartition(":")[2])
         self.authority = self._dev.env.get("HATCHET_CLIENT_TLS_ROOT_CA_FILE")
         self.tls = ssl.create_default_context(cafile=self.authority) if self.authority else None
 
@@ -60,10 +62,17 @@ class Cluster:
         in_token = ("HATCHET_CLIENT_SERVER_URL", "HATCHET_CLIENT_TENANT_ID")
         return {name: value for name, value in self._dev.env.items() if name not in in_token}
 
-    def env(self, first: int) -> dict[str, str]:
-        """Returns the environment of a client that tries to connect to the given node first."""
+    def env(self, first: int, command: Sequence[str] = ()) -> dict[str, str]:
+        """Returns the environment of a client that tries to connect to the given node first.
+
+        A command that starts Node.js gets a single address, which the TypeScript SDK needs. Others get a list.
+        """
         order = [first, *(node for node in NODES if node != first)]
         hosts = "ipv4:" + ",".join(self.address(node) for node in order)
+        if "node" in command:
+            balancer = Balancer([self.base_port + 10 * (node - 1) for node in order])
+            self._stack.callback(balancer.close)
+            hosts = balancer.address
         own = {name: value for name, value in os.environ.items() if not name.startswith("HATCHET_CLIENT_")}
         return {**own, **self.file_env(), "HATCHET_CLIENT_HOST_PORT": hosts}
 

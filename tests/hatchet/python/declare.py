@@ -1,4 +1,4 @@
-"""Declares the workflows in TEST_SETTINGS, which tests/hatchet/driver/specs.py describes, and the documented example."""
+"""Declares the workflows in TEST_SETTINGS, which driver/specs.py describes, and the documented example."""
 
 import asyncio
 import json

@@ -63,6 +63,8 @@ def new_bed(tmp_path_factory):
         cluster = DevCluster(**options)
         cluster._lab_flags = [f"--lab-park-after={park_after}"]
         with cluster, contextlib.ExitStack() as cleanup:
+            # The libraries themselves must leave a failed node, so they don't get the address of the load balancer.
+            cluster.env["HATCHET_CLIENT_HOST_PORT"] = "ipv4:" + (cluster.data_dir / "addr").read_text().strip()
             yield Bed(cluster, tmp_path_factory.mktemp("store"), cleanup)
 
     return start

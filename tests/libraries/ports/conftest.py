@@ -37,7 +37,7 @@ class Trial:
         self.entry_node = self.tunnel_node % len(NODES) + 1
 
     def address(self, node: int, offset: int) -> str:
-        addresses = self.cluster.env["HATCHET_CLIENT_HOST_PORT"].removeprefix("ipv4:").split(",")
+        addresses = (self.cluster.data_dir / "addr").read_text().strip().split(",")
         return f"127.0.0.1:{int(addresses[node - 1].split(':')[1]) + offset}"
 
     def url(self, port: str) -> str:

@@ -80,7 +80,7 @@ class Worker:
         self._records: dict[str, list[Record]] = defaultdict(list)
         self._process: Any = None
         workflows = [{"name": f"{name}-{kind}", **spec} for kind, spec in testbed.workflows.items()]
-        self._env = {**testbed.cluster.env(1), "DURABLE_SETTINGS": json.dumps({"name": name, "records": str(path), "workflows": workflows})}
+        self._env = {**testbed.cluster.env(1, command), "DURABLE_SETTINGS": json.dumps({"name": name, "records": str(path), "workflows": workflows})}
         self._command = command
         addresses = ",".join(map(testbed.cluster.address, NODES))
         if testbed.proxy:
