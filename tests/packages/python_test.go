@@ -54,7 +54,7 @@ func testPip(t *testing.T, b builtPackages) {
 			install "git+file://$CHECKOUT"
 			echo 'def test_workflows(limpet_cluster): limpet_cluster.client()' >> test_user.py
 			! run_test $sdk1`,
-			[]string{"Would install limpet-", "needs hatchet-sdk 2", "1 passed", "1 failed"},
+			[]string{"Would install limpet-", "needs hatchet-sdk>=2", "1 passed", "1 failed"},
 		},
 		{
 			"git URL", `

@@ -274,7 +274,7 @@ export class Worker {
   }
 
   async #serve(): Promise<never> {
-    adapterIfUsed(); // fails now if the SDK doesn't fit
+    adapterIfUsed()?.checkClient(this.#target.usedClient); // fails now if the SDK doesn't fit
     const portClass = this.#instances.find(({ definition }) => definition.loadMethod)?.definition.title;
     this.#link.start({
       workerName: this.#offer.name,

@@ -21,6 +21,8 @@ import {
   type WorkerOptions,
 } from 'limpet';
 import { DevCluster } from 'limpet/testing';
+import { createClient } from '../dist/adapter/hatchet.js';
+import { readVariables } from '../dist/base/settings.js';
 import { Gate, take, takeValues, textsOf, waitFor } from './support.mjs';
 
 const program = process.env.LIMPET_BIN ?? fileURLToPath(new URL('../../../bin/limpet', import.meta.url));
@@ -575,6 +577,23 @@ test('a worker registers its workflows again after a restore', async (t) => {
   await own.run('snapshot', 'restore', backup, '--yes');
   await waitFor('the new registration', () => worker.id !== id);
   assert.match(await own.run('run', 'trigger', 'greet', '--wait'), /hello/);
+});
+
+test('app.hatchet starts runs and pushes events while any node of its list is dead', async (t) => {
+  const own = await DevCluster.start({ nodes: 3, program });
+  t.after(() => own.stop());
+  const addresses = readFileSync(join(own.dataDir, 'addr'), 'utf8').trim();
+  const settings = readVariables({ ...own.env, HATCHET_CLIENT_HOST_PORT: addresses, HATCHET_CLIENT_LOG_LEVEL: 'OFF' });
+  const used = createClient(settings);
+  await own.startWorker(new App(), { workflows: [used.task({ name: 'greet', fn: () => {} })] });
+  for (const node of ['node-1', 'node-2', 'node-3']) {
+    await own.run('lab', 'kill', node);
+    for (const client of [used, createClient(settings)]) {
+      assert.ok(await (await client.runNoWait('greet', {}, {})).runId);
+      await client.events.push('greeted', {});
+    }
+    await own.run('lab', 'restart', node);
+  }
 });
 
 test('DevCluster stops its nodes if the test is killed', async (t) => {

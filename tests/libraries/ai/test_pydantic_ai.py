@@ -1377,8 +1377,11 @@ async def test_a_run_that_is_cancelled_during_a_payment_waits_for_it() -> None:
     assert "paid" in (await call(body, fail=True)).result and len(bank.payments) == 1
 
 
-@pytest.mark.parametrize(("version", "found"), [("'2.9.0'", "2.9.0 is installed"), ("m.distribution('-')", "it isn't")])
-def test_the_import_explains_a_missing_or_old_pydantic_ai(version: str, found: str) -> None:
+@pytest.mark.parametrize(
+    ("version", "found"),
+    [("'2.9.0'", "2.9.0 is installed"), ("'3.0.0'", "3.0.0 is installed"), ("m.distribution('-')", "it isn't")],
+)
+def test_the_import_explains_a_missing_or_unsupported_pydantic_ai(version: str, found: str) -> None:
     code = f"import limpet, importlib.metadata as m; m.version = lambda _: {version}; import limpet.pydantic_ai"
     error = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60).stderr
-    assert f"ImportError: limpet.pydantic_ai needs Pydantic AI 2.85 or later, but {found}" in error
+    assert f"ImportError: limpet.pydantic_ai needs pydantic-ai-slim>=2.85,<3, but {found}" in error

@@ -7,15 +7,23 @@ assignments of ordinary workflows to the SDK's executor. So a worker has one ID 
 import asyncio
 import contextlib
 import inspect
+import ipaddress
 import json
 import uuid
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from importlib import metadata
 from typing import Any
 from weakref import WeakKeyDictionary
 
 import grpc  # type: ignore[import-untyped, unused-ignore]
+import hatchet_sdk as sdk
+from hatchet_sdk import NonRetryableError as NonRetryableError
+from hatchet_sdk import RetryAfterError as RetryAfterError
+from hatchet_sdk.runnables import contextvars as variables
+from hatchet_sdk.runnables.action import Action, ActionPayload, ActionType, BatchItemData, BatchStartPayload
+from hatchet_sdk.runnables.workflow import BaseWorkflow
+from hatchet_sdk.utils.slots import resolve_worker_slot_config
+from hatchet_sdk.worker.runner.runner import Runner
 
 from limpet._base import _log, _settings
 from limpet._base._settings import Health, Settings, Tls
@@ -26,26 +34,6 @@ from limpet._wire import link as wire
 from limpet._wire.assignment import Assignment
 from limpet._wire.messages import Message
 
-
-def _unsupported(problem: object) -> ImportError:
-    return ImportError(
-        f"limpet doesn't work with hatchet-sdk {metadata.version('hatchet-sdk')}: {problem}; "
-        "upgrade limpet, or run pip install hatchet-sdk==2.0.3"
-    )
-
-
-try:
-    import hatchet_sdk as sdk
-    from hatchet_sdk import NonRetryableError as NonRetryableError
-    from hatchet_sdk import RetryAfterError as RetryAfterError
-    from hatchet_sdk.runnables import contextvars as variables
-    from hatchet_sdk.runnables.action import Action, ActionPayload, ActionType, BatchItemData, BatchStartPayload
-    from hatchet_sdk.runnables.workflow import BaseWorkflow
-    from hatchet_sdk.utils.slots import resolve_worker_slot_config
-    from hatchet_sdk.worker.runner.runner import Runner
-except ImportError as error:
-    raise _unsupported(error) from error
-
 _VARIABLES = "action_key additional_metadata durable_context hatchet_context task_retry_count task_run_external_id"
 for _owner, _names in [
     (variables, [f"ctx_{name}" for name in [*_VARIABLES.split(), "worker_id", "workflow_run_id"]]),
@@ -55,7 +43,30 @@ for _owner, _names in [
     (Runner, ["run", "evict_all_waiting_durable_runs"]),
 ]:
     if _missing := [name for name in _names if not hasattr(_owner, name)]:
-        raise _unsupported(f"{_owner!r} lacks {', '.join(_missing)}")
+        raise ImportError(f"{_owner!r} lacks {', '.join(_missing)}")
+
+
+def _choose_arguments(constructor: Any, offered: str) -> list[str]:
+    """Returns the offered arguments that a constructor accepts. It raises `ImportError` if it requires others."""
+    signature = inspect.signature(constructor)
+    accepted = [name for name in offered.split() if name in signature.parameters]
+    try:
+        signature.bind(**dict.fromkeys(accepted))
+    except TypeError as error:
+        raise ImportError(f"{constructor!r} is {error}") from None
+    return accepted
+
+
+# These checks run at the import, so that a worker fails at its start, and not in each call.
+_RUNNER_ARGUMENTS = _choose_arguments(
+    Runner,
+    "action_registry event_queue config slots durable_slots labels lifespan_context log_sender engine_version",
+)
+_CONTEXT_ARGUMENTS = _choose_arguments(
+    sdk.Context,
+    "action dispatcher_client admin_client event_client durable_event_listener runs_client lifespan_context "
+    "log_sender max_attempts task_name workflow_name worker_labels payload_encryptor",
+)
 
 # A node reports this version of the protocol. The SDK's executor chooses its features by it.
 _ENGINE_VERSION = "v0.200.0"
@@ -65,11 +76,10 @@ def create_client(settings: Settings) -> sdk.Hatchet:
     """Returns a client for the cluster of the settings. The SDK reads its other options from the environment."""
     tls, first = settings.tls or Tls(), settings.addresses[0]
     strategy: Any = "none" if settings.tls is None else "mtls" if tls.cert_file and tls.ca_file else "tls"
-    is_ip_list = len(settings.addresses) > 1 and all(address[0].isdigit() for address in settings.addresses)
     config = sdk.ClientConfig(
         token=settings.token,
         tenant_id=_settings.read_claims(settings.token).get("sub", ""),
-        host_port="ipv4:" + ",".join(settings.addresses) if is_ip_list else first,
+        host_port=_grpc_target(settings.addresses),
         server_url=settings.url,
         tls_config=sdk.ClientTLSConfig(
             strategy=strategy,
@@ -80,6 +90,15 @@ def create_client(settings: Settings) -> sdk.Hatchet:
         ),
     )
     return sdk.Hatchet(config)
+
+
+def _grpc_target(addresses: Sequence[str]) -> str:
+    """Returns the addresses in gRPC's form, which has lists only for IP addresses of one family."""
+    with contextlib.suppress(ValueError):
+        families = {ipaddress.ip_address(_settings.split_address(address)[0]).version for address in addresses}
+        if len(addresses) > 1 and len(families) == 1:
+            return f"ipv{families.pop()}:{','.join(addresses)}"
+    return addresses[0]
 
 
 def settings_of(client: sdk.Hatchet, *, is_under_agent: bool) -> Settings:
@@ -219,6 +238,7 @@ class Bridge:
         self._count_task: Callable[[int], object] = lambda _: None
         self._started = 0
         self._options: dict[str, Any] = {
+            "action_registry": self._tasks,
             "event_queue": self,
             "config": client.config,
             "slots": sum(slots.values()),
@@ -228,11 +248,10 @@ class Bridge:
             "log_sender": self,
             "engine_version": _ENGINE_VERSION,
         }
-        try:
-            inspect.signature(Runner).bind(action_registry={}, **self._options)
-        except TypeError as error:
-            raise _unsupported(f"Runner: {error}") from None
-        self._runner = Runner(action_registry={}, **self._options)
+        self._runner = self._create_runner()
+
+    def _create_runner(self) -> Runner:
+        return Runner(**{name: self._options[name] for name in _RUNNER_ARGUMENTS})
 
     def add_workflows(
         self, workflows: Sequence[Any], actions: list[str], count_task: Callable[[int], object]
@@ -245,7 +264,7 @@ class Bridge:
                 actions.append(action)
                 self._tasks[action] = task
         self._count_task = count_task
-        self._runner = Runner(action_registry=self._tasks, **self._options)
+        self._runner = self._create_runner()
         return [workflow._to_proto().SerializeToString() for workflow in workflows]
 
     def execute(self, action: Message) -> None:
@@ -276,20 +295,22 @@ class Bridge:
 
     def create_context(self, assignment: Assignment, workflow: str, retries: int) -> sdk.Context:
         action, runner = assignment.action, self._runner
-        context = sdk.Context(
-            action=self._convert(action),
-            dispatcher_client=runner.dispatcher_client,
-            admin_client=runner.admin_client,
-            event_client=runner.event_client,
-            durable_event_listener=None,
-            runs_client=runner.runs_client,
-            lifespan_context=runner.lifespan_context,
-            log_sender=runner.log_sender,
-            max_attempts=retries + 1,
-            task_name=action.task_name,
-            workflow_name=workflow,
-            worker_labels=runner.worker_labels,
-        )
+        values: dict[str, Any] = {
+            "action": self._convert(action),
+            "dispatcher_client": runner.dispatcher_client,
+            "admin_client": runner.admin_client,
+            "event_client": runner.event_client,
+            "durable_event_listener": None,
+            "runs_client": runner.runs_client,
+            "lifespan_context": runner.lifespan_context,
+            "log_sender": runner.log_sender,
+            "max_attempts": retries + 1,
+            "task_name": action.task_name,
+            "workflow_name": workflow,
+            "worker_labels": runner.worker_labels,
+            "payload_encryptor": None,  # as for a workflow without encrypt_payloads
+        }
+        context = sdk.Context(**{name: values[name] for name in _CONTEXT_ARGUMENTS})
         vars(context)["_increment_stream_index"] = assignment.next_index  # put_stream shares the text
         if assignment.is_cancelled:
             context._set_cancellation_flag()

@@ -7,6 +7,10 @@ import sys
 from importlib import metadata
 from typing import Any
 
+# The adapter uses private parts of the SDK, which change in minor releases. pyproject.toml has the same range.
+_OLDEST, _FIRST_UNTESTED = (2, 0, 3), (2, 7)
+_REQUIREMENT = "hatchet-sdk>={}.{}.{},<{}.{}".format(*_OLDEST, *_FIRST_UNTESTED)
+
 
 @functools.cache
 def _version() -> tuple[tuple[int, ...], str]:
@@ -21,14 +25,16 @@ def _version() -> tuple[tuple[int, ...], str]:
 def adapter() -> Any:
     """Returns the module `_hatchet`. It raises `ImportError` if the installed SDK doesn't fit."""
     numbers, installed = _version()
-    if not (2, 0, 3) <= numbers < (3,):
-        raise ImportError(
-            f"this feature of limpet needs hatchet-sdk 2.0.3 or a later 2.x, and the installed version is {installed}; "
-            "run pip install 'hatchet-sdk>=2.0.3,<3', or use another environment if your code needs the SDK 1"
-        )
-    return importlib.import_module("limpet._adapter._hatchet")
+    problem = f"this feature of limpet needs {_REQUIREMENT}, and the installed version is {installed}"
+    if not _OLDEST <= numbers < _FIRST_UNTESTED:
+        other_way = "use another environment if your code needs the SDK 1" if numbers < _OLDEST else "upgrade limpet"
+        raise ImportError(f"{problem}; run pip install '{_REQUIREMENT}', or {other_way}")
+    try:
+        return importlib.import_module("limpet._adapter._hatchet")
+    except ImportError as error:
+        raise ImportError(f"{problem}, but {error}; upgrade limpet, or install another of these versions") from error
 
 
 def adapter_if_used() -> Any:
-    """Returns the adapter if the program has imported a fitting SDK, or else None."""
-    return adapter() if "hatchet_sdk" in sys.modules and (2, 0, 3) <= _version()[0] < (3,) else None
+    """Returns the adapter if the program has imported the SDK, or else None. Classes ignore an SDK that is too old."""
+    return adapter() if "hatchet_sdk" in sys.modules and _version()[0] >= _OLDEST else None

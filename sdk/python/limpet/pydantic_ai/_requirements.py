@@ -3,7 +3,7 @@
 import importlib.metadata
 import re
 
-_OLDEST = (2, 85)
+_OLDEST, _FIRST_UNTESTED = (2, 85), (3,)
 
 
 def _check() -> None:
@@ -12,13 +12,11 @@ def _check() -> None:
     except importlib.metadata.PackageNotFoundError:
         found = "it isn't installed"
     else:
-        if tuple(map(int, re.findall(r"\d+", version)[:2])) >= _OLDEST:
+        if _OLDEST <= tuple(map(int, re.findall(r"\d+", version)[:2])) < _FIRST_UNTESTED:
             return
         found = f"{version} is installed"
-    oldest = ".".join(map(str, _OLDEST))
-    raise ImportError(
-        f"limpet.pydantic_ai needs Pydantic AI {oldest} or later, but {found}: pip install 'pydantic-ai>={oldest}'"
-    )
+    requirement = "pydantic-ai-slim>={}.{},<{}".format(*_OLDEST, *_FIRST_UNTESTED)
+    raise ImportError(f"limpet.pydantic_ai needs {requirement}, but {found}: pip install '{requirement}'")
 
 
 _check()

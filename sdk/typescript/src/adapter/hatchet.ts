@@ -1,8 +1,10 @@
 import type { AsyncLocalStorage } from 'node:async_hooks';
 import { readFileSync } from 'node:fs';
 import { Agent } from 'node:https';
+import { isIP } from 'node:net';
 import { createSecureContext, rootCertificates } from 'node:tls';
 import type * as Actions from '@hatchet-dev/typescript-sdk/clients/dispatcher/action';
+import type * as Transports from '@hatchet-dev/typescript-sdk/clients/transport';
 import type * as Protocol from '@hatchet-dev/typescript-sdk/protoc/dispatcher';
 import type * as Definitions from '@hatchet-dev/typescript-sdk/protoc/v1/workflows';
 import type * as Errors from '@hatchet-dev/typescript-sdk/util/errors/hatchet-error';
@@ -14,8 +16,9 @@ import type * as Parents from '@hatchet-dev/typescript-sdk/v1/parent-run-context
 import type { Log } from '../base/log.js';
 import { invalid, stopSignals } from '../base/options.js';
 import { keyFileOf } from '../base/pem.js';
-import { parseAddresses, type Settings, type Tls } from '../base/settings.js';
+import { parseAddresses, type Settings, splitAddress, type Tls } from '../base/settings.js';
 import type { Envelope } from '../base/values.js';
+import { requireVersion, wrongVersion } from '../base/versions.js';
 import type { Parent, Request } from '../caller.js';
 import { guessError, messageOf, NonRetryableError } from '../errors.js';
 import type { ChildCounter } from '../scope.js';
@@ -23,15 +26,29 @@ import type { Assignment } from '../wire/assignment.js';
 import type { AssignedAction } from '../wire/generated.js';
 import type { Link, Offer, Registration } from '../wire/link.js';
 import { encode } from '../wire/protobuf.js';
+import { withFailover } from './failover.js';
 import { spawnInEarlierForm } from './older-steps.js';
 
-// The adapter for Hatchet's SDK. Only it and older-steps.ts know the SDK's insides, and sdk.ts loads it only when needed.
+// The adapter for Hatchet's SDK. Only this folder knows the SDK's insides, and sdk.ts loads it only when needed.
 //
 // It gives methods the SDK's context, makes them the parents of the runs that they start with the SDK, and passes the
 // assignments of ordinary workflows to the SDK's executor. So a worker has one ID and one stream for both.
 
-function loadSdk() {
+const packageName = '@hatchet-dev/typescript-sdk';
+
+function readVersion(): string {
   // Bundlers accept a missing package only inside try.
+  try {
+    return require('@hatchet-dev/typescript-sdk/version').HATCHET_VERSION;
+  } catch {
+    return 'none';
+  }
+}
+
+const version = readVersion();
+requireVersion(packageName, version);
+
+function loadSdk() {
   try {
     return {
       ...(require('@hatchet-dev/typescript-sdk/v1') as typeof Sdk),
@@ -45,21 +62,23 @@ function loadSdk() {
       parents: require('@hatchet-dev/typescript-sdk/v1/parent-run-context-vars') as typeof Parents,
     };
   } catch (cause) {
-    const advice = 'run npm install @hatchet-dev/typescript-sdk@1.33.2';
-    throw new Error(`this feature of limpet needs Hatchet's SDK; ${advice}: ${messageOf(cause).split('\n')[0]}`, {
-      cause,
-    });
+    throw Object.assign(wrongVersion(packageName, version, messageOf(cause).split('\n')[0]), { cause });
+  }
+}
+
+/** loadTransports returns undefined for an SDK that has no transports, and sends all calls to any address of a list. */
+function loadTransports(): typeof Transports | undefined {
+  try {
+    return require('@hatchet-dev/typescript-sdk/clients/transport');
+  } catch {
+    return undefined;
   }
 }
 
 /** requireMembers fails at once if a later SDK has renamed a private name, and not when a key must be saved. */
 function requireMembers(title: string, owner: object | undefined, names: readonly string[]): void {
   const missing = names.filter((name) => !(owner && name in owner));
-  if (missing.length === 0) return;
-  throw new Error(
-    `limpet doesn't work with this version of @hatchet-dev/typescript-sdk: ${title} lacks ${missing.join(', ')}; ` +
-      'upgrade limpet, or install the version 1.33.2',
-  );
+  if (missing.length > 0) throw wrongVersion(packageName, version, `${title} lacks ${missing.join(', ')}`);
 }
 
 const sdk = loadSdk();
@@ -78,11 +97,10 @@ const engineVersion = 'v0.200.0';
 
 /** createClient returns a client for the cluster of the settings. The SDK reads its other options from the environment. */
 export function createClient({ token, addresses, url, tls, logLevel }: Settings): Sdk.HatchetClient {
-  const isIpList = addresses.length > 1 && addresses.every((address) => /^\d/.test(address));
   const config = {
     token,
     api_url: url,
-    host_port: isIpList ? `ipv4:${addresses.join(',')}` : (addresses[0] ?? ''),
+    host_port: grpcTarget(addresses),
     tls_config: {
       tls_strategy: !tls ? 'none' : tls.certFile ? 'mtls' : 'tls',
       ca_file: tls?.caFile || undefined,
@@ -93,7 +111,20 @@ export function createClient({ token, addresses, url, tls, logLevel }: Settings)
     log_level: logLevel as 'INFO' | undefined,
   } as const;
   const isLocal = /^https?:\/\/127\.0\.0\.1[:/]/.test(url);
-  return sdk.HatchetClient.init(config, {}, { httpsAgent: createAgent(tls), ...(isLocal && { proxy: false }) });
+  const httpOptions = { httpsAgent: createAgent(tls), ...(isLocal && { proxy: false as const }) };
+  const transports = addresses.length > 1 ? loadTransports() : undefined;
+  const options = transports && {
+    transport: withFailover(addresses, (host_port) => transports.createNodeTransport({ ...client.config, host_port })),
+  };
+  const client: Sdk.HatchetClient = sdk.HatchetClient.init(config, options, httpOptions);
+  return client;
+}
+
+/** grpcTarget returns the addresses in gRPC's form, which has lists only for IP addresses of one family. */
+function grpcTarget(addresses: readonly string[]): string {
+  const [family, ...others] = new Set(addresses.map((address) => isIP(splitAddress(address).host)));
+  const isList = addresses.length > 1 && family && others.length === 0;
+  return isList ? `ipv${family}:${addresses.join(',')}` : (addresses[0] ?? '');
 }
 
 /** createAgent applies the certificate files to HTTPS. The SDK itself uses them only for gRPC. */
@@ -122,6 +153,14 @@ export function settingsOf({ config }: Sdk.HatchetClient): Settings {
     logLevel: config.log_level,
     hasHealthServer: !!config.healthcheck?.enabled,
   };
+}
+
+/** checkClient throws if a client has an option that a worker would ignore at the user's risk. */
+export function checkClient(client: Sdk.HatchetClient | undefined): void {
+  if (!client?.config.authHandler) return;
+  throw new TypeError(
+    `limpet doesn't support withAuth of ${packageName} ${version}, so methods would run without its check; use withMiddleware`,
+  );
 }
 
 export function isFinal(error: unknown): boolean {
@@ -322,7 +361,7 @@ export class Bridge {
       () => offer.labels as Record<string, string | number>,
       this.#executor.logger,
     );
-    const { register } = server as unknown as { register?: { metrics(): Promise<string> } | null }; // needs prom-client
+    const { register } = server as unknown as { register?: { metrics(): Promise<string> } | null }; // needs a Prometheus client
     if (register) {
       const [name, metrics] = ['limpet_worker_unsaved_instances_total', register.metrics.bind(register)];
       register.metrics = async () => `${await metrics()}# TYPE ${name} counter\n${name} ${inspect().unsaved}\n`;

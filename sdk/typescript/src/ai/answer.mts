@@ -1,5 +1,7 @@
 import type { ModelMessage, StreamTextResult, TextStreamPart, ToolSet, UIMessage, UIMessageChunk } from 'ai';
 import * as ai from 'ai';
+import aiPackage from 'ai/package.json' with { type: 'json' };
+import { requireVersion } from '../base/versions.js';
 import { AppError, reasonOf } from '../errors.js';
 import { streamOf } from './channel.mjs';
 import { type AgentSettings, bindSettings } from './durable.mjs';
@@ -16,8 +18,8 @@ import type { Run } from './owner.mjs';
 import { asJson } from './packing.mjs';
 import { findToolPart, showToolError, type Turn, toolPartsOf } from './turn.mjs';
 
-// A named import would fail with a SyntaxError that doesn't name the cause.
-if (!('toUIMessageChunk' in ai)) throw new Error('limpet/ai needs version 7 of the package ai; run npm install ai@7');
+// A named import of a newer function would fail before this check, with a SyntaxError that doesn't name the cause.
+requireVersion('ai', aiPackage.version);
 
 const notRunText = "The tool hasn't run, because the answer has ended early.";
 
