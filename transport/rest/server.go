@@ -366,6 +366,8 @@ func (s *server) notFound(w http.ResponseWriter, r *http.Request) {
 		text += "; " + stateRoutesHint
 	case strings.HasPrefix(r.URL.Path, "/api/v1/watch"):
 		text += "; " + watchRouteHint
+	case strings.Contains(r.URL.Path, "/outbound-webhooks"):
+		text += "; Limpet doesn't support outbound webhooks: send the request from a task"
 	}
 	s.sendError(w, r, &httpError{http.StatusNotFound, text})
 }

@@ -18,7 +18,7 @@ function describeGRPC() {
   const facts = { services: {}, messages: {}, enums: {} };
   const names = new Map(); // full names of messages, by their codec
   const services = [];
-  for (const file of scripts.filter((file) => file.startsWith('protoc') && !file.endsWith('index.js'))) {
+  for (const file of scripts.filter((file) => file.startsWith(`protoc${path.sep}`) && !file.endsWith('index.js'))) {
     const exported = require(path.join(root, file));
     const prefix = exported.protobufPackage ? `${exported.protobufPackage}.` : '';
     for (const [key, value] of Object.entries(exported)) {

@@ -2,11 +2,13 @@
 
 import platform
 from datetime import UTC, datetime
+from functools import partial
 from importlib.metadata import version
 from uuid import uuid4
 
+import grpc
 from harness import Scene, checks, eventually, has, raises, same
-from hatchet_sdk import NotFoundError
+from hatchet_sdk import DynamicDagTask, NotFoundError
 from hatchet_sdk.connection import new_conn
 from hatchet_sdk.contracts.dispatcher_pb2 import WorkerListenRequest, WorkerRegisterRequest
 from hatchet_sdk.contracts.dispatcher_pb2_grpc import DispatcherStub
@@ -143,3 +145,15 @@ def tenant(s: Scene) -> None:
     got = s.tenant.get()
     [own] = s.cluster.ask("tenant", "list")
     same((got.metadata.id, got.name, got.version), (s.hatchet.tenant_id, own["name"], "V1"))
+
+
+@checks("webhooks", "create_outbound", "list_outbound", "delete_outbound")
+def unsupported_features(s: Scene) -> None:
+    """A feature that Limpet lacks must end with an error that names it."""
+    hook = {"destination_url": "http://127.0.0.1:1", "subscriptions": ["task-completed"], "signing_secret": "s" * 32}
+    create = partial(s.webhooks.create_outbound, "out", workflow_id=s.flows.graph.get_id(), **hook)
+    for call in (create, s.webhooks.list_outbound, partial(s.webhooks.delete_outbound, "out")):
+        raises(NotFoundError, call, "Limpet doesn't support outbound webhooks")
+    dag = s.hatchet.dynamic_dag(name="dynamic", tasks=[DynamicDagTask(s.flows.sample)])
+    raises(grpc.RpcError, dag.create, "CreateDynamicDag is not supported")
+    raises(grpc.RpcError, partial(s.hatchet.dynamic_dags.get, str(uuid4()), tasks=[]), "GetDynamicDag is not supported")
