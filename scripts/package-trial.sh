@@ -2,15 +2,18 @@
 # Builds the packages for this machine with the real program. Then it installs each of them, and a git URL of the last
 # commit, outside the checkout. On a cluster of the installed program, it runs the examples' stored class, whose worker
 # it kills, and their sticky workflows with two workers. Packages without a library use the checkout's Python library.
+# The wheel and the npm package get the newest versions of other packages, without pins, as a user does. With them, it also
+# runs a class and a workflow in one worker, and workers of the bare SDK, while each node in turn is dead.
 # It needs root. The Debian and RPM packages are installed into overlays, so that the machine stays unchanged.
 #
 # The arguments select trials: archive, deb, rpm, image, wheel, npm, pip-git, npm-git. DIST=DIR uses built packages.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 checkout=$PWD
+PATH=$checkout/.tools/node-22/bin:$PATH # for an older Node.js, npm would choose older packages
 
 # Installs a package and the examples in the current directory. It sets the arrays limpet and run to commands; run
-# starts an example. It also sets the examples' extension, the file of the class_worker, and the path of the library.
+# starts an example. It also sets the examples' extension, the files class_worker and both, and the library's path.
 install_package() {
 	run=(env "PYTHONPATH=$checkout/sdk/python" "$checkout/.cache/venv/bin/python")
 	case $1 in
@@ -44,16 +47,22 @@ install_package() {
 		python3 -m venv venv
 		if [ "$1" = wheel ]; then source=("$DIST"/python/*.whl); else source=("git+file://$checkout"); fi
 		venv/bin/pip install --quiet "${source[@]}"
+		venv/bin/pip install --quiet pydantic-ai-slim
+		venv/bin/python -c 'import limpet.pydantic_ai'
+		venv/bin/pip freeze | grep -E '^(hatchet-sdk|pydantic-ai-slim)=' | xargs echo with >&3
 		test -s venv/lib/*/site-packages/limpet/THIRD-PARTY-NOTICES
 		run=("$PWD/venv/bin/python") limpet=("$PWD/venv/bin/limpet")
 		;;
 	npm | npm-git)
 		echo '{"type": "module"}' >package.json
 		if [ "$1" = npm ]; then source=("$DIST"/npm/*.tgz); else source=("git+file://$checkout"); fi
-		npm install --no-audit --no-fund "${source[@]}" @hatchet-dev/typescript-sdk@1.33.2 tsx@4.23.15
+		npm install --no-audit --no-fund "${source[@]}" @hatchet-dev/typescript-sdk ai tsx
+		node --input-type module --eval 'import "limpet/ai"'
+		npm ls --depth 0 | grep -oE '(@hatchet-dev/typescript-sdk| ai)@.*' | xargs echo with >&3
 		find node_modules/*limpet* -name THIRD-PARTY-NOTICES | grep .
 		cp "$checkout"/examples/typescript/src/{workflows,worker,run}.ts "$checkout"/sdk/typescript/examples/{chat,worker}.mts .
-		limpet=(npx limpet) run=(node --import tsx) extension=ts class_worker=worker.mts
+		cp "$checkout"/tests/packages/programs/both.mts .
+		limpet=(npx limpet) run=(node --import tsx) extension=ts class_worker=worker.mts both=both.mts
 		library=$(node --print 'require.resolve("limpet")')
 		return
 		;;
@@ -62,8 +71,8 @@ install_package() {
 		return 2
 		;;
 	esac
-	cp "$checkout"/examples/python/{chat,workflows,worker,run}.py .
-	extension=py class_worker=chat.py
+	cp "$checkout"/examples/python/{chat,workflows,worker,run}.py "$checkout"/tests/packages/programs/both.py .
+	extension=py class_worker=chat.py both=both.py
 	library=$("${run[@]}" -c 'import limpet; print(limpet.__file__)')
 }
 
@@ -85,6 +94,7 @@ try_stored_class() {
 	"${run[@]}" "$class_worker" &
 	say pear >answer
 	grep apple answer
+	kill $! && wait $! || true
 	echo "ok: a stored class has kept its state after kill -9 of its worker" >&3
 }
 
@@ -97,27 +107,80 @@ try_sticky_workflows() {
 	echo "ok: $(grep -c ^kept runs) sticky runs, SOFT and HARD, have each stayed on one of two workers" >&3
 }
 
+# app.hatchet gets the list of the nodes, and the bare SDK keeps the address from `limpet dev`.
+try_dead_nodes() {
+	local node with_list=(env "HATCHET_CLIENT_HOST_PORT=$(cat .limpet-dev/addr)" "${run[@]}" "$both")
+	"${with_list[@]}" &
+	await has_workers 1 both
+	for node in 1 2 3; do
+		"${limpet[@]}" lab kill "node-$node"
+		timeout 90 "${with_list[@]}" run | grep apple
+		timeout 90 "${run[@]}" "run.$extension"
+		"${limpet[@]}" lab restart "node-$node"
+	done
+	echo "ok: a class and a workflow in one worker, and the bare SDK, have worked without each of the three nodes" >&3
+}
+
+# As in docs/cluster/install.md, the token has a DNS name with the addresses of all nodes. Each round has a new worker.
+try_one_name() {
+	local node pids=() nodes=127.0.1.1:7077,127.0.1.2:7077,127.0.1.3:7077
+	unset "${!HATCHET_@}" "${!LIMPET_@}"
+	mkdir named && cd named
+	printf '127.0.1.%s limpet.test\n' 1 2 3 | cat /etc/hosts - >hosts
+	mount --bind hosts /etc/hosts
+	(umask 077 && "${program[@]}" keygen >cluster.key)
+	start_node() {
+		"${program[@]}" server --name "node-$1" --data-dir "$PWD/node-$1" --cluster-key-file cluster.key --bootstrap-expect 3 \
+			--grpc "127.0.1.$1:7077" --http "127.0.1.$1:8888" --peer "127.0.1.$1:7078" --gossip "127.0.1.$1:7946" \
+			--join 127.0.1.1:7946,127.0.1.2:7946,127.0.1.3:7946 --broadcast-address limpet.test:7077 --server-url http://limpet.test:8888 &
+		pids[$1]=$!
+	}
+	for node in 1 2 3; do start_node "$node"; done
+	await test -s node-1/admin.token
+	LIMPET_TOKEN=$(cat node-1/admin.token)
+	export LIMPET_TOKEN LIMPET_ADDR=$nodes HATCHET_CLIENT_TOKEN=$LIMPET_TOKEN HATCHET_CLIENT_TLS_STRATEGY=none
+	for node in 1 2 3; do
+		kill -9 "${pids[node]}"
+		"${run[@]}" "../worker.$extension" "named-$node" &
+		await has_workers 1 "named-$node"
+		timeout 90 "${run[@]}" "../run.$extension"
+		start_node "$node"
+		await "${limpet[@]}" cluster status --addr "127.0.1.$node:7077"
+	done
+	echo "ok: with one DNS name for all nodes, the bare SDK has worked without each of them" >&3
+}
+
 # Each trial has its own mounts, network and processes, which end with it. The descriptor 3 is for its results.
 if [ "${1:-}" = --inside ]; then
 	cd "$2"
 	install_package "$3"
+	program=("${limpet[@]}") # without a launcher, which kill -9 would hit instead of the node
+	if [ "$3" = npm ]; then program=("$(find "$PWD/node_modules" -type f -name limpet)"); fi
 	echo "installed: $("${limpet[@]}" version | head -n 1 | cut -d ' ' -f 1,2) as ${limpet[*]#"$PWD"/}; library: ${library#"$PWD"/}" >&3
-	unshare --net --pid --fork --kill-child --mount-proc bash -euo pipefail -c "$(declare -p limpet run extension class_worker && declare -f)"'
+	unshare --net --pid --fork --kill-child --mount-proc bash -euo pipefail -c "$(trial=$3 && declare -p limpet program run extension class_worker both trial && declare -f)"'
 		ip link set lo up
 		"${limpet[@]}" dev &
 		await test -s .limpet-dev/env
 		try_stored_class
-		try_sticky_workflows'
+		try_sticky_workflows
+		if [ "$trial" = wheel ] || [ "$trial" = npm ]; then
+			try_dead_nodes
+			try_one_name
+		fi'
 	exit
 fi
 
 [ $# -gt 0 ] || set -- archive deb rpm image wheel npm pip-git npm-git
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-scripts/install-sdks.sh
+kinds=("$@") # the wheel and the npm package can be built alone, and need no SDK of the checkout
+if printf '%s\n' "$@" | grep -qvxE 'wheel|npm'; then
+	kinds=(all)
+	scripts/install-sdks.sh
+fi
 if [ -z "${DIST:-}" ]; then
 	export DIST=$work/dist
-	PLATFORMS=linux/$(go env GOARCH) scripts/packages
+	for kind in "${kinds[@]}"; do PLATFORMS=linux/$(go env GOARCH) scripts/packages "$kind"; done
 fi
 status=0
 for trial in "$@"; do

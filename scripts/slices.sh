@@ -28,6 +28,9 @@ table() {
 	shards 1 conversation-python "$sdks" 'make suite NAME=conversation ARGS="-k python"'
 	shards 1 conversation-typescript "$sdks" 'make suite NAME=conversation ARGS="-k typescript"'
 	shards 1 agents "$sdks" 'make suite NAME=agents-cluster ; make trial NAME=agents ARGS="--language python --kills 40" ; make trial NAME=agents ARGS="--language typescript --kills 40"'
+	shards 1 oldest-python "$sdks" 'scripts/sdk-oldest.sh python'
+	shards 1 oldest-typescript "$sdks" 'scripts/sdk-oldest.sh typescript'
+	shards 1 fresh-install "debian hatchling typescript-tools node-22" 'scripts/package-trial.sh wheel npm'
 	shards 1 deploy debian 'make suite NAME=deploy'
 	shards 1 previous-release "$sdks" 'make suite NAME=previous-release'
 }

@@ -96,7 +96,7 @@ dashboard-load) # the dashboard with 10,000 workers and 100,000 runs
 	node web/test/load.mjs bin/limpet "$@"
 	;;
 packages) # each package, installed outside the checkout (root; 5 min)
-	need package-tools umoci=umoci ip=iproute2
+	need package-tools node-22 umoci=umoci ip=iproute2
 	scripts/package-trial.sh "$@"
 	;;
 *) refuse_name "$name" ;;
