@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from typing import Any
 
 import limpet
 import pytest
@@ -20,6 +21,7 @@ class Engine:
         app, engine = limpet.App(), self
         self.outputs: asyncio.Queue[str | Exception] = asyncio.Queue()
         self.may_return = asyncio.Event()
+        self.call: Any = None
 
         @app.stateful()
         class Runner(limpet.Stateful):
@@ -36,6 +38,10 @@ class Engine:
         return Durability()
 
     async def run(self, agent: Agent[None, str], prompt: str) -> EngineRun:
+        if self.call:  # the key's earlier call would block this one
+            self.may_return.set()
+            await self.call.result()
+            self.may_return.clear()
         self.agent = agent
         self.call = await limpet.start(self.runner.key("k").run, prompt)
         self.steps = self.cluster._runs[self.call.run_id][1].steps
