@@ -1,6 +1,7 @@
 package rest_test
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -297,6 +298,21 @@ func TestCancelRuns(t *testing.T) {
 		b.read(http.MethodPost, path, body, &got)
 		if got.IDs == nil || len(got.IDs) != 0 {
 			t.Errorf("the second cancellation returns %v, want an empty list", got.IDs)
+		}
+	})
+}
+
+func TestUnsupportedFeaturesOfSDKsAreNamed(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		wantError(t, b.do(http.MethodGet, b.tenantPath("outbound-webhooks"), ""), withStatus(http.StatusNotFound).naming("outbound webhooks"))
+
+		r, w := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/EventsService/Push", http.NoBody), httptest.NewRecorder()
+		r.Header.Set("Connect-Protocol-Version", "1")
+		b.handler.ServeHTTP(w, r)
+		var got struct{ Code, Message string }
+		if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil || got.Code != "unimplemented" || got.Message == "" {
+			t.Errorf("a call with the protocol Connect gets %d %s, want an error of that protocol", w.Code, w.Body)
 		}
 	})
 }

@@ -357,7 +357,16 @@ type textAnswer string
 // binaryAnswer is an answer that consists of these parts, instead of JSON.
 type binaryAnswer [][]byte
 
+// connectRefusal is an error in the form of the protocol Connect, whose clients show no text of other answers.
+const connectRefusal = `{"code":"unimplemented","message":"Limpet doesn't support the protocol Connect of HatchetCore: use HatchetClient, or call over HTTP"}`
+
 func (s *server) notFound(w http.ResponseWriter, r *http.Request) {
+	if r.Header.Get("Connect-Protocol-Version") != "" {
+		w.Header().Set("Content-Type", "application/json")
+		w.WriteHeader(http.StatusNotFound)
+		_, _ = w.Write([]byte(connectRefusal))
+		return
+	}
 	text := "no such route: " + r.Method + " " + input.Shorten(r.URL.Path)
 	switch {
 	case strings.HasPrefix(r.URL.Path, "/api/v1/call"):
