@@ -24,8 +24,8 @@ func newCluster(c *client) *cobra.Command {
 		Use: "leave", Short: "Remove the node at --addr from the cluster permanently", Args: cobra.NoArgs,
 		Long: `Remove the node at --addr from the cluster permanently.
 
-Without --addr, the command uses the first address in LIMPET_ADDR, HATCHET_CLIENT_HOST_PORT or ./.limpet-dev/addr, or else
-127.0.0.1:7077.`,
+Without --addr, the command uses the first address in LIMPET_ADDR or ./.limpet-dev/addr, or else 127.0.0.1:7077. With a
+context or HATCHET_CLIENT_HOST_PORT, it needs --addr or LIMPET_ADDR, because their address can lead to any node.`,
 		PreRunE: func(*cobra.Command, []string) error { return c.selectLeavingNode() },
 		RunE:    func(cmd *cobra.Command, _ []string) error { return c.leaveCluster(cmd.Context()) },
 	}, "remove the node at --addr from the cluster permanently; its data directory cannot be used again")
@@ -158,8 +158,8 @@ func describeVoters(ctx context.Context, a limpetv1.AdminClient, removed string)
 	return fmt.Sprintf("; %d voting node(s) remain: %d answer, and %d are needed for a majority", all, answer, all/2+1)
 }
 
-// selectLeavingNode sets --addr to the node that is to leave. The addresses of a context or a token are not used: they
-// belong to the whole cluster, and the wrong node would leave.
+// selectLeavingNode sets --addr to the node that is to leave. The addresses of a context, a token or the SDKs are not used:
+// they belong to the whole cluster, and the wrong node would leave.
 func (c *client) selectLeavingNode() error {
 	if c.addr == "" && c.context == "" {
 		c.addr = os.Getenv("LIMPET_ADDR")
@@ -169,10 +169,10 @@ func (c *client) selectLeavingNode() error {
 		if err != nil {
 			return &exitError{code: exitUsage, err: err}
 		}
-		if c.context != "" || book.Selected != "" {
+		if c.context != "" || book.Selected != "" || os.Getenv("HATCHET_CLIENT_HOST_PORT") != "" {
 			return &exitError{code: exitUsage, err: errors.New("--addr is missing: set it to the node that leaves; `limpet cluster status` lists the addresses in the column GRPC")}
 		}
-		c.addr = cmp.Or(os.Getenv("HATCHET_CLIENT_HOST_PORT"), readLine(filepath.Join(devcluster.DefaultDir, "addr")), localNode)
+		c.addr = cmp.Or(readLine(filepath.Join(devcluster.DefaultDir, "addr")), localNode)
 	}
 	all := c.addr
 	first, _, several := strings.Cut(strings.TrimPrefix(all, "ipv4:"), ",")

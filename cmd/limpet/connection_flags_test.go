@@ -163,11 +163,14 @@ func TestLeaveNeedsAddressOfNode(t *testing.T) {
 	}
 	leaves("second", "--addr", second)
 	leaves("second", "--addr", second+","+first)
-	t.Setenv("HATCHET_CLIENT_HOST_PORT", "ipv4:"+first+","+second)
-	leaves("first")
+	t.Setenv("HATCHET_CLIENT_HOST_PORT", first) // it can be one address for all nodes
+	if code, out, _ := runCLI(t, "cluster", "leave", "--yes", "--token", "x"); code != exitUsage {
+		t.Errorf("with the address of the SDKs: exit %d with %q, want exit code 2", code, out)
+	}
 	t.Setenv("LIMPET_ADDR", second)
 	leaves("second")
 	t.Setenv("LIMPET_ADDR", "")
+	t.Setenv("HATCHET_CLIENT_HOST_PORT", "")
 
 	runSuccessfully(t, "context", "add", "here", "--addr", first, "--token", "x")
 	runSuccessfully(t, "context", "use", "here")

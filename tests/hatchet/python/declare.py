@@ -1,4 +1,4 @@
-"""Declares the workflows in TEST_SETTINGS, which driver/specs.py describes, and the documented example."""
+"""Declares the documented example, and the workflows in TEST_SETTINGS, which ../driver/specs.py describes."""
 
 import asyncio
 import json
