@@ -265,6 +265,10 @@ func (c *Cluster) propose(ctx context.Context, cmd fsm.Command) (fsm.Result, err
 	if len(cmd.GetRequestId()) == 0 {
 		cmd.RequestId = binary.BigEndian.AppendUint64(make([]byte, 8), c.requests)
 	}
+	if put := cmd.GetPutSettings(); len(put.GetChanged()) > 0 { // as the leader's proposer does
+		current := c.machine.View().Settings()
+		cmd.Kind = &limpetv1.Command_PutSettings{PutSettings: current.Complete(put)}
+	}
 	out := c.applyLocked(cmd)
 	effects := out.Effects
 	if c.cfg.RepeatCommands {
