@@ -4,7 +4,7 @@
  */
 export const ranges = {
   '@hatchet-dev/typescript-sdk': ['1.33.2', '1.57.0'],
-  ai: ['7.1.1', '7.2.0'],
+  ai: ['7.1.24', '7.2.0'],
 } as const;
 
 type PackageName = keyof typeof ranges;
