@@ -84,7 +84,7 @@ func TestTablesOfCallsFitTerminalsAndKeepTheirColumnsInPipes(t *testing.T) {
 	}
 }
 
-func TestKeyOfAClassHasItsOwnPageOnlyOnATerminal(t *testing.T) {
+func TestKeyOfAClassHasItsOwnPage(t *testing.T) {
 	t.Setenv("NO_COLOR", "1")
 	type (
 		described = limpetv1.DescribeKeyResponse
@@ -100,11 +100,11 @@ func TestKeyOfAClassHasItsOwnPageOnlyOnATerminal(t *testing.T) {
 		Fields: []*limpetv1.StateField{{Name: "n", Value: "1"}}, Lists: []*limpetv1.ListInfo{{Name: "lines"}},
 		Timers: []*limpetv1.TimerInfo{{Name: "remind", RunId: "r", IsRunning: true}},
 	}
-	const runColumns = `^key .*\nstate +busy, warm\nworker +one \(w, lease live\).*\nfence +7\nleaves .* without runs\nsaved `
+	const workflowPage = `^key .*\nstate +busy, warm\nworker +one \(w, lease live\).*\nfence +7\nleaves .* without runs\nsaved `
 	wordsOfWorkflows := regexp.MustCompile(`(?i)\b(runs?|tasks?|warm|cold|lease|unbound|sticky|pin)\b`)
 	for name, c := range map[string]struct {
 		key  *described
-		want string // on a terminal; "" for the runColumns page
+		want string // "" for the page of a workflow's key
 	}{
 		"stored": {
 			&described{Methods: methods, IsStoredClass: true, InUse: busy, Stored: stored},
@@ -121,12 +121,11 @@ func TestKeyOfAClassHasItsOwnPageOnlyOnATerminal(t *testing.T) {
 		"workflow":    {&described{InUse: busy}, ""},
 	} {
 		show := func(cli *client) error { return cli.showKeyPage(&keyPage{name: "chat/1", DescribeKeyResponse: c.key}) }
-		got := printAtWidth(t, 100, show)
-		if want := cmp.Or(c.want, runColumns); !regexp.MustCompile("(?s)"+want).MatchString(got) || (c.want != "" && wordsOfWorkflows.MatchString(got)) {
-			t.Errorf("%s: want %s, and no words of workflows for a class, got:\n%s", name, want, got)
-		}
-		if piped := printAtWidth(t, 0, show); c.key.GetInUse() == busy && !regexp.MustCompile(runColumns).MatchString(piped) {
-			t.Errorf("%s: want the runColumns lines in a pipe, got:\n%s", name, piped)
+		for _, width := range []uint16{100, 0} { // a terminal, and a pipe
+			got := printAtWidth(t, width, show)
+			if want := cmp.Or(c.want, workflowPage); !regexp.MustCompile("(?s)"+want).MatchString(got) || (c.want != "" && wordsOfWorkflows.MatchString(got)) {
+				t.Errorf("%s, width %d: want %s, and no words of workflows for a class, got:\n%s", name, width, want, got)
+			}
 		}
 	}
 }

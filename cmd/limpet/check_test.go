@@ -94,7 +94,7 @@ func TestClusterGrades(t *testing.T) {
 			{Tenant: "shop", Workflow: "chat", Code: limpetv1.ProblemCallsWait, Run: "r1", Reason: "NO_ROOM_FOR_KEY", WaitMs: 61_000},
 			{Tenant: "shop", Workflow: "pay", Code: limpetv1.ProblemTasksWait, Run: "r2", Reason: "AFFINITY_UNMET", WaitMs: 130_000},
 			{Tenant: "shop", Workflow: "bell", Code: limpetv1.ProblemTimersLate, Run: "r3", Reason: "SLOTS_FULL", WaitMs: 40_000},
-			{Tenant: "shop", Workflow: "old", Code: limpetv1.ProblemTimersLate},
+			{Tenant: "shop", Workflow: "old", Code: limpetv1.ProblemTimersLate, WaitMs: 60_000},
 		}}, gradeWarning},
 		{"erasure is overdue", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Storage = &limpetv1.NodeStorage{IsErasureOverdue: true} }}, nil, gradeWarning},
 		{"files were set aside", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) {

@@ -51,19 +51,24 @@ func (n *fakeNode) serve(_ any, stream grpc.ServerStream) error {
 	if err := stream.RecvMsg(in); err != nil {
 		return err
 	}
-	if caller, ok := out.(*limpetv1.GetCallerResponse); ok && n.code == codes.OK { // each command begins with this call
-		caller.NodeLevel = state.NewestLevel
-		return stream.SendMsg(caller)
-	}
-	if n.onCall != nil {
+	caller, isLevelCheck := out.(*limpetv1.GetCallerResponse) // each command begins with this call
+	if n.onCall != nil && !isLevelCheck {
 		n.onCall(path.Base(method), in)
 	}
 	if n.code != codes.OK {
 		return status.Error(n.code, n.text)
 	}
+	n.fill(out)
+	if isLevelCheck {
+		caller.NodeLevel = state.NewestLevel
+	}
+	return stream.SendMsg(out)
+}
+
+func (n *fakeNode) fill(out proto.Message) {
 	if n.value != nil {
 		badinput.Fill(out.ProtoReflect(), n.value)
-		return stream.SendMsg(out)
+		return
 	}
 	badinput.Fill(out.ProtoReflect(), func(f protoreflect.FieldDescriptor) any {
 		switch f.Kind() {
@@ -76,7 +81,6 @@ func (n *fakeNode) serve(_ any, stream grpc.ServerStream) error {
 		}
 		return nil
 	})
-	return stream.SendMsg(out)
 }
 
 func newMessage(d protoreflect.MessageDescriptor) proto.Message {

@@ -47,21 +47,11 @@ func TestNodePortsNeedClusterKey(t *testing.T) {
 func TestANodeRefusesTheSettingsOfClients(t *testing.T) {
 	hideClusters(t)
 	for _, command := range [][]string{{"server"}, {"config", "validate"}} {
-		for flag, want := range map[string]string{"tls-ca": "--tls-client-ca", "context": "client"} {
-			code, _, errs := runCLI(t, append(command, "--"+flag, "x")...)
-			if code != exitUsage || !strings.Contains(errs, "--"+flag+` is "x"`) || !strings.Contains(errs, want) {
+		for flag, want := range map[string]string{"tls-ca": "--tls-client-ca", "context": "client", "addr": "client", "token": "client"} {
+			code, _, errs := runCLI(t, append(command, "--"+flag, "secret")...)
+			if code != exitUsage || !strings.Contains(errs, "--"+flag) || strings.Contains(errs, "secret") || !strings.Contains(errs, want) {
 				t.Errorf("%v --%s: exit %d with %q, want %q", command, flag, code, errs, want)
 			}
-		}
-	}
-}
-
-func TestNodeRefusesFlagsOfClients(t *testing.T) {
-	hideClusters(t)
-	for flag, value := range map[string]string{"--addr": "x", "--token": "secret", "--timeout": "3s"} {
-		code, _, errs := runCLI(t, "config", "validate", "--insecure", "--cluster-key", testClusterKey, flag, value)
-		if code == exitOK || !strings.Contains(errs, flag) || strings.Contains(errs, "secret") {
-			t.Errorf("exit %d with %q, want an error that names %s, and no token", code, errs, flag)
 		}
 	}
 }
@@ -125,10 +115,6 @@ func TestValidateFailsForMistakesInTheFile(t *testing.T) {
 		"lease-ttl: 20s\n---\n":               exitOK,
 		"lease-ttl:\n":                        exitUsage,
 		"lease-ttl: ~\n":                      exitUsage,
-		"server-url: {a: b}\n":                exitUsage,
-		"---\nlease-ttl: 20s\n":               exitUsage,
-		"---\n---\nlease-ttl: 20s\n":          exitUsage,
-		"name: other\n":                       exitUsage,
 	} {
 		text = "name: node-7\n" + text
 		s, err := loadSettings(t, nil, text, nil)

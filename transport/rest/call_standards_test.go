@@ -179,11 +179,11 @@ func TestQuotedIdempotencyKeyOutlastsTheUpgrade(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := callClusterWith(t, transporttest.Config{})
 		first := b.startedRun("/api/v1/call/w", `Idempotency-Key: other`)
-		run := b.cluster.View().MustRun(state.RunID(first.ID))
+		run := b.cluster.View().MustRun(first.ID)
 		stored := &limpetv1.RunSpec{Workflow: "w", Input: run.Input, CallerKey: strings.TrimSuffix(first.Key, "other") + `"k"`, CallerKeyTtl: int64(time.Hour)}
-		first.ID = b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{
+		first.ID = state.RunID(b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{
 			TenantId: string(b.cluster.Tenant), Runs: []*limpetv1.RunSpec{stored},
-		}}}).IDs[0]
+		}}}).IDs[0])
 		b.cluster.ReloadSnapshot(t)
 		for _, value := range []string{`"k"`, `k`} {
 			if b.startedRun("/api/v1/call/w", "Idempotency-Key: "+value).ID != first.ID {
