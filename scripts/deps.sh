@@ -169,7 +169,7 @@ install_tool() {
 }
 
 # The compiler is faster if it collects garbage less often.
-from_go() { GOGC=400 GOMEMLIMIT=6GiB GOBIN=$tools/bin GOFLAGS=-trimpath go install -ldflags "-s -w" "$1@$version"; }
+from_go() { GOGC=400 GOMEMLIMIT=6GiB GOBIN=$tools/bin GOFLAGS="-trimpath -gcflags=all=-dwarf=false" go install -ldflags "-s -w" "$1@$version"; }
 
 from_pip() {
 	install python
