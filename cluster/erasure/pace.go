@@ -12,8 +12,8 @@ import (
 //
 // Nodes take turns, so that a majority with idle disks can commit. Before each slice, a node asks the others, and waits if one of
 // them works, or waits and precedes it. Followers precede the leader, and otherwise the names decide. Nobody holds a lock, so
-// nothing must be released after a crash, and an election only changes the order from the next slice on. A node that is down, cut
-// off doesn't answer, and nobody waits for it. Two nodes that begin together both wait at their next slice.
+// nothing must be released after a crash, and an election only changes the order from the next slice on. A node that is down or
+// cut off doesn't answer, and nobody waits for it. Two nodes that begin together both wait at their next slice.
 //
 // Each node judges its own deadline. A round has the time until it is due, at most one interval between rounds:
 //

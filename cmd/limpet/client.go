@@ -170,7 +170,7 @@ func (c *client) call(ctx context.Context, timeout time.Duration, call func(cont
 		defer cancel()
 	}
 	checkedCall := func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		if err := c.checkNodeLevel(ctx, limpetv1.NewAdminClient(conn)); err != nil {
+		if err := c.checkNodeLevel(ctx, conn); err != nil {
 			return err
 		}
 		return call(ctx, &warningConn{ClientConnInterface: conn, warn: c.warn})

@@ -238,12 +238,27 @@ func recoverNode(t *testing.T, d *devcluster.Cluster) {
 // serveAdmin runs a fake node until the test ends, and returns its address.
 func serveAdmin(t *testing.T, node limpetv1.AdminServer) string {
 	t.Helper()
+	return serveNode(t, node, memberOfLevel10{})
+}
+
+// memberOfLevel10 passes the check of a node's level, like a node of that level.
+type memberOfLevel10 struct {
+	limpetv1.UnimplementedMemberServer
+}
+
+func (memberOfLevel10) CreateUrl(context.Context, *limpetv1.CreateUrlRequest) (*limpetv1.CreateUrlResponse, error) {
+	return nil, status.Error(codes.InvalidArgument, "the request is empty")
+}
+
+func serveNode(t *testing.T, node limpetv1.AdminServer, member limpetv1.MemberServer) string {
+	t.Helper()
 	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	s := grpc.NewServer()
 	limpetv1.RegisterAdminServer(s, node)
+	limpetv1.RegisterMemberServer(s, member)
 	go func() { _ = s.Serve(ln) }()
 	t.Cleanup(s.Stop)
 	return ln.Addr().String()

@@ -14,7 +14,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cluster/levels"
 )
 
 // bulkNode is a fake node with 80 runs. It refuses to change the half whose IDs begin with "bad".
@@ -69,31 +68,39 @@ func TestBulkActionContinuesAfterRunsThatFail(t *testing.T) {
 	}
 }
 
-// oldNode is a bulkNode of a release that reports its level only in the cluster's status.
-type oldNode struct {
+// leveledNode is a bulkNode that reports a level.
+type leveledNode struct {
 	bulkNode
 
 	level int32
 }
 
-func (*oldNode) GetCaller(context.Context, *limpetv1.GetCallerRequest) (*limpetv1.GetCallerResponse, error) {
-	return &limpetv1.GetCallerResponse{}, nil
+func (n *leveledNode) GetCaller(context.Context, *limpetv1.GetCallerRequest) (*limpetv1.GetCallerResponse, error) {
+	return &limpetv1.GetCallerResponse{NodeLevel: n.level}, nil
 }
 
-func (n *oldNode) GetClusterStatus(context.Context, *limpetv1.GetClusterStatusRequest) (*limpetv1.GetClusterStatusResponse, error) {
-	return &limpetv1.GetClusterStatusResponse{Level: n.level}, nil
+func (*leveledNode) GetClusterStatus(context.Context, *limpetv1.GetClusterStatusRequest) (*limpetv1.GetClusterStatusResponse, error) {
+	return &limpetv1.GetClusterStatusResponse{}, nil
 }
 
 // An old node ignores conditions that it doesn't know, so the command would cancel too many runs.
 func TestCommandsRefuseNodesBeforeThePreviousRelease(t *testing.T) {
 	t.Parallel()
-	for level, isRefused := range map[int32]bool{0: true, levels.OldestPeer - 1: true, levels.OldestPeer: false} {
-		node := &oldNode{bulkNode: bulkNode{requestIDs: map[string]bool{}}, level: level}
-		flags := []string{"--addr", serveAdmin(t, node), "--token", "x"}
+	for name, c := range map[string]struct {
+		level     int32
+		member    limpetv1.MemberServer
+		isRefused bool
+	}{
+		"level 9":  {0, limpetv1.UnimplementedMemberServer{}, true},
+		"level 10": {0, memberOfLevel10{}, false},
+		"level 11": {11, limpetv1.UnimplementedMemberServer{}, false},
+	} {
+		node := &leveledNode{bulkNode: bulkNode{requestIDs: map[string]bool{}}, level: c.level}
+		flags := []string{"--addr", serveNode(t, node, c.member), "--token", "x"}
 		code, _, errs := runCLI(t, append([]string{"run", "cancel", "--until", "1h", "--yes"}, flags...)...)
 		node.mu.Lock()
-		if (code == exitConflict) != isRefused || (len(node.requestIDs) == 0) != isRefused || strings.Contains(errs, "upgrade the nodes") != isRefused {
-			t.Errorf("level %d: exit %d after %d cancellations: %s", level, code, len(node.requestIDs), errs)
+		if (code == exitConflict) != c.isRefused || (len(node.requestIDs) == 0) != c.isRefused || strings.Contains(errs, "upgrade the nodes") != c.isRefused {
+			t.Errorf("%s: exit %d after %d cancellations: %s", name, code, len(node.requestIDs), errs)
 		}
 		node.mu.Unlock()
 		for _, command := range []string{"status", "upgrade-status"} {

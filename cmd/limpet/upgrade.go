@@ -6,12 +6,12 @@ import (
 	"strconv"
 	"strings"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/levels"
-	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 func (c *client) printUpgradeStatus(ctx context.Context) error {
@@ -134,25 +134,20 @@ func sameVersion(servers []levels.Server) bool {
 
 // checkNodeLevel returns an error if the node is older than the previous release. Such a node would ignore the conditions
 // that it doesn't know, so that `limpet run cancel` could cancel too many runs. It asks only once for each command.
-func (c *client) checkNodeLevel(ctx context.Context, a limpetv1.AdminClient) error {
+func (c *client) checkNodeLevel(ctx context.Context, conn grpc.ClientConnInterface) error {
 	if c.acceptsNodes {
 		return nil
 	}
-	caller, err := a.GetCaller(ctx, &limpetv1.GetCallerRequest{})
-	level := int(caller.GetNodeLevel())
-	if level == 0 && (err == nil || status.Code(err) == codes.Unimplemented) { // before level 11, only this slower call has a level
-		var st *limpetv1.GetClusterStatusResponse
-		st, err = a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{WithoutHashes: true})
-		level = max(int(st.GetLevel()), state.FirstLevel)
-	}
-	switch code := status.Code(err); {
-	case code == codes.PermissionDenied, code == codes.Unimplemented: // the command's own call fails too, with a better error
-		return nil
-	case err != nil:
+	caller, err := limpetv1.NewAdminClient(conn).GetCaller(ctx, &limpetv1.GetCallerRequest{})
+	if err != nil && status.Code(err) != codes.Unimplemented {
 		return err
-	case level < levels.OldestPeer:
-		return &exitError{code: exitConflict, err: fmt.Errorf("the cluster has level %d, but limpet %s needs level %d or later: "+
-			"upgrade the nodes first, or use the program of their release", level, release, levels.OldestPeer)}
+	}
+	if caller.GetNodeLevel() < levels.OldestPeer {
+		// Nodes report their level only from level 11 on. Nodes of level 10 know this method, and refuse the empty request.
+		if _, err := limpetv1.NewMemberClient(conn).CreateUrl(ctx, &limpetv1.CreateUrlRequest{}); status.Code(err) == codes.Unimplemented {
+			return &exitError{code: exitConflict, err: fmt.Errorf("the node doesn't support level %d, which limpet %s needs: "+
+				"upgrade the nodes first, or use the program of their release", levels.OldestPeer, release)}
+		}
 	}
 	c.acceptsNodes = true
 	return nil

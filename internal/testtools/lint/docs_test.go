@@ -86,7 +86,7 @@ func TestPartsAvoidTheTermsOfOtherParts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	hidden := regexp.MustCompile(`\]\([^)]*\)|<a id="[^"]*">`)
+	hidden := regexp.MustCompile(`\]\([^)]*\)`)
 	check := func(page, terms string) {
 		term := regexp.MustCompile(`\b(` + terms + `)\b`)
 		for i, line := range proseLines(os.DirFS(root), page) {
@@ -214,7 +214,7 @@ func brokenLink(repo fs.FS, name, link string) string {
 	}
 	for _, line := range proseLines(repo, target) {
 		m := heading.FindStringSubmatch(line)
-		if isHeading := m != nil && slug(m[1]) == anchor; isHeading || strings.Contains(line, `id="`+anchor+`"`) {
+		if m != nil && slug(m[1]) == anchor {
 			return ""
 		}
 	}

@@ -11,8 +11,8 @@ import { splitAddress } from '../base/settings.js';
 const headStartMs = 250;
 /** After this time, a call first checks that the chosen node still accepts connections. */
 const choiceLifetimeMs = 5000;
-/** The gRPC codes Canceled, Aborted, Internal and Unavailable, with which the transport reports a broken connection. */
-const nodeFailures: readonly unknown[] = [1, 10, 13, 14];
+/** The gRPC codes of a broken connection or a frozen node: Canceled, DeadlineExceeded, Aborted, Internal, Unavailable. */
+const nodeFailures: readonly unknown[] = [1, 4, 10, 13, 14];
 
 /** withFailover returns a transport that uses one of the addresses, and moves on to the next when that node fails. */
 export function withFailover(addresses: readonly string[], createTransport: (address: string) => Transport): Transport {

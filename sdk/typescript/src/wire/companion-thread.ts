@@ -29,7 +29,6 @@ export interface Notice {
   info?: string;
   disk?: string;
   diskError?: string;
-  /** True if the program can serve ports. */
   answer?: Answer;
   /** The ID of a folder or of an instance's ports that a restarted companion couldn't restore. */
   lost?: number;

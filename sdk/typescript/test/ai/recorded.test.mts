@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import type { ModelMessage } from 'ai';
 import { decodeUntyped } from '../../dist/base/values.js';
 import { encodeExactly } from '../../dist/state/json.js';
-import { callOf, Shop, serve } from './support.mts';
+import { callOf, Shop, serve } from './support.mjs';
 
 const records = new URL('recorded/', import.meta.url);
 const image = Uint8Array.from({ length: 256 }, (_, n) => n);
@@ -23,7 +23,7 @@ function shopWithApprovals() {
           { type: 'reasoning-end', id: 'r' },
           callOf('pay', `c${question}`, { amount: Number(question) }),
         ];
-  const pay = ({ amount }: { amount: number }) => (amount > 3 ? ('user-approval' as const) : undefined);
+  const pay = (input: unknown) => ((input as { amount: number }).amount > 3 ? ('user-approval' as const) : undefined);
   return { shop, agent: { ...shop.agent, toolApproval: { pay } } };
 }
 
