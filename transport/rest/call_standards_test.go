@@ -180,10 +180,17 @@ func TestQuotedIdempotencyKeyOutlastsTheUpgrade(t *testing.T) {
 		b := callClusterWith(t, transporttest.Config{})
 		first := b.startedRun("/api/v1/call/w", `Idempotency-Key: other`)
 		run := b.cluster.View().MustRun(first.ID)
-		stored := &limpetv1.RunSpec{Workflow: "w", Input: run.Input, CallerKey: strings.TrimSuffix(first.Key, "other") + `"k"`, CallerKeyTtl: int64(time.Hour)}
-		first.ID = state.RunID(b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{
+		stored := &limpetv1.RunSpec{
+			RunId: "00000000-0000-7000-8000-000000000001", Workflow: "w", Input: run.Input,
+			CallerKey: strings.TrimSuffix(first.Key, "other") + `"k"`, CallerKeyTtl: int64(time.Hour),
+		}
+		res := b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{
 			TenantId: string(b.cluster.Tenant), Runs: []*limpetv1.RunSpec{stored},
-		}}}).IDs[0])
+		}}})
+		if res.Refusal != nil {
+			t.Fatal(res.Refusal)
+		}
+		first.ID = state.RunID(res.IDs[0])
 		b.cluster.ReloadSnapshot(t)
 		for _, value := range []string{`"k"`, `k`} {
 			if b.startedRun("/api/v1/call/w", "Idempotency-Key: "+value).ID != first.ID {
