@@ -114,7 +114,7 @@ func playSeeds(t *testing.T, first, count uint64) {
 }
 
 // The faults of named scenarios are fixed. The seeds determine only the random calls.
-func TestNamedScenarios(t *testing.T) {
+func TestNamedScenarios_Release(t *testing.T) {
 	for _, n := range sim.NamedPlans() {
 		for seed := *firstSeed; seed < *firstSeed+uint64(*seedsPerNamedPlan); seed++ {
 			t.Run(fmt.Sprintf("%s/%d", n.Name, seed), func(t *testing.T) {

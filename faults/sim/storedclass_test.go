@@ -133,7 +133,7 @@ func playUntilReached(t *testing.T, newPlan func(uint64) *sim.Plan, countCases f
 	for _, name := range wanted {
 		missing[name] = true
 	}
-	for seed := uint64(2); seed < maxPlans && len(missing) > 0 && !t.Failed(); seed++ { // TestNamedScenarios plays the first seed
+	for seed := uint64(2); seed < maxPlans && len(missing) > 0 && !t.Failed(); seed++ { // TestNamedScenarios_Release plays the first seed
 		out := playInSubtest(t, newPlan(seed))
 		if out.Failed() {
 			reportOutcome(t, newPlan(seed), out)

@@ -14,7 +14,6 @@ from sdks import CACHE, GO, PYTHON, PYTHON_1, TYPESCRIPT
 # The steps of --short and --long, the longest first. All other steps belong to --release.
 SHORT = ["library/python", "first-cluster"]
 LONG = [
-    "contract/typescript",
     "contract/python",
     "contract/fakes",
     "conformance/typescript",
