@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/cluster/member"
@@ -321,6 +323,26 @@ func TestTransferLeadership(t *testing.T) {
 		mustPropose(t, old, clustertest.RegisterWorker(1))
 		if now := b.leader(); now == old {
 			t.Errorf("%s is still the leader", old.Name())
+		}
+	})
+}
+
+// Raft blocks in a repeated transfer to a server that takes no entries. It then refuses all writes.
+func TestLeaderGoesOnAfterHandingOverToADeadNode(t *testing.T) {
+	testkit.Within(t, 30*time.Second, func(t *testing.T) {
+		b := startTestCluster(t, 3, nil)
+		leader, dead := b.leader(), b.follower().cfg.Name
+		b.kill(dead)
+		for i := range 2 {
+			mustPropose(t, leader, clustertest.RegisterWorker(2*i))
+			if err := leader.group.HandOverTo(t.Context(), func(id raft.ServerID) bool { return string(id) == dead }); err == nil {
+				t.Fatal("a dead node took over the leadership")
+			}
+			began := time.Now()
+			mustPropose(t, leader, clustertest.RegisterWorker(2*i+1))
+			if waited := time.Since(began); waited > time.Second {
+				t.Errorf("a command waited for %v after the attempts had ended", waited)
+			}
 		}
 	})
 }

@@ -124,6 +124,7 @@ type Group struct {
 	machine           *Machine
 	currentLeadership atomic.Pointer[leadership] // set while this node runs the leader's duties
 	dutiesLock        chan struct{}              // a lock that is held while the duties run, and while proposals are paused
+	transfers         transferRequests
 
 	caughtUp atomic.Bool // whether the node has applied all entries that were committed before it started; see [Group.CaughtUp]
 }
@@ -131,6 +132,7 @@ type Group struct {
 // Open starts Raft with the data in the store.
 func Open(cfg Config) (*Group, error) {
 	g := &Group{cfg: cfg, log: cfg.Log, dutiesLock: make(chan struct{}, 1)}
+	g.transfers.latest = map[raft.ServerID]raftnet.EntryID{}
 	g.machine = NewMachine(&g.cfg)
 	cfg.Transport.OnSnapshotInstalled(g.removeGap)
 	rc := raft.DefaultConfig()

@@ -225,7 +225,7 @@ func (g *Group) HandOverTo(ctx context.Context, isEligible func(raft.ServerID) b
 			break
 		}
 		attempts[successor.ID]++
-		g.raft.LeadershipTransferToServer(successor.ID, successor.Address)
+		g.requestTransfer(successor)
 		attempt := time.NewTimer(g.cfg.Raft.Election + g.cfg.Raft.Heartbeat)
 		defer attempt.Stop()
 		for waiting := true; waiting; {
@@ -242,6 +242,28 @@ func (g *Group) HandOverTo(ctx context.Context, isEligible func(raft.ServerID) b
 		}
 	}
 	return errNoSuccessor
+}
+
+// transferRequests remembers the latest request to transfer the leadership to each server.
+type transferRequests struct {
+	mu     sync.Mutex
+	latest map[raft.ServerID]raftnet.EntryID // the term of the request, and the last index of the log at that time
+}
+
+// requestTransfer asks Raft to transfer the leadership, unless the server still lacks the entries of an earlier request.
+//
+// Raft passes each request to the goroutine that replicates to the server, through a channel with room for one. If that
+// goroutine is busy with a dead or slow server, a second request blocks without a timeout, and Raft refuses all writes
+// meanwhile. If the leadership ends during that time, Raft refuses them in all later terms too.
+func (g *Group) requestTransfer(to raft.Server) {
+	g.transfers.mu.Lock()
+	defer g.transfers.mu.Unlock()
+	earlier, term := g.transfers.latest[to.ID], g.raft.CurrentTerm()
+	if missing, _ := g.cfg.Transport.Behind(to.ID, earlier.Index); earlier.Term == term && missing > 0 {
+		return
+	}
+	g.transfers.latest[to.ID] = raftnet.EntryID{Term: term, Index: g.raft.LastIndex()}
+	g.raft.LeadershipTransferToServer(to.ID, to.Address)
 }
 
 // chooseSuccessor returns the voter that should become the leader, or false if no other voter is eligible. It prefers voters
