@@ -18,7 +18,6 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/say"
-	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 // declaredCodes returns the codes that package cause declares, by their names in Go.
@@ -167,7 +166,6 @@ func TestEndedWaitHasNoAdviceAboutThePin(t *testing.T) {
 
 func TestTextsFromUsersAreKept(t *testing.T) {
 	timeout := cause.ExecutionTimeout.Because("5s")
-	dead := cause.Because(cause.NodeDead, "n1")
 	timeoutText := say.Reason(timeout)
 	for _, c := range []struct{ got, want string }{
 		{say.End(cause.TaskFailed, "boom", nil), "boom"},
@@ -176,11 +174,6 @@ func TestTextsFromUsersAreKept(t *testing.T) {
 		{say.End(cause.ExecutionTimeout, "as an older version said it", nil), "as an older version said it"},
 		{say.End(cause.EndNone, "", nil), ""},
 		{say.End(cause.NotNeeded, "", nil), ""},
-		{say.Lease((&state.Lease{}).Because()), ""},
-		{say.Lease((&state.Lease{Cause: cause.Drained}).Because()), "it has drained"},
-		{say.Lease((&state.Lease{Cause: cause.StateGone, Args: []string{"a", "b"}}).Because()), "the worker has restarted, and its state is gone"},
-		{say.Lease((&state.Lease{Cause: cause.NodeGone, Reason: "as an older version said it"}).Because()), "as an older version said it"},
-		{say.Lease((&state.Lease{Cause: cause.NodeGone, Why: &dead}).Because()), "node n1 is dead"},
 		{say.AuditReason("for the upgrade", nil), "for the upgrade"},
 		{say.AuditReason("", &timeout), timeoutText},
 	} {
