@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"mime"
 	"net/http"
@@ -86,9 +87,9 @@ func (c *Call) decodePayload(from limpetv1.WebhookSource) ([]byte, error) {
 	}
 	if sendsForms := slack || from == limpetv1.WebhookSource_WEBHOOK_SOURCE_GENERIC; !c.isForm() || !sendsForms {
 		if len(bytes.TrimSpace(c.Body)) == 0 {
-			return nil, input.Invalid("body", "", "must be a JSON object, but is empty", "")
+			return nil, input.Invalid("body", "", "must be JSON, but is empty", "")
 		}
-		return input.Payload("body", c.Body)
+		return input.Payload("body", wrapInObject(c.Body))
 	}
 	fields, err := url.ParseQuery(string(c.Body))
 	if err != nil {
@@ -108,6 +109,20 @@ func (c *Call) decodePayload(from limpetv1.WebhookSource) ([]byte, error) {
 		return nil, input.Invalid("body", string(c.Body), "must be a URL-encoded form", "")
 	}
 	return out, nil
+}
+
+// wrapInObject puts a JSON list into the member "items" of an object, and a single value into "value", because an event's
+// payload is an object. It returns an object and invalid JSON unchanged.
+func wrapInObject(body []byte) []byte {
+	text := bytes.TrimSpace(body)
+	if bytes.HasPrefix(text, []byte("{")) || !json.Valid(text) {
+		return body
+	}
+	member := "value"
+	if text[0] == '[' {
+		member = "items"
+	}
+	return fmt.Appendf(nil, `{"%s":%s}`, member, text)
 }
 
 // mergePayload adds the webhook's own members to the payload, and replaces members with the same name. It removes the
