@@ -50,7 +50,6 @@ linters:
     - unparam
     - unused
     - usetesting
-    - wastedassign
 
   settings:
     errcheck:

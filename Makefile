@@ -102,7 +102,6 @@ long-test: build ## run the other tests that every change must pass
 	part make suite NAME=agents
 	part make go-test ARGS="--long --only real-time"
 	part make suite NAME=dashboard-tour
-	part make upgrade
 	await_background
 	results
 
@@ -146,25 +145,12 @@ UPGRADE_FROM ?= $(shell awk '$$1 == "|" && $$2 ~ /^[0-9]+\./ { print $$2; exit }
 # $(call commit-of,RELEASE) is the commit of a release in the table of docs/cluster/restart-and-upgrade.md. Other names stay unchanged.
 commit-of = $(or $(shell awk -v release='$(1)' '$$1 == "|" && $$2 == release { gsub(/`/, "", $$4); print $$4 }' docs/cluster/restart-and-upgrade.md),$(1))
 
-# $(call has-release,RELEASE) is a command that succeeds if the clone contains the release.
-has-release = git cat-file -e "$(call commit-of,$(1))^{commit}" 2>/dev/null
-
-# A command that ends the recipe unless the clone contains UPGRADE_FROM.
-REQUIRE_RELEASE = $(call has-release,$(UPGRADE_FROM)) || { echo 'UPGRADE_FROM is "$(UPGRADE_FROM)": must be a commit of this clone, \
-	or a release in docs/cluster/restart-and-upgrade.md; a shallow clone needs git fetch --unshallow' >&2; exit 2; }
-
-# A clone without release 0.0.1 has no history: it is shallow, an exported archive, or a copy of the files in a new
-# repository. Only such a clone may skip the upgrade.
 upgrade: build ## test a rolling upgrade from the previous release, or UPGRADE_FROM
-	if ! $(call has-release,$(UPGRADE_FROM)) && ! $(call has-release,0.0.1); then
-		results=$${TEST_RESULTS:-$(CACHE)}
-		mkdir -p "$$results/counts" "$$results/skipped"
-		echo "0 0 1" >"$$results/counts/upgrade"
-		echo "make upgrade: this clone has no history" >"$$results/skipped/upgrade"
-		echo "skipped the upgrade, because this clone has no history; git fetch --unshallow gets it"
-		exit 0
+	if ! git cat-file -e "$(call commit-of,$(UPGRADE_FROM))^{commit}" 2>/dev/null; then
+		echo 'UPGRADE_FROM is "$(UPGRADE_FROM)": must be a commit of this clone, or a release in' \
+			'docs/cluster/restart-and-upgrade.md; a shallow clone needs git fetch --unshallow' >&2
+		exit 2
 	fi
-	$(REQUIRE_RELEASE)
 	rm -rf $(CACHE)/older && mkdir -p $(CACHE)/older
 	git archive $(call commit-of,$(UPGRADE_FROM)) | tar -x -C $(CACHE)/older
 	(cd $(CACHE)/older && go build -trimpath -ldflags "-s -w" -o ../limpet-older ./cmd/limpet)

@@ -32,7 +32,7 @@ table() {
 	shards 1 oldest-typescript "$sdks" 'scripts/sdk-oldest.sh typescript'
 	shards 1 fresh-install "debian hatchling typescript-tools node-22" 'scripts/package-trial.sh wheel npm'
 	shards 1 deploy debian 'make suite NAME=deploy'
-	shards 1 previous-release "$sdks" 'make suite NAME=previous-release'
+	shards 1 previous-release "$sdks" 'make suite NAME=previous-release ; make upgrade'
 }
 
 # shards N NAME NEEDS COMMAND: prints the slices NAME-1 to NAME-N, or NAME if N is 1. The shard replaces K/N in the command.

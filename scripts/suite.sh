@@ -9,8 +9,7 @@ name=${1:-}
 shift || true
 
 tour_dashboard() {
-	need limpet typescript chromium
-	scripts/lint.sh web
+	need limpet typescript web-tools chromium
 	rm -rf .cache/ui-test
 	go run ./web/build -tests "$PWD/.cache/ui-test"
 	scripts/node-test.sh dashboard-units "$PWD/.cache/ui-test"
@@ -30,6 +29,7 @@ dashboard-tour) # the dashboard's unit tests, and its main screens
 	tour_dashboard
 	;;
 dashboard) # the tour, all actions, and pictures into .cache/ui
+	scripts/lint.sh web
 	tour_dashboard
 	scripts/node-test.sh dashboard --test-concurrency 1 web/test/browser.mjs web/test/actions.mjs
 	;;

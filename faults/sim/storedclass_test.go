@@ -27,7 +27,7 @@ func TestStoredClassReachesAllCases_Long(t *testing.T) {
 	})
 }
 
-func TestValuesOnDiskReachAllCases_Long(t *testing.T) {
+func TestValuesOnDiskReachAllCases_Release(t *testing.T) {
 	testkit.SkipSlow(t)
 	playUntilReached(t, plansOf(t, "values-move-to-the-disks"), storedCases, []string{
 		"values " + history.ValuesMoved, "values " + history.ValuesReceived, "values " + history.ValuesReopened, "values " + history.ValuesErased,
@@ -39,12 +39,12 @@ func TestDamagedValuesAreRepaired_Long(t *testing.T) {
 	playUntilReached(t, plansOf(t, "damaged-values"), storedCases, []string{"values " + history.ValuesDamaged})
 }
 
-func TestParkedKeysReachAllCases_Long(t *testing.T) {
+func TestParkedKeysReachAllCases_Release(t *testing.T) {
 	testkit.SkipSlow(t)
 	playUntilReached(t, plansOf(t, "parked-keys-during-faults"), storedCases, parkingCases())
 }
 
-func TestStoredListsReachAllCases_Long(t *testing.T) {
+func TestStoredListsReachAllCases_Release(t *testing.T) {
 	testkit.SkipSlow(t)
 	playUntilReached(t, plansOf(t, "stored-lists-during-faults"), storedCases, listCases())
 }

@@ -144,7 +144,7 @@ func TestLongLineIsExtrapolated(t *testing.T) {
 
 // A lease gets a new epoch after each loss. So a loss is counted even if the lease was renewed between two checks of
 // the state.
-func TestEveryLostLeaseIsCounted_Long(t *testing.T) {
+func TestEveryLostLeaseIsCounted_Release(t *testing.T) {
 	var m *Metrics
 	lost := 0
 	judge := func(v state.View) {

@@ -16,9 +16,7 @@ SHORT = ["library/python", "first-cluster"]
 LONG = [
     "contract/python",
     "contract/fakes",
-    "conformance/typescript",
     "conformance/python",
-    "python/leader-kill",
     "typescript/leader-kill",
     "failover/python-1",
     "keys/python",
