@@ -132,7 +132,7 @@ type Group struct {
 // Open starts Raft with the data in the store.
 func Open(cfg Config) (*Group, error) {
 	g := &Group{cfg: cfg, log: cfg.Log, dutiesLock: make(chan struct{}, 1)}
-	g.transfers.latest = map[raft.ServerID]raftnet.EntryID{}
+	g.transfers.latest = map[raft.ServerID]transferRequest{}
 	g.machine = NewMachine(&g.cfg)
 	cfg.Transport.OnSnapshotInstalled(g.removeGap)
 	rc := raft.DefaultConfig()

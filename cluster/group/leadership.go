@@ -218,19 +218,22 @@ func (g *Group) HandOver(ctx context.Context) error {
 func (g *Group) HandOverTo(ctx context.Context, isEligible func(raft.ServerID) bool) error {
 	tick := time.NewTicker(handOverCheckInterval)
 	defer tick.Stop()
-	attempts := map[raft.ServerID]int{}
+	attempts, attemptTime := map[raft.ServerID]int{}, g.cfg.Raft.Election+g.cfg.Raft.Heartbeat
 	for range handOverAttempts {
 		successor, ok := g.chooseSuccessor(attempts, isEligible)
 		if !ok {
 			break
 		}
 		attempts[successor.ID]++
-		g.requestTransfer(successor)
-		attempt := time.NewTimer(g.cfg.Raft.Election + g.cfg.Raft.Heartbeat)
+		attempt := time.NewTimer(attemptTime)
 		defer attempt.Stop()
-		for waiting := true; waiting; {
+		for waiting, hasAsked := true, false; waiting; {
 			if g.raft.State() != raft.Leader {
 				return nil
+			}
+			if !hasAsked && g.requestTransfer(successor) {
+				hasAsked = true
+				attempt.Reset(attemptTime)
 			}
 			select {
 			case <-tick.C:
@@ -247,23 +250,33 @@ func (g *Group) HandOverTo(ctx context.Context, isEligible func(raft.ServerID) b
 // transferRequests remembers the latest request to transfer the leadership to each server.
 type transferRequests struct {
 	mu     sync.Mutex
-	latest map[raft.ServerID]raftnet.EntryID // the term of the request, and the last index of the log at that time
+	latest map[raft.ServerID]transferRequest
 }
 
-// requestTransfer asks Raft to transfer the leadership, unless the server still lacks the entries of an earlier request.
+type transferRequest struct {
+	at              time.Time
+	term, lastIndex uint64
+}
+
+// requestTransfer asks Raft to transfer the leadership, and reports whether it has. It asks again in the same term only
+// when the server has answered since the earlier request, and has the entries of that time.
 //
 // Raft passes each request to the goroutine that replicates to the server, through a channel with room for one. If that
 // goroutine is busy with a dead or slow server, a second request blocks without a timeout, and Raft refuses all writes
-// meanwhile. If the leadership ends during that time, Raft refuses them in all later terms too.
-func (g *Group) requestTransfer(to raft.Server) {
+// meanwhile. If the leadership ends during that time, Raft refuses them in all later terms too. Raft doesn't show its
+// channel, so a short window remains; runDutiesWhileLeader then stops the node.
+func (g *Group) requestTransfer(to raft.Server) bool {
 	g.transfers.mu.Lock()
 	defer g.transfers.mu.Unlock()
 	earlier, term := g.transfers.latest[to.ID], g.raft.CurrentTerm()
-	if missing, _ := g.cfg.Transport.Behind(to.ID, earlier.Index); earlier.Term == term && missing > 0 {
-		return
+	missing, _ := g.cfg.Transport.Behind(to.ID, earlier.lastIndex)
+	hasAnswered, _ := g.cfg.Acks.HasAnsweredSince(to.ID, earlier.at)
+	if earlier.term == term && (missing > 0 || !hasAnswered) {
+		return false
 	}
-	g.transfers.latest[to.ID] = raftnet.EntryID{Term: term, Index: g.raft.LastIndex()}
+	g.transfers.latest[to.ID] = transferRequest{at: time.Now(), term: term, lastIndex: g.raft.LastIndex()}
 	g.raft.LeadershipTransferToServer(to.ID, to.Address)
+	return true
 }
 
 // chooseSuccessor returns the voter that should become the leader, or false if no other voter is eligible. It prefers voters
