@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
+import { createServer as createHttp2Server } from 'node:http2';
 import { type AddressInfo, createServer, type Server } from 'node:net';
 import { type TestContext, test } from 'node:test';
 import { withFailover } from '../dist/adapter/failover.js';
@@ -50,14 +51,20 @@ for (const [title, prelude, expected] of [
   });
 }
 
-/** setUpNodes returns three listeners, and a call that returns the number of its node unless that node has an error. */
-async function setUpNodes(t: TestContext) {
-  const servers: Server[] = [0, 1, 2].map(() => createServer((socket) => socket.destroy()).listen(0, '127.0.0.1'));
+/**
+ * setUpNodes returns three listeners, and a call that returns the number of its node unless that node has an error.
+ * A frozen node accepts connections, but sends nothing.
+ */
+async function setUpNodes(t: TestContext, frozen: number[] = []) {
+  const servers: Server[] = [0, 1, 2].map((node) =>
+    frozen.includes(node) ? createServer((socket) => socket.on('error', () => {}).resume()) : createHttp2Server(),
+  );
+  for (const server of servers) server.listen(0, '127.0.0.1');
   t.after(() => servers.map((server) => server.close()));
   await Promise.all(servers.map((server) => once(server, 'listening')));
   const addresses = servers.map((server) => `127.0.0.1:${(server.address() as AddressInfo).port}`);
   const errors: (object | undefined)[] = [];
-  const transport = withFailover(addresses, (address) => {
+  const transport = withFailover({ addresses } as never, (address) => {
     const node = addresses.indexOf(address);
     return { unary: async () => (errors[node] ? Promise.reject(errors[node]) : node) } as never;
   });
@@ -67,7 +74,13 @@ async function setUpNodes(t: TestContext) {
 test('a call skips a node that accepts no connection', async (t) => {
   const { servers, call } = await setUpNodes(t);
   servers[0]?.close();
-  assert.notEqual(await call(), 0);
+  servers[1]?.close();
+  assert.equal(await call(), 2);
+});
+
+test('a call skips frozen nodes', async (t) => {
+  const { call } = await setUpNodes(t, [0, 1]);
+  assert.equal(await call(), 2);
 });
 
 test('a call is repeated at another node only if its node has not received it', async (t) => {

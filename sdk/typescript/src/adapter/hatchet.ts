@@ -96,7 +96,8 @@ requireMembers('the module of the health server', sdk.health, ['HealthServer']);
 const engineVersion = 'v0.200.0';
 
 /** createClient returns a client for the cluster of the settings. The SDK reads its other options from the environment. */
-export function createClient({ token, addresses, url, tls, logLevel }: Settings): Sdk.HatchetClient {
+export function createClient(settings: Settings): Sdk.HatchetClient {
+  const { token, addresses, url, tls, logLevel } = settings;
   const config = {
     token,
     api_url: url,
@@ -114,7 +115,7 @@ export function createClient({ token, addresses, url, tls, logLevel }: Settings)
   const httpOptions = { httpsAgent: createAgent(tls), ...(isLocal && { proxy: false as const }) };
   const transports = addresses.length > 1 ? loadTransports() : undefined;
   const options = transports && {
-    transport: withFailover(addresses, (host_port) => transports.createNodeTransport({ ...client.config, host_port })),
+    transport: withFailover(settings, (host_port) => transports.createNodeTransport({ ...client.config, host_port })),
   };
   const client: Sdk.HatchetClient = sdk.HatchetClient.init(config, options, httpOptions);
   return client;
