@@ -108,3 +108,23 @@ func TestCommandsRefuseNodesBeforeThePreviousRelease(t *testing.T) {
 		}
 	}
 }
+
+// silentMember is a node that fails before it has answered the question about its level.
+type silentMember struct {
+	limpetv1.UnimplementedMemberServer
+}
+
+func (silentMember) CreateUrl(context.Context, *limpetv1.CreateUrlRequest) (*limpetv1.CreateUrlResponse, error) {
+	return nil, status.Error(codes.Unavailable, "the node is stopping")
+}
+
+func TestCommandsDontUseANodeOfUnknownLevel(t *testing.T) {
+	t.Parallel()
+	node := &leveledNode{bulkNode: bulkNode{requestIDs: map[string]bool{}}}
+	code, _, errs := runCLI(t, "run", "cancel", "--until", "1h", "--yes", "--addr", serveNode(t, node, silentMember{}), "--token", "x")
+	node.mu.Lock()
+	defer node.mu.Unlock()
+	if code != exitUnavailable || len(node.requestIDs) != 0 {
+		t.Errorf("exit %d after %d cancellations: %s", code, len(node.requestIDs), errs)
+	}
+}

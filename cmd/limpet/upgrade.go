@@ -144,9 +144,13 @@ func (c *client) checkNodeLevel(ctx context.Context, conn grpc.ClientConnInterfa
 	}
 	if caller.GetNodeLevel() < levels.OldestPeer {
 		// Nodes report their level only from level 11 on. Nodes of level 10 know this method, and refuse the empty request.
-		if _, err := limpetv1.NewMemberClient(conn).CreateUrl(ctx, &limpetv1.CreateUrlRequest{}); status.Code(err) == codes.Unimplemented {
+		_, err := limpetv1.NewMemberClient(conn).CreateUrl(ctx, &limpetv1.CreateUrlRequest{})
+		if status.Code(err) == codes.Unimplemented {
 			return &exitError{code: exitConflict, err: fmt.Errorf("the node doesn't support level %d, which limpet %s needs: "+
 				"upgrade the nodes first, or use the program of their release", levels.OldestPeer, release)}
+		}
+		if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {
+			return err // without an answer, the level is unknown
 		}
 	}
 	c.acceptsNodes = true
