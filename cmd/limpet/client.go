@@ -111,7 +111,15 @@ func dialNodes(addrs []string, config func() *tls.Config) (nodes failoverConns, 
 		}
 		conns, nodes = append(conns, conn), append(nodes, conn)
 	}
-	return nodes, closeAll, nil
+	if len(addrs) > 1 {
+		return nodes, closeAll, nil
+	}
+	second, err := dial(addrs, config)
+	if err != nil {
+		closeAll()
+		return nil, nil, err
+	}
+	return failoverConns{redialingConn{nodes[0], second}}, func() { _, _ = conns[0].Close(), second.Close() }, nil
 }
 
 func dialWith(addrs []string, opts ...grpc.DialOption) (*grpc.ClientConn, error) {
@@ -316,4 +324,30 @@ func (n failoverConns) Invoke(ctx context.Context, method string, args, reply an
 // NewStream implements [grpc.ClientConnInterface]. It always uses the first node.
 func (n failoverConns) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	return n[0].NewStream(ctx, desc, method, opts...)
+}
+
+// redialingConn uses a second connection to the same address, if the first has ended before the server greeted, and so
+// before any call was sent. A proxy ends its connections to a frozen node, and passes the next one to another node.
+type redialingConn struct{ first, second grpc.ClientConnInterface }
+
+// Invoke implements [grpc.ClientConnInterface].
+func (c redialingConn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	if err := c.first.Invoke(ctx, method, args, reply, opts...); !endedBeforeGreeting(err) {
+		return err
+	}
+	return c.second.Invoke(ctx, method, args, reply, opts...)
+}
+
+// NewStream implements [grpc.ClientConnInterface].
+func (c redialingConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	if stream, err := c.first.NewStream(ctx, desc, method, opts...); !endedBeforeGreeting(err) {
+		return stream, err
+	}
+	return c.second.NewStream(ctx, desc, method, opts...)
+}
+
+// endedBeforeGreeting reports whether a connection has failed during the handshake of TLS or HTTP/2.
+func endedBeforeGreeting(err error) bool {
+	text := status.Convert(err).Message()
+	return status.Code(err) == codes.Unavailable && (strings.Contains(text, "server preface") || strings.Contains(text, "handshake failed"))
 }

@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"io"
+	"net"
 	"testing"
 
 	"google.golang.org/grpc"
@@ -82,4 +84,25 @@ func TestHintAboutTLSSurvivesAFailedPreface(t *testing.T) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
+}
+
+// A proxy ends its connections to a node that it has found frozen.
+func TestCommandConnectsAgainIfAProxyEndsTheFirstConnection(t *testing.T) {
+	t.Parallel()
+	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := grpc.NewServer()
+	t.Cleanup(server.Stop)
+	limpetv1.RegisterAdminServer(server, &leveledNode{})
+	go func() {
+		if first, err := listener.Accept(); err == nil {
+			const greetingBytes = 24 + 9 // the preface of HTTP/2, and the header of its first frame
+			_, _ = io.ReadAtLeast(first, make([]byte, 1024), greetingBytes)
+			_ = first.Close()
+		}
+		_ = server.Serve(listener)
+	}()
+	runSuccessfully(t, "cluster", "status", "--addr", listener.Addr().String(), "--token", "x")
 }
