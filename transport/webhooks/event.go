@@ -85,7 +85,8 @@ func (c *Call) decodePayload(from limpetv1.WebhookSource) ([]byte, error) {
 			return input.Payload("payload", []byte(fields.Get("payload")))
 		}
 	}
-	if sendsForms := slack || from == limpetv1.WebhookSource_WEBHOOK_SOURCE_GENERIC; !c.isForm() || !sendsForms {
+	// `curl -d` gives JSON the content type of a form.
+	if isForm := c.isForm() && (slack || from == limpetv1.WebhookSource_WEBHOOK_SOURCE_GENERIC && !json.Valid(c.Body)); !isForm {
 		if len(bytes.TrimSpace(c.Body)) == 0 {
 			return nil, input.Invalid("body", "", "must be JSON, but is empty", "")
 		}

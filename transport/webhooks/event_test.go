@@ -59,6 +59,7 @@ func TestEventFromCall(t *testing.T) {
 		{"a nested tenant stays unchanged", trigger.Webhook{Source: generic, Key: "'k'"}, nil, `{"a": {"tenant": 1}}`, `k||{"a": {"tenant": 1}}|`, ""},
 		{"the default content type of GitHub", trigger.Webhook{Source: github, Key: "input.action"}, http.Header{"Content-Type": {formType}, "X-Github-Delivery": {"d1"}}, "payload=%7B%22action%22%3A%22opened%22%7D", `opened||{"action":"opened"}|d1`, ""},
 		{"JSON with the content type of curl", trigger.Webhook{Source: github, Key: "'k'"}, http.Header{"Content-Type": {formType}}, `{"a":1}`, `k||{"a":1}|`, ""},
+		{"JSON from a generic sender with the content type of curl", trigger.Webhook{Source: generic, Key: "'k'"}, http.Header{"Content-Type": {formType}}, `[7]`, `k||{"items":[7]}|`, ""},
 		{"an unexpected form", trigger.Webhook{Source: github, Key: "'k'"}, http.Header{"Content-Type": {formType}}, "a=b", "", "body"},
 		{"a list", trigger.Webhook{Source: generic, Key: "input.items[1].a"}, nil, " [1, {\"a\":\"b\"}]\n", `b||{"items":[1, {"a":"b"}]}|`, ""},
 		{"a single value", trigger.Webhook{Source: generic, Key: "input.value", Payload: []byte(`{"b":1}`)}, nil, `"text"`, `text||{"b":1,"value":"text"}|`, ""},
