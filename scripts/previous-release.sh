@@ -22,9 +22,9 @@ root=$PWD release=$PWD/.cache/previous-release counts=${TEST_RESULTS:-$PWD/.cach
 LIMPET_BIN=$(realpath -m "${LIMPET_BIN:-bin/limpet}")
 export LIMPET_BIN
 
-# run_pytest NAME LIBRARY ARGUMENT...: runs tests with the Python library in a folder, and counts them.
+# run_pytest NAME CHECKOUT ARGUMENT...: runs tests with the Python library and the SDK of a checkout, and counts them.
 run_pytest() {
-	PYTHONPATH=$2:$root/.cache/pytest "$root/.cache/venv/bin/python" -m pytest -q -rA --show-capture no -p no:cacheprovider --rootdir . \
+	PYTHONPATH=$2/sdk/python:$2/.cache/pytest "$2/.cache/venv/bin/python" -m pytest -q -rA --show-capture no -p no:cacheprovider --rootdir . \
 		"${@:3}" | tee "$release/$1.log" || status=1
 	awk '/^PASSED / { p++ } /^(FAILED|ERROR) / { f++ } /^SKIPPED / { s++ } END { print p + 0, f + 0, s + 0; exit s || !p }' "$release/$1.log" \
 		>"$counts/$1" || status=1
@@ -35,6 +35,7 @@ rm -rf "$release" && mkdir -p "$release" "$counts"
 git archive "$commit" | tar -x -C "$release"
 
 cd "$release"
+scripts/install-sdks.sh --newest # the release's library doesn't work with later SDKs
 go build -trimpath -ldflags "-s -w" -o limpet ./cmd/limpet
 go build -trimpath -o .cache/probe "./$(find tests -path '*/contract/probe')"
 cd "$release/sdk/typescript"
@@ -43,7 +44,7 @@ npm run --silent build -- --noCheck
 
 "$root/scripts/node-test.sh" previous-typescript --import tsx --test-timeout 240000 test/cluster.test.mts || status=1
 cd "$release/sdk/python"
-run_pytest previous-python "$PWD" tests/test_cluster.py
+run_pytest previous-python "$release" tests/test_cluster.py
 cd "$root"
-LIMPET_RELEASE=$release run_pytest previous-contract "$root/sdk/python" tests/libraries/contract -m previous_release "$@"
+LIMPET_RELEASE=$release run_pytest previous-contract "$root" tests/libraries/contract -m previous_release "$@"
 exit "$status"
