@@ -83,6 +83,14 @@ test('a call skips frozen nodes', async (t) => {
   assert.equal(await call(), 2);
 });
 
+// The SDK can trust an authority that the library doesn't know. Then no node greets the library.
+test('a call tries each node if none greets', async (t) => {
+  const { servers, errors, call } = await setUpNodes(t);
+  for (const server of servers) server.close();
+  errors[0] = { code: 14, cause: { code: 'ECONNREFUSED' } };
+  assert.equal(await call(), 1);
+});
+
 test('a call is repeated at another node only if its node has not received it', async (t) => {
   const { errors, call } = await setUpNodes(t);
   const refused = { code: 14, cause: { code: 'ECONNREFUSED' } };
