@@ -55,7 +55,12 @@ case ${1:-} in
 --coder) part=coder tests=(tests/examples/test_coder*.py) selection=coder && shift ;;
 --conversation) part=conversation tests=(tests/examples/test_{conversation,support}.py) selection=conversation && shift ;;
 --agents) tests=(tests/libraries/ai) selection="not cluster" && shift ;;
---agents-cluster) part=agents-cluster tests=(tests/libraries/ai) selection=cluster && shift ;;
+--agents-cluster)
+	part=agents-cluster tests=(tests/libraries/ai) selection=cluster && shift
+	# Pydantic AI's own adapter for Hatchet calls a private method of the SDK, which has other parameters in 2.6.
+	export SDK_FOR_HATCHET_ADAPTER=$PWD/.cache/sdk-for-hatchet-adapter
+	.tools/uv/bin/uv pip install --quiet --python "$venv" --no-deps --target "$SDK_FOR_HATCHET_ADAPTER" hatchet-sdk==2.3.0
+	;;
 --tabs) part=tabs selection=tabs && shift ;;
 esac
 

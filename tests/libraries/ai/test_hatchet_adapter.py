@@ -70,7 +70,7 @@ def wait_until(condition: Callable[[], object]) -> None:
 def test_killed_workers_repeat_only_the_unfinished_tool_and_request(tmp_path: Path) -> None:
     log = tmp_path / "events"
     log.touch()
-    command = [sys.executable, __file__, str(tmp_path)]
+    command = [sys.executable, __file__, str(tmp_path), os.environ["SDK_FOR_HATCHET_ADAPTER"]]
     with DevCluster() as cluster:
         with cluster.worker(limpet.App(), command=command, env={"HANG_IN": "pay"}) as worker:
             run_id = cluster.run("run", "trigger", "support").strip()
@@ -91,4 +91,5 @@ def test_killed_workers_repeat_only_the_unfinished_tool_and_request(tmp_path: Pa
 
 
 if __name__ == "__main__":
+    sys.path.insert(0, sys.argv[2])
     serve(Path(sys.argv[1]))
