@@ -1,4 +1,4 @@
-"""Ordinary programs that meet the libraries' guesses about stored state, with their results.
+"""Ordinary programs that put global objects into their stored state, or change its shape, with their results.
 
 Each language has one program with a class for each row: state_program.py, state_program/main.go, and
 sdk/typescript/test/programs/state.mjs. A program runs its worker and its calls in one process, so that it can change
@@ -47,54 +47,57 @@ TABLE = {
         warns_of="state.access.everyone",
         results=in_all_languages([["everyone"], []]),
     ),
-    # `upgrade` assigns a shallow copy of a global plan, and the program adds a feature to the plan's list.
-    "a plan gets a feature between calls": Row(
-        "account",
-        "ann.upgrade, update, bob.upgrade, ann.upgrade, ann leaves, update, cat.upgrade",
-        results=in_all_languages([["f0"], ["f0", "f1"], ["f0", "f1"], ["f0", "f1", "f2"]]),
+    # If the state has no cart, `add` assigns a global one, which is empty. It then adds the key, and returns the items.
+    "a second key can't take the first key's object": Row(
+        "starter",
+        "ann.add, bob.add, ann.view, bob.view, ann leaves, cat.add, ann.view",
+        results=in_all_languages([["ann"], REFUSED, ["ann"], [], REFUSED, ["ann"]]),
     ),
-    # `add` appends the product itself, which the catalogue has got only after the worker's first call. The class has
-    # a hook, so its instances may keep references into their state.
-    "a price changes between calls": Row(
-        "cart",
-        "ann.look, update, ann.add, update, ann.look, bob.add, ann.add, ann leaves, update, cat.add, ann.add",
-        results=in_all_languages([[], [1], [1], [2], [1, 2], [3], [1, 2, 3]]),
-    ),
-    # `take` assigns a global map. Go can't tell the program's new entry from an entry that bob's own call has added.
-    "a map gets an entry between calls": Row(
-        "exchange",
-        "ann.take, update, bob.take, bob.take, cat.take",
-        results={"python": [1, 2, 2, 2], "typescript": [1, 2, 2, 2], "go": [1, REFUSED, 2, 2]},
-    ),
-    # `wait` assigns the global rates, and waits until a background task has updated them. `take` only assigns them.
-    "a refresher updates rates during a call, and the key leaves": Row(
-        "quote",
-        "ann.wait, bob.take, ann leaves, bob.take, update, cat.take",
-        results={"python": [2, REFUSED, 2, 3], "typescript": [2, REFUSED, 2, 3], "go": [2, 2, 2, 3]},
-    ),
-    "a refresher updates rates during a call, and again later": Row(
-        "offer",
-        "ann.wait, update, bob.take, cat.take",
-        results=in_all_languages([2, 3, 3]),
-    ),
-    # `clear` assigns a new list, and keeps it in a global map too. `write` appends x through the state, and then
-    # prepends y through the map.
-    "a global map has a reference to a new list": Row(
-        "notes",
-        "ann.clear, ann.write",
-        warns_of="state.lines",
-        results={"python": [["y", "x"]], "typescript": [["x", "y"], "warning"], "go": [["y", "x"]]},
-    ),
-    # `clear` assigns a global empty list. The next row's class only adds comments that look like code.
-    "a reset assigns a constant": Row(
+    # The same, but `fail` raises an error with the code "declined" after it has added the key.
+    "the object of a failed call can't be taken": Row(
         "basket",
-        "ann.clear, ann.add, bob.clear, bob.add",
-        results=in_all_languages([["ann"], ["bob"]]),
+        "ann.fail, bob.add, ann.view, bob.view",
+        results=in_all_languages(["declined", REFUSED, [], []]),
     ),
-    "a reset assigns a constant, beside comments": Row(
-        "commented",
-        "ann.clear, ann.add, bob.clear, bob.add",
-        results=in_all_languages([["ann"], ["bob"]]),
+    # `upgrade` assigns a global plan, and returns its features. No code changes the plan.
+    "an unchanged global object belongs to one key too": Row(
+        "account",
+        "ann.upgrade, bob.upgrade, ann.view, bob.view",
+        results=in_all_languages([["f0"], REFUSED, ["f0"], []]),
+    ),
+    "a shallow copy shares its list": Row(
+        "shallow",
+        "ann.upgrade, bob.upgrade",
+        results=in_all_languages([["f0"], REFUSED]),
+    ),
+    # The program adds the feature "f1" to the plan.
+    "a deep copy belongs to its key": Row(
+        "copier",
+        "ann.upgrade, update, bob.upgrade, ann.view",
+        results=in_all_languages([["f0"], ["f0", "f1"], ["f0"]]),
+    ),
+    "keys can share a deeply frozen object": Row(
+        "frozen",
+        "ann.upgrade, bob.upgrade, ann.view",
+        results={"python": [["f0"]] * 3, "typescript": [["f0"]] * 3},
+    ),
+    # `take` assigns global rates, whose only rate the program raises from 1. `view` reads the state, and `peek` the global.
+    "a change between calls is discarded, and the global object keeps it": Row(
+        "quote",
+        "ann.take, update, ann.view, ann.peek",
+        results=in_all_languages([1, 1, 2]),
+    ),
+    # `begin` appends a new note, which the instance keeps too. `write` adds "x" to its text through the instance.
+    "a reference to a new item reaches the state": Row(
+        "notes",
+        "ann.begin, ann.write, ann.write, ann leaves, ann.view",
+        results=in_all_languages([["xx"]]),
+    ),
+    # `link` appends a new note, and assigns it to a second field too.
+    "two places can't have one object": Row(
+        "linked",
+        "ann.link, ann.view",
+        results=in_all_languages([REFUSED, []]),
     ),
     # `reap` starts a process, and waits for it. Then it asks whether a wait for any child would block.
     "a method waits until no child is left": Row(
