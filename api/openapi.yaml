@@ -3147,6 +3147,7 @@ components:
         latest: {type: boolean, description: Continue with the newest version of each run's workflow.}
         ifStateGone: {type: string, enum: [skip, restart, continue], default: skip, description: Action for a HARD sticky run whose state is gone or was freed.}
         preview: {type: boolean, description: "Change nothing, and only report what the request would do."}
+        force: {type: boolean, description: "Also start a call whose key has had a later call, or was deleted since. It can then count twice."}
     RetryResult:
       type: object
       required: [runs, tasks, keptTasks, skipped, notes]

@@ -191,6 +191,9 @@ func (c *class) workerOptions(resource *limpetv1.ResourceOptions) *limpetv1.Work
 		Version: int32(o.Version), NeverEvicts: o.NeverEvict, KeepsUntilIdle: o.OnStop == KeepUntilIdle, Folder: c.folderOptions(),
 		Ports: c.portOptions(), Resource: resource,
 	}
+	if c.stateType != nil {
+		declared.Stored = &limpetv1.StoredOptions{KeepMs: o.Keep.Milliseconds()}
+	}
 	for _, m := range c.methods {
 		if m.isShared {
 			declared.SharedMethods = append(declared.SharedMethods, m.task.GetReadableId())

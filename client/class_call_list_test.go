@@ -67,7 +67,7 @@ func TestListCallsReadsAllPagesAndExplainsOldNodes(t *testing.T) {
 			t.Errorf("got the calls %+v and the error %v, want two pages", calls, err)
 		}
 		_, err := client.ListCalls(t.Context(), "chat", "old")
-		wantText(t, fmt.Sprint(err), "level 10", "upgrade the nodes first")
+		wantText(t, fmt.Sprint(err), "level 11", "upgrade the nodes first")
 	})
 }
 

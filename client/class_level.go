@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/google/uuid"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -15,7 +14,7 @@ import (
 
 const (
 	// neededLevel is the lowest level of a cluster that can serve classes. The code for classes relies on it.
-	neededLevel = 10
+	neededLevel = 11
 	levelPause  = time.Second
 )
 
@@ -32,19 +31,12 @@ func explainOldNode(err error) error {
 }
 
 // waitForLevel waits while new nodes still have a lower level, as after an upgrade or a restore. It returns an error for an old node.
-//
-// It claims a resource, which needs the level, for a worker that doesn't exist. Every node that supports the level answers
-// this: it first refuses a lower level and names it, and only then looks for the worker.
 func (c *Client) waitForLevel(ctx context.Context) error {
-	request := &limpetv1.ClaimResourceRequest{WorkerId: uuid.Nil.String(), Key: &limpetv1.FencedKey{Space: "level", Key: "level", Fence: 1}, Amount: 1}
 	for tries := 0; ; tries++ {
 		err := c.call(ctx, "check the cluster's level", func(ctx context.Context, conn grpc.ClientConnInterface) error {
-			_, err := limpetv1.NewMemberClient(conn).ClaimResource(ctx, request)
+			_, err := limpetv1.NewMemberClient(conn).RequireLevel(ctx, &limpetv1.RequireLevelRequest{Level: neededLevel})
 			return err
 		})
-		if status.Code(err) == codes.NotFound {
-			return nil
-		}
 		if status.Code(err) != codes.FailedPrecondition {
 			return explainOldNode(err)
 		}

@@ -25,8 +25,8 @@ func TestWorkerWithAClassRegistersNothingAtAnOldNode(t *testing.T) {
 		w.answer = func(fakeCall, any) error { return status.Error(codes.Unimplemented, "unknown method") }
 		worker, err := limpet.NewWorker(w.client, "w", declareNoOp(w.client, new(withoutHooks), limpet.ClassOptions{}, limpet.WithAtMostOnce()))
 		wantNoError(t, err)
-		wantText(t, fmt.Sprint(worker.Run(t.Context())), "level 10", "upgrade the nodes first")
-		if w.takeCalls("ClaimResource"); len(w.calls) > 0 {
+		wantText(t, fmt.Sprint(worker.Run(t.Context())), "level 11", "upgrade the nodes first")
+		if w.takeCalls("RequireLevel"); len(w.calls) > 0 {
 			t.Errorf("got the calls %v, want only the check", w.calls)
 		}
 	})
@@ -40,10 +40,8 @@ func TestWorkerWaitsForTheLevelAtItsStartAndAfterARestore(t *testing.T) {
 		risesAt := time.Now().Add(rise)
 		w.answer = func(c fakeCall, _ any) error {
 			switch isLow := c.at.Before(risesAt); {
-			case c.method == "ClaimResource" && isLow:
+			case c.method == "RequireLevel" && isLow:
 				return status.Error(codes.FailedPrecondition, lowLevel)
-			case c.method == "ClaimResource":
-				return status.Error(codes.NotFound, "unknown worker")
 			case isLow && (c.method == "PutClassWorkflow" || c.method == "Register"):
 				t.Errorf("got %s before the level has risen", c.method)
 			}
@@ -69,13 +67,12 @@ func TestTextWithoutItsAttemptNamesTheNeededLevel(t *testing.T) {
 			(<-w.streams).replies <- &compat.WorkflowEvent{EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM, EventPayload: "a"}
 		}()
 		_, err := streamText(t.Context(), call)
-		wantText(t, fmt.Sprint(err), "level 10", "upgrade the nodes first")
+		wantText(t, fmt.Sprint(err), "level 11", "upgrade the nodes first")
 	})
 }
 
-// The check of all three libraries depends on the order in which a node refuses the parts of its request.
 func TestRealServicesAnswerTheCheckOfTheLevel(t *testing.T) {
-	for level, mayRegister := range map[int32]bool{9: false, 10: true} {
+	for level, mayRegister := range map[int32]bool{10: false, 11: true} {
 		testkit.Within(t, time.Minute, func(t *testing.T) {
 			cluster, s := transporttest.New(t, transporttest.Config{Level: level}), newCounterService(t)
 			dial := grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return cluster.Nodes[0].Connect(ctx) })
@@ -91,7 +88,7 @@ func TestRealServicesAnswerTheCheckOfTheLevel(t *testing.T) {
 				t.Errorf("level %d: the worker has the ID %q", level, worker.ID())
 			}
 			if !mayRegister {
-				s.wantLog("level 10", "upgrade the nodes first", `cluster level \"9\"`)
+				s.wantLog("level 11", "upgrade the nodes first", `cluster level \"10\"`)
 			}
 		})
 	}

@@ -382,7 +382,9 @@ func TestPortsOnTheWire(t *testing.T) {
 			return invoke(ctx, method, request, reply, conn, opts...)
 		}
 		c := startPreviews(t, limpet.WithDialOptions(grpc.WithChainUnaryInterceptor(record))).cluster.Client()
-		want := &limpetv1.WorkerClasses{Classes: []*limpetv1.WorkerClass{{Space: "preview", Ports: &limpetv1.PortOptions{KeepMs: 3_600_000}}}}
+		want := &limpetv1.WorkerClasses{Classes: []*limpetv1.WorkerClass{{
+			Space: "preview", Ports: &limpetv1.PortOptions{KeepMs: 3_600_000}, Stored: &limpetv1.StoredOptions{KeepMs: 3_600_000},
+		}}}
 		if !proto.Equal(&declared, want) || !slices.Contains(actions, "preview.limpet-load:limpet-load:stored") {
 			t.Errorf("the worker declares %v and the actions %q", &declared, actions)
 		}

@@ -37,9 +37,8 @@ var (
 	ErrOwnKey = errors.New("a method or hook can't wait for its own key: call the Go method of the instance directly, or use Start without waiting for the result")
 )
 
-// RunError is the error of a run that has failed. If a run or a task was cancelled on purpose, for example with
-// [Client.Cancel], there is no RunError, but the [Result] lacks the outputs of the cancelled tasks. The setting
-// cancelled=error of a workflow changes this.
+// RunError is the error of a run that has failed or was cancelled. If a task's own condition has cancelled it, there is no
+// RunError, but the [Result] lacks its output. The setting cancelled of a workflow changes this.
 type RunError struct {
 	// RunID is the id of the run.
 	RunID string

@@ -17,7 +17,7 @@ type Result struct {
 	// RunID is the id of the run.
 	RunID string
 	// Outputs contains the outputs of the tasks as JSON, by task name. A skipped task has the output {"skipped":true}.
-	// A task that was cancelled on purpose has no output; see [RunError].
+	// A task that its condition has cancelled has no output; see [RunError].
 	Outputs map[string]json.RawMessage
 }
 

@@ -109,8 +109,7 @@ type RunRef struct {
 // ID returns the id of the run.
 func (r *RunRef) ID() string { return r.id }
 
-// Result waits until the run has ended. It returns a [*RunError] if the run has failed. If a durable task has started the
-// run, Result also returns a RunError if the run was cancelled.
+// Result waits until the run has ended. It returns a [*RunError] if the run has failed or was cancelled.
 func (r *RunRef) Result(ctx context.Context) (*Result, error) {
 	if r.step != nil {
 		return r.stepResult(ctx)

@@ -46,6 +46,9 @@ func (m *Machine) ContinueAfterRestore(by RestoreOptions) []state.ValueWrite {
 	s.BeginEra(by.Era)
 	s.ForgetValueWrites()
 	m.setLevel(max(s.Level(), by.Level))
+	if s.Has(feature.CurrentKeep) { // any key may have been used since the state was saved
+		s.RestartKeep()
+	}
 	m.forgetStepStreams()
 	var live, suspect []*state.Worker
 	var held []state.TaskRunID

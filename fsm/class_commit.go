@@ -15,6 +15,7 @@ import (
 //
 // This file applies these commits. class_timer.go starts the calls of timers, class_event.go stores the events for watchers,
 // class_stored_key.go imports, deletes and expires keys, and class_options.go decides which calls must commit.
+// class_expiry.go decides when a key has expired, and class_deletion.go what else ends with a deleted key.
 // class_room.go has the limits for all keys together, and state/class_values.go the way of the values to the disk.
 // class_parking.go lets unused keys leave the memory, class_list.go has the stored lists, and class_folder.go the folders.
 //
@@ -76,6 +77,7 @@ func (m *Machine) commitCall(t *state.TaskRun, report *limpetv1.ReportCompleted)
 			m.makeClassStored(s.MustWorker(t.Worker), id.Space())
 		}
 		if c.GetDestroy() {
+			m.recordDestruction(id, s.MustWorker(t.Worker))
 			m.deleteFolder(id)
 		}
 		m.commitEvents(id, lastEvent, next, c, r.ID)
@@ -116,7 +118,7 @@ func planCommit(s state.View, id state.KeyID, old *state.StoredKey, c *limpetv1.
 		next.Folder = s.FolderOf(old)
 	}
 	if c.GetKeepMs() > 0 {
-		next.ExpiresAt = s.Now().Add(time.Duration(c.GetKeepMs()) * time.Millisecond)
+		setExpiry(s, next, s.Now().Add(time.Duration(c.GetKeepMs())*time.Millisecond))
 	}
 	if len(c.GetChanges()) > 0 {
 		next.Version, next.Values = c.GetVersion(), slices.Clone(next.Values)

@@ -28,7 +28,7 @@ import (
 // # A deletion
 //
 // A missing record proves nothing, because a restore can lose it. So deleting a key records its folder's ID with the disk, until a
-// worker has removed the files. Only this record allows a worker to remove a HARD folder.
+// worker has removed the files. Only this record, or the record in class_deletion.go, allows a worker to remove a HARD folder.
 //
 // # Invariants
 //
@@ -158,7 +158,7 @@ func (m *Machine) createFolder(id state.KeyID, reported *state.KeyFolder, w *sta
 	if old != nil {
 		next = *old
 	} else if keep := w.Class(id.Space()).Folder.Keep; keep > 0 {
-		next.ExpiresAt = s.Now().Add(keep)
+		setExpiry(s.View, &next, s.Now().Add(keep))
 	}
 	next.Folder = reported
 	if why := checkRoomForState(s.View, id, storedGrowth{}.add(s.View, old, &next)); why != nil {

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"strings"
@@ -27,6 +28,7 @@ import (
 //	Folder            a load copies it to the record of the key's folder                    putFolder
 //	Ports             traffic is use, and a leaving key waits for open requests             reportTraffic
 //	Resource          a key holds an amount of the worker's total                           claimResource, checkRoom
+//	Keep              no key expires before the longest keep of all workers has passed      postponeExpiry
 //
 // A key stays with an outdated worker until it leaves for another reason, so a new version costs no instance. The newest
 // version isn't stored, but follows the workers. That makes stopping the newer workers a rollback.
@@ -56,6 +58,9 @@ func workerClassesFrom(s state.View, c *limpetv1.RegisterWorker) (out []state.Wo
 		})
 		if p := x.GetPorts(); p != nil && s.Has(feature.Ports) {
 			out[len(out)-1].Ports = &state.PortOptions{Keep: time.Duration(p.GetKeepMs()) * time.Millisecond}
+		}
+		if stored := x.GetStored(); stored != nil && s.Has(feature.CurrentKeep) {
+			out[len(out)-1].Keep = cmp.Or(time.Duration(stored.GetKeepMs())*time.Millisecond, state.Forever)
 		}
 		if r := x.GetResource(); r != nil && s.Has(feature.Resources) {
 			out[len(out)-1].Resource = &state.ResourceOptions{Name: r.GetName(), Total: state.Amount(r.GetTotal())}

@@ -168,6 +168,7 @@ func (m *Machine) loadKeys(c *limpetv1.LoadKeys) (Result, *Refusal) {
 		return Result{}, refusal
 	}
 	s.UnparkKeys(read.heads)
+	var postponed []state.KeyID // the leader loads expired keys even if the memory is full, so they must not stay
 	for _, h := range read.heads {
 		k, id := h.Key, h.Key.ID
 		switch _, isLive := s.LiveTenant(id.Tenant()); {
@@ -175,11 +176,15 @@ func (m *Machine) loadKeys(c *limpetv1.LoadKeys) (Result, *Refusal) {
 			m.catchUpBeforeRuns(k)
 		case !isLive:
 			s.DeleteStoredKey(id)
-		case k.IsDueAt(s.Stamp()):
+		case !k.IsDueAt(s.Stamp()):
+		case len(k.Timers) == 0 && m.postponeExpiry(k):
+			postponed = append(postponed, id)
+		default:
 			m.wakeStoredKey(k)
 		}
 	}
 	m.admitRunsOfRead(read)
+	m.parkUnusedKeys(postponed)
 	for _, h := range read.heads {
 		if slices.Contains(c.GetCrowdedClasses(), string(h.Key.ID.Class())) {
 			m.releaseAfterRuns(h.Key.ID)
@@ -224,13 +229,14 @@ func positionOfRun(v state.View, p *runPlan) state.Seq {
 func (m *Machine) catchUpBeforeRuns(k *state.StoredKey) {
 	s := m.st
 	waiting := slices.Collect(s.KeyRuns(k.ID, state.KeyDeferred))
+	expiry := s.ExpiryOf(k)
 	hasArrivedInTime := func(r *state.Run) bool {
 		if r.ReplayedWall != 0 {
-			return s.MustTaskRun(r.Tasks[0]).QueuedAt < k.ExpiresAt
+			return s.MustTaskRun(r.Tasks[0]).QueuedAt < expiry
 		}
-		return r.CreatedAt < k.ExpiresAt
+		return r.CreatedAt < expiry
 	}
-	if len(k.Timers) == 0 && k.ExpiresAt != 0 && !slices.ContainsFunc(waiting, hasArrivedInTime) {
+	if len(k.Timers) == 0 && expiry != 0 && !slices.ContainsFunc(waiting, hasArrivedInTime) {
 		m.replaceStoredKey(k.ID, nil)
 	}
 	for i, t := range k.Timers {

@@ -156,7 +156,8 @@ func (m *Machine) renewKeep(b *state.Binding) bool {
 		return false
 	}
 	renewed := *k
-	renewed.ExpiresAt, renewed.IsOverdue = max(k.ExpiresAt, s.Now().Add(ports.Keep)), false
+	renewed.IsOverdue = false
+	setExpiry(s.View, &renewed, max(k.ExpiresAt, s.Now().Add(ports.Keep)))
 	s.SetStoredKey(&renewed)
 	return true
 }

@@ -3,7 +3,6 @@ package fsm
 import (
 	"cmp"
 	"slices"
-	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -56,7 +55,7 @@ func (m *Machine) wakeStoredKey(k *state.StoredKey) {
 	switch {
 	case len(k.Timers) > 0:
 		m.startDueTimers(k)
-	case m.renewKeepForTraffic(k.ID):
+	case m.renewKeepForTraffic(k.ID), m.postponeExpiry(k):
 	case m.st.KeyHasRuns(k.ID):
 		overdue := *k
 		overdue.IsOverdue = true
@@ -126,7 +125,7 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 			return Result{}, refuseWithReason(CodeInvalid, "key", id.Name(), *why)
 		}
 		if at := x.GetExpiresUnixMs(); at != 0 && next != nil {
-			next.ExpiresAt = max(1, s.Now().Add(max(0, time.Duration(at)*time.Millisecond-time.Duration(s.Wall()))))
+			setImportedExpiry(s.View, next, at)
 		}
 		if next != nil {
 			next.LastEvent = state.PositionAfterImport(s.Seq(), i)
@@ -183,16 +182,25 @@ func (m *Machine) deleteStoredKeys(c *limpetv1.DeleteStoredKeys) (res Result, _ 
 		return Result{}, refusal
 	}
 	m.applyRead(read)
+	isRecorded := m.st.Has(feature.KeyDeletions)
 	for i, key := range c.GetKeys() {
 		id := keys[i]
+		if isRecorded {
+			m.recordDeletion(id, true)
+			m.endTicketCalls(id)
+		}
 		if _, exists := m.st.StoredKey(id); exists || m.st.LastKeyEvent(id).Index > 0 {
 			m.replaceStoredKey(id, nil)
 			res.IDs = append(res.IDs, key)
+		} else if isRecorded && m.st.IsStoredClass(tenant, c.GetSpace()) { // its instance can have data in memory, or be in its first load
+			m.fenceOffFolder(id)
+			m.releaseIfBound(id)
 		}
 	}
-	if res.Ignored = len(res.IDs) == 0; !res.Ignored {
+	if len(res.IDs) > 0 {
 		a := &state.Audit{Tenant: tenant, Actor: c.GetActor(), Action: "key delete", Operation: c.GetOperation()}
 		m.addToOperation(a, c.GetSpace()+"/"+res.IDs[0], len(res.IDs))
 	}
+	res.Ignored = len(res.IDs) == 0 && (!isRecorded || len(keys) == 0)
 	return res, nil
 }

@@ -240,6 +240,9 @@ func RunSpecsOf(c Command) (state.TenantID, []*limpetv1.RunSpec) {
 // FeatureOf returns the feature that a command and the values of its fields need, or the zero Feature if all builds
 // support them. While the cluster lacks the feature, a node must not propose the command.
 func FeatureOf(c Command) feature.Feature {
+	if c.GetSetWorkflow().GetCancelled() == limpetv1.Cancelled_CANCELLED_DEFAULT {
+		return feature.DefaultCancelled
+	}
 	if f, changesLists := featureOfLists(c); changesLists {
 		return f
 	}

@@ -29,7 +29,7 @@ func (m *Machine) planStickyKey(p *runPlan, given *limpetv1.StickyKeyVerdict) *R
 	if s.Has(feature.Tickets) {
 		p.stickyKey.User = p.spec.GetUser()
 	}
-	if refusal := checkMethodIsStored(s.View, p.version); refusal != nil {
+	if refusal := cmp.Or(checkMethodIsStored(s.View, p.version), checkTicket(s.View, p.stickyKey.ID, p.spec)); refusal != nil {
 		return refusal
 	}
 	var r *state.Run // filled only if needed

@@ -35,6 +35,7 @@ func (m *Machine) removeOldObjects() []*state.Archived {
 	m.removeLostWorkers()
 	s.DeleteExpiredRevocations(minRemovedPerEntry)
 	s.DeleteExpiredTokens(minRemovedPerEntry)
+	s.DeleteExpiredKeyDeletions(minRemovedPerEntry)
 	keys, _ := s.CountIdempotencyRecords()
 	s.DeleteExpiredIdempotencyRecords(removalLimit(keys))
 	keys, _ = s.CountCallerKeys()

@@ -231,7 +231,7 @@ func (m *Machine) deleteNextObjects(t state.TenantID) bool {
 	for _, w := range workers {
 		s.DeleteWorker(w)
 	}
-	return len(workers) > 0 || s.DeleteDiskOf(t) || s.DeleteEventsOf(t, maxEvents) || s.DeleteSchedulesOf(t, maxObjectsPerDeletionStep) || s.DeleteIdempotencyRecordsOf(t, maxObjectsPerDeletionStep) || s.DeleteCallerKeysOf(t, maxObjectsPerDeletionStep) || s.DeleteFiltersOf(t, maxObjectsPerDeletionStep) || s.DeleteRateLimitsOf(t, maxObjectsPerDeletionStep) || s.DeleteTokensOf(t, maxObjectsPerDeletionStep) || s.DeleteRevocationsOf(t, maxObjectsPerDeletionStep) || s.DeleteDeliveriesOf(t, maxObjectsPerDeletionStep)
+	return len(workers) > 0 || s.DeleteDiskOf(t) || s.DeleteKeyDeletionsOf(t, maxObjectsPerDeletionStep) || s.DeleteEventsOf(t, maxEvents) || s.DeleteSchedulesOf(t, maxObjectsPerDeletionStep) || s.DeleteIdempotencyRecordsOf(t, maxObjectsPerDeletionStep) || s.DeleteCallerKeysOf(t, maxObjectsPerDeletionStep) || s.DeleteFiltersOf(t, maxObjectsPerDeletionStep) || s.DeleteRateLimitsOf(t, maxObjectsPerDeletionStep) || s.DeleteTokensOf(t, maxObjectsPerDeletionStep) || s.DeleteRevocationsOf(t, maxObjectsPerDeletionStep) || s.DeleteDeliveriesOf(t, maxObjectsPerDeletionStep)
 }
 
 // checkTenantExists refuses a command if its tenant was deleted or never existed. Commands can still arrive after the

@@ -220,6 +220,9 @@ func (m *Machine) setLeaseState(l *state.Lease, to state.LeaseState, why leaseEn
 func (m *Machine) storeWorker(w *state.Worker) {
 	m.noteChangeOfWorker(w)
 	old, _ := m.st.Worker(w.ID)
+	if old != nil && old.Lease.State != state.LeaseLost && w.Lease.State == state.LeaseLost {
+		m.rememberKeeps(old)
+	}
 	m.st.SetWorker(w)
 	m.updateDisksOfWorker(old, w)
 	m.addEffect(WorkerChanged, string(w.ID))

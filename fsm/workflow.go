@@ -168,6 +168,9 @@ func (m *Machine) setWorkflow(c *limpetv1.SetWorkflow) (Result, *Refusal) {
 			return Result{}, refusal
 		}
 		audit.Action, audit.From, audit.To = "workflow set key", formatKeyRule(w.Key), formatKeyRule(next.Key)
+	case cancelled == limpetv1.Cancelled_CANCELLED_DEFAULT && s.Has(feature.DefaultCancelled):
+		next.Cancelled = limpetv1.Cancelled_CANCELLED_UNSET
+		audit.Action, audit.From, audit.To = "workflow set cancelled", w.Cancelled.String(), cancelled.String()
 	case cancelled > limpetv1.Cancelled_CANCELLED_UNSET && cancelled <= limpetv1.Cancelled_CANCELLED_ERROR:
 		next.Cancelled = cancelled
 		audit.Action, audit.From, audit.To = "workflow set cancelled", w.Cancelled.String(), cancelled.String()

@@ -199,6 +199,11 @@ func (s dispatcherService) Register(ctx context.Context, request *compat.WorkerR
 	return res, nil
 }
 
+// RequireLevel succeeds, because the fake cluster belongs to its library.
+func (memberService) RequireLevel(context.Context, *limpetv1.RequireLevelRequest) (*limpetv1.RequireLevelResponse, error) {
+	return &limpetv1.RequireLevelResponse{}, nil
+}
+
 func (s dispatcherService) ListenV2(request *compat.WorkerListenRequest, stream grpc.ServerStreamingServer[compat.AssignedAction]) error {
 	isCurrent := func() bool { return !s.isLost && request.GetWorkerId() == strconv.Itoa(s.process) }
 	s.update(func() { s.isListening = s.isListening || isCurrent() })

@@ -37,9 +37,9 @@ var errInterrupted = errors.New("interrupted")
 type runRetry struct {
 	runSelection
 
-	allTasks, latest, isPlan bool
-	ifStateGone              string
-	rate                     int32
+	allTasks, latest, isPlan, force bool
+	ifStateGone                     string
+	rate                            int32
 }
 
 func newRetryRun(c *client) *cobra.Command {
@@ -54,6 +54,9 @@ child runs continue too. It is safe to repeat the command: no completed task run
 
 A HARD sticky run is left out if the state of its completed tasks is gone, because its worker is lost or has freed the
 state. --if-state-gone restart runs all its tasks again, and continue goes on without the state.
+
+A call of a class is left out if its key has had a later call, because its caller may have repeated it, or if its key was
+deleted since. --force starts it anyway.
 
 A call of a class that has failed can have had an effect, for example if it timed out after its save. A retry then repeats
 the effect, unless it belongs to a stored step, or this call is still the key's last_call.`,
@@ -77,6 +80,7 @@ the effect, unless it belongs to a stored step, or this call is still the key's 
 func (r *runRetry) bind(cmd *cobra.Command) {
 	r.runSelection.bind(cmd)
 	cmd.Flags().BoolVar(&r.latest, "latest", false, "continue with the newest version of the workflow, for example with its timeouts")
+	cmd.Flags().BoolVar(&r.force, "force", false, "also start calls whose key has had a later call, or was deleted since")
 	cmd.Flags().BoolVar(&r.isPlan, "dry-run", false, "only show what the command would do")
 	cmd.Flags().Int32Var(&r.rate, "rate", call.DefaultRetryRate, "maximum number of runs that start again per second")
 }
@@ -97,7 +101,7 @@ func (c *client) retryRuns(ctx context.Context, r *runRetry, args []string) erro
 	if err := input.Range("--rate", r.rate, 1, call.MaxRetryRate); err != nil {
 		return &exitError{code: exitUsage, err: err}
 	}
-	req := &limpetv1.RetryRunsRequest{Ids: args, AllTasks: r.allTasks, Latest: r.latest, IfStateGone: r.ifStateGone, Rate: r.rate}
+	req := &limpetv1.RetryRunsRequest{Ids: args, AllTasks: r.allTasks, Latest: r.latest, IfStateGone: r.ifStateGone, Rate: r.rate, Force: r.force}
 	if len(args) == 0 {
 		req.Filter = r.request()
 	}

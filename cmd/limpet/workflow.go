@@ -163,8 +163,9 @@ on_lost is the action when a run is pinned HARD and its worker is lost:
 A new value also applies to runs that already wait. The metadata {"limpet.on_lost": "repin"} sets it for a single run.
 
 cancelled is the result that callers get for a task that was cancelled by a caller, by itself or by its cancel condition:
-  cancelled=empty   an empty error; the call returns the results of the other tasks (default)
-  cancelled=error   an error with the reason; the call fails
+  cancelled=default   like error, but like empty for a task that its condition has cancelled
+  cancelled=error     an error with the reason; the call fails
+  cancelled=empty     an empty error; the call returns the results of the other tasks
 
 cleanup is the workflow that frees the state of a run after the run has ended or moved to another worker:
   cleanup=free   run the workflow free on the worker that the run was pinned to
@@ -232,7 +233,7 @@ func workflowSettingForms() (out []string) {
 	for _, policy := range definition.OnLostNames() {
 		out = append(out, "on_lost="+policy)
 	}
-	return append(out, "cancelled=empty", "cancelled=error", "cleanup=WORKFLOW", "key=EXPRESSION", "key-space=SPACE", "key-strategy=hard", "key-strategy=soft", "key-ttl=DURATION")
+	return append(out, "cancelled=default", "cancelled=empty", "cancelled=error", "cleanup=WORKFLOW", "key=EXPRESSION", "key-space=SPACE", "key-strategy=hard", "key-strategy=soft", "key-ttl=DURATION")
 }
 
 // formatWorkflowSettings returns the settings of a workflow as `limpet workflow set` names them.

@@ -166,9 +166,9 @@ func (r *replayer) recordCall(run *state.Run) {
 }
 
 // finalResult returns the status and the output that clients receive for a run that has ended. Tasks that were
-// cancelled on purpose don't make a run fail.
+// cancelled without an error don't make a run fail.
 func finalResult(v state.View, run *state.Run) (status, out string) {
-	tasks, wished := map[string]json.RawMessage{}, call.CancelledOnPurpose(v, run)
+	tasks, wished := map[string]json.RawMessage{}, call.CancelledWithoutError(v, run)
 	for _, id := range run.Tasks {
 		t, ok := v.TaskRun(id)
 		switch {

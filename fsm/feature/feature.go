@@ -29,6 +29,9 @@ func (f Feature) String() string { return f.name }
 // BackupOf returns the feature that a cluster needs to read a backup of the given level.
 func BackupOf(level int) Feature { return Feature{level, "a backup of level " + strconv.Itoa(level)} }
 
+// OfLevel returns the feature that stands for all rules of a level.
+func OfLevel(level int) Feature { return Feature{level, "the rules of level " + strconv.Itoa(level)} }
+
 // This table is the history of the rules. Add new rows to the newest level. If a release has this level, raise
 // state.NewestLevel first. Never change the level of a released row: old logs would lead to other states.
 //
@@ -325,6 +328,13 @@ var (
 	LastCalls = Feature{10, "keys that leave without a free run"}
 
 	// Level 11. No release has it, so new rows belong here.
+
+	// CurrentKeep lets a key expire only when its class's current keep has passed too, since its latest use and since a restore.
+	CurrentKeep = Feature{11, "the current keep of a class"}
+	// KeyDeletions records the deletion of a key, which ends its older tickets, and removes its folders from all disks.
+	KeyDeletions = Feature{11, "deletions that end tickets and remove all folders"}
+	// DefaultCancelled lets operators return the setting cancelled of a workflow to its default.
+	DefaultCancelled = Feature{11, "the setting cancelled=default"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -20,6 +20,8 @@ func (v View) Check() []string {
 	c.checkWorkflows()
 	c.checkWorkers()
 	c.checkDisks()
+	c.checkClassKeeps()
+	c.checkKeyDeletions()
 	c.checkRuns()
 	c.checkClaims()
 	c.checkBatches()

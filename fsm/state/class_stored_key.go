@@ -5,6 +5,7 @@ import (
 	"iter"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
@@ -21,8 +22,12 @@ type StoredKey struct {
 	Timers      []KeyTimer    // sorted by DueWall, and then by the order in which they were set
 	UpdatedWall int64
 	// ExpiresAt is 0 if the key is kept for ever. IsOverdue is true if that time has come while the key had unfinished runs.
+	// The key can expire later; see [View.ExpiryOf].
 	ExpiresAt Instant
 	IsOverdue bool
+	// Keep is the time from the key's latest use until ExpiresAt. It is 0 if that is unknown, as below level 11. It is Forever if an
+	// import has set an expiry in a class that has none.
+	Keep time.Duration
 	// LastEvent outlives the key's topic. Its index is 0 until the key publishes an event.
 	LastEvent EventPosition
 	// LoadedAt is when the key came back from the disk, or 0 if a commit or an import was later. No rule reads it.
@@ -51,6 +56,7 @@ func (k *StoredKey) Fields(c *codec.Codec) {
 	codec.Opt(c, 11, &k.Backlog)
 	codec.Subs(c, 12, &k.Lists)
 	codec.Opt(c, 13, &k.Folder)
+	codec.Num(c, 14, &k.Keep)
 }
 
 // StoredField is a top-level field of a state.

@@ -5,6 +5,7 @@ import (
 	"iter"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 	"github.com/limpet-dev/limpet/internal/text/naming"
@@ -20,6 +21,7 @@ type WorkerClass struct {
 	Folder                           *FolderOptions   // nil without a folder
 	Ports                            *PortOptions     // nil without a port
 	Resource                         *ResourceOptions // nil without a resource
+	Keep                             time.Duration    // Forever if a stored class has no keep; 0 if the worker hasn't declared it
 }
 
 // Fields implements codec.Object.
@@ -34,6 +36,7 @@ func (x *WorkerClass) Fields(c *codec.Codec) {
 	codec.Opt(c, 8, &x.Folder)
 	codec.Opt(c, 9, &x.Ports)
 	codec.Opt(c, 10, &x.Resource)
+	codec.Num(c, 11, &x.Keep)
 }
 
 func (x *WorkerClass) cost() int {

@@ -346,6 +346,11 @@ func (s *State) NextFence() int64 {
 	return t.lastFence
 }
 
+// LastFence returns the latest result of [State.NextFence].
+//
+//go:noinline
+func (v View) LastFence() int64 { return tablesOf(v).lastFence }
+
 // SetBinding stores a binding. The caller must not change it afterwards. The worker of a stored binding never changes.
 //
 //go:noinline

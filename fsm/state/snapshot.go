@@ -65,6 +65,7 @@ const (
 	kindDisk
 	kindDeletedFolder
 	kindKeyNeed
+	kindKeyDeletion
 )
 
 type snapshotHeader struct {
@@ -82,6 +83,7 @@ type snapshotHeader struct {
 	ValueBytes             int64
 
 	MovedByRestores int64
+	RestoredAt      Instant
 }
 
 // Fields implements codec.Object.
@@ -99,6 +101,7 @@ func (h *snapshotHeader) Fields(c *codec.Codec) {
 	codec.Num(c, 11, &h.ValueBytes)
 	codec.Num(c, 12, &h.ValueSum)
 	codec.Num(c, 13, &h.MovedByRestores)
+	codec.Num(c, 14, &h.RestoredAt)
 }
 
 // visitRecords visits all objects of the state in the order of a snapshot.
@@ -108,7 +111,7 @@ func (v View) visitRecords(visit recordVisitor) error {
 		Format: snapshotFormat(t.level), Seq: t.seq, Instant: t.stamp.Instant, Wall: t.stamp.Wall, ClusterID: t.clusterID,
 		Level: int64(t.level), Era: t.era, Former: t.formerIDs, LastFence: t.lastFence,
 		ValueChanges: t.valueChanges, ValueBytes: int64(t.storedTotal.DiskBytes), ValueSum: t.storedTotal.diskSum,
-		MovedByRestores: t.movedByRestores,
+		MovedByRestores: t.movedByRestores, RestoredAt: t.restoredAt,
 	}); err != nil {
 		return err
 	}

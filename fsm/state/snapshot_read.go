@@ -91,11 +91,12 @@ func (in *snapshotLoader) loadHeader(body []byte) error {
 	if later := in.after.Instant.Sub(h.Instant); later > 0 {
 		h.Instant, h.Wall = in.after.Instant, in.after.Wall
 		in.codec.Move(int64(later))
+		h.RestoredAt = Instant(h.RestoredAt.Moved(int64(later)))
 		if int(h.Level) >= feature.ParkedKeys.Level() {
 			h.MovedByRestores += int64(later)
 		}
 	}
-	tablesOf(in.s.View).movedByRestores = h.MovedByRestores
+	tablesOf(in.s.View).movedByRestores, tablesOf(in.s.View).restoredAt = h.MovedByRestores, h.RestoredAt
 	tablesOf(in.s.View).level, tablesOf(in.s.View).era, tablesOf(in.s.View).formerIDs = int(h.Level), h.Era, h.Former
 	tablesOf(in.s.View).lastFence, tablesOf(in.s.View).valueChanges = h.LastFence, h.ValueChanges
 	tablesOf(in.s.View).seq, tablesOf(in.s.View).stamp, tablesOf(in.s.View).clusterID = max(h.Seq, in.seq), Stamp{Instant: h.Instant, Wall: h.Wall}, h.ClusterID
@@ -128,6 +129,7 @@ func (s *State) rebuild() {
 		return true
 	})
 	s.rebuildSmallTables()
+	s.rebuildKeyDeletions()
 	tablesOf(s.View).events.Scan(func(_ string, e *Event) bool {
 		s.updateEventIndexes(e, 1)
 		return true

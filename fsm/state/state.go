@@ -30,6 +30,7 @@ type tables struct {
 	era          int64    // see [View.Era]; 0 for the first era
 	formerIDs    []string // IDs of the cluster before it was recovered
 	lastFence    int64    // the highest fence that a sticky key has had
+	restoredAt   Instant  // the beginning of the era, or 0 if that was below level 11
 	settings     settings.Settings
 	level        int           // level of the cluster's rules; 0 if it was never raised
 	unsharedMark *unsharedMark // marks the objects that no copy of the state shares; nil if there are none
@@ -91,6 +92,11 @@ type tables struct {
 	deletedFolders table.Map[string, *deletedFolder]
 	workersByDisk  table.Index[workerNameKey] // with the ID of the disk in place of the worker's name
 
+	keyDeletions         table.Map[string, *KeyDeletion]
+	keyDeletionsInOrder  table.Index[deletionOrderKey]
+	expiringKeyDeletions table.Index[timedObjectKey]
+	keyDeletionCounts    table.Map[TenantID, int]
+
 	workflowsByName      table.Map[string, WorkflowID]
 	workflowsBySpelling  table.Map[string, WorkflowID] // workflows that are only found by the exact spelling, because another name differs only in case
 	runOrder             table.Map[Seq, RunID]
@@ -107,6 +113,7 @@ type tables struct {
 	// workersByFreeWorkflow has the folded name of a workflow in place of the worker's name.
 	workersByFreeWorkflow table.Index[workerNameKey]
 	classVersions         table.Index[classVersionKey]
+	classKeeps            table.Index[classKeepKey]
 	workersByName         table.Index[workerNameKey]
 	heldTasks             table.Index[heldTaskKey]
 	pinnedRuns            table.Index[pinKey]

@@ -34,6 +34,8 @@ type Tenant struct {
 	EventDrops *EventDrops
 	// FolderHome is the result of [View.FolderHome]. Since level 10.
 	FolderHome string
+	// TicketsEndedAt is the highest [KeyDeletion.TicketFence] among the records that were dropped for lack of room. Since level 11.
+	TicketsEndedAt int64
 }
 
 // TenantLimits limits the resources that a tenant may use. 0 means no limit.
@@ -74,6 +76,7 @@ func (t *Tenant) Fields(c *codec.Codec) {
 	codec.Num(c, 16, &t.Limits.TopicSeconds)
 	codec.Num(c, 17, &t.Limits.StoredBytes)
 	codec.Str(c, 18, &t.FolderHome)
+	codec.Num(c, 19, &t.TicketsEndedAt)
 }
 
 // First reports whether the tenant was created with the cluster.

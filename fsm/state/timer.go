@@ -98,13 +98,13 @@ func (v View) NextTimer() (at Instant, ok bool) {
 	return at, ok
 }
 
-// NextExpiry returns the earliest time at which an idempotency key, a token record or a revocation expires. These objects
-// have no timers.
+// NextExpiry returns the earliest time at which an idempotency key, a token record, a revocation or the record of a deleted
+// key expires. These objects have no timers.
 //
 //go:noinline
 func (v View) NextExpiry() (at Instant, ok bool) {
 	t := tablesOf(v)
-	for _, index := range [...]*table.Index[timedObjectKey]{&t.expiringIdempotency, &t.expiringCallerKeys, &t.expiringTokens, &t.expiringRevocations} {
+	for _, index := range [...]*table.Index[timedObjectKey]{&t.expiringIdempotency, &t.expiringCallerKeys, &t.expiringTokens, &t.expiringRevocations, &t.expiringKeyDeletions} {
 		if k, found := index.Min(); found && (!ok || k.at < at) {
 			at, ok = k.at, true
 		}

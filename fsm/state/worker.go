@@ -471,6 +471,9 @@ func (s *State) indexWorker(w *Worker) {
 	for _, k := range w.classVersionKeys() {
 		tablesOf(s.View).classVersions.Set(k)
 	}
+	for _, k := range w.classKeepKeys() {
+		tablesOf(s.View).classKeeps.Set(k)
+	}
 	if w.Disk != "" {
 		tablesOf(s.View).workersByDisk.Set(w.diskKey())
 	}
@@ -488,6 +491,9 @@ func (s *State) unindexWorker(w *Worker) {
 	}
 	for _, k := range w.classVersionKeys() {
 		tablesOf(s.View).classVersions.Delete(k)
+	}
+	for _, k := range w.classKeepKeys() {
+		tablesOf(s.View).classKeeps.Delete(k)
 	}
 	if w.Disk != "" {
 		tablesOf(s.View).workersByDisk.Delete(w.diskKey())

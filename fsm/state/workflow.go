@@ -3,6 +3,7 @@ package state
 import (
 	"cmp"
 	"strings"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/definition"
@@ -43,6 +44,8 @@ type Workflow struct {
 	Cleanup string
 	// Key contains the settings of an operator for sticky keys. [Workflow.KeyRule] combines them with the code.
 	Key KeyRule
+	// Keep is set in the free workflow of a stored class. It is the result of [View.ClassKeep] while the class has no worker.
+	Keep time.Duration
 }
 
 // Fields implements codec.Object.
@@ -63,6 +66,7 @@ func (w *Workflow) Fields(c *codec.Codec) {
 	codec.Flag(c, 14, &w.Retired)
 	codec.Str(c, 15, &w.Cleanup)
 	codec.Sub(c, 16, &w.Key)
+	codec.Num(c, 17, &w.Keep)
 }
 
 // workflowNameKey returns the key under which a workflow is found by its name, ignoring case.

@@ -334,6 +334,11 @@ func stateFeatures() []stateFeature {
 			script("trigger more c.a sticky=c/1"),
 		},
 		{
+			"a raised keep and deleted keys",
+			script(keptKey() + keepingWorker("new", "2h") + "delete-key c/2"),
+			script("trigger more c.a sticky=c/2 ticket=0\ndelete-key c/3"),
+		},
+		{
 			"resources",
 			script(resourceClasses + gpuWorker("one", 5, 24) + loaded("c/a=12", "c/b=12") + asks("c/big=24", "c/huge=30")),
 			script("trigger more c.a sticky=c/big"),

@@ -33,7 +33,7 @@ func newPlayerWithAllIndexes(t *testing.T) *scenarioPlayer {
 	p.playLines("workflow chat NONE a", "worker keeper 1 chat class.c=1 keys.c=free=forget", "trigger said chat sticky=c/1", "trigger next chat sticky=c/1")
 	p.playLines("trigger unfit soft parent=said.a") // its parent has a slot to lend, but on a worker without the action
 	p.playLines("workflow c.a NONE a:key=input.key;turns;stored", "import c/2 n=1 timer:due=a/0s timer:later=a/1h", "sleep 1ms")
-	p.playLines("workflow c.b NONE b:key=input.key;turns;stored", "worker publisher 1 c.b class.c=1 disk-id=a")
+	p.playLines("workflow c.b NONE b:key=input.key;turns;stored", "worker publisher 1 c.b class.c=1,keep/1h disk-id=a", "delete-key c/gone")
 	p.playLines("trigger told c.b sticky=c/3", "step told.b plan 1", "commit told.b n=1 event=1")
 	p.playText(`workflow d.a NONE a:key=input.key;space=d;turns
 		worker gpu 2 d.a class.d=0,has/gpu/2` + asks("d/loading=2", "d/waiting=1") + "reserve waiting.a gpu")

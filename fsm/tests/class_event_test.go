@@ -107,7 +107,7 @@ func TestChangesThatEndTheEventsOfAKey(t *testing.T) {
 			? result => 2 false
 			? events c/2 => none
 			delete-key c/2
-			? result => ...true`},
+			? result => ... false`},
 		{"an import counts as a lost event", `
 			import c/1 replace n=5
 			? events c/1 => none

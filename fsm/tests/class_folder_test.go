@@ -126,7 +126,7 @@ func TestFirstLoadOfAFolder(t *testing.T) {
 			folder first.a CREATE x
 			? folder c/1 => none
 			? first.a => ASSIGNED attempt=1...
-			? instance first.a => 2 new=true`},
+			? instance first.a => 3 new=true`},
 		{"names the holder of the lock", "folder first.a WAIT process 7\n? delay first.a => FOLDER_LOCKED...\nfolder first.a CREATE x\n? delay first.a => none"},
 	})
 }
@@ -157,7 +157,7 @@ func TestEndOfAFolder(t *testing.T) {
 		{"by destroy with a new state", call + "commit r.a destroy n=1" + isDeleted},
 		{"by the expiry", call + "commit r.a keep=1h\nsleep 1h" + isDeleted},
 		{"by the expiry of a parked key", call + "commit r.a keep=1h\nrelease-key c/1\nfree c/1\npark c/1\nsleep 1h\nload c/1" + isDeleted},
-		{"starts the running call again", call + "delete-key c/1\ncommit r.a n=1\n? place c/1 => none\n? r.a => ASSIGNED attempt=1...\n? instance r.a => 3 new=true"},
+		{"starts the running call again", call + "delete-key c/1\ncommit r.a n=1\n? place c/1 => none\n? r.a => ASSIGNED attempt=1...\n? instance r.a => 4 new=true"},
 		{"not by a commit", call + "commit r.a n=1" + isKept},
 		{"not by parking", "park c/1\n? place c/1 => parked" + isKept},
 		{"not by an import", "import c/1 replace n=1\n? state c/1 => n=1" + isKept},

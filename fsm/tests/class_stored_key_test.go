@@ -81,7 +81,7 @@ func TestOperatorsChangeStoredKeys(t *testing.T) {
 			? state c/1 => none
 			? frees => c/1:...:released:QUEUED
 			delete-key c/1
-			? result => ...true
+			? result => ... false
 			? audit => ops key delete c/1 ->`},
 	})
 }

@@ -42,7 +42,7 @@ func TestInvalidOnLostPolicyIsRefused(t *testing.T) {
 		{"negative", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost = -1 }, `INVALID on_lost "-1": ON_LOST_UNKNOWN`},
 		{"after the last rule", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost = 5 }, `INVALID on_lost "5": ON_LOST_UNKNOWN`},
 		{"overflows a byte", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost = 257 }, `INVALID on_lost "257": ON_LOST_UNKNOWN`},
-		{"setting for cancelled runs after the last one", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost, c.GetSetWorkflow().Cancelled = 0, 3 }, `INVALID on_lost "0": ON_LOST_UNKNOWN`},
+		{"setting for cancelled runs after the last one", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost, c.GetSetWorkflow().Cancelled = 0, 4 }, `INVALID on_lost "0": ON_LOST_UNKNOWN`},
 		{"negative setting for cancelled runs", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost, c.GetSetWorkflow().Cancelled = 0, -1 }, `INVALID on_lost "0": ON_LOST_UNKNOWN`},
 	})
 }

@@ -359,7 +359,7 @@ func (p *scenarioPlayer) playWorker(args []string, attach bool) {
 			reg.Classes = append(reg.Classes, &limpetv1.WorkerClass{
 				Space: space, Version: int32(atoi(p.t, words[0])), NeverEvicts: slices.Contains(words, "no-evict"), KeepsUntilIdle: slices.Contains(words, "keeps"),
 				Unrecorded: slices.Contains(words, "unrecorded"), Folder: p.parseFolderOptions(words), Ports: p.parsePortOptions(words),
-				Resource: p.parseResourceOptions(words),
+				Resource: p.parseResourceOptions(words), Stored: p.parseStoredOptions(words),
 			})
 			for class, i := reg.GetClasses()[len(reg.GetClasses())-1], 1; i < len(words); i++ {
 				if name, isShared := strings.CutPrefix(words[i], "shared/"); isShared {
@@ -410,6 +410,8 @@ func (p *scenarioPlayer) playTrigger(args []string) {
 			if p.m.Peek().MustVersion(state.VersionID(spec.GetVerdict().GetVersionId())).IsMethod() { // a replay reads the key again
 				spec.Input = fmt.Appendf(nil, `{"key":%q}`, spec.GetVerdict().GetStickyKey().GetKey())
 			}
+		case "ticket": // its fence
+			spec.User, spec.TicketFence = "ada", int64(atoi(p.t, v))
 		case "on-lost":
 			o, _ := definition.ParseOnLost(v)
 			spec.OnLost = limpetv1.OnLost(o)
@@ -478,6 +480,8 @@ func (p *scenarioPlayer) answerQuery(args []string) string {
 		return p.namesForIDs(p.answerStoredQuery(args))
 	case "folder", "disk", "delay":
 		return p.answerFolderQuery(args)
+	case "deletion":
+		return p.describeDeletion(testKeyID(args[1]))
 	case "holds", "need":
 		return p.namesForIDs(p.answerResourceQuery(args))
 	case "route":

@@ -18,6 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/node/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/internal/text/naming"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/class"
@@ -172,6 +173,16 @@ func TestAWorkerLearnsWhichFoldersOfItsDiskAreNeeded(t *testing.T) {
 			if hasEntry := c.cluster.View().Seq() > before; hasEntry != step.wantEntry {
 				t.Errorf("%s has written to the log: %t", step.what, hasEntry)
 			}
+		}
+
+		poll := &limpetv1.CheckFoldersRequest{WorkerId: string(other.id), DeletedAfter: new(int64(0))}
+		news, err := other.member.CheckFolders(t.Context(), poll)
+		if keys := news.GetDeletedKeys(); err != nil || len(keys) != 1 || keys[0].GetHash() != naming.HashKey("chat", "deleted") {
+			t.Fatalf("another disk has learned of the deletions %v: %v", news, err)
+		}
+		poll.DeletedAfter = new(news.GetDeletedKeys()[0].GetFence())
+		if news, err = other.member.CheckFolders(t.Context(), poll); err != nil || len(news.GetDeletedKeys()) > 0 {
+			t.Errorf("the next poll has got %v: %v", news, err)
 		}
 
 		damaged := &class.Service{Cluster: &call.Cluster{Backend: damagedNode{c.cluster.Nodes[0]}}}

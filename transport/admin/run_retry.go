@@ -94,7 +94,7 @@ func (s *Service) RetryRuns(ctx context.Context, r *limpetv1.RetryRunsRequest) (
 	if r.GetCursor() == "" {
 		cursor = retryCursor{operation: options.GetOperation(), endedBy: s.view().Now(), nowMillis: s.cfg.Now().UnixMilli()}
 	}
-	options.EndedBy, replay.IsPreview = int64(cursor.endedBy), r.GetPreview()
+	options.EndedBy, replay.IsPreview, replay.IsForced = int64(cursor.endedBy), r.GetPreview(), r.GetForce()
 	replay.Result.Start = (&retryCursor{operation: cursor.operation, endedBy: cursor.endedBy, nowMillis: cursor.nowMillis}).String()
 
 	rate, limit := int(cmp.Or(r.GetRate(), call.DefaultRetryRate)), maxRunsPerRetry

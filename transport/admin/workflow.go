@@ -23,6 +23,7 @@ import (
 const (
 	cancelledAsEmptyText = "empty"
 	cancelledAsError     = "error"
+	cancelledByDefault   = "default"
 )
 
 // maxListedVersions limits how many versions are listed for one workflow.
@@ -74,8 +75,10 @@ func (s *Service) SetWorkflowPolicy(ctx context.Context, r *limpetv1.SetWorkflow
 		set.Cancelled = limpetv1.Cancelled_CANCELLED_EMPTY
 	case r.GetCancelled() == cancelledAsError:
 		set.Cancelled = limpetv1.Cancelled_CANCELLED_ERROR
+	case r.GetCancelled() == cancelledByDefault:
+		set.Cancelled = limpetv1.Cancelled_CANCELLED_DEFAULT
 	default:
-		err = input.Invalid("cancelled", r.GetCancelled(), "must be empty or error", "")
+		err = input.Invalid("cancelled", r.GetCancelled(), "must be default, empty or error", "")
 	}
 	if err != nil {
 		return nil, err
@@ -164,8 +167,10 @@ func (s *Service) DeleteWorkflow(ctx context.Context, r *limpetv1.DeleteWorkflow
 func workflowInfo(v state.View, w *state.Workflow) *limpetv1.WorkflowInfo {
 	out := &limpetv1.WorkflowInfo{Id: string(w.ID), Name: w.Name, Versions: w.Versions, OnLost: w.Policy().String(), Cleanup: w.Cleanup}
 	out.OnLostIsSet = w.OnLost != definition.OnLostUnset
-	if out.Cancelled = cancelledAsEmptyText; w.Cancelled == limpetv1.Cancelled_CANCELLED_ERROR {
+	if out.Cancelled = cancelledByDefault; w.Cancelled == limpetv1.Cancelled_CANCELLED_ERROR {
 		out.Cancelled = cancelledAsError
+	} else if w.Cancelled == limpetv1.Cancelled_CANCELLED_EMPTY {
+		out.Cancelled = cancelledAsEmptyText
 	}
 	if p := w.Pause; p != nil {
 		out.Pause = &limpetv1.WorkflowPause{

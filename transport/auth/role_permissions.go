@@ -172,6 +172,7 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Member/LoadItems":        {work, Sized},
 	"/limpet.v1.Member/GetFolder":        {work, Cheap},
 	"/limpet.v1.Member/ClaimResource":    {work, Cheap},
+	"/limpet.v1.Member/RequireLevel":     {work, Cheap},
 	"/limpet.v1.Member/PutFolder":        {work, Cheap},
 	"/limpet.v1.Member/CheckFolders":     {work, Sized}, // it waits for a permit only if it has folders to look up
 	"/limpet.v1.Member/ReadList":         {run, Sized},

@@ -34,6 +34,9 @@ type Ticket struct {
 	Ports []string `json:"ports,omitempty"`
 	// Page is the port whose own host the ticket opens. Such a ticket is part of a URL, and allows nothing else.
 	Page string `json:"page,omitempty"`
+	// Fence is the cluster's highest fence when the ticket was created. A later deletion of the key has a higher one, and ends the
+	// ticket. It is a text, because the client for browsers would round a number.
+	Fence int64 `json:"fence,omitempty,string"`
 }
 
 // HasMethod reports whether the ticket lists a method, whose name must be in lower case.
@@ -49,8 +52,10 @@ type ticketClaims struct {
 }
 
 // NewTicket signs a ticket for a caller who has shown a valid token. All nodes accept the ticket. It ends at the first whole
-// second after ttl, but earlier if the token expires or is revoked, or if the key that signed the token is retired.
+// second after ttl, but earlier if the token expires or is revoked, if the key that signed the token is retired, or if the ticket's
+// own key is deleted. v must contain all earlier deletions.
 func NewTicket(v state.View, keys *secret.Keys, parent *Claims, t *Ticket, now time.Time, ttl time.Duration) (text string, ends time.Time, err error) {
+	t.Fence = v.LastFence()
 	ends = now.Add(ttl + time.Second - 1).Truncate(time.Second)
 	if parent.Expires.Before(ends) {
 		ends = parent.Expires

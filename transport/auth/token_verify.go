@@ -126,7 +126,8 @@ func (v *Verifier) cache(name cacheKey, c *Claims) {
 	v.cacheOrder = append(v.cacheOrder, name)
 }
 
-// checkValid returns an error if the token has expired or was revoked, its key was retired, or its tenant was deleted.
+// checkValid returns an error if the token has expired or was revoked, its key was retired, or its tenant was deleted. A ticket
+// also ends with the deletion of the key that it opens.
 func checkValid(view state.View, now time.Time, c *Claims) error {
 	if !now.Before(c.Expires) {
 		return unauthenticatedError(TokenExpired, "token %s expired at %s, %s ago; create a new token with `limpet token create`, or load the env file of `limpet dev` again, which gets a new token at each start",
@@ -145,6 +146,9 @@ func checkValid(view state.View, now time.Time, c *Claims) error {
 	}
 	if _, ok := view.LiveTenant(c.Tenant); !ok {
 		return unauthenticatedError(TenantUnknown, "token %s is for tenant %q, which does not exist in this cluster", c.TokenID, c.Tenant)
+	}
+	if t := c.Ticket; t != nil && view.HasTicketEnded(state.NewKeyID(c.Tenant, t.Class, t.Key), t.Fence) {
+		return InvalidTicketError(TokenRevoked)
 	}
 	return nil
 }

@@ -69,18 +69,16 @@ func CauseOfEnd(view state.View, run *state.Run) (found *state.TaskRun) {
 	return found
 }
 
-// CancelledOnPurpose returns the task runs of a run that were cancelled on purpose: by a caller, by the task itself or
-// by its condition. It includes the task runs that were cancelled because such a task run was cancelled before them.
+// CancelledWithoutError returns the cancelled task runs of a run for which clients get an empty error text. SDKs treat them as tasks
+// without an output, so that the call returns the outputs of the other tasks.
 //
-// Clients get an empty error text for these task runs. SDKs treat them as tasks without an output, so that the call
-// returns the outputs of the other tasks. Task runs that the cluster cancelled for another reason always have an error
-// text. If the workflow is set to report every cancelled task run as an error, the result is nil.
-func CancelledOnPurpose(view state.View, run *state.Run) map[state.TaskRunID]bool {
+// By default, these are the task runs that their own condition has cancelled, and those that were cancelled because of them. The
+// workflow's setting can exclude them, or add those that a caller or their worker has cancelled.
+func CancelledWithoutError(view state.View, run *state.Run) map[state.TaskRunID]bool {
 	version, ok := view.Version(run.Version)
-	w, known := view.WorkflowByID(run.Workflow)
+	setting := CancelledSetting(view, run)
 	mayHaveCancelledTasks := run.Status == state.Cancelled || run.Status == state.Failed
-	reportsAllAsErrors := known && w.Cancelled == limpetv1.Cancelled_CANCELLED_ERROR
-	if !ok || !mayHaveCancelledTasks || reportsAllAsErrors {
+	if !ok || !mayHaveCancelledTasks || setting == limpetv1.Cancelled_CANCELLED_ERROR {
 		return nil
 	}
 	out := map[state.TaskRunID]bool{}
@@ -94,11 +92,20 @@ func CancelledOnPurpose(view state.View, run *state.Run) map[state.TaskRunID]boo
 			return wished
 		}
 		followsParents := t.Cause == cause.ParentEnded && !slices.ContainsFunc(version.Tasks[i].Parents, func(p int) bool { return !look(p) })
-		out[t.ID] = t.Cause.CancelledOnPurpose() || followsParents
+		isAllowed := setting == limpetv1.Cancelled_CANCELLED_EMPTY && t.Cause.CancelledOnPurpose()
+		out[t.ID] = t.Cause == cause.CancelCondition || isAllowed || followsParents
 		return out[t.ID]
 	}
 	for i := range run.Tasks {
 		look(i)
 	}
 	return out
+}
+
+// CancelledSetting returns the setting cancelled of a run's workflow.
+func CancelledSetting(view state.View, run *state.Run) limpetv1.Cancelled {
+	if w, ok := view.WorkflowByID(run.Workflow); ok {
+		return w.Cancelled
+	}
+	return limpetv1.Cancelled_CANCELLED_UNSET
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // The task c depends on a and b, and d depends on c.
-func TestTasksThatWereCancelledOnPurpose(t *testing.T) {
+func TestTasksThatAreCancelledWithoutAnError(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		c := transporttest.New(t, transporttest.Config{})
 		client := c.Nodes[0].Client(t)
@@ -37,7 +37,7 @@ func TestTasksThatWereCancelledOnPurpose(t *testing.T) {
 				task.ID = run.Tasks[i]
 				past.Tasks = append(past.Tasks, &task)
 			}
-			found := call.CancelledOnPurpose(c.View().Past(past), &run)
+			found := call.CancelledWithoutError(c.View().Past(past), &run)
 			var out []byte
 			for i, id := range run.Tasks {
 				if found[id] {
@@ -46,6 +46,13 @@ func TestTasksThatWereCancelledOnPurpose(t *testing.T) {
 			}
 			return string(out)
 		}
+		byCondition := cancelledBy(cause.CancelCondition)
+		if alone, mixed := onPurpose(state.Cancelled, byCondition, completed), onPurpose(state.Cancelled, byCondition, requested); alone != "acd" || mixed != "a" {
+			t.Errorf("by default: got the tasks %q and %q", alone, mixed)
+		}
+		c.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: &limpetv1.SetWorkflow{
+			TenantId: string(c.Tenant), Workflow: "w", Cancelled: limpetv1.Cancelled_CANCELLED_EMPTY,
+		}}})
 		for i, row := range []struct {
 			status state.Status
 			a, b   state.TaskRun
@@ -65,7 +72,7 @@ func TestTasksThatWereCancelledOnPurpose(t *testing.T) {
 		c.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: &limpetv1.SetWorkflow{
 			TenantId: string(c.Tenant), Workflow: "w", Cancelled: limpetv1.Cancelled_CANCELLED_ERROR,
 		}}})
-		if got := onPurpose(state.Cancelled, requested, completed); got != "" {
+		if got := onPurpose(state.Cancelled, byCondition, requested); got != "" {
 			t.Errorf("the workflow reports cancelled tasks as errors: got the tasks %q, want none", got)
 		}
 	})

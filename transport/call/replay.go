@@ -58,6 +58,8 @@ type Replay struct {
 	Options *limpetv1.ReplayTasks
 	// IsPreview makes Apply change nothing, and only fill Result.
 	IsPreview bool
+	// IsForced also starts the calls that are outdated; see replay_outdated.go.
+	IsForced bool
 	// Result describes the runs, and TaskRuns contains the IDs of the task runs that have started again.
 	Result   *limpetv1.RetryRunsResponse
 	TaskRuns []string
@@ -70,6 +72,10 @@ type Replay struct {
 	// childByKey contains the present children of the task runs in hasReadParent.
 	hasReadParent map[state.TaskRunID]bool
 	childByKey    map[string]state.RunID
+	// began is the cluster time from which retries count as part of this one.
+	began state.Instant
+	// outdated contains the reasons against the calls in the current Apply.
+	outdated map[state.RunID]cause.Reason
 }
 
 // NewReplay returns a Replay with the given options, which it completes. A retry is limited to the runs that have ended
@@ -91,7 +97,7 @@ func (d *Cluster) NewReplay(ctx context.Context, options *limpetv1.ReplayTasks) 
 		options.Operation, err = NewID()
 	}
 	return &Replay{
-		Options: options, Result: &limpetv1.RetryRunsResponse{}, cluster: d,
+		Options: options, Result: &limpetv1.RetryRunsResponse{}, cluster: d, began: d.Backend.View().Now(),
 		counted: map[state.RunID]bool{}, hasReadParent: map[state.TaskRunID]bool{}, childByKey: map[string]state.RunID{},
 	}, err
 }
@@ -117,6 +123,11 @@ type replayBatch struct {
 // Apply starts the runs and task runs with the given ids again. It returns how many of the ids it has handled, which are
 // all unless there is an error.
 func (r *Replay) Apply(ctx context.Context, ids []string) (done int, err error) {
+	if !r.IsForced {
+		if r.outdated, err = r.findOutdatedCalls(ctx, ids); err != nil {
+			return 0, err
+		}
+	}
 	for done < len(ids) {
 		var b *replayBatch
 		res, err := r.cluster.proposeWithPast(ctx, state.TenantID(r.Options.GetTenantId()), r.verb(), func(past *pastCollector) (_ fsm.Command, _ []string, err error) {
@@ -187,6 +198,9 @@ func (r *Replay) addToBatch(ctx context.Context, past *pastCollector, b *replayB
 		if err := r.refuseReplacedChild(ctx, past, a.Run); err != nil {
 			return err
 		}
+	}
+	if why, isOutdated := r.outdated[a.Run.ID]; isOutdated && !b.isChild[a.Run.ID] {
+		return refusal.New(fsm.CodeConflict, "external_ids", string(a.Run.ID), why)
 	}
 	children, err := past.addRun(ctx, a, plan, r.Options)
 	if err != nil {

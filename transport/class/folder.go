@@ -99,14 +99,14 @@ func (s *Service) CheckFolders(ctx context.Context, r *limpetv1.CheckFoldersRequ
 		return nil, err
 	}
 	if len(r.GetFolders()) == 0 {
-		return listDeletedFolders(s.Cluster.Backend.View(), w), nil
+		return listDeletedFolders(s.Cluster.Backend.View(), w, r), nil
 	}
 	values, err := s.Cluster.ReadValues(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer values.Close()
-	out := listDeletedFolders(values.View, w)
+	out := listDeletedFolders(values.View, w, r)
 	if r.GetHome() != out.GetHome() {
 		return out, nil
 	}
@@ -125,8 +125,16 @@ func (s *Service) CheckFolders(ctx context.Context, r *limpetv1.CheckFoldersRequ
 	return out, nil
 }
 
-func listDeletedFolders(view state.View, w *state.Worker) *limpetv1.CheckFoldersResponse {
+func listDeletedFolders(view state.View, w *state.Worker, r *limpetv1.CheckFoldersRequest) *limpetv1.CheckFoldersResponse {
 	out := &limpetv1.CheckFoldersResponse{Home: view.FolderHome(w.Tenant)}
+	if r.DeletedAfter != nil {
+		out.Era = view.Era()
+		for d := range view.KeyDeletions(w.Tenant, r.GetDeletedAfter()) {
+			if out.DeletedKeys = append(out.DeletedKeys, &limpetv1.DeletedKey{Hash: d.Hash, Fence: d.Fence}); len(out.GetDeletedKeys()) == maxFoldersPerCheck {
+				break
+			}
+		}
+	}
 	for id := range view.DeletedFolders(w.Tenant, w.Disk) {
 		if out.Deleted = append(out.Deleted, id); len(out.GetDeleted()) == maxFoldersPerCheck {
 			break
@@ -222,6 +230,7 @@ func checkFolderChange(c *limpetv1.FolderChange) error {
 func checkFolderLists(r *limpetv1.CheckFoldersRequest) error {
 	err := cmp.Or(
 		input.OptionalName("home", r.GetHome()),
+		input.NotNegative("deleted_after", r.GetDeletedAfter()),
 		input.Range("folders.length", len(r.GetFolders()), 0, maxFoldersPerCheck),
 		input.Range("removed.length", len(r.GetRemoved()), 0, maxFoldersPerCheck),
 	)

@@ -94,7 +94,7 @@ func AddWorkerClasses(ctx context.Context, d *call.Cluster, cmd *limpetv1.Regist
 		if err := cmp.Or(input.NotNegative(field+": version", c.GetVersion()), input.Names(field+": methods", methods)); err != nil {
 			return err
 		}
-		if err := cmp.Or(checkPortOptions(d, field+": ", c), checkResourceOptions(d, field+": ", c, classes[:i])); err != nil {
+		if err := cmp.Or(checkStoredOptions(d, field+": ", c), checkPortOptions(d, field+": ", c), checkResourceOptions(d, field+": ", c, classes[:i])); err != nil {
 			return err
 		}
 		if c.GetFolder() == nil {
@@ -110,6 +110,18 @@ func AddWorkerClasses(ctx context.Context, d *call.Cluster, cmd *limpetv1.Regist
 	}
 	cmd.Classes = classes
 	return nil
+}
+
+// checkStoredOptions returns an error if a stored class declares invalid options, or any before all nodes support them.
+func checkStoredOptions(d *call.Cluster, prefix string, c *limpetv1.WorkerClass) error {
+	stored := c.GetStored()
+	switch {
+	case stored == nil:
+		return nil
+	case len(stored.ProtoReflect().GetUnknown()) > 0:
+		return input.Invalid(prefix+"space", c.GetSpace(), "has an option of its state that this version doesn't know", "upgrade the nodes")
+	}
+	return cmp.Or(input.Range(prefix+"stored.keep_ms", stored.GetKeepMs(), 0, maxStoredMillis), d.Require(feature.CurrentKeep))
 }
 
 // checkPortOptions returns an error if a class declares ports with invalid options, or before all nodes support them.
@@ -145,10 +157,8 @@ func WidenSharedSlots(v state.View, slots []*limpetv1.SlotRequest) {
 // ownWorker returns the calling worker, for a call that needs a feature.
 func (s *Service) ownWorker(ctx context.Context, workerID string, needed feature.Feature) (*state.Worker, error) {
 	id, err := input.ID("worker_id", workerID)
-	if err == nil && s.Cluster.Require(needed) != nil { // a node that has just started may not know the cluster's level yet
-		if err = s.Cluster.WaitUpToDate(ctx); err == nil {
-			err = s.Cluster.Require(needed)
-		}
+	if err == nil {
+		err = s.requireCurrent(ctx, needed)
 	}
 	if err != nil {
 		return nil, err

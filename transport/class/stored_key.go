@@ -135,8 +135,8 @@ func DescribeStoredKey(view state.View, k *state.StoredKey, withValues bool) *li
 		Space: k.ID.Space(), Key: k.ID.Key(), Version: k.Version, Bytes: int64(k.Size()), UpdatedUnixMs: time.Unix(0, k.UpdatedWall).UnixMilli(),
 		Lists: describeLists(k, view.GenerationForReaders),
 	}
-	if k.ExpiresAt != 0 {
-		out.ExpiresUnixMs = unixMillis(k.ExpiresAt)
+	if at := view.ExpiryOf(k); at != 0 {
+		out.ExpiresUnixMs = unixMillis(at)
 	}
 	if withValues {
 		out.Fields = StateFields(k)

@@ -21,7 +21,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/call"
 )
 
-// The longest lives of tickets. No other rule depends on them, because each use of a ticket checks its token and its signing keys.
+// The longest lives of tickets. The record of a deleted key must last longer; see fsm/class_deletion.go.
 const (
 	MaxTicketTTL = time.Hour
 	// MaxURLTTL is longer, because a page of a port can't renew the ticket of its URL.
@@ -85,6 +85,9 @@ func CreateTicket(ctx context.Context, d *call.Cluster, cfg TicketConfig, r *lim
 			Code: fsm.CodeConflict, Field: "setting", Got: "browser", Want: "is not set, so this node has no port for browsers and creates no tickets",
 			Hint: "start all nodes with the settings browser and browser-origins",
 		}
+	}
+	if err := d.WaitUpToDate(ctx); err != nil { // otherwise, a deletion before this call could end the ticket
+		return nil, err
 	}
 	view := d.Backend.View()
 	t := &auth.Ticket{
@@ -170,6 +173,9 @@ func CreateURL(ctx context.Context, d *call.Cluster, cfg TicketConfig, r *limpet
 			Code: fsm.CodeConflict, Field: "setting", Got: "port-domain", Want: "is not set, so ports have no host names and this node creates no URLs",
 			Hint: "start all nodes with the settings browser, browser-url and port-domain",
 		}
+	}
+	if err := d.WaitUpToDate(ctx); err != nil { // otherwise, a deletion before this call could end the ticket
+		return nil, err
 	}
 	view := d.Backend.View()
 	t := &auth.Ticket{Class: StoredClassName(view, tenant, r.GetSpace()), Key: r.GetKey(), User: r.GetUser(), Page: r.GetPort()}

@@ -73,6 +73,9 @@ func (g *Gateway) connect(x *exchange, key *keyUse) error {
 		if ctx.Err() != nil && g.now()-began < slowDialTime {
 			break // only the end of the wait has stopped this try, so the earlier obstacle is the reason
 		}
+		if err := x.checkCaller(); err != nil { // the try may have met the key's deletion, and a load would create it again
+			return err
+		}
 		worker, why = at, met
 		switch {
 		case why == lacksTunnel || why == isSlow:

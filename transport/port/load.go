@@ -94,7 +94,7 @@ func (g *Gateway) load(ctx context.Context, key *keyUse) error {
 		return err
 	}
 	task := call.CauseOfEnd(last.View, last.Run)
-	if task == nil || task.Cause == cause.ScheduleTimeout {
+	if task == nil || task.Cause == cause.ScheduleTimeout || (task.Why != nil && task.Why.Code == cause.KeyWasDeleted) {
 		return errLoadNotStarted
 	}
 	return loadError(id, input.Clean(taskerror.Message(call.ErrorText(task))))

@@ -230,6 +230,31 @@ func TestConnectionToAPortEndsWithItsTicket(t *testing.T) {
 	})
 }
 
+func TestDeletionOfAKeyEndsItsOlderTicketsAndURLs(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newPortsCluster(t)
+		old, other := b.ticket(""), b.ticket(`"key":"b"`)
+		origin, oldURL := b.createURL("")
+		b.startCall(old, ownCall)
+		b.commit(b.nextTask(), &limpetv1.Commit{Destroy: true})
+		wantHTTPStatus(t, "after destroy", b.visit(http.MethodGet, origin+"/", cookieOf(oldURL)), forwarded)
+		checkConnection, watcher := b.to.CheckCaller, b.follow(old, watchPath)
+
+		b.deleteKey()
+		wantHTTPStatus(t, "an older ticket", b.ask(old, http.MethodPost, ownCall, ""), http.StatusUnauthorized)
+		wantHTTPStatus(t, "an older URL", b.visit(http.MethodGet, origin+"/", cookieOf(oldURL)), http.StatusUnauthorized)
+		if checkConnection() == nil {
+			t.Error("a connection outlives the deletion")
+		}
+		_, newURL := b.createURL("")
+		wantHTTPStatus(t, "a later URL", b.visit(http.MethodGet, origin+"/", cookieOf(newURL)), forwarded)
+		b.publish(`"of the next owner"`)
+		watcher.want("start", "closed")
+		b.startCall(b.ticket(""), ownCall)
+		b.startCall(other, "/api/v1/call/Chat/b/Say?wait=0s")
+	})
+}
+
 func TestCreateURLChecksItsRequestAndEndsWithItsToken(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newPortsCluster(t)

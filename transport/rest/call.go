@@ -177,7 +177,7 @@ func (s *server) startCall(r *http.Request, tenant state.TenantID, c callRequest
 		return "", q.err
 	}
 	if ticket := ticketIn(r.Context()); ticket != nil {
-		spec.User, ttl = ticket.User, ticketIdempotencyTTL
+		spec.User, spec.TicketFence, ttl = ticket.User, ticket.Fence, ticketIdempotencyTTL
 	}
 	var key *class.IdempotencyKey
 	switch keys := r.Header.Values(idempotencyHeader); {

@@ -134,6 +134,7 @@ type retryRequest struct {
 	Latest      bool              `json:"latest"`
 	IfStateGone string            `json:"ifStateGone"`
 	Preview     bool              `json:"preview"`
+	Force       bool              `json:"force"`
 }
 
 // retryAnswer describes the runs that have started again, and those that were left out.
@@ -188,7 +189,7 @@ func (s *server) retryRuns(r *http.Request, tenant state.TenantID) (any, error) 
 	if err != nil {
 		return nil, err
 	}
-	retry.IsPreview = in.Preview
+	retry.IsPreview, retry.IsForced = in.Preview, in.Force
 	if err := retry.ReplaySelection(r.Context(), ids, f); err != nil {
 		return nil, err
 	}

@@ -92,7 +92,7 @@ func TestWorkerCancelsItsAttempt(t *testing.T) {
 		}
 		f.stream.Report(t, second, cancelled, "")
 		f.stream.Report(t, second, cancelled, "")
-		if got := resultsByTask(subscribe(t, f.client, run).next())["w"]; got != "!" {
+		if got := resultsByTask(subscribe(t, f.client, run).next())["w"]; !strings.HasPrefix(got, "!cancelled") {
 			t.Errorf("the caller got %q", got)
 		}
 	})

@@ -305,8 +305,8 @@ func TestCancelReachesWorkerAndCaller(t *testing.T) {
 					t.Errorf("got order %v, want one to cancel the task", order)
 				}
 				text := resultsByTask(subscribe(t, f.client, run).next())["w"]
-				if text != "!" {
-					t.Errorf("the caller got %q, want an empty error", text)
+				if !strings.HasPrefix(text, "!cancelled") {
+					t.Errorf("the caller got %q, want an error", text)
 				}
 				f.stream.Completed(t, b, "{}")
 				subscribe(t, f.client, other).wantNext(map[string]string{"w": "{}"})

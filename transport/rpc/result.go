@@ -58,7 +58,7 @@ func runFinishedEvent(view state.View, run *state.Run, limit int) *compat.Workfl
 		EventTimestamp: timestamppb.New(time.Unix(0, run.FinishedWall)),
 	}
 	version, ok := view.Version(run.Version)
-	long, wished := oversizedOutputs(view, run, limit), call.CancelledOnPurpose(view, run)
+	long, wished := oversizedOutputs(view, run, limit), call.CancelledWithoutError(view, run)
 	for i, id := range run.Tasks {
 		t, found := view.TaskRun(id)
 		if !ok || !found || (i == version.OnFailure && t.Status == state.Skipped) {
@@ -148,7 +148,7 @@ func runDetails(view state.View, run *state.Run) *compatv1.GetRunDetailsResponse
 	if !ok {
 		return out
 	}
-	wished := call.CancelledOnPurpose(view, run)
+	wished := call.CancelledWithoutError(view, run)
 	for i, id := range run.Tasks {
 		t, found := view.TaskRun(id)
 		if !found || t.Status == state.Blocked {
@@ -235,7 +235,7 @@ func (a *adminService) GetRunDetails(ctx context.Context, r *compatv1.GetRunDeta
 
 // The Python SDKs poll the status of a run for result(), but read the errors of its tasks for aio_result(). SDK 2 reports
 // a cancellation there only if all errors are empty. SDK 1 and TypeScript take empty errors for a success, so they need a
-// text if the cluster has cancelled the run, for example because of a concurrency limit.
+// text if a caller has cancelled the run, or the cluster, for example because of a concurrency limit.
 
 // pythonGuessAge is how long a stream keeps its guess about the Python SDK, because a guess reads all workers of the tenant.
 const pythonGuessAge = 10 * time.Second
@@ -253,14 +253,17 @@ func (s *resultSubscription) markCancelledForPython2(view state.View, run *state
 	if run.Status != state.Cancelled || !hasUserAgent(s.stream.Context(), "grpc-python") {
 		return
 	}
-	if w, ok := view.WorkflowByID(run.Workflow); ok && w.Cancelled == limpetv1.Cancelled_CANCELLED_ERROR {
+	if call.CancelledSetting(view, run) == limpetv1.Cancelled_CANCELLED_ERROR {
 		return
 	}
-	if time.Since(s.python.at) >= pythonGuessAge {
+	// Programs catch CancelledRunError after their own cancellation, whichever SDK their workers use.
+	first := call.CauseOfEnd(view, run)
+	isOnPurpose := first != nil && first.Cause.CancelledOnPurpose()
+	if !isOnPurpose && time.Since(s.python.at) >= pythonGuessAge {
 		s.python = pythonGuess{call.UsesPythonSDK2(view, s.tenant), time.Now()}
 	}
 	for _, r := range e.GetResults() {
-		if s.python.isSDK2 && r.GetError() != "" {
+		if (isOnPurpose || s.python.isSDK2) && r.GetError() != "" {
 			r.Output, r.Error = r.Error, new("")
 		}
 	}

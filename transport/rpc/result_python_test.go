@@ -37,9 +37,7 @@ func TestResultOfRunThatALimitCancels(t *testing.T) {
 					f.client.Register(t, r)
 				}
 				if c.wantsError {
-					f.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: &limpetv1.SetWorkflow{
-						TenantId: string(f.cluster.Tenant), Workflow: "w", Cancelled: limpetv1.Cancelled_CANCELLED_ERROR,
-					}}})
+					f.setCancelled(limpetv1.Cancelled_CANCELLED_ERROR)
 				}
 				f.trigger("w")
 				for _, r := range subscribe(t, f.node.Client(t, grpc.WithUserAgent(c.agent)), f.trigger("w")).next().GetResults() {
@@ -51,4 +49,18 @@ func TestResultOfRunThatALimitCancels(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The SDK 2 raises CancelledRunError if all errors are empty. The SDK 1 then fails, because the output is no JSON.
+func TestRunThatACallerCancelsFailsInBothPythonSDKs(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newFixture(t, workflowWithTasks("w", "a", "b<a"))
+		run := f.trigger("w")
+		f.cancel(string(run))
+		for _, r := range subscribe(t, f.node.Client(t, grpc.WithUserAgent("grpc-python-asyncio/1.85.1")), run).next().GetResults() {
+			if r.Error == nil || r.GetError() != "" || r.GetOutput() == "" || json.Valid([]byte(r.GetOutput())) {
+				t.Errorf("got the result %v", r)
+			}
+		}
+	})
 }

@@ -16,9 +16,8 @@ import (
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
-// In an earlier build, a call that started a run failed if one of the tasks was cancelled on purpose, and the outputs
-// of the other tasks were lost.
-func TestCancelledTaskIsNoErrorByDefault(t *testing.T) {
+// SDKs take an empty error for a success, and would return the outputs of the other tasks.
+func TestTaskThatACallerCancelsIsAnErrorByDefault(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		f := newFixture(t, workflowWithTasks("w", "a", "b", "c<b")).withWorker("w:a", "w:b", "w:c")
 		run := f.trigger("w")
@@ -30,18 +29,45 @@ func TestCancelledTaskIsNoErrorByDefault(t *testing.T) {
 		f.stream.Started(t, second)
 		f.stream.Completed(t, first, `{"n":1}`)
 		f.cancel(second.GetTaskRunExternalId())
+		wantErrors := func() {
+			t.Helper()
+			if got := resultsByTask(subscribe(t, f.client, run).next()); !strings.Contains(got["b"], "cancelled") || !strings.Contains(got["c"], `"b"`) {
+				t.Errorf("the caller got %q", got)
+			}
+		}
+		wantErrors()
+		f.setCancelled(limpetv1.Cancelled_CANCELLED_EMPTY)
 		subscribe(t, f.client, run).wantNext(map[string]string{"a": `{"n":1}`, "b": "!", "c": "!"})
 		details, err := f.client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: string(run)})
 		if b := details.GetTaskRuns()["b"]; err != nil || b.GetStatus() != compatv1.RunStatus_CANCELLED || b.Error != nil {
 			t.Errorf("got details %v, %v", details, err)
 		}
-		f.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: &limpetv1.SetWorkflow{
-			TenantId: string(f.cluster.Tenant), Workflow: "w", Cancelled: limpetv1.Cancelled_CANCELLED_ERROR,
-		}}})
-		if got := resultsByTask(subscribe(t, f.client, run).next()); !strings.Contains(got["b"], "cancelled") || !strings.Contains(got["c"], `"b"`) {
+		f.setCancelled(limpetv1.Cancelled_CANCELLED_DEFAULT)
+		wantErrors()
+	})
+}
+
+func TestTaskThatItsConditionCancelsIsNoErrorByDefault(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		flow := workflowWithTasks("w", "a", "b<a", "c<b")
+		flow.Tasks[1].Conditions = &compatv1.TaskConditions{ParentOverrideConditions: []*compatv1.ParentOverrideMatchCondition{{
+			Base: &compatv1.BaseMatchCondition{ReadableDataKey: "a", Action: compatv1.Action_CANCEL, OrGroupId: "g", Expression: "output.n == 1"}, ParentReadableId: "a",
+		}}}
+		f := newFixture(t, flow).withWorker("w:a", "w:b", "w:c")
+		run := f.trigger("w")
+		f.stream.Completed(t, f.stream.Next(t), `{"n":1}`)
+		subscribe(t, f.client, run).wantNext(map[string]string{"a": `{"n":1}`, "b": "!", "c": "!"})
+		f.setCancelled(limpetv1.Cancelled_CANCELLED_ERROR)
+		if got := resultsByTask(subscribe(t, f.client, run).next()); got["b"] == "!" || got["c"] == "!" {
 			t.Errorf("with cancelled=error, the caller got %q", got)
 		}
 	})
+}
+
+func (f *fixture) setCancelled(to limpetv1.Cancelled) {
+	f.cluster.Propose(f.t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: &limpetv1.SetWorkflow{
+		TenantId: string(f.cluster.Tenant), Workflow: "w", Cancelled: to,
+	}}})
 }
 
 // If one parent of a task failed and another was cancelled on purpose, the task that depends on them counts as failed.
@@ -68,6 +94,7 @@ func TestTaskAfterFailedParentHasError(t *testing.T) {
 		}
 		f.stream.Failed(t, tasks["b"], "no box")
 		f.cancel(tasks["a"].GetTaskRunExternalId())
+		f.setCancelled(limpetv1.Cancelled_CANCELLED_EMPTY)
 		got := resultsByTask(subscribe(t, f.client, run).next())
 		if got["a"] != "!" || got["b"] != "!no box" || len(got["c"]) < 2 || got["c"][0] != '!' || got["d"] != "!" || got["e"] != `{"skipped":true}` {
 			t.Errorf("got results %q", got)

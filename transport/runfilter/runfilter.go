@@ -53,6 +53,8 @@ type Filter struct {
 	// MinLastLine lets a search for StickyKey skip runs in the history that have no log line with at least this number. The
 	// search can still return such runs. The caller may raise the number during the search.
 	MinLastLine state.Seq
+	// KeyHashes lets a search without StickyKey skip runs in the history that have none of these keys. It can still return others.
+	KeyHashes map[runindex.KeyHash]bool
 
 	cost    int
 	keyHash runindex.KeyHash         // of StickyKey, once it was needed
@@ -192,19 +194,22 @@ func (f *Filter) MatchesRow(v state.View, row *runindex.Row) bool {
 	if needsFailure := f.Error != "" || f.Group != ""; needsFailure && row.Status != state.Failed {
 		return false
 	}
-	return (f.StickyKey == "" || f.mayMatchTag(row.Tag)) && f.HasStatus(row.Status) && f.matchesRowExceptStatus(v, row) && f.Running == "" &&
+	return f.mayMatchTag(row.Tag) && f.HasStatus(row.Status) && f.matchesRowExceptStatus(v, row) && f.Running == "" &&
 		(f.Group == "" || FailureOf(v, row).ID() == f.Group)
 }
 
 // TagFilter returns the function with which the history can skip runs, or nil if the filter has no sticky key.
 func (f *Filter) TagFilter() runindex.TagFilter {
-	if f.StickyKey == "" {
+	if f.StickyKey == "" && f.KeyHashes == nil {
 		return nil
 	}
 	return f.mayMatchTag
 }
 
 func (f *Filter) mayMatchTag(tag runindex.KeyTag) bool {
+	if f.StickyKey == "" {
+		return f.KeyHashes == nil || f.KeyHashes[tag.Hash] || tag.Hash == runindex.UnknownKey
+	}
 	if f.keyHash == runindex.UnknownKey {
 		f.keyHash = runindex.HashKey(f.StickyKey)
 	}

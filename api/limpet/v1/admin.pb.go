@@ -2004,7 +2004,7 @@ type WorkflowInfo struct {
 	Workers int32 `protobuf:"varint,7,opt,name=workers,proto3" json:"workers,omitempty"`
 	// Features that the newest version uses, but that this cluster does not support.
 	Notes []string `protobuf:"bytes,8,rep,name=notes,proto3" json:"notes,omitempty"`
-	// What clients receive for cancelled tasks: empty (an empty output) or error.
+	// What clients receive for cancelled tasks: default, empty (an empty output) or error.
 	Cancelled string `protobuf:"bytes,9,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
 	// The pause of the workflow; unset if the workflow is not paused.
 	Pause *WorkflowPause `protobuf:"bytes,10,opt,name=pause,proto3" json:"pause,omitempty"`
@@ -2709,7 +2709,7 @@ type SetWorkflowPolicyRequest struct {
 	Workflow string `protobuf:"bytes,1,opt,name=workflow,proto3" json:"workflow,omitempty"`
 	// A value of OnLost, written like "wait"; empty to keep the current value.
 	OnLost string `protobuf:"bytes,2,opt,name=on_lost,json=onLost,proto3" json:"on_lost,omitempty"`
-	// What clients receive for tasks that were cancelled deliberately: empty (an empty output) or error. Empty to keep
+	// What clients receive for tasks that were cancelled deliberately: default, empty or error. No text to keep
 	// the current value.
 	Cancelled string `protobuf:"bytes,3,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
 	// Name of the workflow that frees the state which workers have kept for ended runs: it runs on the worker of each run
@@ -3552,7 +3552,9 @@ type RetryRunsRequest struct {
 	Rate int32 `protobuf:"varint,8,opt,name=rate,proto3" json:"rate,omitempty"`
 	// Value of next in the last response of a preview that the client has not followed to its end. The calls then don't go
 	// further than that preview, even if they are repeated.
-	Stop          string `protobuf:"bytes,9,opt,name=stop,proto3" json:"stop,omitempty"`
+	Stop string `protobuf:"bytes,9,opt,name=stop,proto3" json:"stop,omitempty"`
+	// Also start a failed or cancelled call whose key has had a later call, or was deleted since.
+	Force         bool `protobuf:"varint,10,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3648,6 +3650,13 @@ func (x *RetryRunsRequest) GetStop() string {
 		return x.Stop
 	}
 	return ""
+}
+
+func (x *RetryRunsRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
 }
 
 // RetryRunsResponse describes the runs of one call. Clients add up the numbers of all calls.
@@ -12946,7 +12955,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x13GetRunStatsResponse\x12+\n" +
 	"\x06points\x18\x01 \x03(\v2\x13.limpet.v1.RunPointR\x06points\x12)\n" +
 	"\x05total\x18\x02 \x01(\v2\x13.limpet.v1.RunPointR\x05total\x12!\n" +
-	"\fstep_seconds\x18\x03 \x01(\x03R\vstepSeconds\"\x8b\x02\n" +
+	"\fstep_seconds\x18\x03 \x01(\x03R\vstepSeconds\"\xa1\x02\n" +
 	"\x10RetryRunsRequest\x12\x10\n" +
 	"\x03ids\x18\x01 \x03(\tR\x03ids\x122\n" +
 	"\x06filter\x18\x02 \x01(\v2\x1a.limpet.v1.ListRunsRequestR\x06filter\x12\x1b\n" +
@@ -12956,7 +12965,9 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\apreview\x18\x06 \x01(\bR\apreview\x12\x16\n" +
 	"\x06cursor\x18\a \x01(\tR\x06cursor\x12\x12\n" +
 	"\x04rate\x18\b \x01(\x05R\x04rate\x12\x12\n" +
-	"\x04stop\x18\t \x01(\tR\x04stop\"\x99\x02\n" +
+	"\x04stop\x18\t \x01(\tR\x04stop\x12\x14\n" +
+	"\x05force\x18\n" +
+	" \x01(\bR\x05force\"\x99\x02\n" +
 	"\x11RetryRunsResponse\x12\x12\n" +
 	"\x04runs\x18\x01 \x03(\tR\x04runs\x12\x14\n" +
 	"\x05tasks\x18\x02 \x01(\x03R\x05tasks\x12\x1d\n" +

@@ -243,11 +243,14 @@ func (OnLost) EnumDescriptor() ([]byte, []int) {
 type Cancelled int32
 
 const (
+	// An error with a text, unless the task's own condition has cancelled it.
 	Cancelled_CANCELLED_UNSET Cancelled = 0
 	// An empty error. SDKs treat it like a task without an output.
 	Cancelled_CANCELLED_EMPTY Cancelled = 1
 	// An error with a text, so that the client's call fails.
 	Cancelled_CANCELLED_ERROR Cancelled = 2
+	// In a command, this returns a workflow to CANCELLED_UNSET. Since level 11.
+	Cancelled_CANCELLED_DEFAULT Cancelled = 3
 )
 
 // Enum value maps for Cancelled.
@@ -256,11 +259,13 @@ var (
 		0: "CANCELLED_UNSET",
 		1: "CANCELLED_EMPTY",
 		2: "CANCELLED_ERROR",
+		3: "CANCELLED_DEFAULT",
 	}
 	Cancelled_value = map[string]int32{
-		"CANCELLED_UNSET": 0,
-		"CANCELLED_EMPTY": 1,
-		"CANCELLED_ERROR": 2,
+		"CANCELLED_UNSET":   0,
+		"CANCELLED_EMPTY":   1,
+		"CANCELLED_ERROR":   2,
+		"CANCELLED_DEFAULT": 3,
 	}
 )
 
@@ -6225,6 +6230,8 @@ type RunSpec struct {
 	CallerKeyTtl int64  `protobuf:"varint,16,opt,name=caller_key_ttl,json=callerKeyTtl,proto3" json:"caller_key_ttl,omitempty"`
 	// The user in the ticket with which a method is called. Since level 8.
 	User string `protobuf:"bytes,17,opt,name=user,proto3" json:"user,omitempty"`
+	// The cluster's highest fence when this ticket was created. The run is refused if its key was deleted later. Since level 11.
+	TicketFence int64 `protobuf:"varint,18,opt,name=ticket_fence,json=ticketFence,proto3" json:"ticket_fence,omitempty"`
 	// Values of the workflow's expressions that must be evaluated before the run starts. Since level 5.
 	Verdict       *Verdict `protobuf:"bytes,50,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -6378,6 +6385,13 @@ func (x *RunSpec) GetUser() string {
 		return x.User
 	}
 	return ""
+}
+
+func (x *RunSpec) GetTicketFence() int64 {
+	if x != nil {
+		return x.TicketFence
+	}
+	return 0
 }
 
 func (x *RunSpec) GetVerdict() *Verdict {
@@ -12091,7 +12105,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\vTriggerRuns\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12&\n" +
 	"\x04runs\x18\x02 \x03(\v2\x12.limpet.v1.RunSpecR\x04runs\x12'\n" +
-	"\x04load\x18\x03 \x01(\v2\x13.limpet.v1.LoadKeysR\x04load\"\xde\x04\n" +
+	"\x04load\x18\x03 \x01(\v2\x13.limpet.v1.LoadKeysR\x04load\"\x81\x05\n" +
 	"\aRunSpec\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x14\n" +
@@ -12112,7 +12126,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"caller_key\x18\x0f \x01(\tR\tcallerKey\x12$\n" +
 	"\x0ecaller_key_ttl\x18\x10 \x01(\x03R\fcallerKeyTtl\x12\x12\n" +
-	"\x04user\x18\x11 \x01(\tR\x04user\x12,\n" +
+	"\x04user\x18\x11 \x01(\tR\x04user\x12!\n" +
+	"\fticket_fence\x18\x12 \x01(\x03R\vticketFence\x12,\n" +
 	"\averdict\x182 \x01(\v2\x12.limpet.v1.VerdictR\averdict\"\xa0\x02\n" +
 	"\aVerdict\x12\x1d\n" +
 	"\n" +
@@ -12570,11 +12585,12 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\fON_LOST_WAIT\x10\x01\x12\x10\n" +
 	"\fON_LOST_FAIL\x10\x02\x12\x11\n" +
 	"\rON_LOST_REPIN\x10\x03\x12\x13\n" +
-	"\x0fON_LOST_RESTART\x10\x04*J\n" +
+	"\x0fON_LOST_RESTART\x10\x04*a\n" +
 	"\tCancelled\x12\x13\n" +
 	"\x0fCANCELLED_UNSET\x10\x00\x12\x13\n" +
 	"\x0fCANCELLED_EMPTY\x10\x01\x12\x13\n" +
-	"\x0fCANCELLED_ERROR\x10\x02*\xcf\x01\n" +
+	"\x0fCANCELLED_ERROR\x10\x02\x12\x15\n" +
+	"\x11CANCELLED_DEFAULT\x10\x03*\xcf\x01\n" +
 	"\rWebhookSource\x12\x1e\n" +
 	"\x1aWEBHOOK_SOURCE_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16WEBHOOK_SOURCE_GENERIC\x10\x01\x12\x19\n" +

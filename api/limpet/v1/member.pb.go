@@ -4018,7 +4018,9 @@ type CheckFoldersRequest struct {
 	// Up to 1,000 folders on the worker's disk.
 	Folders []*LocalFolder `protobuf:"bytes,3,rep,name=folders,proto3" json:"folders,omitempty"`
 	// Up to 1,000 IDs from the field deleted of an earlier response. The disk no longer has these folders.
-	Removed       []string `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`
+	Removed []string `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`
+	// If it is set, the response lists the deleted keys with a higher fence. Since level 11.
+	DeletedAfter  *int64 `protobuf:"varint,5,opt,name=deleted_after,json=deletedAfter,proto3,oneof" json:"deleted_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4079,6 +4081,13 @@ func (x *CheckFoldersRequest) GetRemoved() []string {
 		return x.Removed
 	}
 	return nil
+}
+
+func (x *CheckFoldersRequest) GetDeletedAfter() int64 {
+	if x != nil && x.DeletedAfter != nil {
+		return *x.DeletedAfter
+	}
+	return 0
 }
 
 type LocalFolder struct {
@@ -4149,7 +4158,11 @@ type CheckFoldersResponse struct {
 	// The IDs of the request's folders that aren't their key's folder on this disk. That doesn't prove that a key was deleted.
 	NotCurrent []string `protobuf:"bytes,2,rep,name=not_current,json=notCurrent,proto3" json:"not_current,omitempty"`
 	// Up to 1,000 IDs of folders on this disk whose keys were deleted or have expired. They are returned until they are in removed.
-	Deleted       []string `protobuf:"bytes,3,rep,name=deleted,proto3" json:"deleted,omitempty"`
+	Deleted []string `protobuf:"bytes,3,rep,name=deleted,proto3" json:"deleted,omitempty"`
+	// Up to 1,000 keys that were deleted or destroyed, ordered by their fences. Since level 11.
+	DeletedKeys []*DeletedKey `protobuf:"bytes,4,rep,name=deleted_keys,json=deletedKeys,proto3" json:"deleted_keys,omitempty"`
+	// It changes with each restore, which can undo the deletions in earlier responses.
+	Era           int64 `protobuf:"varint,5,opt,name=era,proto3" json:"era,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4205,6 +4218,154 @@ func (x *CheckFoldersResponse) GetDeleted() []string {
 	return nil
 }
 
+func (x *CheckFoldersResponse) GetDeletedKeys() []*DeletedKey {
+	if x != nil {
+		return x.DeletedKeys
+	}
+	return nil
+}
+
+func (x *CheckFoldersResponse) GetEra() int64 {
+	if x != nil {
+		return x.Era
+	}
+	return 0
+}
+
+// DeletedKey allows each disk to remove the key's folders whose latest load had a lower fence.
+type DeletedKey struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The first 20 bytes of the SHA-256 of "LENGTH:CLASSKEY" in hex, where LENGTH is the number of bytes in CLASS.
+	Hash          string `protobuf:"bytes,1,opt,name=hash,proto3" json:"hash,omitempty"`
+	Fence         int64  `protobuf:"varint,2,opt,name=fence,proto3" json:"fence,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeletedKey) Reset() {
+	*x = DeletedKey{}
+	mi := &file_limpet_v1_member_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeletedKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeletedKey) ProtoMessage() {}
+
+func (x *DeletedKey) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeletedKey.ProtoReflect.Descriptor instead.
+func (*DeletedKey) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *DeletedKey) GetHash() string {
+	if x != nil {
+		return x.Hash
+	}
+	return ""
+}
+
+func (x *DeletedKey) GetFence() int64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
+type RequireLevelRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Level         int32                  `protobuf:"varint,1,opt,name=level,proto3" json:"level,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RequireLevelRequest) Reset() {
+	*x = RequireLevelRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RequireLevelRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RequireLevelRequest) ProtoMessage() {}
+
+func (x *RequireLevelRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RequireLevelRequest.ProtoReflect.Descriptor instead.
+func (*RequireLevelRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *RequireLevelRequest) GetLevel() int32 {
+	if x != nil {
+		return x.Level
+	}
+	return 0
+}
+
+type RequireLevelResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RequireLevelResponse) Reset() {
+	*x = RequireLevelResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RequireLevelResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RequireLevelResponse) ProtoMessage() {}
+
+func (x *RequireLevelResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RequireLevelResponse.ProtoReflect.Descriptor instead.
+func (*RequireLevelResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{68}
+}
+
 type ReadListRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the class, with its namespace.
@@ -4223,7 +4384,7 @@ type ReadListRequest struct {
 
 func (x *ReadListRequest) Reset() {
 	*x = ReadListRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[66]
+	mi := &file_limpet_v1_member_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4235,7 +4396,7 @@ func (x *ReadListRequest) String() string {
 func (*ReadListRequest) ProtoMessage() {}
 
 func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[66]
+	mi := &file_limpet_v1_member_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4248,7 +4409,7 @@ func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListRequest.ProtoReflect.Descriptor instead.
 func (*ReadListRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{66}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ReadListRequest) GetSpace() string {
@@ -4308,7 +4469,7 @@ type ReadListResponse struct {
 
 func (x *ReadListResponse) Reset() {
 	*x = ReadListResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[67]
+	mi := &file_limpet_v1_member_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4320,7 +4481,7 @@ func (x *ReadListResponse) String() string {
 func (*ReadListResponse) ProtoMessage() {}
 
 func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[67]
+	mi := &file_limpet_v1_member_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4333,7 +4494,7 @@ func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListResponse.ProtoReflect.Descriptor instead.
 func (*ReadListResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{67}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ReadListResponse) GetItems() []string {
@@ -4375,7 +4536,7 @@ type GetStateRequest struct {
 
 func (x *GetStateRequest) Reset() {
 	*x = GetStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[68]
+	mi := &file_limpet_v1_member_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4387,7 +4548,7 @@ func (x *GetStateRequest) String() string {
 func (*GetStateRequest) ProtoMessage() {}
 
 func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[68]
+	mi := &file_limpet_v1_member_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4400,7 +4561,7 @@ func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateRequest.ProtoReflect.Descriptor instead.
 func (*GetStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{68}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *GetStateRequest) GetSpace() string {
@@ -4427,7 +4588,7 @@ type GetStateResponse struct {
 
 func (x *GetStateResponse) Reset() {
 	*x = GetStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[69]
+	mi := &file_limpet_v1_member_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4439,7 +4600,7 @@ func (x *GetStateResponse) String() string {
 func (*GetStateResponse) ProtoMessage() {}
 
 func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[69]
+	mi := &file_limpet_v1_member_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4452,7 +4613,7 @@ func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateResponse.ProtoReflect.Descriptor instead.
 func (*GetStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{69}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *GetStateResponse) GetStored() *StoredKeyInfo {
@@ -4483,7 +4644,7 @@ type ListStatesRequest struct {
 
 func (x *ListStatesRequest) Reset() {
 	*x = ListStatesRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[70]
+	mi := &file_limpet_v1_member_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4495,7 +4656,7 @@ func (x *ListStatesRequest) String() string {
 func (*ListStatesRequest) ProtoMessage() {}
 
 func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[70]
+	mi := &file_limpet_v1_member_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4508,7 +4669,7 @@ func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesRequest.ProtoReflect.Descriptor instead.
 func (*ListStatesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{70}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ListStatesRequest) GetSpace() string {
@@ -4571,7 +4732,7 @@ type ListStatesResponse struct {
 
 func (x *ListStatesResponse) Reset() {
 	*x = ListStatesResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[71]
+	mi := &file_limpet_v1_member_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4583,7 +4744,7 @@ func (x *ListStatesResponse) String() string {
 func (*ListStatesResponse) ProtoMessage() {}
 
 func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[71]
+	mi := &file_limpet_v1_member_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4596,7 +4757,7 @@ func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesResponse.ProtoReflect.Descriptor instead.
 func (*ListStatesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{71}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ListStatesResponse) GetKeys() []*StoredKeyInfo {
@@ -4899,21 +5060,32 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x03key\x18\x02 \x01(\v2\x14.limpet.v1.FencedKeyR\x03key\x12\x16\n" +
 	"\x06amount\x18\x03 \x01(\x03R\x06amount\"2\n" +
 	"\x15ClaimResourceResponse\x12\x19\n" +
-	"\bis_stale\x18\x01 \x01(\bR\aisStale\"\x92\x01\n" +
+	"\bis_stale\x18\x01 \x01(\bR\aisStale\"\xce\x01\n" +
 	"\x13CheckFoldersRequest\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x12\n" +
 	"\x04home\x18\x02 \x01(\tR\x04home\x120\n" +
 	"\afolders\x18\x03 \x03(\v2\x16.limpet.v1.LocalFolderR\afolders\x12\x18\n" +
-	"\aremoved\x18\x04 \x03(\tR\aremoved\"R\n" +
+	"\aremoved\x18\x04 \x03(\tR\aremoved\x12(\n" +
+	"\rdeleted_after\x18\x05 \x01(\x03H\x00R\fdeletedAfter\x88\x01\x01B\x10\n" +
+	"\x0e_deleted_after\"R\n" +
 	"\vLocalFolder\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x1b\n" +
-	"\tfolder_id\x18\x03 \x01(\tR\bfolderId\"e\n" +
+	"\tfolder_id\x18\x03 \x01(\tR\bfolderId\"\xb1\x01\n" +
 	"\x14CheckFoldersResponse\x12\x12\n" +
 	"\x04home\x18\x01 \x01(\tR\x04home\x12\x1f\n" +
 	"\vnot_current\x18\x02 \x03(\tR\n" +
 	"notCurrent\x12\x18\n" +
-	"\adeleted\x18\x03 \x03(\tR\adeleted\"\x8d\x01\n" +
+	"\adeleted\x18\x03 \x03(\tR\adeleted\x128\n" +
+	"\fdeleted_keys\x18\x04 \x03(\v2\x15.limpet.v1.DeletedKeyR\vdeletedKeys\x12\x10\n" +
+	"\x03era\x18\x05 \x01(\x03R\x03era\"6\n" +
+	"\n" +
+	"DeletedKey\x12\x12\n" +
+	"\x04hash\x18\x01 \x01(\tR\x04hash\x12\x14\n" +
+	"\x05fence\x18\x02 \x01(\x03R\x05fence\"+\n" +
+	"\x13RequireLevelRequest\x12\x14\n" +
+	"\x05level\x18\x01 \x01(\x05R\x05level\"\x16\n" +
+	"\x14RequireLevelResponse\"\x8d\x01\n" +
 	"\x0fReadListRequest\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
@@ -4945,7 +5117,7 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"with_items\x18\a \x01(\bR\twithItems\"V\n" +
 	"\x12ListStatesResponse\x12,\n" +
 	"\x04keys\x18\x01 \x03(\v2\x18.limpet.v1.StoredKeyInfoR\x04keys\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next2\x8e\x14\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next2\xdf\x14\n" +
 	"\x06Member\x12C\n" +
 	"\bGetNodes\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12I\n" +
 	"\n" +
@@ -4976,7 +5148,8 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\tGetFolder\x12\x1b.limpet.v1.GetFolderRequest\x1a\x1c.limpet.v1.GetFolderResponse\x12F\n" +
 	"\tPutFolder\x12\x1b.limpet.v1.PutFolderRequest\x1a\x1c.limpet.v1.PutFolderResponse\x12O\n" +
 	"\fCheckFolders\x12\x1e.limpet.v1.CheckFoldersRequest\x1a\x1f.limpet.v1.CheckFoldersResponse\x12R\n" +
-	"\rClaimResource\x12\x1f.limpet.v1.ClaimResourceRequest\x1a .limpet.v1.ClaimResourceResponse\x12C\n" +
+	"\rClaimResource\x12\x1f.limpet.v1.ClaimResourceRequest\x1a .limpet.v1.ClaimResourceResponse\x12O\n" +
+	"\fRequireLevel\x12\x1e.limpet.v1.RequireLevelRequest\x1a\x1f.limpet.v1.RequireLevelResponse\x12C\n" +
 	"\bReadList\x12\x1a.limpet.v1.ReadListRequest\x1a\x1b.limpet.v1.ReadListResponse\x12C\n" +
 	"\bGetState\x12\x1a.limpet.v1.GetStateRequest\x1a\x1b.limpet.v1.GetStateResponse\x12I\n" +
 	"\n" +
@@ -5000,7 +5173,7 @@ func file_limpet_v1_member_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_member_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
+var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
 var file_limpet_v1_member_proto_goTypes = []any{
 	(StreamedCall_Kind)(0),            // 0: limpet.v1.StreamedCall.Kind
 	(*GetNodesRequest)(nil),           // 1: limpet.v1.GetNodesRequest
@@ -5069,37 +5242,40 @@ var file_limpet_v1_member_proto_goTypes = []any{
 	(*CheckFoldersRequest)(nil),       // 64: limpet.v1.CheckFoldersRequest
 	(*LocalFolder)(nil),               // 65: limpet.v1.LocalFolder
 	(*CheckFoldersResponse)(nil),      // 66: limpet.v1.CheckFoldersResponse
-	(*ReadListRequest)(nil),           // 67: limpet.v1.ReadListRequest
-	(*ReadListResponse)(nil),          // 68: limpet.v1.ReadListResponse
-	(*GetStateRequest)(nil),           // 69: limpet.v1.GetStateRequest
-	(*GetStateResponse)(nil),          // 70: limpet.v1.GetStateResponse
-	(*ListStatesRequest)(nil),         // 71: limpet.v1.ListStatesRequest
-	(*ListStatesResponse)(nil),        // 72: limpet.v1.ListStatesResponse
-	(DrainKeys)(0),                    // 73: limpet.v1.DrainKeys
-	(*ClassOptions)(nil),              // 74: limpet.v1.ClassOptions
-	(*Commit)(nil),                    // 75: limpet.v1.Commit
-	(*MethodStep)(nil),                // 76: limpet.v1.MethodStep
-	(*LateStep)(nil),                  // 77: limpet.v1.LateStep
-	(*StepName)(nil),                  // 78: limpet.v1.StepName
-	(*StateField)(nil),                // 79: limpet.v1.StateField
-	(*ListInfo)(nil),                  // 80: limpet.v1.ListInfo
-	(*FolderChange)(nil),              // 81: limpet.v1.FolderChange
-	(*StoredKeyInfo)(nil),             // 82: limpet.v1.StoredKeyInfo
-	(*WatchKeyRequest)(nil),           // 83: limpet.v1.WatchKeyRequest
-	(*CreateTicketRequest)(nil),       // 84: limpet.v1.CreateTicketRequest
-	(*CreateUrlRequest)(nil),          // 85: limpet.v1.CreateUrlRequest
-	(*TunnelData)(nil),                // 86: limpet.v1.TunnelData
-	(*WatchKeyResponse)(nil),          // 87: limpet.v1.WatchKeyResponse
-	(*CreateTicketResponse)(nil),      // 88: limpet.v1.CreateTicketResponse
-	(*CreateUrlResponse)(nil),         // 89: limpet.v1.CreateUrlResponse
+	(*DeletedKey)(nil),                // 67: limpet.v1.DeletedKey
+	(*RequireLevelRequest)(nil),       // 68: limpet.v1.RequireLevelRequest
+	(*RequireLevelResponse)(nil),      // 69: limpet.v1.RequireLevelResponse
+	(*ReadListRequest)(nil),           // 70: limpet.v1.ReadListRequest
+	(*ReadListResponse)(nil),          // 71: limpet.v1.ReadListResponse
+	(*GetStateRequest)(nil),           // 72: limpet.v1.GetStateRequest
+	(*GetStateResponse)(nil),          // 73: limpet.v1.GetStateResponse
+	(*ListStatesRequest)(nil),         // 74: limpet.v1.ListStatesRequest
+	(*ListStatesResponse)(nil),        // 75: limpet.v1.ListStatesResponse
+	(DrainKeys)(0),                    // 76: limpet.v1.DrainKeys
+	(*ClassOptions)(nil),              // 77: limpet.v1.ClassOptions
+	(*Commit)(nil),                    // 78: limpet.v1.Commit
+	(*MethodStep)(nil),                // 79: limpet.v1.MethodStep
+	(*LateStep)(nil),                  // 80: limpet.v1.LateStep
+	(*StepName)(nil),                  // 81: limpet.v1.StepName
+	(*StateField)(nil),                // 82: limpet.v1.StateField
+	(*ListInfo)(nil),                  // 83: limpet.v1.ListInfo
+	(*FolderChange)(nil),              // 84: limpet.v1.FolderChange
+	(*StoredKeyInfo)(nil),             // 85: limpet.v1.StoredKeyInfo
+	(*WatchKeyRequest)(nil),           // 86: limpet.v1.WatchKeyRequest
+	(*CreateTicketRequest)(nil),       // 87: limpet.v1.CreateTicketRequest
+	(*CreateUrlRequest)(nil),          // 88: limpet.v1.CreateUrlRequest
+	(*TunnelData)(nil),                // 89: limpet.v1.TunnelData
+	(*WatchKeyResponse)(nil),          // 90: limpet.v1.WatchKeyResponse
+	(*CreateTicketResponse)(nil),      // 91: limpet.v1.CreateTicketResponse
+	(*CreateUrlResponse)(nil),         // 92: limpet.v1.CreateUrlResponse
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
-	73, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
+	76, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
 	8,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	11, // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
 	9,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
-	73, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
+	76, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
 	10, // 6: limpet.v1.DrainKey.traffic:type_name -> limpet.v1.TrafficInfo
 	12, // 7: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
 	12, // 8: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
@@ -5114,96 +5290,99 @@ var file_limpet_v1_member_proto_depIdxs = []int32{
 	38, // 17: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
 	40, // 18: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
 	38, // 19: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
-	74, // 20: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
-	75, // 21: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
-	76, // 22: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
-	76, // 23: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
-	77, // 24: limpet.v1.PutStepRequest.late:type_name -> limpet.v1.LateStep
-	76, // 25: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
-	78, // 26: limpet.v1.ReportUnusedStepsRequest.steps:type_name -> limpet.v1.StepName
+	77, // 20: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
+	78, // 21: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
+	79, // 22: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
+	79, // 23: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
+	80, // 24: limpet.v1.PutStepRequest.late:type_name -> limpet.v1.LateStep
+	79, // 25: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
+	81, // 26: limpet.v1.ReportUnusedStepsRequest.steps:type_name -> limpet.v1.StepName
 	53, // 27: limpet.v1.LoadChildKeysResponse.children:type_name -> limpet.v1.ChildKeyInfo
-	79, // 28: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
-	80, // 29: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
+	82, // 28: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
+	83, // 29: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
 	12, // 30: limpet.v1.GetFolderRequest.key:type_name -> limpet.v1.FencedKey
 	12, // 31: limpet.v1.PutFolderRequest.key:type_name -> limpet.v1.FencedKey
-	81, // 32: limpet.v1.PutFolderRequest.change:type_name -> limpet.v1.FolderChange
+	84, // 32: limpet.v1.PutFolderRequest.change:type_name -> limpet.v1.FolderChange
 	12, // 33: limpet.v1.ClaimResourceRequest.key:type_name -> limpet.v1.FencedKey
 	65, // 34: limpet.v1.CheckFoldersRequest.folders:type_name -> limpet.v1.LocalFolder
-	82, // 35: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	82, // 36: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
-	1,  // 37: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
-	4,  // 38: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
-	6,  // 39: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
-	13, // 40: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
-	15, // 41: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
-	18, // 42: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
-	20, // 43: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
-	22, // 44: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
-	1,  // 45: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
-	26, // 46: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
-	28, // 47: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
-	30, // 48: limpet.v1.Member.ListCalls:input_type -> limpet.v1.ListCallsRequest
-	33, // 49: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
-	34, // 50: limpet.v1.Member.PutTexts:input_type -> limpet.v1.PutTextsRequest
-	37, // 51: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
-	41, // 52: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
-	43, // 53: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
-	45, // 54: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
-	47, // 55: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
-	49, // 56: limpet.v1.Member.ReportUnusedSteps:input_type -> limpet.v1.ReportUnusedStepsRequest
-	51, // 57: limpet.v1.Member.LoadChildKeys:input_type -> limpet.v1.LoadChildKeysRequest
-	54, // 58: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
-	56, // 59: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
-	58, // 60: limpet.v1.Member.GetFolder:input_type -> limpet.v1.GetFolderRequest
-	60, // 61: limpet.v1.Member.PutFolder:input_type -> limpet.v1.PutFolderRequest
-	64, // 62: limpet.v1.Member.CheckFolders:input_type -> limpet.v1.CheckFoldersRequest
-	62, // 63: limpet.v1.Member.ClaimResource:input_type -> limpet.v1.ClaimResourceRequest
-	67, // 64: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
-	69, // 65: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
-	71, // 66: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
-	83, // 67: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
-	84, // 68: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
-	85, // 69: limpet.v1.Member.CreateUrl:input_type -> limpet.v1.CreateUrlRequest
-	86, // 70: limpet.v1.Member.OpenTunnel:input_type -> limpet.v1.TunnelData
-	2,  // 71: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	5,  // 72: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	7,  // 73: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	14, // 74: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	17, // 75: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
-	19, // 76: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
-	21, // 77: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	24, // 78: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
-	2,  // 79: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
-	27, // 80: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
-	29, // 81: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
-	31, // 82: limpet.v1.Member.ListCalls:output_type -> limpet.v1.ListCallsResponse
-	36, // 83: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
-	36, // 84: limpet.v1.Member.PutTexts:output_type -> limpet.v1.PutTextResponse
-	39, // 85: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
-	42, // 86: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
-	44, // 87: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
-	46, // 88: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
-	48, // 89: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
-	50, // 90: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
-	52, // 91: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
-	55, // 92: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
-	57, // 93: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
-	59, // 94: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
-	61, // 95: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
-	66, // 96: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
-	63, // 97: limpet.v1.Member.ClaimResource:output_type -> limpet.v1.ClaimResourceResponse
-	68, // 98: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
-	70, // 99: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
-	72, // 100: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
-	87, // 101: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
-	88, // 102: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
-	89, // 103: limpet.v1.Member.CreateUrl:output_type -> limpet.v1.CreateUrlResponse
-	86, // 104: limpet.v1.Member.OpenTunnel:output_type -> limpet.v1.TunnelData
-	71, // [71:105] is the sub-list for method output_type
-	37, // [37:71] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	67, // 35: limpet.v1.CheckFoldersResponse.deleted_keys:type_name -> limpet.v1.DeletedKey
+	85, // 36: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	85, // 37: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
+	1,  // 38: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
+	4,  // 39: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
+	6,  // 40: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
+	13, // 41: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
+	15, // 42: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
+	18, // 43: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
+	20, // 44: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
+	22, // 45: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
+	1,  // 46: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
+	26, // 47: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
+	28, // 48: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
+	30, // 49: limpet.v1.Member.ListCalls:input_type -> limpet.v1.ListCallsRequest
+	33, // 50: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
+	34, // 51: limpet.v1.Member.PutTexts:input_type -> limpet.v1.PutTextsRequest
+	37, // 52: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
+	41, // 53: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
+	43, // 54: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
+	45, // 55: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
+	47, // 56: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
+	49, // 57: limpet.v1.Member.ReportUnusedSteps:input_type -> limpet.v1.ReportUnusedStepsRequest
+	51, // 58: limpet.v1.Member.LoadChildKeys:input_type -> limpet.v1.LoadChildKeysRequest
+	54, // 59: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
+	56, // 60: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
+	58, // 61: limpet.v1.Member.GetFolder:input_type -> limpet.v1.GetFolderRequest
+	60, // 62: limpet.v1.Member.PutFolder:input_type -> limpet.v1.PutFolderRequest
+	64, // 63: limpet.v1.Member.CheckFolders:input_type -> limpet.v1.CheckFoldersRequest
+	62, // 64: limpet.v1.Member.ClaimResource:input_type -> limpet.v1.ClaimResourceRequest
+	68, // 65: limpet.v1.Member.RequireLevel:input_type -> limpet.v1.RequireLevelRequest
+	70, // 66: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
+	72, // 67: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
+	74, // 68: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
+	86, // 69: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
+	87, // 70: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
+	88, // 71: limpet.v1.Member.CreateUrl:input_type -> limpet.v1.CreateUrlRequest
+	89, // 72: limpet.v1.Member.OpenTunnel:input_type -> limpet.v1.TunnelData
+	2,  // 73: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 74: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 75: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	14, // 76: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	17, // 77: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
+	19, // 78: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
+	21, // 79: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	24, // 80: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	2,  // 81: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
+	27, // 82: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
+	29, // 83: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
+	31, // 84: limpet.v1.Member.ListCalls:output_type -> limpet.v1.ListCallsResponse
+	36, // 85: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
+	36, // 86: limpet.v1.Member.PutTexts:output_type -> limpet.v1.PutTextResponse
+	39, // 87: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
+	42, // 88: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
+	44, // 89: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
+	46, // 90: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
+	48, // 91: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
+	50, // 92: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
+	52, // 93: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
+	55, // 94: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
+	57, // 95: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
+	59, // 96: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
+	61, // 97: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
+	66, // 98: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
+	63, // 99: limpet.v1.Member.ClaimResource:output_type -> limpet.v1.ClaimResourceResponse
+	69, // 100: limpet.v1.Member.RequireLevel:output_type -> limpet.v1.RequireLevelResponse
+	71, // 101: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
+	73, // 102: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
+	75, // 103: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
+	90, // 104: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
+	91, // 105: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
+	92, // 106: limpet.v1.Member.CreateUrl:output_type -> limpet.v1.CreateUrlResponse
+	89, // 107: limpet.v1.Member.OpenTunnel:output_type -> limpet.v1.TunnelData
+	73, // [73:108] is the sub-list for method output_type
+	38, // [38:73] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_member_proto_init() }
@@ -5216,13 +5395,14 @@ func file_limpet_v1_member_proto_init() {
 	file_limpet_v1_stored_proto_init()
 	file_limpet_v1_watch_proto_init()
 	file_limpet_v1_member_proto_msgTypes[32].OneofWrappers = []any{}
+	file_limpet_v1_member_proto_msgTypes[63].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_member_proto_rawDesc), len(file_limpet_v1_member_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   72,
+			NumMessages:   75,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

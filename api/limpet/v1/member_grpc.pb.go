@@ -49,6 +49,7 @@ const (
 	Member_PutFolder_FullMethodName         = "/limpet.v1.Member/PutFolder"
 	Member_CheckFolders_FullMethodName      = "/limpet.v1.Member/CheckFolders"
 	Member_ClaimResource_FullMethodName     = "/limpet.v1.Member/ClaimResource"
+	Member_RequireLevel_FullMethodName      = "/limpet.v1.Member/RequireLevel"
 	Member_ReadList_FullMethodName          = "/limpet.v1.Member/ReadList"
 	Member_GetState_FullMethodName          = "/limpet.v1.Member/GetState"
 	Member_ListStates_FullMethodName        = "/limpet.v1.Member/ListStates"
@@ -130,6 +131,9 @@ type MemberClient interface {
 	// Asks for the amount of a resource that a key of the calling worker needs. The worker calls it before each load, and before it
 	// opens the key's folder. A repeated call is safe. After FAILED_PRECONDITION, the load has failed. Since level 10.
 	ClaimResource(ctx context.Context, in *ClaimResourceRequest, opts ...grpc.CallOption) (*ClaimResourceResponse, error)
+	// Succeeds if the cluster has at least a level. It returns UNIMPLEMENTED if this node doesn't support the level, and
+	// FAILED_PRECONDITION while the cluster hasn't reached it. Since level 11.
+	RequireLevel(ctx context.Context, in *RequireLevelRequest, opts ...grpc.CallOption) (*RequireLevelResponse, error)
 	// Returns a page of a stored list. It includes all earlier commits, and needs no worker.
 	ReadList(ctx context.Context, in *ReadListRequest, opts ...grpc.CallOption) (*ReadListResponse, error)
 	// Returns the stored data of a key. It includes all earlier commits, and needs no worker.
@@ -428,6 +432,16 @@ func (c *memberClient) ClaimResource(ctx context.Context, in *ClaimResourceReque
 	return out, nil
 }
 
+func (c *memberClient) RequireLevel(ctx context.Context, in *RequireLevelRequest, opts ...grpc.CallOption) (*RequireLevelResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RequireLevelResponse)
+	err := c.cc.Invoke(ctx, Member_RequireLevel_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *memberClient) ReadList(ctx context.Context, in *ReadListRequest, opts ...grpc.CallOption) (*ReadListResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReadListResponse)
@@ -582,6 +596,9 @@ type MemberServer interface {
 	// Asks for the amount of a resource that a key of the calling worker needs. The worker calls it before each load, and before it
 	// opens the key's folder. A repeated call is safe. After FAILED_PRECONDITION, the load has failed. Since level 10.
 	ClaimResource(context.Context, *ClaimResourceRequest) (*ClaimResourceResponse, error)
+	// Succeeds if the cluster has at least a level. It returns UNIMPLEMENTED if this node doesn't support the level, and
+	// FAILED_PRECONDITION while the cluster hasn't reached it. Since level 11.
+	RequireLevel(context.Context, *RequireLevelRequest) (*RequireLevelResponse, error)
 	// Returns a page of a stored list. It includes all earlier commits, and needs no worker.
 	ReadList(context.Context, *ReadListRequest) (*ReadListResponse, error)
 	// Returns the stored data of a key. It includes all earlier commits, and needs no worker.
@@ -687,6 +704,9 @@ func (UnimplementedMemberServer) CheckFolders(context.Context, *CheckFoldersRequ
 }
 func (UnimplementedMemberServer) ClaimResource(context.Context, *ClaimResourceRequest) (*ClaimResourceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ClaimResource not implemented")
+}
+func (UnimplementedMemberServer) RequireLevel(context.Context, *RequireLevelRequest) (*RequireLevelResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RequireLevel not implemented")
 }
 func (UnimplementedMemberServer) ReadList(context.Context, *ReadListRequest) (*ReadListResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReadList not implemented")
@@ -1205,6 +1225,24 @@ func _Member_ClaimResource_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Member_RequireLevel_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RequireLevelRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).RequireLevel(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_RequireLevel_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).RequireLevel(ctx, req.(*RequireLevelRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Member_ReadList_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ReadListRequest)
 	if err := dec(in); err != nil {
@@ -1423,6 +1461,10 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ClaimResource",
 			Handler:    _Member_ClaimResource_Handler,
+		},
+		{
+			MethodName: "RequireLevel",
+			Handler:    _Member_RequireLevel_Handler,
 		},
 		{
 			MethodName: "ReadList",

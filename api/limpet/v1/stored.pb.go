@@ -79,7 +79,7 @@ func (x FolderChange_Operation) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FolderChange_Operation.Descriptor instead.
 func (FolderChange_Operation) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{6, 0}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{7, 0}
 }
 
 type FieldChange_Operation int32
@@ -144,7 +144,7 @@ func (x FieldChange_Operation) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FieldChange_Operation.Descriptor instead.
 func (FieldChange_Operation) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{8, 0}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{9, 0}
 }
 
 type MethodStep_Status int32
@@ -209,7 +209,7 @@ func (x MethodStep_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MethodStep_Status.Descriptor instead.
 func (MethodStep_Status) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{18, 0}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{19, 0}
 }
 
 // ClassOptions contains the options of a class that the cluster acts on.
@@ -372,7 +372,9 @@ type WorkerClass struct {
 	// Set if the class declares a port. The worker must also serve the method limpet-load. Since level 10.
 	Ports *PortOptions `protobuf:"bytes,9,opt,name=ports,proto3" json:"ports,omitempty"`
 	// Set if the class declares a resource. The worker must call ClaimResource before each load. Since level 10.
-	Resource      *ResourceOptions `protobuf:"bytes,10,opt,name=resource,proto3" json:"resource,omitempty"`
+	Resource *ResourceOptions `protobuf:"bytes,10,opt,name=resource,proto3" json:"resource,omitempty"`
+	// Set if the class is stored. Since level 11.
+	Stored        *StoredOptions `protobuf:"bytes,11,opt,name=stored,proto3" json:"stored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -477,6 +479,59 @@ func (x *WorkerClass) GetResource() *ResourceOptions {
 	return nil
 }
 
+func (x *WorkerClass) GetStored() *StoredOptions {
+	if x != nil {
+		return x.Stored
+	}
+	return nil
+}
+
+// StoredOptions describes a stored class.
+type StoredOptions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in Commit. No key of the class expires before this time has passed since its latest use, whichever code has used it.
+	KeepMs        int64 `protobuf:"varint,1,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoredOptions) Reset() {
+	*x = StoredOptions{}
+	mi := &file_limpet_v1_stored_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoredOptions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoredOptions) ProtoMessage() {}
+
+func (x *StoredOptions) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_stored_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoredOptions.ProtoReflect.Descriptor instead.
+func (*StoredOptions) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *StoredOptions) GetKeepMs() int64 {
+	if x != nil {
+		return x.KeepMs
+	}
+	return 0
+}
+
 // ResourceOptions describes the resource that a class declares. All amounts are in thousandths of the user's unit, so that their
 // sums are exact.
 type ResourceOptions struct {
@@ -491,7 +546,7 @@ type ResourceOptions struct {
 
 func (x *ResourceOptions) Reset() {
 	*x = ResourceOptions{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[3]
+	mi := &file_limpet_v1_stored_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -503,7 +558,7 @@ func (x *ResourceOptions) String() string {
 func (*ResourceOptions) ProtoMessage() {}
 
 func (x *ResourceOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[3]
+	mi := &file_limpet_v1_stored_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -516,7 +571,7 @@ func (x *ResourceOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceOptions.ProtoReflect.Descriptor instead.
 func (*ResourceOptions) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{3}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ResourceOptions) GetName() string {
@@ -544,7 +599,7 @@ type PortOptions struct {
 
 func (x *PortOptions) Reset() {
 	*x = PortOptions{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[4]
+	mi := &file_limpet_v1_stored_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -556,7 +611,7 @@ func (x *PortOptions) String() string {
 func (*PortOptions) ProtoMessage() {}
 
 func (x *PortOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[4]
+	mi := &file_limpet_v1_stored_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -569,7 +624,7 @@ func (x *PortOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortOptions.ProtoReflect.Descriptor instead.
 func (*PortOptions) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{4}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PortOptions) GetKeepMs() int64 {
@@ -594,7 +649,7 @@ type FolderOptions struct {
 
 func (x *FolderOptions) Reset() {
 	*x = FolderOptions{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[5]
+	mi := &file_limpet_v1_stored_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -606,7 +661,7 @@ func (x *FolderOptions) String() string {
 func (*FolderOptions) ProtoMessage() {}
 
 func (x *FolderOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[5]
+	mi := &file_limpet_v1_stored_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -619,7 +674,7 @@ func (x *FolderOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FolderOptions.ProtoReflect.Descriptor instead.
 func (*FolderOptions) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{5}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *FolderOptions) GetHard() bool {
@@ -657,7 +712,7 @@ type FolderChange struct {
 
 func (x *FolderChange) Reset() {
 	*x = FolderChange{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[6]
+	mi := &file_limpet_v1_stored_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -669,7 +724,7 @@ func (x *FolderChange) String() string {
 func (*FolderChange) ProtoMessage() {}
 
 func (x *FolderChange) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[6]
+	mi := &file_limpet_v1_stored_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -682,7 +737,7 @@ func (x *FolderChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FolderChange.ProtoReflect.Descriptor instead.
 func (*FolderChange) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{6}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *FolderChange) GetOperation() FolderChange_Operation {
@@ -736,7 +791,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[7]
+	mi := &file_limpet_v1_stored_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -748,7 +803,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[7]
+	mi := &file_limpet_v1_stored_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -761,7 +816,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{7}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Commit) GetBaseVersion() string {
@@ -853,7 +908,7 @@ type FieldChange struct {
 
 func (x *FieldChange) Reset() {
 	*x = FieldChange{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[8]
+	mi := &file_limpet_v1_stored_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -865,7 +920,7 @@ func (x *FieldChange) String() string {
 func (*FieldChange) ProtoMessage() {}
 
 func (x *FieldChange) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[8]
+	mi := &file_limpet_v1_stored_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -878,7 +933,7 @@ func (x *FieldChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldChange.ProtoReflect.Descriptor instead.
 func (*FieldChange) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{8}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FieldChange) GetName() string {
@@ -939,7 +994,7 @@ type ListCut struct {
 
 func (x *ListCut) Reset() {
 	*x = ListCut{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -951,7 +1006,7 @@ func (x *ListCut) String() string {
 func (*ListCut) ProtoMessage() {}
 
 func (x *ListCut) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -964,7 +1019,7 @@ func (x *ListCut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCut.ProtoReflect.Descriptor instead.
 func (*ListCut) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{9}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListCut) GetListSum() uint64 {
@@ -1015,7 +1070,7 @@ type TimerSetting struct {
 
 func (x *TimerSetting) Reset() {
 	*x = TimerSetting{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	mi := &file_limpet_v1_stored_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1027,7 +1082,7 @@ func (x *TimerSetting) String() string {
 func (*TimerSetting) ProtoMessage() {}
 
 func (x *TimerSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	mi := &file_limpet_v1_stored_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1040,7 +1095,7 @@ func (x *TimerSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimerSetting.ProtoReflect.Descriptor instead.
 func (*TimerSetting) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TimerSetting) GetName() string {
@@ -1118,7 +1173,7 @@ type StoredKeyInfo struct {
 
 func (x *StoredKeyInfo) Reset() {
 	*x = StoredKeyInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[11]
+	mi := &file_limpet_v1_stored_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1130,7 +1185,7 @@ func (x *StoredKeyInfo) String() string {
 func (*StoredKeyInfo) ProtoMessage() {}
 
 func (x *StoredKeyInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[11]
+	mi := &file_limpet_v1_stored_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1143,7 +1198,7 @@ func (x *StoredKeyInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredKeyInfo.ProtoReflect.Descriptor instead.
 func (*StoredKeyInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{11}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *StoredKeyInfo) GetSpace() string {
@@ -1226,7 +1281,7 @@ type ListInfo struct {
 
 func (x *ListInfo) Reset() {
 	*x = ListInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[12]
+	mi := &file_limpet_v1_stored_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1238,7 +1293,7 @@ func (x *ListInfo) String() string {
 func (*ListInfo) ProtoMessage() {}
 
 func (x *ListInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[12]
+	mi := &file_limpet_v1_stored_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1251,7 +1306,7 @@ func (x *ListInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInfo.ProtoReflect.Descriptor instead.
 func (*ListInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{12}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListInfo) GetName() string {
@@ -1302,7 +1357,7 @@ type UploadPart struct {
 
 func (x *UploadPart) Reset() {
 	*x = UploadPart{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[13]
+	mi := &file_limpet_v1_stored_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1314,7 +1369,7 @@ func (x *UploadPart) String() string {
 func (*UploadPart) ProtoMessage() {}
 
 func (x *UploadPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[13]
+	mi := &file_limpet_v1_stored_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1327,7 +1382,7 @@ func (x *UploadPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPart.ProtoReflect.Descriptor instead.
 func (*UploadPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *UploadPart) GetId() string {
@@ -1360,7 +1415,7 @@ type ListPart struct {
 
 func (x *ListPart) Reset() {
 	*x = ListPart{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[14]
+	mi := &file_limpet_v1_stored_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1372,7 +1427,7 @@ func (x *ListPart) String() string {
 func (*ListPart) ProtoMessage() {}
 
 func (x *ListPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[14]
+	mi := &file_limpet_v1_stored_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1385,7 +1440,7 @@ func (x *ListPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPart.ProtoReflect.Descriptor instead.
 func (*ListPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListPart) GetSpace() string {
@@ -1435,7 +1490,7 @@ type StateField struct {
 
 func (x *StateField) Reset() {
 	*x = StateField{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[15]
+	mi := &file_limpet_v1_stored_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1447,7 +1502,7 @@ func (x *StateField) String() string {
 func (*StateField) ProtoMessage() {}
 
 func (x *StateField) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[15]
+	mi := &file_limpet_v1_stored_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1460,7 +1515,7 @@ func (x *StateField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateField.ProtoReflect.Descriptor instead.
 func (*StateField) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StateField) GetName() string {
@@ -1507,7 +1562,7 @@ type TimerInfo struct {
 
 func (x *TimerInfo) Reset() {
 	*x = TimerInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[16]
+	mi := &file_limpet_v1_stored_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1519,7 +1574,7 @@ func (x *TimerInfo) String() string {
 func (*TimerInfo) ProtoMessage() {}
 
 func (x *TimerInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[16]
+	mi := &file_limpet_v1_stored_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1532,7 +1587,7 @@ func (x *TimerInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimerInfo.ProtoReflect.Descriptor instead.
 func (*TimerInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TimerInfo) GetName() string {
@@ -1636,7 +1691,7 @@ type ImportedKey struct {
 
 func (x *ImportedKey) Reset() {
 	*x = ImportedKey{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[17]
+	mi := &file_limpet_v1_stored_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1648,7 +1703,7 @@ func (x *ImportedKey) String() string {
 func (*ImportedKey) ProtoMessage() {}
 
 func (x *ImportedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[17]
+	mi := &file_limpet_v1_stored_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1661,7 +1716,7 @@ func (x *ImportedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportedKey.ProtoReflect.Descriptor instead.
 func (*ImportedKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{17}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ImportedKey) GetSpace() string {
@@ -1728,7 +1783,7 @@ type MethodStep struct {
 
 func (x *MethodStep) Reset() {
 	*x = MethodStep{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[18]
+	mi := &file_limpet_v1_stored_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1740,7 +1795,7 @@ func (x *MethodStep) String() string {
 func (*MethodStep) ProtoMessage() {}
 
 func (x *MethodStep) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[18]
+	mi := &file_limpet_v1_stored_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1753,7 +1808,7 @@ func (x *MethodStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MethodStep.ProtoReflect.Descriptor instead.
 func (*MethodStep) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{18}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MethodStep) GetName() string {
@@ -1823,7 +1878,7 @@ type StepName struct {
 
 func (x *StepName) Reset() {
 	*x = StepName{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[19]
+	mi := &file_limpet_v1_stored_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1835,7 +1890,7 @@ func (x *StepName) String() string {
 func (*StepName) ProtoMessage() {}
 
 func (x *StepName) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[19]
+	mi := &file_limpet_v1_stored_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1848,7 +1903,7 @@ func (x *StepName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepName.ProtoReflect.Descriptor instead.
 func (*StepName) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{19}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *StepName) GetName() string {
@@ -1878,7 +1933,7 @@ type LateStep struct {
 
 func (x *LateStep) Reset() {
 	*x = LateStep{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[20]
+	mi := &file_limpet_v1_stored_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1890,7 +1945,7 @@ func (x *LateStep) String() string {
 func (*LateStep) ProtoMessage() {}
 
 func (x *LateStep) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[20]
+	mi := &file_limpet_v1_stored_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1903,7 +1958,7 @@ func (x *LateStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LateStep.ProtoReflect.Descriptor instead.
 func (*LateStep) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{20}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *LateStep) GetWorkerId() string {
@@ -1935,7 +1990,7 @@ type CallTimes struct {
 
 func (x *CallTimes) Reset() {
 	*x = CallTimes{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[21]
+	mi := &file_limpet_v1_stored_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1947,7 +2002,7 @@ func (x *CallTimes) String() string {
 func (*CallTimes) ProtoMessage() {}
 
 func (x *CallTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[21]
+	mi := &file_limpet_v1_stored_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1960,7 +2015,7 @@ func (x *CallTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallTimes.ProtoReflect.Descriptor instead.
 func (*CallTimes) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{21}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CallTimes) GetLoadUs() int64 {
@@ -2002,7 +2057,7 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\n" +
 	"unrecorded\x18\x02 \x03(\tR\n" +
 	"unrecorded\x12\x12\n" +
-	"\x04disk\x18\x03 \x01(\tR\x04disk\"\x9a\x03\n" +
+	"\x04disk\x18\x03 \x01(\tR\x04disk\"\xcc\x03\n" +
 	"\vWorkerClass\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x05R\aversion\x12!\n" +
@@ -2016,7 +2071,10 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\x06folder\x18\b \x01(\v2\x18.limpet.v1.FolderOptionsR\x06folder\x12,\n" +
 	"\x05ports\x18\t \x01(\v2\x16.limpet.v1.PortOptionsR\x05ports\x126\n" +
 	"\bresource\x18\n" +
-	" \x01(\v2\x1a.limpet.v1.ResourceOptionsR\bresource\";\n" +
+	" \x01(\v2\x1a.limpet.v1.ResourceOptionsR\bresource\x120\n" +
+	"\x06stored\x18\v \x01(\v2\x18.limpet.v1.StoredOptionsR\x06stored\"(\n" +
+	"\rStoredOptions\x12\x17\n" +
+	"\akeep_ms\x18\x01 \x01(\x03R\x06keepMs\";\n" +
 	"\x0fResourceOptions\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05total\x18\x02 \x01(\x03R\x05total\"&\n" +
@@ -2179,7 +2237,7 @@ func file_limpet_v1_stored_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_stored_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_limpet_v1_stored_proto_goTypes = []any{
 	(FolderChange_Operation)(0), // 0: limpet.v1.FolderChange.Operation
 	(FieldChange_Operation)(0),  // 1: limpet.v1.FieldChange.Operation
@@ -2187,49 +2245,51 @@ var file_limpet_v1_stored_proto_goTypes = []any{
 	(*ClassOptions)(nil),        // 3: limpet.v1.ClassOptions
 	(*WorkerClasses)(nil),       // 4: limpet.v1.WorkerClasses
 	(*WorkerClass)(nil),         // 5: limpet.v1.WorkerClass
-	(*ResourceOptions)(nil),     // 6: limpet.v1.ResourceOptions
-	(*PortOptions)(nil),         // 7: limpet.v1.PortOptions
-	(*FolderOptions)(nil),       // 8: limpet.v1.FolderOptions
-	(*FolderChange)(nil),        // 9: limpet.v1.FolderChange
-	(*Commit)(nil),              // 10: limpet.v1.Commit
-	(*FieldChange)(nil),         // 11: limpet.v1.FieldChange
-	(*ListCut)(nil),             // 12: limpet.v1.ListCut
-	(*TimerSetting)(nil),        // 13: limpet.v1.TimerSetting
-	(*StoredKeyInfo)(nil),       // 14: limpet.v1.StoredKeyInfo
-	(*ListInfo)(nil),            // 15: limpet.v1.ListInfo
-	(*UploadPart)(nil),          // 16: limpet.v1.UploadPart
-	(*ListPart)(nil),            // 17: limpet.v1.ListPart
-	(*StateField)(nil),          // 18: limpet.v1.StateField
-	(*TimerInfo)(nil),           // 19: limpet.v1.TimerInfo
-	(*ImportedKey)(nil),         // 20: limpet.v1.ImportedKey
-	(*MethodStep)(nil),          // 21: limpet.v1.MethodStep
-	(*StepName)(nil),            // 22: limpet.v1.StepName
-	(*LateStep)(nil),            // 23: limpet.v1.LateStep
-	(*CallTimes)(nil),           // 24: limpet.v1.CallTimes
+	(*StoredOptions)(nil),       // 6: limpet.v1.StoredOptions
+	(*ResourceOptions)(nil),     // 7: limpet.v1.ResourceOptions
+	(*PortOptions)(nil),         // 8: limpet.v1.PortOptions
+	(*FolderOptions)(nil),       // 9: limpet.v1.FolderOptions
+	(*FolderChange)(nil),        // 10: limpet.v1.FolderChange
+	(*Commit)(nil),              // 11: limpet.v1.Commit
+	(*FieldChange)(nil),         // 12: limpet.v1.FieldChange
+	(*ListCut)(nil),             // 13: limpet.v1.ListCut
+	(*TimerSetting)(nil),        // 14: limpet.v1.TimerSetting
+	(*StoredKeyInfo)(nil),       // 15: limpet.v1.StoredKeyInfo
+	(*ListInfo)(nil),            // 16: limpet.v1.ListInfo
+	(*UploadPart)(nil),          // 17: limpet.v1.UploadPart
+	(*ListPart)(nil),            // 18: limpet.v1.ListPart
+	(*StateField)(nil),          // 19: limpet.v1.StateField
+	(*TimerInfo)(nil),           // 20: limpet.v1.TimerInfo
+	(*ImportedKey)(nil),         // 21: limpet.v1.ImportedKey
+	(*MethodStep)(nil),          // 22: limpet.v1.MethodStep
+	(*StepName)(nil),            // 23: limpet.v1.StepName
+	(*LateStep)(nil),            // 24: limpet.v1.LateStep
+	(*CallTimes)(nil),           // 25: limpet.v1.CallTimes
 }
 var file_limpet_v1_stored_proto_depIdxs = []int32{
 	5,  // 0: limpet.v1.WorkerClasses.classes:type_name -> limpet.v1.WorkerClass
-	8,  // 1: limpet.v1.WorkerClass.folder:type_name -> limpet.v1.FolderOptions
-	7,  // 2: limpet.v1.WorkerClass.ports:type_name -> limpet.v1.PortOptions
-	6,  // 3: limpet.v1.WorkerClass.resource:type_name -> limpet.v1.ResourceOptions
-	0,  // 4: limpet.v1.FolderChange.operation:type_name -> limpet.v1.FolderChange.Operation
-	11, // 5: limpet.v1.Commit.changes:type_name -> limpet.v1.FieldChange
-	13, // 6: limpet.v1.Commit.timers:type_name -> limpet.v1.TimerSetting
-	1,  // 7: limpet.v1.FieldChange.operation:type_name -> limpet.v1.FieldChange.Operation
-	12, // 8: limpet.v1.FieldChange.cut:type_name -> limpet.v1.ListCut
-	18, // 9: limpet.v1.StoredKeyInfo.fields:type_name -> limpet.v1.StateField
-	19, // 10: limpet.v1.StoredKeyInfo.timers:type_name -> limpet.v1.TimerInfo
-	15, // 11: limpet.v1.StoredKeyInfo.lists:type_name -> limpet.v1.ListInfo
-	16, // 12: limpet.v1.ListPart.part:type_name -> limpet.v1.UploadPart
-	11, // 13: limpet.v1.ListPart.changes:type_name -> limpet.v1.FieldChange
-	10, // 14: limpet.v1.ImportedKey.commit:type_name -> limpet.v1.Commit
-	16, // 15: limpet.v1.ImportedKey.upload:type_name -> limpet.v1.UploadPart
-	2,  // 16: limpet.v1.MethodStep.status:type_name -> limpet.v1.MethodStep.Status
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	9,  // 1: limpet.v1.WorkerClass.folder:type_name -> limpet.v1.FolderOptions
+	8,  // 2: limpet.v1.WorkerClass.ports:type_name -> limpet.v1.PortOptions
+	7,  // 3: limpet.v1.WorkerClass.resource:type_name -> limpet.v1.ResourceOptions
+	6,  // 4: limpet.v1.WorkerClass.stored:type_name -> limpet.v1.StoredOptions
+	0,  // 5: limpet.v1.FolderChange.operation:type_name -> limpet.v1.FolderChange.Operation
+	12, // 6: limpet.v1.Commit.changes:type_name -> limpet.v1.FieldChange
+	14, // 7: limpet.v1.Commit.timers:type_name -> limpet.v1.TimerSetting
+	1,  // 8: limpet.v1.FieldChange.operation:type_name -> limpet.v1.FieldChange.Operation
+	13, // 9: limpet.v1.FieldChange.cut:type_name -> limpet.v1.ListCut
+	19, // 10: limpet.v1.StoredKeyInfo.fields:type_name -> limpet.v1.StateField
+	20, // 11: limpet.v1.StoredKeyInfo.timers:type_name -> limpet.v1.TimerInfo
+	16, // 12: limpet.v1.StoredKeyInfo.lists:type_name -> limpet.v1.ListInfo
+	17, // 13: limpet.v1.ListPart.part:type_name -> limpet.v1.UploadPart
+	12, // 14: limpet.v1.ListPart.changes:type_name -> limpet.v1.FieldChange
+	11, // 15: limpet.v1.ImportedKey.commit:type_name -> limpet.v1.Commit
+	17, // 16: limpet.v1.ImportedKey.upload:type_name -> limpet.v1.UploadPart
+	2,  // 17: limpet.v1.MethodStep.status:type_name -> limpet.v1.MethodStep.Status
+	18, // [18:18] is the sub-list for method output_type
+	18, // [18:18] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_stored_proto_init() }
@@ -2243,7 +2303,7 @@ func file_limpet_v1_stored_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_stored_proto_rawDesc), len(file_limpet_v1_stored_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   22,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -2,7 +2,8 @@ package workerdisk
 
 // This file deletes folders. It must never destroy work by mistake, so these are the only reasons:
 //
-//   - The cluster reports the folder's ID as deleted. This is the only reason for a complete HARD folder.
+//   - The cluster reports the folder's ID as deleted, or its key as deleted after the folder's latest load (deleted_keys.go).
+//     These are the only reasons for a complete HARD folder.
 //   - The folder's first load never completed.
 //   - The folder is SOFT, and was set aside three days ago.
 //   - The folder is SOFT, no instance has it, and the disk is nearly full.
@@ -118,19 +119,21 @@ func (d *Disk) check(ctx context.Context, request *limpetv1.CheckFoldersRequest)
 func (d *Disk) removeDeletedFolders(ctx context.Context) (home string, err error) {
 	var removed []string
 	for {
-		response, err := d.check(ctx, &limpetv1.CheckFoldersRequest{Home: home, Removed: removed})
+		after := d.deletions.position()
+		response, err := d.check(ctx, &limpetv1.CheckFoldersRequest{Home: home, Removed: removed, DeletedAfter: &after})
 		if err != nil {
 			return "", err
 		}
 		confirmed := removed
 		home, removed = response.GetHome(), nil
+		hasMoreKeys := d.removeFoldersOfDeletedKeys(ctx, after, response)
 		for _, id := range response.GetDeleted() {
 			if !slices.Contains(confirmed, id) && d.removeDeletedFolder(ctx, home, id) {
 				removed = append(removed, id)
 			}
 		}
 		d.emptyTrash(ctx, home, false)
-		if len(removed) == 0 {
+		if len(removed) == 0 && !hasMoreKeys {
 			return home, nil
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/limpet-dev/limpet/internal/text/naming"
 )
 
 // run cleans up in the background, until the test ends.
@@ -80,10 +82,10 @@ func TestUnknownDeletedIDsAreOnlyConfirmed(t *testing.T) {
 	c := newCluster()
 	w := c.start(t, t.TempDir())
 	path := w.use(hard, "k", "", "1")
-	hash := hashKey(hard, "k")
+	hash := naming.HashKey(hard, "k")
 	ids := []string{"", "..", hash, hash + "-", hash + "-..", hash + "-lock", hash + "-0123456789abcdef", "-" + filepath.Base(path)}
 	for i := range 1100 {
-		ids = append(ids, hashKey(soft, strconv.Itoa(i))+"-"+filepath.Base(path))
+		ids = append(ids, naming.HashKey(soft, strconv.Itoa(i))+"-"+filepath.Base(path))
 	}
 	for _, id := range ids {
 		c.deleted = append(c.deleted, storedFolder{id: id, disk: w.ID()})

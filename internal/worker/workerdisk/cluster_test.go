@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/text/naming"
 )
 
 const (
@@ -35,14 +36,16 @@ type storedFolder struct {
 
 // cluster has the rules of the state machine for folders.
 type cluster struct {
-	mu        sync.Mutex
-	home      string
-	lastFence int64
-	fences    map[keyName]int64
-	folders   map[keyName]storedFolder
-	deleted   []storedFolder
-	holders   []string // of all WAIT changes
-	changes   []limpetv1.FolderChange_Operation
+	mu          sync.Mutex
+	home        string
+	lastFence   int64
+	fences      map[keyName]int64
+	folders     map[keyName]storedFolder
+	deleted     []storedFolder
+	era         int64
+	deletedKeys []*limpetv1.DeletedKey
+	holders     []string // of all WAIT changes
+	changes     []limpetv1.FolderChange_Operation
 	// before and after run around each call, with GET, CHECK or the name of the operation. An error fails the call.
 	before, after func(call string) error
 }
@@ -65,6 +68,15 @@ func (c *cluster) deleteKey(space, key string) {
 	c.deleted = append(c.deleted, c.folders[keyName{space, key}])
 	c.mu.Unlock()
 	c.forget(space, key)
+}
+
+// recordDeletion deletes a key without naming any of its folders.
+func (c *cluster) recordDeletion(space, key string) {
+	fence := c.bind(space, key)
+	c.forget(space, key)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.deletedKeys = append(c.deletedKeys, &limpetv1.DeletedKey{Hash: naming.HashKey(space, key), Fence: fence})
 }
 
 func (c *cluster) forget(space, key string) {
@@ -172,7 +184,12 @@ func (w *worker) CheckFolders(_ context.Context, request *limpetv1.CheckFoldersR
 		if len(request.GetFolders()) > limit || len(request.GetRemoved()) > limit {
 			w.tb.Error("a request has too many folders")
 		}
-		response.Home = c.home
+		response.Home, response.Era = c.home, c.era
+		for _, k := range c.deletedKeys {
+			if request.DeletedAfter != nil && k.GetFence() > request.GetDeletedAfter() && len(response.DeletedKeys) < limit {
+				response.DeletedKeys = append(response.DeletedKeys, k)
+			}
+		}
 		if request.GetHome() == c.home {
 			c.deleted = slices.DeleteFunc(c.deleted, func(f storedFolder) bool { return f.disk == w.ID() && slices.Contains(request.GetRemoved(), f.id) })
 			for _, local := range request.GetFolders() {

@@ -96,6 +96,8 @@ type Disk struct {
 	id   string
 	// home is the name that the cluster has last reported, or nil.
 	home atomic.Pointer[string]
+	// deletions is the progress in the cluster's list of deleted keys.
+	deletions deletionProgress
 
 	// alive is locked for reading during each change of the disk, so that no change overlaps or follows Kill.
 	alive    sync.RWMutex

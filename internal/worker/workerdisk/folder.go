@@ -20,6 +20,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/text/naming"
 	"github.com/limpet-dev/limpet/internal/text/shell"
 )
 
@@ -72,7 +73,7 @@ func (d *Disk) OpenFolder(ctx context.Context, space, key string, fence int64) (
 		}
 	}
 	for {
-		f := &Folder{dir: keyDir{d, *d.home.Load(), hashKey(space, key)}, key: fenced}
+		f := &Folder{dir: keyDir{d, *d.home.Load(), naming.HashKey(space, key)}, key: fenced}
 		if err := f.takeLock(ctx); err != nil {
 			return nil, err
 		}
@@ -329,7 +330,7 @@ func (f *Folder) Close() {
 // ReopenFolder locks a folder again for an instance that has outlived the lock's process. It tries at least once, and then
 // until ctx ends. It fails if another instance has had the folder in between, or the folder is gone. It doesn't call the cluster.
 func (d *Disk) ReopenFolder(ctx context.Context, space, key string, fence int64, path string) (*Folder, error) {
-	dir := keyDir{d, filepath.Base(filepath.Dir(filepath.Dir(path))), hashKey(space, key)}
+	dir := keyDir{d, filepath.Base(filepath.Dir(filepath.Dir(path))), naming.HashKey(space, key)}
 	id := dir.hash + "-" + filepath.Base(path)
 	if !homePattern.MatchString(dir.home) || !namePattern.MatchString(filepath.Base(path)) || dir.folderPath(id) != path {
 		return nil, fmt.Errorf("%q is not a folder of the key %q on the disk %s", path, key, d.path)

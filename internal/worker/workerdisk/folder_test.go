@@ -22,6 +22,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/internal/text/naming"
 )
 
 func forBothClasses(t *testing.T, test func(t *testing.T, space string)) {
@@ -515,7 +516,7 @@ func TestLockExcludesWhileItsFileIsRemovedAgainAndAgain(t *testing.T) {
 	var holders atomic.Int32
 	var workers sync.WaitGroup
 	for range 8 {
-		dir := keyDir{c.start(t, root).Disk, firstHome, hashKey(soft, "k")}
+		dir := keyDir{c.start(t, root).Disk, firstHome, naming.HashKey(soft, "k")}
 		workers.Go(func() {
 			for range 500 {
 				lock, err := dir.tryLock(t.Context())

@@ -5,8 +5,6 @@ package workerdisk
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -17,12 +15,13 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/limpet-dev/limpet/internal/text/naming"
 )
 
 const (
 	lockName     = "lock"
 	recordSuffix = ".json"
-	hashBytes    = 20
 	randomBytes  = 8
 	// statusBytes is the space for the changing fields at the start of a record. It lies within the first sector.
 	statusBytes = 192
@@ -87,12 +86,6 @@ func (r record) encode() ([]byte, error) {
 type keyDir struct {
 	disk       *Disk
 	home, hash string
-}
-
-// hashKey returns the name of a key's directory. It is in hex, so it also works where names ignore case.
-func hashKey(space, key string) string {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%d:%s%s", len(space), space, key))
-	return hex.EncodeToString(sum[:hashBytes])
 }
 
 func (k keyDir) homePath() string { return filepath.Join(k.disk.path, k.home) }
@@ -173,7 +166,7 @@ func (k keyDir) read(id string) (record, error) {
 	}
 	// A record that lacks these fields must not look incomplete or SOFT.
 	r := record{status: status{IsComplete: true, IsHard: true}}
-	if json.Unmarshal(data, &r) != nil || r.ID != id || hashKey(r.Class, r.Key) != k.hash {
+	if json.Unmarshal(data, &r) != nil || r.ID != id || naming.HashKey(r.Class, r.Key) != k.hash {
 		r = record{identity: identity{ID: id}, isDamaged: true}
 	}
 	return r, nil

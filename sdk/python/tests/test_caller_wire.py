@@ -168,8 +168,8 @@ def test_list_of_calls_has_all_pages(node: Node) -> None:
 
 async def test_old_node_causes_an_error_that_names_the_needed_level(node: Node) -> None:
     node.scripts["ListCalls"] = [[grpc.StatusCode.UNIMPLEMENTED]]
-    with pytest.raises(limpet.ClusterError, match=r"level 10.*upgrade the nodes first"):
+    with pytest.raises(limpet.ClusterError, match=r"level 11.*upgrade the nodes first"):
         await limpet.list_calls(Room, "k")
     node.scripts["SubscribeToWorkflowEvents"] = [[{"event_type": 6, "event_payload": "without its attempt"}]]
-    with pytest.raises(limpet.ClusterError, match=r"level 10.*upgrade the nodes first"):
+    with pytest.raises(limpet.ClusterError, match=r"level 11.*upgrade the nodes first"):
         await anext(aiter(await attach(node)))

@@ -26,8 +26,7 @@ class Node:
 
     def answer(self, name: str, request: bytes, context: Any) -> bytes:
         self.requests.append(name)
-        if script := self.scripts.get(name):
-            code = script.pop(0)
+        if (script := self.scripts.get(name)) and (code := script.pop(0)) != Code.OK:
             context.abort(code, LOW_LEVEL if code == Code.FAILED_PRECONDITION else "as scripted")
         return b""
 
@@ -44,7 +43,7 @@ class Node:
 def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
     monkeypatch.setattr(level, "_PAUSE_SECONDS", 0)
     node, server = Node(), grpc.server(ThreadPoolExecutor(4))
-    for name in "ClaimResource", "PutClassWorkflow", "Register", "Listen":
+    for name in "RequireLevel", "PutClassWorkflow", "Register", "Listen":
         _, service, method = generated.METHODS[name][0].split("/")
         handler = grpc.unary_unary_rpc_method_handler(partial(node.answer, name))
         server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, {method: handler})])
@@ -55,18 +54,18 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
 
 
 async def test_worker_registers_nothing_at_an_old_node(node: Node) -> None:
-    node.scripts["ClaimResource"] = [Code.UNIMPLEMENTED]
-    with pytest.raises(limpet.ClusterError, match=r"level 10.*upgrade the nodes first"):
+    node.scripts["RequireLevel"] = [Code.UNIMPLEMENTED]
+    with pytest.raises(limpet.ClusterError, match=r"level 11.*upgrade the nodes first"):
         await node.run_worker()
-    assert node.requests == ["ClaimResource"]
+    assert node.requests == ["RequireLevel"]
 
 
 async def test_worker_waits_for_the_level_at_its_start_and_after_a_restore(
     node: Node, caplog: pytest.LogCaptureFixture
 ) -> None:
-    rising = [Code.FAILED_PRECONDITION, Code.FAILED_PRECONDITION, Code.NOT_FOUND]
-    node.scripts = {"ClaimResource": rising * 2, "Listen": [Code.NOT_FOUND, Code.PERMISSION_DENIED]}
+    rising = [Code.FAILED_PRECONDITION, Code.FAILED_PRECONDITION, Code.OK]
+    node.scripts = {"RequireLevel": rising * 2, "Listen": [Code.NOT_FOUND, Code.PERMISSION_DENIED]}
     with pytest.raises(limpet.ClusterError, match="PERMISSION_DENIED"):
         await node.run_worker()
-    assert node.requests == [*["ClaimResource"] * 3, "PutClassWorkflow", "Register", "Listen"] * 2
+    assert node.requests == [*["RequireLevel"] * 3, "PutClassWorkflow", "Register", "Listen"] * 2
     assert len([line for line in caplog.messages if LOW_LEVEL in line and "upgrade the nodes first" in line]) == 2

@@ -11,10 +11,10 @@ import { settings } from './played-companion.mjs';
 const lowLevel = 'cluster level "9": must be at least 10';
 
 /** startWorker starts a worker whose requests fail with the next code of their method's script, or else succeed. */
-function startWorker(t: TestContext, scripts: Record<string, Code[]>) {
+function startWorker(t: TestContext, scripts: Record<string, (Code | undefined)[]>) {
   const requests: string[] = [];
   const answer = async (name: string) => {
-    if (requests.at(-1) !== name || name === 'ClaimResource') requests.push(name);
+    if (requests.at(-1) !== name || name === 'RequireLevel') requests.push(name);
     const code = scripts[name]?.shift();
     if (code) throw new RpcError(code, code === 'FAILED_PRECONDITION' ? lowLevel : 'as scripted');
     return {};
@@ -34,19 +34,19 @@ function startWorker(t: TestContext, scripts: Record<string, Code[]>) {
 }
 
 test('a worker registers nothing at an old node', async (t) => {
-  const { ended, requests } = startWorker(t, { ClaimResource: ['UNIMPLEMENTED'] });
-  await assert.rejects(ended, /level 10.*upgrade the nodes first/);
-  assert.deepEqual(requests, ['ClaimResource']);
+  const { ended, requests } = startWorker(t, { RequireLevel: ['UNIMPLEMENTED'] });
+  await assert.rejects(ended, /level 11.*upgrade the nodes first/);
+  assert.deepEqual(requests, ['RequireLevel']);
 });
 
 test('a worker waits for the level at its start and after a restore', async (t) => {
-  const rising = ['FAILED_PRECONDITION', 'NOT_FOUND'] as const;
+  const rising = ['FAILED_PRECONDITION', undefined] as const;
   const { ended, requests, warnings } = startWorker(t, {
-    ClaimResource: [...rising, ...rising],
+    RequireLevel: [...rising, ...rising],
     Listen: ['NOT_FOUND', 'PERMISSION_DENIED'],
   });
   await assert.rejects(ended, /PERMISSION_DENIED/);
-  const round = ['ClaimResource', 'ClaimResource', 'PutClassWorkflow', 'Register', 'Listen'];
+  const round = ['RequireLevel', 'RequireLevel', 'PutClassWorkflow', 'Register', 'Listen'];
   assert.deepEqual(requests, [...round, ...round]);
   assert.equal(warnings().filter((line) => line.includes(`upgrade the nodes first: ${lowLevel}`)).length, 2);
 });

@@ -259,7 +259,7 @@ test('a refusal rejects watch, or follows the unread updates', async (t) => {
   for (const [code, status, message] of [
     [codes.notFound, 404, /^can't watch Room: NOT_FOUND: no$/],
     [codes.invalid, 400, /INVALID_ARGUMENT/],
-    [codes.unimplemented, 501, /level 10.*upgrade the nodes first/],
+    [codes.unimplemented, 501, /level 11.*upgrade the nodes first/],
   ] as const) {
     void nextCall().then((call) => call.end(code));
     await assert.rejects(rooms.watch('k'), { name: 'ClusterError', status, message });
@@ -479,5 +479,5 @@ test('text without its attempt causes an error that names the needed level', asy
   const { server, attach } = await setUp(t);
   const call = await attach();
   server.on('call', (asked: MockCall) => asked.reply('SubscribeToWorkflowEvents', { eventType: 6, eventPayload: 'a' }));
-  await assert.rejects(call[Symbol.asyncIterator]().next(), /level 10.*upgrade the nodes first/);
+  await assert.rejects(call[Symbol.asyncIterator]().next(), /level 11.*upgrade the nodes first/);
 });

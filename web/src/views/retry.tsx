@@ -37,6 +37,7 @@ const stateGoneActions = { '': 'Leave these runs out', restart: 'Start from the 
 function Open({ subject, request, error: sharedError, onStarted }: Selection) {
   const [latest, setLatest] = useState(false);
   const [ifStateGone, setIfStateGone] = useState('');
+  const [force, setForce] = useState(false);
   const [plan, setPlan] = useState(noTotals);
   const [result, setResult] = useState<Totals>(); // undefined until the user confirms
   const [busy, setBusy] = useState(false);
@@ -48,7 +49,7 @@ function Open({ subject, request, error: sharedError, onStarted }: Selection) {
   const codes = useRef(new Set<string>()).current;
   for (const n of [...plan.skipped, ...plan.notes]) codes.add(n.code);
   const verb = request.allTasks ? 'Replay' : 'Retry';
-  const send = (preview: boolean) => (cursor: string) => call('RetryRuns', { ...request, latest, ifStateGone, preview, cursor });
+  const send = (preview: boolean) => (cursor: string) => call('RetryRuns', { ...request, latest, ifStateGone, force, preview, cursor });
   const close = (): void => { selection.value = null; };
 
   // A layout effect discards the old preview before the user can confirm it with the new options.
@@ -58,7 +59,7 @@ function Open({ subject, request, error: sharedError, onStarted }: Selection) {
     setError('');
     eachPart(send(true), noTotals, (t) => stale || setPlan(t), () => stale).catch((e: Error) => stale || setError(e.message));
     return () => { stale = true; };
-  }, [latest, ifStateGone]);
+  }, [latest, ifStateGone, force]);
   useEffect(() => {
     addEventListener('hashchange', close);
     return () => {
@@ -104,6 +105,9 @@ function Open({ subject, request, error: sharedError, onStarted }: Selection) {
       {!result && plan.notes.map((n) => <Note key={n.code} n={n} />)}
       {!result && (codes.has('OLD_VERSION') || codes.has('VERSION_GONE')) && (
         <label class="check"><input type="checkbox" checked={latest} onChange={() => setLatest(!latest)} /> Use the newest version of the workflow</label>
+      )}
+      {!result && codes.has('CALL_OUTDATED') && (
+        <label class="check"><input type="checkbox" checked={force} onChange={() => setForce(!force)} /> Start outdated calls anyway. They can count twice</label>
       )}
       {!result && codes.has('STATE_GONE') && (
         <label class="field">

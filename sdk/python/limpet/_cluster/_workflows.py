@@ -39,6 +39,7 @@ def worker_classes(classes: dict[str, Class], disk_id: str = "", totals: Mapping
             "folder": _folder_options(c),
             "ports": message_type("PortOptions")(keep_ms=_keep_ms(c)) if c.ports else None,
             "resource": _resource_options(c, totals or {}),
+            "stored": None if c.state_type is None else message_type("StoredOptions")(keep_ms=_keep_ms(c)),
         }
         for space, c in classes.items()
         if _has_worker_options(c)
@@ -67,7 +68,7 @@ def _keep_ms(cls: Class) -> int:
 
 def _has_worker_options(cls: Class) -> bool:
     has_methods = _methods_with(cls, "shared") or _methods_with(cls, "at_most_once")
-    has_members = cls.folder is not None or cls.ports or cls.resource is not None
+    has_members = cls.state_type is not None or cls.ports or cls.resource is not None
     return bool(not cls.evicts or cls.keeps_until_idle or cls.version > 0 or has_methods or has_members)
 
 

@@ -2,13 +2,12 @@
 
 import asyncio
 import math
-import uuid
 
 from limpet._base import _log
 from limpet._wire.connection import Code, RpcError
 from limpet._wire.nodes import Nodes
 
-NEEDED_LEVEL = 10
+NEEDED_LEVEL = 11
 _PAUSE_SECONDS = 1
 
 
@@ -21,20 +20,13 @@ def describe_old_node(detail: str) -> str:
 
 
 async def wait_for_level(nodes: Nodes) -> None:
-    """Waits while new nodes still have a lower level, as after an upgrade or a restore. An old node causes `RpcError`.
-
-    It claims a resource, which needs the level, for a worker that doesn't exist. Every node that supports the level
-    answers this: it first refuses a lower level and names it, and only then looks for the worker.
-    """
-    worker_id, key = str(uuid.UUID(int=0)), {"space": "level", "key": "level", "fence": 1}
+    """Waits while new nodes have a lower level, as after an upgrade or a restore. An old node causes `RpcError`."""
     has_warned = False
     while True:
         try:
-            await nodes.call("ClaimResource", patience=math.inf, worker_id=worker_id, key=key, amount=1)
+            await nodes.call("RequireLevel", patience=math.inf, level=NEEDED_LEVEL)
             return
         except RpcError as error:
-            if error.code == Code.NOT_FOUND:
-                return
             if error.code == Code.UNIMPLEMENTED:
                 raise RpcError(error.code, describe_old_node(error.detail)) from None
             if error.code != Code.FAILED_PRECONDITION:

@@ -47,7 +47,7 @@ export function workerClassOf(
   resource?: ResourceOptions,
 ): Partial<WorkerClass> | undefined {
   if (!policy && !resource && !hasWorkerOptions(definition)) return undefined;
-  const { version, neverEvicts, keepsUntilIdle, methods, loadMethod, keepSeconds = 0 } = definition;
+  const { version, neverEvicts, keepsUntilIdle, methods, loadMethod, stateType, keepSeconds = 0 } = definition;
   const folder = policy && { folder: { ...policy, keepMs: keepSeconds * 1000 } };
   const ports = loadMethod && { ports: { keepMs: keepSeconds * 1000 } };
   const namesWith = (option: 'shared' | 'atMostOnce') =>
@@ -65,13 +65,15 @@ export function workerClassOf(
     atMostOnceMethods,
     ...folder,
     ...ports,
+    ...(stateType && { stored: { keepMs: keepSeconds * 1000 } }),
     ...(resource && { resource }),
   };
 }
 
-function hasWorkerOptions({ version, neverEvicts, keepsUntilIdle, methods, loadMethod }: Definition): boolean {
+function hasWorkerOptions(definition: Definition): boolean {
+  const { version, neverEvicts, keepsUntilIdle, methods, loadMethod, stateType } = definition;
   const hasMethods = methods.some(({ shared, atMostOnce }) => shared || atMostOnce);
-  return version > 0 || neverEvicts || keepsUntilIdle || hasMethods || !!loadMethod;
+  return version > 0 || neverEvicts || keepsUntilIdle || hasMethods || !!loadMethod || !!stateType;
 }
 
 /** registrationOf returns the request that registers the workflow of a method, or without one the free workflow. */

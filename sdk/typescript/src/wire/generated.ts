@@ -28,6 +28,7 @@ export interface WorkerClass {
   folder?: FolderOptions;
   ports?: PortOptions;
   resource?: ResourceOptions;
+  stored?: StoredOptions;
 }
 
 export interface FolderOptions {
@@ -43,6 +44,10 @@ export interface PortOptions {
 export interface ResourceOptions {
   name: string;
   total: number;
+}
+
+export interface StoredOptions {
+  keepMs: number;
 }
 
 export interface HeartbeatRequest {
@@ -909,6 +914,13 @@ export interface ClaimResourceResponse {
   isStale: boolean;
 }
 
+export interface RequireLevelRequest {
+  level: number;
+}
+
+export interface RequireLevelResponse {
+}
+
 export interface ListCallsRequest {
   space: string;
   key: string;
@@ -974,6 +986,7 @@ export interface Methods {
   ReportUnusedSteps: [ReportUnusedStepsRequest, ReportUnusedStepsResponse];
   LoadChildKeys: [LoadChildKeysRequest, LoadChildKeysResponse];
   ClaimResource: [ClaimResourceRequest, ClaimResourceResponse];
+  RequireLevel: [RequireLevelRequest, RequireLevelResponse];
   ListCalls: [ListCallsRequest, ListCallsResponse];
   PutTexts: [PutTextsRequest, PutTextResponse];
 }
@@ -1019,6 +1032,7 @@ export const methods = {
   ReportUnusedSteps: ['/limpet.v1.Member/ReportUnusedSteps', 'ReportUnusedStepsRequest', 'ReportUnusedStepsResponse'],
   LoadChildKeys: ['/limpet.v1.Member/LoadChildKeys', 'LoadChildKeysRequest', 'LoadChildKeysResponse'],
   ClaimResource: ['/limpet.v1.Member/ClaimResource', 'ClaimResourceRequest', 'ClaimResourceResponse'],
+  RequireLevel: ['/limpet.v1.Member/RequireLevel', 'RequireLevelRequest', 'RequireLevelResponse'],
   ListCalls: ['/limpet.v1.Member/ListCalls', 'ListCallsRequest', 'ListCallsResponse'],
   PutTexts: ['/limpet.v1.Member/PutTexts', 'PutTextsRequest', 'PutTextResponse'],
 } as const;
@@ -1049,6 +1063,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [8, 'folder', 'FolderOptions', 'optional'],
     [9, 'ports', 'PortOptions', 'optional'],
     [10, 'resource', 'ResourceOptions', 'optional'],
+    [11, 'stored', 'StoredOptions', 'optional'],
   ],
   FolderOptions: [
     [1, 'hard', 'bool', 'single'],
@@ -1061,6 +1076,9 @@ export const fields: Record<string, [number: number, name: string, kind: string,
   ResourceOptions: [
     [1, 'name', 'string', 'single'],
     [2, 'total', 'int', 'single'],
+  ],
+  StoredOptions: [
+    [1, 'keepMs', 'int', 'single'],
   ],
   HeartbeatRequest: [
     [1, 'workerId', 'string', 'single'],
@@ -1823,6 +1841,11 @@ export const fields: Record<string, [number: number, name: string, kind: string,
   ],
   ClaimResourceResponse: [
     [1, 'isStale', 'bool', 'single'],
+  ],
+  RequireLevelRequest: [
+    [1, 'level', 'int', 'single'],
+  ],
+  RequireLevelResponse: [
   ],
   ListCallsRequest: [
     [1, 'space', 'string', 'single'],

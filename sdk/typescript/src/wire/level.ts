@@ -5,7 +5,7 @@ import type { Nodes } from './nodes.js';
 
 // This file checks that the cluster has the level that the library needs. The rest of the library relies on it.
 
-const neededLevel = 10;
+const neededLevel = 11;
 const pauseMs = 1000;
 
 function describeOldCluster(found: string): string {
@@ -16,22 +16,14 @@ export function describeOldNode(detail: string): string {
   return describeOldCluster(`a node supports only a lower level (${detail})`);
 }
 
-/**
- * waitForLevel waits while new nodes still have a lower level, as after an upgrade or a restore. It throws for an old node.
- *
- * It claims a resource, which needs the level, for a worker that doesn't exist. Every node that supports the level answers
- * this: it first refuses a lower level and names it, and only then looks for the worker.
- */
+/** waitForLevel waits while new nodes have a lower level, as after an upgrade or a restore. It throws for an old node. */
 export async function waitForLevel(nodes: Pick<Nodes, 'call'>, log: Pick<Log, 'warn'>): Promise<void> {
-  const key = { space: 'level', key: 'level', fence: 1 };
-  const request = { workerId: '00000000-0000-0000-0000-000000000000', key, amount: 1 };
   for (let tries = 0; ; tries++) {
     try {
-      await nodes.call('ClaimResource', request, { patienceMs: Number.POSITIVE_INFINITY });
+      await nodes.call('RequireLevel', { level: neededLevel }, { patienceMs: Number.POSITIVE_INFINITY });
       return;
     } catch (error) {
       if (!(error instanceof RpcError)) throw error;
-      if (error.code === 'NOT_FOUND') return;
       if (error.code === 'UNIMPLEMENTED') throw new RpcError(error.code, describeOldNode(error.detail));
       if (error.code !== 'FAILED_PRECONDITION') throw error;
       if (tries === 0) log.warn(`the worker waits, because ${describeOldCluster(error.detail)}`);

@@ -406,7 +406,7 @@ export interface WorkflowInfo {
   workers: number;
   /** Features that the newest version uses, but that this cluster does not support. */
   notes: string[];
-  /** What clients receive for cancelled tasks: empty (an empty output) or error. */
+  /** What clients receive for cancelled tasks: default, empty (an empty output) or error. */
   cancelled: string;
   /** The pause of the workflow; unset if the workflow is not paused. */
   pause?:
@@ -513,7 +513,7 @@ export interface SetWorkflowPolicyRequest {
   /** A value of OnLost, written like "wait"; empty to keep the current value. */
   onLost: string;
   /**
-   * What clients receive for tasks that were cancelled deliberately: empty (an empty output) or error. Empty to keep
+   * What clients receive for tasks that were cancelled deliberately: default, empty or error. No text to keep
    * the current value.
    */
   cancelled: string;
@@ -694,6 +694,8 @@ export interface RetryRunsRequest {
    * further than that preview, even if they are repeated.
    */
   stop: string;
+  /** Also start a failed or cancelled call whose key has had a later call, or was deleted since. */
+  force: boolean;
 }
 
 /** RetryRunsResponse describes the runs of one call. Clients add up the numbers of all calls. */

@@ -95,11 +95,14 @@ export namespace OnLost {
 
 /** Cancelled decides what clients receive for a task that was cancelled by a caller, by itself or by a condition. */
 export const Cancelled = {
+  /** CANCELLED_UNSET - An error with a text, unless the task's own condition has cancelled it. */
   CANCELLED_UNSET: "CANCELLED_UNSET",
   /** CANCELLED_EMPTY - An empty error. SDKs treat it like a task without an output. */
   CANCELLED_EMPTY: "CANCELLED_EMPTY",
   /** CANCELLED_ERROR - An error with a text, so that the client's call fails. */
   CANCELLED_ERROR: "CANCELLED_ERROR",
+  /** CANCELLED_DEFAULT - In a command, this returns a workflow to CANCELLED_UNSET. Since level 11. */
+  CANCELLED_DEFAULT: "CANCELLED_DEFAULT",
 } as const;
 
 export type Cancelled = typeof Cancelled[keyof typeof Cancelled];
@@ -108,6 +111,7 @@ export namespace Cancelled {
   export type CANCELLED_UNSET = typeof Cancelled.CANCELLED_UNSET;
   export type CANCELLED_EMPTY = typeof Cancelled.CANCELLED_EMPTY;
   export type CANCELLED_ERROR = typeof Cancelled.CANCELLED_ERROR;
+  export type CANCELLED_DEFAULT = typeof Cancelled.CANCELLED_DEFAULT;
 }
 
 /** WebhookSource is the service that calls a webhook. Some services have their own format for signatures. */
@@ -1106,6 +1110,8 @@ export interface RunSpec {
   callerKeyTtl: string;
   /** The user in the ticket with which a method is called. Since level 8. */
   user: string;
+  /** The cluster's highest fence when this ticket was created. The run is refused if its key was deleted later. Since level 11. */
+  ticketFence: string;
   /** Values of the workflow's expressions that must be evaluated before the run starts. Since level 5. */
   verdict?: Verdict | undefined;
 }

@@ -609,6 +609,8 @@ export interface CheckFoldersRequest {
   folders: LocalFolder[];
   /** Up to 1,000 IDs from the field deleted of an earlier response. The disk no longer has these folders. */
   removed: string[];
+  /** If it is set, the response lists the deleted keys with a higher fence. Since level 11. */
+  deletedAfter?: string | undefined;
 }
 
 export interface LocalFolder {
@@ -625,6 +627,24 @@ export interface CheckFoldersResponse {
   notCurrent: string[];
   /** Up to 1,000 IDs of folders on this disk whose keys were deleted or have expired. They are returned until they are in removed. */
   deleted: string[];
+  /** Up to 1,000 keys that were deleted or destroyed, ordered by their fences. Since level 11. */
+  deletedKeys: DeletedKey[];
+  /** It changes with each restore, which can undo the deletions in earlier responses. */
+  era: string;
+}
+
+/** DeletedKey allows each disk to remove the key's folders whose latest load had a lower fence. */
+export interface DeletedKey {
+  /** The first 20 bytes of the SHA-256 of "LENGTH:CLASSKEY" in hex, where LENGTH is the number of bytes in CLASS. */
+  hash: string;
+  fence: string;
+}
+
+export interface RequireLevelRequest {
+  level: number;
+}
+
+export interface RequireLevelResponse {
 }
 
 export interface ReadListRequest {
@@ -782,6 +802,11 @@ export interface Member {
    * opens the key's folder. A repeated call is safe. After FAILED_PRECONDITION, the load has failed. Since level 10.
    */
   ClaimResource(request: ClaimResourceRequest): Promise<ClaimResourceResponse>;
+  /**
+   * Succeeds if the cluster has at least a level. It returns UNIMPLEMENTED if this node doesn't support the level, and
+   * FAILED_PRECONDITION while the cluster hasn't reached it. Since level 11.
+   */
+  RequireLevel(request: RequireLevelRequest): Promise<RequireLevelResponse>;
   /** Returns a page of a stored list. It includes all earlier commits, and needs no worker. */
   ReadList(request: ReadListRequest): Promise<ReadListResponse>;
   /** Returns the stored data of a key. It includes all earlier commits, and needs no worker. */

@@ -59,7 +59,17 @@ export interface WorkerClass {
     | PortOptions
     | undefined;
   /** Set if the class declares a resource. The worker must call ClaimResource before each load. Since level 10. */
-  resource?: ResourceOptions | undefined;
+  resource?:
+    | ResourceOptions
+    | undefined;
+  /** Set if the class is stored. Since level 11. */
+  stored?: StoredOptions | undefined;
+}
+
+/** StoredOptions describes a stored class. */
+export interface StoredOptions {
+  /** As in Commit. No key of the class expires before this time has passed since its latest use, whichever code has used it. */
+  keepMs: string;
 }
 
 /**
