@@ -239,11 +239,11 @@ func checkNickname(r *round) {
 	}
 }
 
-// checkDiary asserts that the diary has only its callers' texts, and that forget leaves nothing.
+// checkDiary asserts that the diary has only its callers' texts, and that its deletion leaves nothing.
 func checkDiary(r *round) {
 	length := r.call("diary/KEY/write", `"last"`)
 	entries, texts := r.readList("diary", "entries"), r.argumentsOf("write")
-	if length != float64(len(entries)) || len(r.callsOf("forget")) == 0 && len(entries) != len(texts) {
+	if length != float64(len(entries)) || len(entries) != len(texts) {
 		r.errorf("the diary has %d entries after %d texts, and write has returned %v", len(entries), len(texts), length)
 	}
 	for _, entry := range entries {
@@ -251,9 +251,9 @@ func checkDiary(r *round) {
 			r.errorf("the diary has the entry %v", entry)
 		}
 	}
-	r.call("diary/KEY/forget", "")
+	r.dir.run("limpet key delete --yes diary/" + r.key)
 	if key, entries := r.export("diary"), r.readList("diary", "entries"); key.State != nil || len(entries) > 0 {
-		r.errorf("forget has left %v and %v", key, entries)
+		r.errorf("the deletion has left %v and %v", key, entries)
 	}
 }
 

@@ -22,14 +22,14 @@ func (d *Diary) Write(ctx limpet.Context, text string) (int, error) {
 	return d.Entries.Len(ctx)
 }
 
-// Forget deletes the key.
-func (d *Diary) Forget(ctx limpet.Context, _ none) (none, error) { return none{}, d.Destroy(ctx) }
-
 // DeleteUser deletes all diaries of a user, and returns the time by which the cluster's copies are gone too.
 func DeleteUser(ctx context.Context, client *limpet.Client, user string) (time.Time, error) {
-	forget := limpet.NewCaller[none, none](client, "diary", "forget")
+	prefix, err := KeyOf(user, "")
+	if err != nil {
+		return time.Time{}, err
+	}
 	for {
-		keys, err := client.ListKeys(ctx, "diary", limpet.KeyRange{Prefix: user + ":"})
+		keys, err := client.ListKeys(ctx, "diary", limpet.KeyRange{Prefix: prefix})
 		if err != nil {
 			return time.Time{}, err
 		}
@@ -37,7 +37,7 @@ func DeleteUser(ctx context.Context, client *limpet.Client, user string) (time.T
 			return time.Now().Add(8 * 24 * time.Hour), nil // with the default settings
 		}
 		for _, key := range keys {
-			if _, err := forget.Call(ctx, key, none{}); err != nil {
+			if _, err := client.DeleteKey(ctx, "diary", key); err != nil {
 				return time.Time{}, err
 			}
 		}
@@ -48,6 +48,5 @@ func declareDiaries(client *limpet.Client) *limpet.Class[*Diary] {
 	options := limpet.ClassOptions{Unrecorded: true} // the history keeps no arguments and results
 	diaries := limpet.NewClass(client, "diary", func() *Diary { return &Diary{} }, options)
 	limpet.NewMethod(diaries, "write", (*Diary).Write)
-	limpet.NewMethod(diaries, "forget", (*Diary).Forget)
 	return diaries
 }

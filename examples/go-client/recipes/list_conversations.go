@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"fmt"
+	"strings"
 
 	limpet "github.com/limpet-dev/limpet/client"
 )
@@ -23,12 +25,24 @@ func (t *Thread) Say(_ limpet.Context, text string) (string, error) {
 	return t.State.Title, nil
 }
 
+// KeyOf returns a key of a user. With an empty name, it returns the prefix of all the user's keys.
+func KeyOf(user, name string) (string, error) {
+	if strings.Contains(user, ":") { // the prefix of "acme" would match the keys of "acme:7"
+		return "", fmt.Errorf("the user's ID %q must not contain a colon", user)
+	}
+	return user + ":" + name, nil
+}
+
 // ListedThread is a result of ListThreads.
 type ListedThread struct{ Key, Title string }
 
 // ListThreads returns up to 20 threads of a user. For the next page, pass the last key as after.
 func ListThreads(ctx context.Context, client *limpet.Client, user, after string) ([]ListedThread, error) {
-	keys, err := client.ListKeys(ctx, "thread", limpet.KeyRange{Prefix: user + ":", After: after, Limit: 20})
+	prefix, err := KeyOf(user, "")
+	if err != nil {
+		return nil, err
+	}
+	keys, err := client.ListKeys(ctx, "thread", limpet.KeyRange{Prefix: prefix, After: after, Limit: 20})
 	if err != nil {
 		return nil, err
 	}

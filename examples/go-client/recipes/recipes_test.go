@@ -201,6 +201,8 @@ func TestDeletionRemovesAllKeysOfOneUser(t *testing.T) {
 		keys, err := s.Client().ListKeys(t.Context(), "diary", limpet.KeyRange{})
 		equal(t, err, nil)
 		equal(t, keys, []string{"adam:1"})
+		_, err = DeleteUser(t.Context(), s.Client(), "adam:1")
+		equal(t, err != nil, true)
 	})
 }
 

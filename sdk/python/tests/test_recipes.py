@@ -135,6 +135,8 @@ async def test_deletion_removes_all_keys_of_one_user():
         assert earliest <= await recipe.delete_user("ada") <= datetime.now(UTC) + timedelta(days=8)
         assert await limpet.list_keys(recipe.Diary) == ["adam:1"]
         assert (await limpet.read_list(recipe.Diary, "ada:0", "entries")).items == []
+        with pytest.raises(ValueError, match="colon"):
+            recipe.key_of("ada:7", "1")
 
 
 async def test_silent_user_leaves_at_the_second_sweep():

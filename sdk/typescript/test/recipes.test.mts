@@ -129,6 +129,7 @@ test('a deletion removes all keys of one user', async (t) => {
   assert.deepEqual(await deletion.deleteUser('ada'), new Date('2027-03-09T12:00Z'));
   assert.deepEqual(await deletion.diaries.listKeys(), ['adam:1']);
   assert.deepEqual((await deletion.diaries.readList('ada:0', 'entries')).items, []);
+  assert.throws(() => deletion.keyOf('ada:7', '1'), /colon/);
 });
 
 test('a silent user leaves at the second sweep', async (t) => {
