@@ -104,6 +104,7 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 	if refusal != nil {
 		return Result{}, refusal
 	}
+	checksRevisions := c.GetReplaceUnchanged() && s.Has(feature.UnchangedImports)
 	var planned []*state.StoredKey
 	more, seen := storedGrowth{}, map[state.KeyID]bool{} // never iterated, because the order of a map is random
 	for i, x := range c.GetKeys() {
@@ -114,11 +115,17 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 		old := read.storedKey(s.View, id)
 		uploaded, refusal := findUploadedLists(s.View, id, x.GetUpload())
 		next, why := planCommit(s.View, id, withFolderOf(s.View, uploaded, old), x.GetCommit(), "")
+		var conflict cause.Code
+		if checksRevisions {
+			conflict = ImportConflict(s.View, id, old, x.GetRevision())
+		} else if old != nil && !c.GetReplace() {
+			conflict = cause.StoredKeyExists
+		}
 		switch {
 		case seen[id]:
 			return Result{}, refuse(CodeInvalid, "key", id.Name(), cause.StoredKeyTwice)
-		case old != nil && !c.GetReplace():
-			return Result{}, refuse(CodeConflict, "key", id.Name(), cause.StoredKeyExists)
+		case conflict != "":
+			return Result{}, refuse(CodeConflict, "key", id.Name(), conflict)
 		case refusal != nil:
 			return Result{}, refusal
 		case why != nil:

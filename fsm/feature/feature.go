@@ -335,6 +335,8 @@ var (
 	KeyDeletions = Feature{11, "deletions that end tickets and remove all folders"}
 	// DefaultCancelled lets operators return the setting cancelled of a workflow to its default.
 	DefaultCancelled = Feature{11, "the setting cancelled=default"}
+	// UnchangedImports lets an import replace a key only if it hasn't changed since its export.
+	UnchangedImports = Feature{11, "imports that replace only unchanged keys"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -24,7 +24,7 @@ const (
 	renameAdvice    = ". If you have renamed the class, call it by its new name; `limpet check` shows how to move its stored keys"
 
 	agentReturnsClears = "its agent starts again with the same --data-dir, or you use `limpet key release CLASS/KEY`. " +
-		"A key waits if its class isn't stored and the agent runs without --state memory, or if on_lost was set to wait"
+		"A key waits if its class isn't stored and the agent runs with --state disk, or if on_lost was set to wait"
 	identityReturnsClears = "a worker with the identity {6q} starts, or you use `limpet key release CLASS/KEY`. " +
 		"A key waits for a worker with an identity if its class isn't stored, or if on_lost was set to wait"
 )

@@ -13,6 +13,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/text/input"
@@ -37,7 +38,22 @@ func (s *Service) ImportStoredKeys(ctx context.Context, r *limpetv1.ImportStored
 	if err := cmp.Or(err, input.Range("keys", len(r.GetKeys()), 1, class.MaxStoredKeysPerCall), input.Size("keys", proto.Size(r), maxImportBytes)); err != nil {
 		return nil, err
 	}
+	if r.GetReplace() && r.GetReplaceUnchanged() {
+		return nil, input.Invalid("replace_unchanged", "true", "can't be combined with replace", "set only one of them")
+	}
+	if r.GetReplaceUnchanged() || r.GetOnlyCheck() {
+		if err := s.calls.Require(feature.UnchangedImports); err != nil {
+			return nil, err
+		}
+	}
+	if r.GetOnlyCheck() {
+		conflicts, err := class.ImportConflicts(ctx, s.calls, tenant, r.GetKeys())
+		return &limpetv1.ImportStoredKeysResponse{Conflicts: conflicts}, err
+	}
 	for i, x := range r.GetKeys() {
+		if !r.GetReplaceUnchanged() && x != nil {
+			x.Revision = "" // it would only fill the log
+		}
 		if err := class.CheckImportedKey(x); err != nil {
 			return nil, fmt.Errorf("keys[%d]: %w", i, err)
 		}
@@ -50,7 +66,8 @@ func (s *Service) ImportStoredKeys(ctx context.Context, r *limpetv1.ImportStored
 		return nil, err
 	}
 	_, err = s.calls.Propose(ctx, "import the keys", &limpetv1.Command{Kind: &limpetv1.Command_ImportStoredKeys{ImportStoredKeys: &limpetv1.ImportStoredKeys{
-		TenantId: string(tenant), Keys: r.GetKeys(), Replace: r.GetReplace(), Actor: call.CallerActor(ctx), Operation: operation,
+		TenantId: string(tenant), Keys: r.GetKeys(), Replace: r.GetReplace(), ReplaceUnchanged: r.GetReplaceUnchanged(),
+		Actor: call.CallerActor(ctx), Operation: operation,
 	}}})
 	if no, ok := errors.AsType[*fsm.Refusal](err); ok && no.Why.Code == cause.NoRoomForImport {
 		// The state machine names the number of keys, which reads like a key. Its refusals are stored, so they can't change.

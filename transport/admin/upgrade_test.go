@@ -107,6 +107,9 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			{feature.StoredClasses, errorOf(a.ImportStoredKeys(ctx, &limpetv1.ImportStoredKeysRequest{Keys: []*limpetv1.ImportedKey{{
 				Space: "chat", Key: "17", Commit: &limpetv1.Commit{Timers: []*limpetv1.TimerSetting{{Name: "t", Method: "say"}}},
 			}}}))},
+			{feature.UnchangedImports, errorOf(a.ImportStoredKeys(ctx, &limpetv1.ImportStoredKeysRequest{ReplaceUnchanged: true, Keys: []*limpetv1.ImportedKey{{
+				Space: "chat", Key: "17", Commit: &limpetv1.Commit{Timers: []*limpetv1.TimerSetting{{Name: "t", Method: "say"}}},
+			}}}))},
 			{feature.StoredLists, errorOf(a.ImportStoredKeys(ctx, &limpetv1.ImportStoredKeysRequest{Keys: []*limpetv1.ImportedKey{{
 				Space: "chat", Key: "17", Commit: &limpetv1.Commit{Changes: []*limpetv1.FieldChange{{Name: "l", Operation: limpetv1.FieldChange_APPEND_ITEMS}}},
 			}}}))},

@@ -7,6 +7,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/refusal"
@@ -176,6 +177,8 @@ func DrainInfo(view state.View, w *state.Worker, limit int) *limpetv1.DrainInfo 
 		out.Blockers = append(out.Blockers, x)
 	}
 	out.Keys, out.KeyMode, out.UnsavedKeys = int64(d.Keys), w.DrainKeys, int64(d.UnsavedKeys)
+	// The lease of a worker that was lost before the deadline keeps its own cause.
+	out.IsCutOff = w.Drained && (w.Lease.Cause == cause.DrainDeadline || (w.Lease.Cause != cause.Drained && out.GetHardPins() > 0))
 	out.KeyBlockers = drainKeys(view, w, min(limit, d.Keys))
 	return out
 }

@@ -174,6 +174,7 @@ func CheckImportedKey(x *limpetv1.ImportedKey) error {
 		checkItemBytes(c.GetChanges()),
 		checkCount("timers", len(c.GetTimers()), "timers", limpetv1.MaxKeyTimers),
 		checkDate("expires", x.GetExpiresUnixMs()),
+		checkRevision(x),
 	)
 	if err := cmp.Or(err, checkContents(c)); err != nil {
 		return err

@@ -54,6 +54,34 @@ func StoredClassName(view state.View, t state.TenantID, name string) string {
 	return name
 }
 
+// ImportConflicts returns the result of [fsm.ImportConflict] for each key. It includes all commits from before the call.
+func ImportConflicts(ctx context.Context, d *call.Cluster, t state.TenantID, keys []*limpetv1.ImportedKey) (codes []string, _ error) {
+	for _, x := range keys {
+		if err := cmp.Or(CheckStoredKey(x.GetSpace(), x.GetKey()), checkRevision(x)); err != nil {
+			return nil, err
+		}
+	}
+	values, err := readCurrentValues(ctx, d)
+	if err != nil {
+		return nil, err
+	}
+	defer values.Close()
+	for _, x := range keys {
+		id := state.NewKeyID(t, x.GetSpace(), x.GetKey())
+		current, err := values.Keys().Get(id)
+		if err != nil {
+			return nil, err
+		}
+		codes = append(codes, string(fsm.ImportConflict(values.View, id, current, x.GetRevision())))
+	}
+	return codes, nil
+}
+
+func checkRevision(x *limpetv1.ImportedKey) error {
+	const maxBytes = 64
+	return input.Text("revision", x.GetRevision(), maxBytes)
+}
+
 // readCurrentValues returns a state that includes all commits from before the call. The caller must close it.
 func readCurrentValues(ctx context.Context, d *call.Cluster) (call.Values, error) {
 	if err := d.WaitUpToDate(ctx); err != nil {
@@ -139,7 +167,7 @@ func DescribeStoredKey(view state.View, k *state.StoredKey, withValues bool) *li
 		out.ExpiresUnixMs = unixMillis(at)
 	}
 	if withValues {
-		out.Fields = StateFields(k)
+		out.Fields, out.Revision = StateFields(k), fsm.Revision(view, k)
 	}
 	for i := range k.Timers {
 		t := &k.Timers[i]
@@ -200,7 +228,7 @@ func (s *Service) ListStates(ctx context.Context, r *limpetv1.ListStatesRequest)
 	page, err := ListStoredKeys(ctx, s.Cluster, t, r)
 	hasLists := func(k *limpetv1.StoredKeyInfo) bool { return len(k.GetLists()) > 0 }
 	if r.GetWithValues() && !r.GetWithItems() && slices.ContainsFunc(page.GetKeys(), hasLists) {
-		s.Cluster.Warn(ctx, "this export lacks the stored lists of its keys, so importing it with --replace would delete them; "+
+		s.Cluster.Warn(ctx, "this export lacks the stored lists of its keys, so importing it with --replace --force would delete them; "+
 			"set with_items")
 	}
 	return page, err

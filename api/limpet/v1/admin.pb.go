@@ -8042,7 +8042,11 @@ type ImportStoredKeysRequest struct {
 	// If false, the call is refused if one of the keys has stored data.
 	Replace bool `protobuf:"varint,2,opt,name=replace,proto3" json:"replace,omitempty"`
 	// A UUID, or empty. Calls with the same value share a record in the audit log.
-	Operation     string `protobuf:"bytes,3,opt,name=operation,proto3" json:"operation,omitempty"`
+	Operation string `protobuf:"bytes,3,opt,name=operation,proto3" json:"operation,omitempty"`
+	// Like replace, but the call is refused if a key has changed or was deleted since its revision. Only one of the two can be set.
+	ReplaceUnchanged bool `protobuf:"varint,4,opt,name=replace_unchanged,json=replaceUnchanged,proto3" json:"replace_unchanged,omitempty"`
+	// If true, nothing is stored, the keys need no commits, and the response has the conflicts of replace_unchanged.
+	OnlyCheck     bool `protobuf:"varint,5,opt,name=only_check,json=onlyCheck,proto3" json:"only_check,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8098,8 +8102,24 @@ func (x *ImportStoredKeysRequest) GetOperation() string {
 	return ""
 }
 
+func (x *ImportStoredKeysRequest) GetReplaceUnchanged() bool {
+	if x != nil {
+		return x.ReplaceUnchanged
+	}
+	return false
+}
+
+func (x *ImportStoredKeysRequest) GetOnlyCheck() bool {
+	if x != nil {
+		return x.OnlyCheck
+	}
+	return false
+}
+
 type ImportStoredKeysResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// With only_check, one entry for each key: the code of the reason why it would be refused, or an empty text.
+	Conflicts     []string `protobuf:"bytes,1,rep,name=conflicts,proto3" json:"conflicts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8132,6 +8152,13 @@ func (x *ImportStoredKeysResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use ImportStoredKeysResponse.ProtoReflect.Descriptor instead.
 func (*ImportStoredKeysResponse) Descriptor() ([]byte, []int) {
 	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
+}
+
+func (x *ImportStoredKeysResponse) GetConflicts() []string {
+	if x != nil {
+		return x.Conflicts
+	}
+	return nil
 }
 
 type UploadListPartRequest struct {
@@ -13350,12 +13377,16 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x18ReleaseStickyKeyResponse\x12*\n" +
 	"\x03key\x18\x01 \x01(\v2\x18.limpet.v1.StickyKeyInfoR\x03key\x12\x18\n" +
 	"\aalready\x18\x02 \x01(\bR\aalready\x12\x1b\n" +
-	"\tnot_saved\x18\x03 \x01(\tR\bnotSaved\"}\n" +
+	"\tnot_saved\x18\x03 \x01(\tR\bnotSaved\"\xc9\x01\n" +
 	"\x17ImportStoredKeysRequest\x12*\n" +
 	"\x04keys\x18\x01 \x03(\v2\x16.limpet.v1.ImportedKeyR\x04keys\x12\x18\n" +
 	"\areplace\x18\x02 \x01(\bR\areplace\x12\x1c\n" +
-	"\toperation\x18\x03 \x01(\tR\toperation\"\x1a\n" +
-	"\x18ImportStoredKeysResponse\"Z\n" +
+	"\toperation\x18\x03 \x01(\tR\toperation\x12+\n" +
+	"\x11replace_unchanged\x18\x04 \x01(\bR\x10replaceUnchanged\x12\x1d\n" +
+	"\n" +
+	"only_check\x18\x05 \x01(\bR\tonlyCheck\"8\n" +
+	"\x18ImportStoredKeysResponse\x12\x1c\n" +
+	"\tconflicts\x18\x01 \x03(\tR\tconflicts\"Z\n" +
 	"\x15UploadListPartRequest\x12'\n" +
 	"\x04part\x18\x01 \x01(\v2\x13.limpet.v1.ListPartR\x04part\x12\x18\n" +
 	"\areplace\x18\x02 \x01(\bR\areplace\"\x18\n" +

@@ -10792,9 +10792,12 @@ type ImportStoredKeys struct {
 	// Commands with the same ID share a record in the audit log. It can be empty.
 	Operation string `protobuf:"bytes,5,opt,name=operation,proto3" json:"operation,omitempty"`
 	// The node sets it from level 9 on. If it is set, the imported keys are parked, unless they are in use.
-	Read          *HeadsRead `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Read *HeadsRead `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
+	// If true, replace has no effect, and the command is refused unless each key has the revision that the command names. Keys
+	// without data pass, unless their revision is from the same key of this cluster. Since level 11.
+	ReplaceUnchanged bool `protobuf:"varint,7,opt,name=replace_unchanged,json=replaceUnchanged,proto3" json:"replace_unchanged,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ImportStoredKeys) Reset() {
@@ -10867,6 +10870,13 @@ func (x *ImportStoredKeys) GetRead() *HeadsRead {
 		return x.Read
 	}
 	return nil
+}
+
+func (x *ImportStoredKeys) GetReplaceUnchanged() bool {
+	if x != nil {
+		return x.ReplaceUnchanged
+	}
+	return false
 }
 
 // UploadListPart stores items for a later import of their key. Since level 9.
@@ -12508,14 +12518,15 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x14\n" +
 	"\x05fence\x18\x03 \x01(\x03R\x05fence\x12\x14\n" +
 	"\x05token\x18\x04 \x01(\tR\x05token\x12 \n" +
-	"\vincarnation\x18\x05 \x01(\tR\vincarnation\"\xd3\x01\n" +
+	"\vincarnation\x18\x05 \x01(\tR\vincarnation\"\x80\x02\n" +
 	"\x10ImportStoredKeys\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12*\n" +
 	"\x04keys\x18\x02 \x03(\v2\x16.limpet.v1.ImportedKeyR\x04keys\x12\x18\n" +
 	"\areplace\x18\x03 \x01(\bR\areplace\x12\x14\n" +
 	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x1c\n" +
 	"\toperation\x18\x05 \x01(\tR\toperation\x12(\n" +
-	"\x04read\x18\x06 \x01(\v2\x14.limpet.v1.HeadsReadR\x04read\"V\n" +
+	"\x04read\x18\x06 \x01(\v2\x14.limpet.v1.HeadsReadR\x04read\x12+\n" +
+	"\x11replace_unchanged\x18\a \x01(\bR\x10replaceUnchanged\"V\n" +
 	"\x0eUploadListPart\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12'\n" +
 	"\x04part\x18\x02 \x01(\v2\x13.limpet.v1.ListPartR\x04part\"\xb7\x01\n" +

@@ -550,7 +550,9 @@ type DrainInfo struct {
 	// What the drain does with sticky keys.
 	KeyMode DrainKeys `protobuf:"varint,9,opt,name=key_mode,json=keyMode,proto3,enum=limpet.v1.DrainKeys" json:"key_mode,omitempty"`
 	// Number of keys that have left the worker without a completed free run, because it failed or the deadline passed.
-	UnsavedKeys   int64 `protobuf:"varint,10,opt,name=unsaved_keys,json=unsavedKeys,proto3" json:"unsaved_keys,omitempty"`
+	UnsavedKeys int64 `protobuf:"varint,10,opt,name=unsaved_keys,json=unsavedKeys,proto3" json:"unsaved_keys,omitempty"`
+	// True if the deadline has ended the drain while the worker still had tasks, HARD runs or keys.
+	IsCutOff      bool `protobuf:"varint,11,opt,name=is_cut_off,json=isCutOff,proto3" json:"is_cut_off,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -653,6 +655,13 @@ func (x *DrainInfo) GetUnsavedKeys() int64 {
 		return x.UnsavedKeys
 	}
 	return 0
+}
+
+func (x *DrainInfo) GetIsCutOff() bool {
+	if x != nil {
+		return x.IsCutOff
+	}
+	return false
 }
 
 // DrainKey is a sticky key that a drain waits for.
@@ -4812,7 +4821,7 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12(\n" +
 	"\x04keys\x18\x04 \x01(\x0e2\x14.limpet.v1.DrainKeysR\x04keys\"A\n" +
 	"\x13DrainWorkerResponse\x12*\n" +
-	"\x05drain\x18\x01 \x01(\v2\x14.limpet.v1.DrainInfoR\x05drain\"\x80\x03\n" +
+	"\x05drain\x18\x01 \x01(\v2\x14.limpet.v1.DrainInfoR\x05drain\"\x9e\x03\n" +
 	"\tDrainInfo\x12\x18\n" +
 	"\adrained\x18\x01 \x01(\bR\adrained\x12)\n" +
 	"\x10deadline_seconds\x18\x02 \x01(\x01R\x0fdeadlineSeconds\x12\x1f\n" +
@@ -4825,7 +4834,9 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\fkey_blockers\x18\b \x03(\v2\x13.limpet.v1.DrainKeyR\vkeyBlockers\x12/\n" +
 	"\bkey_mode\x18\t \x01(\x0e2\x14.limpet.v1.DrainKeysR\akeyMode\x12!\n" +
 	"\funsaved_keys\x18\n" +
-	" \x01(\x03R\vunsavedKeys\"\x81\x01\n" +
+	" \x01(\x03R\vunsavedKeys\x12\x1c\n" +
+	"\n" +
+	"is_cut_off\x18\v \x01(\bR\bisCutOff\"\x81\x01\n" +
 	"\bDrainKey\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x19\n" +

@@ -1166,7 +1166,9 @@ type StoredKeyInfo struct {
 	// 0 if the key is kept for ever.
 	ExpiresUnixMs int64 `protobuf:"varint,8,opt,name=expires_unix_ms,json=expiresUnixMs,proto3" json:"expires_unix_ms,omitempty"`
 	// Ordered by name.
-	Lists         []*ListInfo `protobuf:"bytes,9,rep,name=lists,proto3" json:"lists,omitempty"`
+	Lists []*ListInfo `protobuf:"bytes,9,rep,name=lists,proto3" json:"lists,omitempty"`
+	// Changes with the state, the lists and the timers; see ImportedKey.revision. A list without values has no revisions.
+	Revision      string `protobuf:"bytes,10,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1262,6 +1264,13 @@ func (x *StoredKeyInfo) GetLists() []*ListInfo {
 		return x.Lists
 	}
 	return nil
+}
+
+func (x *StoredKeyInfo) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
 }
 
 // ListInfo describes a stored list. A list without items isn't stored.
@@ -1684,7 +1693,9 @@ type ImportedKey struct {
 	// If it isn't 0, it replaces the commit's keep_ms. It can be in the past.
 	ExpiresUnixMs int64 `protobuf:"varint,4,opt,name=expires_unix_ms,json=expiresUnixMs,proto3" json:"expires_unix_ms,omitempty"`
 	// The last part of the key's upload, if it has one. The items in the commit follow the uploaded items.
-	Upload        *UploadPart `protobuf:"bytes,5,opt,name=upload,proto3" json:"upload,omitempty"`
+	Upload *UploadPart `protobuf:"bytes,5,opt,name=upload,proto3" json:"upload,omitempty"`
+	// StoredKeyInfo.revision at the time of the export, or empty. Only replace_unchanged reads it.
+	Revision      string `protobuf:"bytes,6,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1752,6 +1763,13 @@ func (x *ImportedKey) GetUpload() *UploadPart {
 		return x.Upload
 	}
 	return nil
+}
+
+func (x *ImportedKey) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
 }
 
 // MethodStep is a function that a method has run with limpet.step. Its name and its count identify it within the call.
@@ -2138,7 +2156,7 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\bafter_ms\x18\x05 \x01(\x03R\aafterMs\x12\x1c\n" +
 	"\n" +
 	"at_unix_ms\x18\x06 \x01(\x03R\batUnixMs\x12\x17\n" +
-	"\acall_id\x18\a \x01(\tR\x06callId\"\xbf\x02\n" +
+	"\acall_id\x18\a \x01(\tR\x06callId\"\xdb\x02\n" +
 	"\rStoredKeyInfo\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
@@ -2148,7 +2166,9 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\x05bytes\x18\x06 \x01(\x03R\x05bytes\x12&\n" +
 	"\x0fupdated_unix_ms\x18\a \x01(\x03R\rupdatedUnixMs\x12&\n" +
 	"\x0fexpires_unix_ms\x18\b \x01(\x03R\rexpiresUnixMs\x12)\n" +
-	"\x05lists\x18\t \x03(\v2\x13.limpet.v1.ListInfoR\x05lists\"\x82\x01\n" +
+	"\x05lists\x18\t \x03(\v2\x13.limpet.v1.ListInfoR\x05lists\x12\x1a\n" +
+	"\brevision\x18\n" +
+	" \x01(\tR\brevision\"\x82\x01\n" +
 	"\bListInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
@@ -2185,13 +2205,14 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\aproblem\x18\n" +
 	" \x01(\tR\aproblem\x12\x17\n" +
 	"\acall_id\x18\v \x01(\tR\x06callId\x12\x14\n" +
-	"\x05steps\x18\f \x01(\x05R\x05steps\"\xb7\x01\n" +
+	"\x05steps\x18\f \x01(\x05R\x05steps\"\xd3\x01\n" +
 	"\vImportedKey\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12)\n" +
 	"\x06commit\x18\x03 \x01(\v2\x11.limpet.v1.CommitR\x06commit\x12&\n" +
 	"\x0fexpires_unix_ms\x18\x04 \x01(\x03R\rexpiresUnixMs\x12-\n" +
-	"\x06upload\x18\x05 \x01(\v2\x15.limpet.v1.UploadPartR\x06upload\"\xcc\x02\n" +
+	"\x06upload\x18\x05 \x01(\v2\x15.limpet.v1.UploadPartR\x06upload\x12\x1a\n" +
+	"\brevision\x18\x06 \x01(\tR\brevision\"\xcc\x02\n" +
 	"\n" +
 	"MethodStep\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +

@@ -31,13 +31,14 @@ var wholeNumber = regexp.MustCompile(`^-?[0-9]+$`)
 // FormatLine returns the line of a key in an export, without a line break. A key that has only timers has no member "state".
 func FormatLine(k *limpetv1.StoredKeyInfo) ([]byte, error) {
 	line := struct {
-		Class   string                   `json:"class"`
-		Key     string                   `json:"key"`
-		State   json.RawMessage          `json:"state,omitempty"`
-		Lists   map[string]listBeginning `json:"lists,omitempty"`
-		Timers  []timerSetting           `json:"timers,omitempty"`
-		Expires string                   `json:"expires,omitempty"`
-	}{Class: k.GetSpace(), Key: k.GetKey(), Lists: map[string]listBeginning{}, Expires: formatTime(k.GetExpiresUnixMs())}
+		Class    string                   `json:"class"`
+		Key      string                   `json:"key"`
+		State    json.RawMessage          `json:"state,omitempty"`
+		Lists    map[string]listBeginning `json:"lists,omitempty"`
+		Timers   []timerSetting           `json:"timers,omitempty"`
+		Expires  string                   `json:"expires,omitempty"`
+		Revision string                   `json:"revision,omitempty"`
+	}{Class: k.GetSpace(), Key: k.GetKey(), Lists: map[string]listBeginning{}, Expires: formatTime(k.GetExpiresUnixMs()), Revision: k.GetRevision()}
 	if k.GetVersion() != "" {
 		line.State = stateOf(k)
 	}
@@ -69,7 +70,7 @@ func ParseLine(line []byte) (Line, error) {
 		return Line{}, explainSyntax(line)
 	}
 	// Answers of the HTTP API have the last two members, which have no meaning here.
-	m, err := readMembers("", compact, []string{"class", "key", "state", "lists", "timers", "expires"}, "list", "start", "items", "bytes", "updated")
+	m, err := readMembers("", compact, []string{"class", "key", "state", "lists", "timers", "expires"}, "revision", "list", "start", "items", "bytes", "updated")
 	if err != nil {
 		return Line{}, err
 	}
@@ -77,7 +78,7 @@ func ParseLine(line []byte) (Line, error) {
 		m["key"] = `"` + m["key"] + `"`
 	}
 	out := &limpetv1.ImportedKey{Commit: &limpetv1.Commit{}}
-	var errs [6]error
+	var errs [7]error
 	out.Space, errs[0] = parseText("class", m["class"])
 	out.Key, errs[1] = parseText("key", m["key"])
 	if isSet(m["list"]) || isSet(m["start"]) || isSet(m["items"]) {
@@ -99,6 +100,9 @@ func ParseLine(line []byte) (Line, error) {
 	}
 	if isSet(m["expires"]) {
 		out.ExpiresUnixMs, errs[4] = parseTime("expires", m["expires"])
+	}
+	if isSet(m["revision"]) {
+		out.Revision, errs[6] = parseText("revision", m["revision"])
 	}
 	if err = cmp.Or(errs[:]...); err == nil && len(out.GetCommit().GetChanges())+len(out.GetCommit().GetTimers()) == 0 {
 		err = errors.New("state is missing; a key needs a state, lists or timers")

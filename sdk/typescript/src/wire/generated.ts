@@ -441,6 +441,7 @@ export interface DrainInfo {
   keyBlockers: DrainKey[];
   keyMode: number;
   unsavedKeys: number;
+  isCutOff: boolean;
 }
 
 export interface DrainBlocker {
@@ -685,6 +686,7 @@ export interface StoredKeyInfo {
   updatedUnixMs: number;
   expiresUnixMs: number;
   lists: ListInfo[];
+  revision: string;
 }
 
 export interface TimerInfo {
@@ -1442,6 +1444,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [8, 'keyBlockers', 'DrainKey', 'repeated'],
     [9, 'keyMode', 'int', 'single'],
     [10, 'unsavedKeys', 'int', 'single'],
+    [11, 'isCutOff', 'bool', 'single'],
   ],
   DrainBlocker: [
     [1, 'runId', 'string', 'single'],
@@ -1647,6 +1650,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [7, 'updatedUnixMs', 'int', 'single'],
     [8, 'expiresUnixMs', 'int', 'single'],
     [9, 'lists', 'ListInfo', 'repeated'],
+    [10, 'revision', 'string', 'single'],
   ],
   TimerInfo: [
     [1, 'name', 'string', 'single'],

@@ -1465,9 +1465,15 @@ export interface ImportStoredKeysRequest {
   replace: boolean;
   /** A UUID, or empty. Calls with the same value share a record in the audit log. */
   operation: string;
+  /** Like replace, but the call is refused if a key has changed or was deleted since its revision. Only one of the two can be set. */
+  replaceUnchanged: boolean;
+  /** If true, nothing is stored, the keys need no commits, and the response has the conflicts of replace_unchanged. */
+  onlyCheck: boolean;
 }
 
 export interface ImportStoredKeysResponse {
+  /** With only_check, one entry for each key: the code of the reason why it would be refused, or an empty text. */
+  conflicts: string[];
 }
 
 export interface UploadListPartRequest {

@@ -1851,7 +1851,14 @@ export interface ImportStoredKeys {
   /** Commands with the same ID share a record in the audit log. It can be empty. */
   operation: string;
   /** The node sets it from level 9 on. If it is set, the imported keys are parked, unless they are in use. */
-  read?: HeadsRead | undefined;
+  read?:
+    | HeadsRead
+    | undefined;
+  /**
+   * If true, replace has no effect, and the command is refused unless each key has the revision that the command names. Keys
+   * without data pass, unless their revision is from the same key of this cluster. Since level 11.
+   */
+  replaceUnchanged: boolean;
 }
 
 /** UploadListPart stores items for a later import of their key. Since level 9. */

@@ -112,6 +112,8 @@ export interface DrainInfo {
   keyMode: DrainKeys;
   /** Number of keys that have left the worker without a completed free run, because it failed or the deadline passed. */
   unsavedKeys: string;
+  /** True if the deadline has ended the drain while the worker still had tasks, HARD runs or keys. */
+  isCutOff: boolean;
 }
 
 /** DrainKey is a sticky key that a drain waits for. */

@@ -244,6 +244,8 @@ export interface StoredKeyInfo {
   expiresUnixMs: string;
   /** Ordered by name. */
   lists: ListInfo[];
+  /** Changes with the state, the lists and the timers; see ImportedKey.revision. A list without values has no revisions. */
+  revision: string;
 }
 
 /** ListInfo describes a stored list. A list without items isn't stored. */
@@ -324,7 +326,11 @@ export interface ImportedKey {
   /** If it isn't 0, it replaces the commit's keep_ms. It can be in the past. */
   expiresUnixMs: string;
   /** The last part of the key's upload, if it has one. The items in the commit follow the uploaded items. */
-  upload?: UploadPart | undefined;
+  upload?:
+    | UploadPart
+    | undefined;
+  /** StoredKeyInfo.revision at the time of the export, or empty. Only replace_unchanged reads it. */
+  revision: string;
 }
 
 /** MethodStep is a function that a method has run with limpet.step. Its name and its count identify it within the call. */
