@@ -6,6 +6,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"runtime"
+	"slices"
 	"strings"
 )
 
@@ -48,9 +50,10 @@ func PrivateHome(dir, mark string) string {
 }
 
 // RestrictDir creates a directory that only its owner can use. In an existing directory, it removes the permissions of
-// other users from the directory, from the entries that match names, and from everything below these entries. It does
-// not change other entries, because they may belong to other programs. RestrictDir returns the paths whose permissions
-// it has changed. If other users can still access the directory itself, the error wraps [ErrShared].
+// other users from the entries that match names, and from everything below these entries. It does not change other
+// entries, because they may belong to other programs. If there are none, it also restricts the directory itself.
+// RestrictDir returns the paths whose permissions it has changed. The error wraps [ErrShared] if it can't restrict the
+// directory, or if all users can write to a directory that it must leave as it is.
 func RestrictDir(dir string, names ...string) (open []string, err error) {
 	if err := CheckOwner(dir); err != nil {
 		return nil, err
@@ -62,14 +65,44 @@ func RestrictDir(dir string, names ...string) (open []string, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("check directory: %w", err)
 	}
-	if info.Mode()&fs.ModeSticky != 0 {
+	isShared := len(names) > 0 && hasOtherEntries(dir, names)
+	if info.Mode()&fs.ModeSticky != 0 || (isShared && info.Mode().Perm()&0o002 != 0 && runtime.GOOS != "windows") {
 		return nil, sharedError{fmt.Errorf("%s is shared by all users; use a separate directory, for example %s", dir, filepath.Join(dir, Subdirectory))}
+	}
+	if isShared {
+		return RestrictContents(dir, names...)
 	}
 	if open, err = restrictPath(nil, dir, info); err != nil {
 		return open, sharedError{addAdvice(dir, err)}
 	}
 	inside, err := RestrictContents(dir, names...)
 	return append(open, inside...), err
+}
+
+// hasOtherEntries reports whether a directory has entries that match none of the names, apart from the files that a crash or the
+// file system leaves.
+func hasOtherEntries(dir string, names []string) bool {
+	entries, _ := os.ReadDir(dir) // the caller's next step reports a directory that it can't use
+	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
+		matches := func(pattern string) bool {
+			ok, _ := filepath.Match(pattern, e.Name())
+			return ok
+		}
+		return e.Name() != "lost+found" && !matches(".*"+TemporarySuffix) && !slices.ContainsFunc(names, matches)
+	})
+}
+
+// Restrict removes the permissions of other users from one directory or file, but not from its contents. It ignores links, and
+// paths that don't exist.
+func Restrict(path string) error {
+	info, err := os.Lstat(path)
+	if err == nil && (info.IsDir() || info.Mode().IsRegular()) {
+		_, err = restrictPath(nil, path, info)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return addAdvice(path, err)
+	}
+	return nil
 }
 
 // sharedError is an [ErrShared] with its own text.

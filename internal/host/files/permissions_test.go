@@ -1,6 +1,7 @@
 package files_test
 
 import (
+	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -50,16 +51,25 @@ func TestDirRemovesPermissionsOfOthers(t *testing.T) {
 		}
 	}
 	open, err := files.RestrictDir(dir, "snapshots", "none*")
-	if want := []string{dir, filepath.Dir(ours), ours}; err != nil || !slices.Equal(open, want) {
+	if want := []string{filepath.Dir(ours), ours}; err != nil || !slices.Equal(open, want) {
 		t.Errorf("got changed paths %q, error %v; want %q", open, err, want)
 	}
-	for path, want := range map[string]fs.FileMode{dir: 0o700, filepath.Dir(ours): 0o700, ours: 0o600, theirs: 0o644, linked: 0o644} {
+	for path, want := range map[string]fs.FileMode{dir: 0o755, filepath.Dir(ours): 0o700, ours: 0o600, theirs: 0o644, linked: 0o644} {
 		if got := modeOf(t, path); got != want {
 			t.Errorf("%s: got mode %04o, want %04o", path, got, want)
 		}
 	}
 	if open, err = files.RestrictDir(dir, "snapshots"); err != nil || len(open) > 0 {
 		t.Errorf("got changed paths %q and error %v in the second call, want none", open, err)
+	}
+	if err := os.Chmod(dir, 0o777); err != nil {
+		t.Fatal(err)
+	}
+	if _, err = files.RestrictDir(dir, "snapshots"); !errors.Is(err, files.ErrShared) || modeOf(t, dir) != 0o777 {
+		t.Errorf("in a directory that all users write to: got %v and the mode %04o", err, modeOf(t, dir))
+	}
+	if _, err = files.RestrictDir(dir, "snapshots", "pictures"); err != nil || modeOf(t, dir) != 0o700 {
+		t.Errorf("without entries of other programs: got %v and the mode %04o", err, modeOf(t, dir))
 	}
 }
 

@@ -48,7 +48,8 @@ func openDataDir(dir, identity string) (*dataDir, error) {
 	if err := files.CheckOwner(dir); err != nil {
 		return nil, fmt.Errorf("data-dir: %w", err)
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	// The agent's files are private, so it can also use a shared directory, such as a volume.
+	if _, err := files.RestrictDir(dir, "lock", "identity", "generation", "life", "workers"); err != nil && !errors.Is(err, files.ErrShared) {
 		return nil, fmt.Errorf("data-dir %q: %w", dir, err)
 	}
 	p := &dataDir{dir: dir, identity: identity}

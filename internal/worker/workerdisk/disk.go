@@ -46,8 +46,8 @@ const (
 	trashName  = "trash"
 	// idLockTimeout limits the wait for another process that is writing the disk's ID.
 	idLockTimeout = 10 * time.Second
-	// directoryMode applies inside a disk, so the mode of the disk's own directory decides who can reach the folders.
-	directoryMode = 0o755
+	// directoryMode keeps other users out of the folders, also if the disk's own directory is a volume that all users can read.
+	directoryMode = 0o700
 )
 
 var (
@@ -136,6 +136,9 @@ func Open(path string, cfg Config) (*Disk, error) {
 	proposal, err := d.randomHex(16)
 	if err == nil {
 		d.id, err = d.readOrCreateID(context.Background(), proposal)
+	}
+	if err == nil {
+		err = restrictHomes(absolute)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open the disk %q: %w", path, err)
