@@ -130,10 +130,11 @@ func WithLabels(labels map[string]any) WorkerOption {
 	}
 }
 
-// WithIdentity gives the worker a permanent identity. When the process restarts with the same
-// identity, the cluster treats it as the same worker, and runs that are pinned to it continue
-// there. Only one process can use an identity at a time: a second process waits until the first has
-// ended.
+// WithIdentity declares that the worker's state survives a restart, as `limpet agent --state disk`
+// does. When the process restarts with the same identity, the cluster treats it as the same worker,
+// and runs that are pinned to it continue there. A worker with state in memory must not use it, or
+// needs [WithGeneration] too. Only one process can use an identity at a time: a second process waits
+// until the first has ended.
 func WithIdentity(identity string) WorkerOption {
 	return func(w *Worker) { w.labels[limpetv1.LabelIdentity] = identity }
 }

@@ -24,12 +24,15 @@ func newAgent(c *client) *cobra.Command {
 	cfg := agent.Config{}
 	var state, restart, level string
 	cmd := &cobra.Command{
-		Use: "agent [flags] -- CMD [ARG...]", Short: "Run a worker program of any SDK, and restart it if it fails",
+		Use: "agent --state memory|disk [flags] -- CMD [ARG...]", Short: "Run a worker program of any SDK, and restart it if it fails",
 		Long: `Run a worker program of any SDK behind a local agent. The program needs no changes.
 
 The program connects to the agent, which sets HATCHET_CLIENT_HOST_PORT and related variables for it. The agent keeps the
-connection of the program open while nodes restart. A restarted program is the same worker for the cluster, so its HARD runs
-continue there. If the program exits, the cluster knows at once.
+connection of the program open while nodes restart. If the program exits, the cluster knows at once.
+
+--state is required, and says what a restart of the program means. With memory, the program has lost its state: it is a new worker,
+and on_lost decides about its HARD runs. With disk, all of its state is in files: it is the same worker, and its HARD runs and keys
+continue there.
 
 On SIGTERM, the program finishes its tasks for at most --drain-timeout, and is then stopped. A second SIGTERM ends this wait.
 
@@ -37,10 +40,14 @@ The agent needs a token with the role worker, from --token-file or LIMPET_TOKEN 
 the program in the environment. If the program reads from the terminal, it also receives Ctrl-C.
 
 The exit code is that of the program, as in a shell: 128 + N after signal N, 127 if the program does not exist, 126 if it cannot be
-executed. It is 0 if the program ended because the agent received SIGTERM or SIGINT.`,
-		Example: "  limpet agent --data-dir /srv/gpu-1 --identity gpu-1 -- npm run worker",
+executed. It is 0 if the program ended because the agent received SIGTERM or SIGINT, but 1 if --drain-timeout has then
+cut off work, or a key was not saved.`,
+		Example: "  limpet agent --state memory -- python worker.py\n  limpet agent --state disk --data-dir /srv/gpu-1 --identity gpu-1 -- npm run worker",
 		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := agent.State(state).Check(); err != nil {
+				return &exitError{code: exitUsage, err: err}
+			}
 			if err := c.configureAgent(&cfg); err != nil {
 				return err
 			}
@@ -68,6 +75,8 @@ executed. It is 0 if the program ended because the agent received SIGTERM or SIG
 				return &exitError{code: unstarted.Code, err: err}
 			case errors.Is(err, agent.ErrTaken), errors.Is(err, agent.ErrFenced):
 				return &exitError{code: exitConflict, err: err}
+			case errors.Is(err, agent.ErrDrainIncomplete):
+				return err
 			case err != nil:
 				return &exitError{code: exitUsage, err: err}
 			case code != 0:
@@ -79,7 +88,7 @@ executed. It is 0 if the program ended because the agent received SIGTERM or SIG
 	f := cmd.Flags()
 	f.StringVar(&cfg.DataDir, "data-dir", agentDir(), "directory for the identity of the worker; each agent needs its own")
 	f.StringVar(&cfg.Identity, "identity", "", "permanent identity of the worker (default: generated once)")
-	f.StringVar(&state, "state", string(agent.StateDisk), "place of the worker's state: disk, or memory if a restart loses it")
+	f.StringVar(&state, "state", "", "place of the worker's state (required): memory if a restart loses it, or disk")
 	f.StringVar(&restart, "restart", string(agent.RestartOnFailure), "restart policy: always, on-failure or never")
 	f.DurationVar(&cfg.RestartMax, "restart-max", agent.DefaultRestartMax, "maximum delay before a restart; it starts at 0.5s and doubles")
 	f.DurationVar(&cfg.DrainTimeout, "drain-timeout", agent.DefaultDrainTimeout, "maximum time to wait for running tasks when the agent stops")

@@ -32,7 +32,7 @@ func runAgent(t *testing.T, args ...string) (code int, out, errs string) {
 		}
 		defer func() { _ = files[i].Close() }()
 	}
-	args = append([]string{"agent", "--addr", ln.Addr().String(), "--no-gossip", "--restart", "never", "--data-dir", t.TempDir()}, args...)
+	args = append([]string{"agent", "--state=disk", "--addr", ln.Addr().String(), "--no-gossip", "--restart", "never", "--data-dir", t.TempDir()}, args...)
 	code = run(t.Context(), args, stdio{strings.NewReader(""), files[0], files[1]})
 	var texts [2]string
 	for i := range files {

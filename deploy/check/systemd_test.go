@@ -54,4 +54,7 @@ func TestWorkerCanWriteToItsHome(t *testing.T) {
 	if state == nil || !strings.Contains(string(text), "\nEnvironment=HOME=%S/"+string(state[1])+"\n") {
 		t.Error("HOME is not the state directory")
 	}
+	if !strings.Contains(string(text), "\nStateDirectoryMode=0700\n") || !strings.Contains(string(text), " --state=${STATE} ") {
+		t.Error("other users can read the state directory, or the unit chooses --state for the user")
+	}
 }

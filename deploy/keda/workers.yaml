@@ -5,8 +5,8 @@
 # Runs and sticky keys stay with their worker, so a worker must not stop while it has any. KEDA doesn't know which pods have them.
 # Therefore, it only adds workers while there is work, and stops all of them ten minutes after the query has fallen to 0.
 # The query counts only one type of slot, so add `durable` if the workers run durable tasks.
-# Start the workers with `limpet agent`: it drains the worker before it stops, and gives a restarted pod the same worker
-# identity.
+# Start the workers with `limpet agent --state memory`, which drains the worker before it stops. If all of a worker's state is on its
+# volume, use `--state disk`, so that a restarted pod is the same worker.
 #
 # To remove a worker earlier, drain the worker of the last pod. When `limpet worker get` shows that it is drained, scale the StatefulSet
 # down by one.

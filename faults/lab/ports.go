@@ -85,7 +85,7 @@ func (r *portRun) startWorkers(ctx context.Context) error {
 		w := &workerProcess{token: l.token, WorkerConfig: WorkerConfig{Name: "ports-" + strconv.Itoa(i+1), Count: 1, Slots: workerSlots, Class: portClassName}}
 		switch {
 		case i == 1:
-			w.agent, w.agentFlags = true, []string{"--state", "memory"} // otherwise, its keys would wait for it when it is lost
+			w.agent, w.agentState = true, "memory" // otherwise, its keys would wait for it when it is lost
 		case i > 1 && l.links != nil:
 			r.relayingNodes[w.Name] = l.nodes[i%len(l.nodes)].name
 			l.links.disconnect([]string{w.Name}, []string{r.relayingNodes[w.Name]}, false)

@@ -1,6 +1,7 @@
 package lab
 
 import (
+	"cmp"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -21,6 +22,8 @@ type workerProcess struct {
 	// If agent is set, the program runs under `limpet agent`, with the additional flags agentFlags.
 	agent      bool
 	agentFlags []string
+	// agentState is the value of --state, or empty for disk.
+	agentState string
 	// program is the command line of a worker program in another language. If it is nil, the process runs `limpet lab
 	// worker`.
 	program []string
@@ -88,7 +91,7 @@ func (l *Lab) workerCommand(w *workerProcess) []string {
 		args = append([]string{l.cfg.Self, "lab", "worker"}, w.args()...)
 	}
 	if w.agent {
-		agent := []string{l.cfg.Bin, "agent", "--data-dir", filepath.Join(l.dir, "agents", w.Name), "--identity", w.Name, "--addr", strings.Join(l.addrs(), ",")}
+		agent := []string{l.cfg.Bin, "agent", "--state", cmp.Or(w.agentState, "disk"), "--data-dir", filepath.Join(l.dir, "agents", w.Name), "--identity", w.Name, "--addr", strings.Join(l.addrs(), ",")}
 		agent = append(agent, w.agentFlags...)
 		args = append(append(agent, "--"), args...)
 	}

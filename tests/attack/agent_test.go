@@ -17,7 +17,7 @@ func TestIdleConnectionsDoNotBlockAgent(t *testing.T) {
 	c := sharedCluster(t)
 	local, token := testkit.FreeAddr(t), c.token(t)
 	agent := exec.CommandContext(context.WithoutCancel(t.Context()), "sh", "-c", `ulimit -n 300 && exec "$0" "$@"`,
-		programPath, "agent", "--data-dir", t.TempDir(), "--addr", c.addr(0, grpcPort), "--listen", local, "--drain-timeout", "1s", "--", "sleep", "600")
+		programPath, "agent", "--state=disk", "--data-dir", t.TempDir(), "--addr", c.addr(0, grpcPort), "--listen", local, "--drain-timeout", "1s", "--", "sleep", "600")
 	agent.Env = append(os.Environ(), "LIMPET_TOKEN="+token)
 	if err := agent.Start(); err != nil {
 		t.Fatal(err)

@@ -42,6 +42,8 @@ type Agent struct {
 	member   *member.Member
 	proxy    *proxy
 	addedEnv []string
+	// isDrainIncomplete is true if the drain has cut off work, or has left keys unsaved.
+	isDrainIncomplete bool
 	// endpoint is the address of the agent's gRPC server, to which the program connects.
 	endpoint      string
 	terminal      *terminal

@@ -124,7 +124,7 @@ func testConfig(t *testing.T, do string) (Config, *programOutput) {
 	t.Setenv(testActionVariable, do)
 	out := &programOutput{hasText: make(chan struct{}, 1)}
 	return Config{
-		Command: []string{self}, Addrs: []string{nodetest.StartOnPort(t).Addr}, Token: "the-token", DataDir: t.TempDir(), NoGossip: true,
+		Command: []string{self}, Addrs: []string{nodetest.StartOnPort(t).Addr}, Token: "the-token", DataDir: t.TempDir(), NoGossip: true, State: StateDisk,
 		Logger: discardLogger(), Stdout: out, Stderr: out, RestartMax: time.Millisecond,
 	}, out
 }
@@ -238,6 +238,7 @@ func TestInvalidConfig(t *testing.T) {
 		{"no token", "token", func(c *Config) { c.Token = "" }},
 		{"no directory", "data-dir", func(c *Config) { c.DataDir = "" }},
 		{"restart", `restart is "sometimes"`, func(c *Config) { c.Restart = "sometimes" }},
+		{"no state", "--state is missing", func(c *Config) { c.State = "" }},
 		{"state", `state is "tape"`, func(c *Config) { c.State = "tape" }},
 		{"drain", "drain-timeout is -1s", func(c *Config) { c.DrainTimeout = -time.Second }},
 		{"pause", "restart-max is -1s", func(c *Config) { c.RestartMax = -time.Second }},
@@ -262,7 +263,7 @@ func TestConfigDefaults(t *testing.T) {
 	if err := cfg.setDefaultsAndCheck(); err != nil {
 		t.Fatal(err)
 	}
-	if cfg.State != StateDisk || cfg.Restart != RestartOnFailure || cfg.RestartMax != DefaultRestartMax || cfg.DrainTimeout != DefaultDrainTimeout ||
+	if cfg.Restart != RestartOnFailure || cfg.RestartMax != DefaultRestartMax || cfg.DrainTimeout != DefaultDrainTimeout ||
 		cfg.StopTimeout != DefaultStopTimeout || cfg.Listen != DefaultListen || cfg.Token != "the-token" {
 		t.Errorf("got the configuration %+v, want the defaults", cfg)
 	}

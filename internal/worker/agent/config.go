@@ -37,7 +37,21 @@ const (
 	StateMemory State = "memory"
 )
 
-// Config configures an agent. If a duration, Restart, State or Listen is zero, the agent uses its default.
+// Check returns an error that explains both choices, unless s is one of them.
+func (s State) Check() error {
+	if s == StateDisk || s == StateMemory {
+		return nil
+	}
+	problem := fmt.Sprintf("--state is %q", s)
+	if s == "" {
+		problem = "--state is missing"
+	}
+	return fmt.Errorf("%s: use `limpet agent --state memory -- CMD` if the program keeps anything in memory between tasks: "+
+		"after a crash it is a new worker, and on_lost decides about its HARD runs; "+
+		"use `limpet agent --state disk -- CMD` if all of its state is in files: after a crash, its HARD runs and keys continue in the restarted program", problem)
+}
+
+// Config configures an agent. If a duration, Restart or Listen is zero, the agent uses its default.
 type Config struct {
 	// Command contains the program and its arguments.
 	Command []string
@@ -58,8 +72,9 @@ type Config struct {
 	// Identity is the permanent identity of the worker. If it is empty, the agent generates one at its first start, and
 	// stores it in DataDir.
 	Identity string
-	State    State
-	Restart  Restart
+	// State has no default, because only the user knows whether a restarted program still has its state.
+	State   State
+	Restart Restart
 	// RestartMax is the maximum pause before a restart. The first pause is half a second, and each further one is twice
 	// as long. After the program has run for more than a minute, the next pause is half a second again.
 	RestartMax time.Duration
@@ -91,9 +106,6 @@ const (
 
 // setDefaultsAndCheck sets defaults, and returns an error for the first invalid setting.
 func (c *Config) setDefaultsAndCheck() error {
-	if c.State == "" {
-		c.State = StateDisk
-	}
 	if c.Restart == "" {
 		c.Restart = RestartOnFailure
 	}
@@ -118,13 +130,13 @@ func (c *Config) setDefaultsAndCheck() error {
 	c.Token = strings.TrimSpace(c.Token) // files and shells add a line break
 	switch {
 	case len(c.Command) == 0:
-		return errors.New("the command is missing: use `limpet agent [flags] -- CMD ARGS...`")
+		return errors.New("the command is missing: use `limpet agent --state memory|disk [flags] -- CMD ARGS...`")
 	case c.Token == "":
 		return errors.New("the token is missing: create one with `limpet token create`")
 	case c.DataDir == "":
 		return errors.New("data-dir is empty: set a directory that is stored with the state of the worker")
-	case c.State != StateDisk && c.State != StateMemory:
-		return fmt.Errorf("state is %q: must be disk or memory", c.State)
+	case c.State.Check() != nil:
+		return c.State.Check()
 	case c.Restart != RestartAlways && c.Restart != RestartOnFailure && c.Restart != RestartNever:
 		return fmt.Errorf("restart is %q: must be always, on-failure or never", c.Restart)
 	case c.DrainTimeout < 0:

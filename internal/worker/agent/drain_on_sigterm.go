@@ -16,6 +16,10 @@ import (
 // drainPollInterval is the time between two requests for the progress of a drain.
 const drainPollInterval = 500 * time.Millisecond
 
+// ErrDrainIncomplete means that the agent has stopped its program with unsaved keys, or at the end of the drain's time.
+var ErrDrainIncomplete = errors.New("the program has stopped before its work was finished and its keys were saved; " +
+	"`limpet events` has the details, and --drain-timeout sets the time for this")
+
 // callAnyNode makes a call to one node after another, until one of them answers or ctx is done.
 func (a *Agent) callAnyNode(ctx context.Context, call func(context.Context, grpc.ClientConnInterface) error) error {
 	ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "bearer "+a.cfg.Token)
@@ -82,6 +86,7 @@ func (a *Agent) drain(ctx context.Context, p *process) {
 		select {
 		case <-ctx.Done():
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+				a.isDrainIncomplete = true
 				a.log.Warn("drain timed out; unfinished tasks move to other workers, or wait for this one", "workers", left)
 			}
 			return
@@ -125,6 +130,9 @@ func (a *Agent) isDrained(ctx context.Context, worker, incarnation string, logge
 	if last, hasLogged := logged[worker]; !d.GetDrained() && (!hasLogged || last != progress) {
 		logged[worker] = progress
 		a.log.Info("draining", "worker", worker, "blockers", len(d.GetBlockers()), "keys", d.GetKeys(), "eta_seconds", d.GetEtaSeconds())
+	}
+	if d.GetDrained() && (d.GetIsCutOff() || (d.GetUnsavedKeys() > 0 && a.cfg.State == StateMemory)) {
+		a.isDrainIncomplete = true
 	}
 	return d.GetDrained()
 }

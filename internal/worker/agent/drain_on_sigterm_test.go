@@ -185,6 +185,9 @@ func TestDrainDuration(t *testing.T) {
 				if a.drain(t.Context(), p); time.Since(began) != c.want {
 					t.Errorf("the drain took %v, want %v", time.Since(began), c.want)
 				}
+				if _, err := a.resultOfStop(0); (err != nil) != (c.want > c.limit) {
+					t.Errorf("got the error %v after %v, with a limit of %v", err, c.want, c.limit)
+				}
 			})
 		})
 	}

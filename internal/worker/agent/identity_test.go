@@ -59,7 +59,7 @@ func runAgent(arg string) {
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
 	code, err := Run(context.Background(), Config{
-		Command: command, Addrs: args[:1], Token: "t", DataDir: args[1], NoGossip: true, Restart: Restart(os.Getenv("RESTART")), RestartMax: time.Millisecond,
+		Command: command, Addrs: args[:1], Token: "t", DataDir: args[1], NoGossip: true, State: StateDisk, Restart: Restart(os.Getenv("RESTART")), RestartMax: time.Millisecond,
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)), Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Signals: signals,
 	})
 	if err != nil {

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/google/uuid"
@@ -197,7 +198,8 @@ func (p *proxy) addIdentity(c *call) error {
 		r.Labels[limpetv1.LabelIdentity] = &compat.WorkerLabels{StrValue: &identity}
 	}
 	c.identity = r.Labels[limpetv1.LabelIdentity].GetStrValue()
-	if r.Labels[limpetv1.LabelGeneration] == nil {
+	// A program's own generation could be the same after a restart, although the state in its memory is gone.
+	if r.Labels[limpetv1.LabelGeneration] == nil || strings.HasPrefix(generation, limpetv1.MemoryGenerationPrefix) {
 		r.Labels[limpetv1.LabelGeneration] = &compat.WorkerLabels{StrValue: &generation}
 	}
 	if c.request.data, err = proto.Marshal(&r); err != nil {

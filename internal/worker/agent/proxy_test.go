@@ -502,3 +502,20 @@ func TestWaitingRegistrationLogsOtherProcess(t *testing.T) {
 		}
 	})
 }
+
+// With state in memory, a program's own generation must not make its next start the same worker.
+func TestStateInMemoryOverridesTheGenerationOfTheProgram(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		const generation = limpetv1.MemoryGenerationPrefix + "2"
+		b := newTestBed(t)
+		b.proxy.recordStart("second", generation)
+		own := map[string]*compat.WorkerLabels{limpetv1.LabelGeneration: {StrValue: new("constant")}}
+		if _, err := b.program.Register(t.Context(), &compat.WorkerRegisterRequest{WorkerName: "w", Labels: own}); err != nil {
+			t.Fatal(err)
+		}
+		got := b.nodes[0].Next(t, "Register").Request.(*compat.WorkerRegisterRequest).GetLabels() //nolint:forcetypeassert // requests of Register have this type
+		if got[limpetv1.LabelGeneration].GetStrValue() != generation {
+			t.Errorf("the worker has the labels %v, want the generation %q", got, generation)
+		}
+	})
+}

@@ -65,10 +65,7 @@ func (a *Agent) runWithRestarts(ctx context.Context) (int, error) {
 			if err := a.member.Leave(left); err != nil {
 				a.log.Debug("leave gossip", "error", err)
 			}
-			if p.exitCode == signalExitBase+int(syscall.SIGTERM) || p.exitCode == signalExitBase+int(syscall.SIGINT) {
-				return 0, nil // the agent itself has ended the program with this signal, so exit without an error
-			}
-			return p.exitCode, nil
+			return a.resultOfStop(p.exitCode)
 		case asked, a.cfg.Restart == RestartNever, a.cfg.Restart == RestartOnFailure && p.exitCode == 0:
 			return p.exitCode, nil
 		}
@@ -78,6 +75,17 @@ func (a *Agent) runWithRestarts(ctx context.Context) (int, error) {
 			return p.exitCode, nil
 		}
 	}
+}
+
+// resultOfStop returns the result of an agent that has stopped its program.
+func (a *Agent) resultOfStop(exitCode int) (int, error) {
+	if exitCode == signalExitBase+int(syscall.SIGTERM) || exitCode == signalExitBase+int(syscall.SIGINT) {
+		exitCode = 0 // the agent itself has ended the program with this signal
+	}
+	if exitCode == 0 && a.isDrainIncomplete && a.dev == nil { // `limpet dev` has its own message
+		return 0, ErrDrainIncomplete
+	}
+	return exitCode, nil
 }
 
 // restartBackoff calculates the pauses between restarts.

@@ -377,7 +377,7 @@ class Bed:
 
     def import_keys(self, *lines):
         (file := self.store / "keys.jsonl").write_text("".join(json.dumps(line) + "\n" for line in lines))
-        self.cluster.run("key", "import", "--replace", str(file))
+        self.cluster.run("key", "import", "--replace", "--force", str(file))
 
     def set_state(self, key, state):
         self.import_keys({"class": key.cls, "key": key.key, "state": state})

@@ -406,7 +406,7 @@ def test_variable_turns_the_companion_off(bed, language, key):
 
 @pytest.mark.slow
 def test_worker_under_an_agent_has_no_companion(bed, language, key, tmp_path):
-    agent = [bed.cluster.program, "agent", "--data-dir", str(tmp_path), "--no-gossip", "--"]
+    agent = [bed.cluster.program, "agent", "--state=disk", "--data-dir", str(tmp_path), "--no-gossip", "--"]
     with bed.worker(language, key.cls, command=[*agent, *probe(language)], env={"LIMPET_BIN": "/missing"}) as worker:
         assert "has no companion" not in worker.output()  # it has not looked for the program
 

@@ -324,7 +324,7 @@ def test_call_with_at_most_once_fails_if_its_worker_is_killed(bed, language, nex
 @pytest.mark.needs_nodes
 def test_stopping_worker_serves_its_key_until_it_is_idle(bed, language, one_caller, launcher, tmp_path):
     key = new_key(bed, "livekeeps")
-    agent = [bed.cluster.program, "agent", "--data-dir", str(tmp_path), "--no-gossip", "--"]
+    agent = [bed.cluster.program, "agent", "--state=disk", "--data-dir", str(tmp_path), "--no-gossip", "--"]
     with bed.worker(language, key.cls, command=[*agent, *probe(language)] if launcher == "agent" else None) as worker:
         start_long_call(one_caller, key, add("1"))  # so the key can't become idle on a slow machine
         begin_stop(bed, worker)

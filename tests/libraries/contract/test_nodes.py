@@ -91,7 +91,7 @@ def test_text_and_result_survive_an_outage_of_the_whole_cluster(new_bed, languag
 def test_worker_stays_with_its_agent_after_a_late_heartbeat(bed, language, one_caller, tmp_path):
     """The nodes refuse heartbeats that don't come from the agent. So a worker that turns to them loses its lease."""
     key = bed.key_of(f"late-{language}")
-    agent = [bed.cluster.program, "agent", "--data-dir", str(tmp_path), "--no-gossip", "--"]
+    agent = [bed.cluster.program, "agent", "--state=disk", "--data-dir", str(tmp_path), "--no-gossip", "--"]
     with bed.worker(language, key.cls, command=[*agent, *probe(language)]) as worker:
         assert one_caller.lines(key, "run", step("add", "1")) == ["1"]
         for number, seconds in (signal.SIGSTOP, 6), (signal.SIGCONT, 20):

@@ -234,7 +234,7 @@ def test_killed_worker_leaves_no_process(bed, language, request_to, tmp_path, is
     key = serve_in_next_load(bed.key_of(unique_class("ports")), "daemon")
     # The shell records the ID of the worker's process, which an agent doesn't show.
     command = ["sh", "-c", f'echo $$ >{tmp_path}/pid; exec "$@"', "sh", *probe(language)]
-    agent = [bed.cluster.program, "agent", "--data-dir", str(tmp_path / "agent"), "--no-gossip", "--"]
+    agent = [bed.cluster.program, "agent", "--state=disk", "--data-dir", str(tmp_path / "agent"), "--no-gossip", "--"]
     with bed.worker(language, key.cls, command=[*agent, *command] if is_under_agent else command):
         first = request_to(key).facts()
         serve_in_next_load(key)

@@ -102,7 +102,7 @@ def test_exit_in_a_method_fails_only_its_call(bed, language, one_caller, key):
 
 @pytest.mark.needs_nodes
 def test_agent_lets_the_worker_save_its_keys(bed, language, one_caller, key, tmp_path):
-    agent = [bed.cluster.program, "agent", "--data-dir", str(tmp_path), "--no-gossip", "--"]
+    agent = [bed.cluster.program, "agent", "--state=disk", "--data-dir", str(tmp_path), "--no-gossip", "--"]
     with bed.worker(language, key.cls, command=[*agent, *probe(language)]) as worker:
         run = one_caller.ask("start", key.request("run", step("add", "1"), step("count", "3")))
         assert one_caller.ask("stream", run=run) == ["0", "1", "2"]

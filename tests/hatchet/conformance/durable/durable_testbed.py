@@ -87,7 +87,7 @@ class Worker:
             addresses = self._env["HATCHET_CLIENT_HOST_PORT"] = testbed.proxy.address
         if name == "agent":
             self._env |= {"LIMPET_TOKEN": testbed.cluster.token, "LIMPET_ADDR": addresses}
-            self._command = [testbed.cluster.program, "agent", "--identity", name, "--data-dir", str(self._state), "--", *command]
+            self._command = [testbed.cluster.program, "agent", "--state=disk", "--identity", name, "--data-dir", str(self._state), "--", *command]
 
     def start(self) -> None:
         self._process = start(self.testbed.directory / f"{self.name}.log", self._env, *self._command)
