@@ -159,7 +159,7 @@ if [ "${1:-}" = --inside ]; then
 	echo "installed: $("${limpet[@]}" version | head -n 1 | cut -d ' ' -f 1,2) as ${limpet[*]#"$PWD"/}; library: ${library#"$PWD"/}" >&3
 	unshare --net --pid --fork --kill-child --mount-proc bash -euo pipefail -c "$(trial=$3 && declare -p limpet program run extension class_worker both trial && declare -f)"'
 		ip link set lo up
-		"${limpet[@]}" dev &
+		"${limpet[@]}" dev --data-dir .limpet-dev &
 		await test -s .limpet-dev/env
 		try_stored_class
 		try_sticky_workflows

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/bench/measure/testbed"
+	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 )
 
 // Each program has a stored class and a class with save and load. Both count their calls, and answer with the version of their
@@ -145,7 +146,7 @@ func (p *project) serve(ctx context.Context, site *testbed.Site) (err error) {
 	); err != nil {
 		return err
 	}
-	command := []string{"sh", "-c", `cd "$0" && exec "$@"`, p.dir, testbed.Program(), "dev", "--base-port", strconv.Itoa(p.basePort), "--"}
+	command := []string{"sh", "-c", `cd "$0" && exec "$@"`, p.dir, testbed.Program(), "dev", "--data-dir", devcluster.DefaultDir, "--base-port", strconv.Itoa(p.basePort), "--"}
 	dev, err := site.Start("dev", p.env(), append(append(command, p.launcher...), p.file)...)
 	if err != nil {
 		return err

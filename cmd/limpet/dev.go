@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"strconv"
 	"syscall"
 	"time"
@@ -22,9 +21,13 @@ import (
 
 // devCommand implements `limpet dev`.
 type devCommand struct {
-	io          stdio
-	cluster     devcluster.Cluster
-	keepDataDir bool
+	io      stdio
+	cluster devcluster.Cluster
+	// hasDataDir, hasNodes and hasBasePort are true if the user has set these flags.
+	hasDataDir, hasNodes, hasBasePort bool
+	isFresh                           bool
+	// hasEarlierData is true if the cluster continues with the data of an earlier start.
+	hasEarlierData bool
 	// The demo starts sample workers and runs. With --check, it also kills the leader and a worker, and reports the
 	// result.
 	demo, checkRuns bool
@@ -39,15 +42,17 @@ func newDev(io stdio) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "dev [flags] [-- CMD [ARG...]]", Short: "Run a development cluster on this machine", Args: checkDevArgs,
 		Example: "  limpet dev\n  limpet dev -- python chat.py\n  limpet dev --watch . --watch '*.yaml' -- go run .",
-		Long:    "Run a development cluster on this machine. Each node is a process of its own that listens on 127.0.0.1, so that you can\ntest the failure of a node with \"limpet lab kill\".\n\nnode-1 uses the ports from --base-port on for gRPC, other nodes, gossip and HTTP. The ports of each further node are ten higher.\nWith several nodes, any running node answers at two more ports: HTTP at --base-port + 4, which tokens contain, and gRPC at\n--base-port + 5, for SDKs that accept only one address. Browsers with a ticket use --base-port + 6 for node-1, and + 7 for any node.\n\nWith --demo --check, the command kills the leader and a worker, waits for the sample runs, and reports the result. The exit code\nis 1 if data was lost.\n\n" + devProgramHelp,
+		Long:    "Run a development cluster on this machine. Each node is a process of its own that listens on 127.0.0.1, so that you can\ntest the failure of a node with \"limpet lab kill\".\n\nnode-1 uses the ports from --base-port on for gRPC, other nodes, gossip and HTTP. The ports of each further node are ten higher.\nWith several nodes, any running node answers at two more ports: HTTP at --base-port + 4, which tokens contain, and gRPC at\n--base-port + 5, for SDKs that accept only one address. Browsers with a ticket use --base-port + 6 for node-1, and + 7 for any node.\n\nWith --demo --check, the command kills the leader and a worker, waits for the sample runs, and reports the result. The exit code\nis 1 if data was lost.\n\n" + devDataHelp + "\n\n" + devProgramHelp,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			d.program.command = args
-			d.keepDataDir = cmd.Flags().Changed("data-dir")
-			return addDevExitCode(d.run(cmd.Context(), cmd.Flags().Changed("base-port")))
+			isSet := cmd.Flags().Changed
+			d.hasDataDir, d.hasNodes, d.hasBasePort = isSet("data-dir"), isSet("nodes"), isSet("base-port")
+			return addDevExitCode(d.run(cmd.Context()))
 		},
 	}
-	cmd.PersistentFlags().StringVar(&d.cluster.Dir, "data-dir", devcluster.DefaultDir, "directory for all data; the default directory is deleted at the end")
-	cmd.Flags().IntVar(&d.cluster.Nodes, "nodes", 3, "number of nodes: 1, 3 or 5")
+	cmd.PersistentFlags().StringVar(&d.cluster.Dir, "data-dir", devcluster.DefaultDir, "directory for the data; if you set it, it also gets the folders of keys")
+	cmd.Flags().BoolVar(&d.isFresh, "fresh", false, "delete the data and the folders of the last start, and start empty")
+	cmd.Flags().IntVar(&d.cluster.Nodes, "nodes", 3, "number of nodes: 1, 3 or 5; a cluster with data keeps its number")
 	cmd.Flags().IntVar(&d.cluster.Base, "base-port", devcluster.BasePort, "first port of node-1; each further node starts ten ports higher")
 	cmd.Flags().StringVar(&d.cluster.TLS, "tls", "", "use TLS; --tls=mtls also requires client certificates")
 	cmd.Flags().Lookup("tls").NoOptDefVal = devcluster.WithTLS
@@ -98,7 +103,7 @@ func startDevNode(ctx context.Context, std stdio, dir, number string) error {
 	return nil
 }
 
-func (d *devCommand) run(ctx context.Context, fixedPort bool) error {
+func (d *devCommand) run(ctx context.Context) error {
 	if d.checkRuns && !d.demo {
 		return &exitError{code: exitUsage, err: errors.New("--check needs --demo; use both")}
 	}
@@ -108,7 +113,7 @@ func (d *devCommand) run(ctx context.Context, fixedPort bool) error {
 	if err := d.prepareProgram(); err != nil {
 		return err
 	}
-	if d.checkRuns && !d.keepDataDir { // the default directory may belong to another cluster that keeps running
+	if d.isTemporary() { // the default directory may belong to another cluster that keeps running
 		dir, err := os.MkdirTemp(files.TempDir(), "limpet-demo-")
 		if err != nil {
 			return fmt.Errorf("create a directory for the demo: %w", err)
@@ -116,11 +121,11 @@ func (d *devCommand) run(ctx context.Context, fixedPort bool) error {
 		defer func() { _ = os.RemoveAll(dir) }()
 		d.cluster.Dir = dir
 	}
-	d.cluster.Balanced, d.cluster.Browsers = d.cluster.Nodes > 1, true
-	notes, err := d.cluster.Prepare(fixedPort)
+	notes, closeData, err := d.openData()
 	if err != nil {
 		return err
 	}
+	defer closeData()
 	if err := server.ShareDevKey(d.cluster.Dir); err != nil {
 		notes = append(notes, fmt.Sprintf("tokens of earlier development clusters are not valid in this one: %v", err))
 	}
@@ -140,8 +145,15 @@ func (d *devCommand) run(ctx context.Context, fixedPort bool) error {
 	}
 	stale := newStaleClientFinder(logs)
 	formed, err := d.cluster.Start(ctx)
-	if err != nil {
+	if err != nil && ctx.Err() == nil && d.hasEarlierData {
+		return fmt.Errorf("%w\nif the data of the last start is damaged or from a newer version, use the version that wrote it, or start empty with `%s`", err, d.freshCommand())
+	} else if err != nil {
 		return err
+	}
+	if d.hasEarlierData && d.isInProject() {
+		if err := d.cluster.EndEarlierLeases(ctx, formed.Token); err != nil {
+			notes = append(notes, fmt.Sprintf("keys can wait for the workers of the last start until their leases expire: %v", err))
+		}
 	}
 	if err := d.cluster.WriteEnv(formed.Token); err != nil {
 		return err
@@ -206,7 +218,7 @@ func (d *devCommand) watch(ctx context.Context) error {
 
 // dataDirFlag returns the flag --data-dir for suggested commands, or "" if they find the cluster without it.
 func (d *devCommand) dataDirFlag() string {
-	if at, err := filepath.Abs(devcluster.DefaultDir); err == nil && at == d.cluster.Dir {
+	if d.isInProject() {
 		return ""
 	}
 	return " " + commandWithValue("--data-dir {}", d.cluster.Dir)
@@ -216,8 +228,8 @@ func (d *devCommand) stop() {
 	_, _ = fmt.Fprintln(d.io.out, "\nstopping the nodes ...")
 	d.cluster.StopWorkers()
 	d.cluster.Stop()
-	if d.keepDataDir {
-		_, _ = fmt.Fprintf(d.io.out, "stopped; the data is in %s\n", d.cluster.Dir)
+	if !d.isTemporary() {
+		_, _ = fmt.Fprintf(d.io.out, "stopped; the data stays in %s; to start empty, use `%s`\n", d.cluster.Dir, d.freshCommand())
 		return
 	}
 	if err := d.cluster.Remove(); err != nil {

@@ -62,12 +62,13 @@ func (d *devCommand) shortDir() string {
 
 // printBanner prints how to use the cluster: first with classes, and then with workflows.
 func (d *devCommand) printBanner(notes []string, leader, link string) {
-	keep := "deleted at the end unless you set --data-dir"
-	if d.keepDataDir {
-		keep = "kept"
-	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "limpet %s  development cluster (data in %s, %s)\n", version(), d.shortDir(), keep)
+	if d.isTemporary() {
+		fmt.Fprintf(&b, "limpet %s  development cluster (data in %s, deleted at the end)\n", version(), d.shortDir())
+	} else {
+		fmt.Fprintf(&b, "limpet %s  development cluster (data in %s, folders in %s)\n", version(), d.shortDir(), d.cluster.DiskPath())
+		fmt.Fprintf(&b, "  Both are kept. To start empty: %s\n", d.freshCommand())
+	}
 	for _, n := range notes {
 		fmt.Fprintf(&b, "  note: %s\n", n)
 	}

@@ -48,6 +48,9 @@ func init() { //nolint:gochecknoinits // TestMain is also for other systems
 	}
 }
 
+// notebookVersion is the version of the program that serves the class "notebook" instead.
+const notebookVersion = "notebook"
+
 // runReloadedWorker serves the class "counter". Its method waits while the file "hold" exists. After SIGTERM, the program
 // writes the file "exited".
 func runReloadedWorker(version string) error {
@@ -65,7 +68,11 @@ func runReloadedWorker(version string) error {
 		x.calls++
 		return fmt.Sprintf("%s:%d", version, x.calls), nil
 	})
-	w, err := limpet.NewWorker(c, "counter-1", limpet.WithClasses(class))
+	classes := limpet.WithClasses(class)
+	if version == notebookVersion {
+		classes = limpet.WithClasses(declareNotebook(c))
+	}
+	w, err := limpet.NewWorker(c, "counter-1", classes)
 	if err != nil {
 		return err
 	}
@@ -76,6 +83,7 @@ func runReloadedWorker(version string) error {
 type devProject struct {
 	t     *testing.T
 	dir   string
+	home  string
 	cmd   *exec.Cmd
 	out   liveOutput
 	pipe  *os.File // is copied to out
@@ -89,10 +97,17 @@ func workerScript(version string) string {
 
 func startDevProject(t *testing.T, script string, flags ...string) *devProject {
 	t.Helper()
-	p, port := &devProject{t: t, dir: t.TempDir()}, strconv.Itoa(testkit.FreePorts(t))
+	p, port := &devProject{t: t, dir: t.TempDir(), home: t.TempDir()}, strconv.Itoa(testkit.FreePorts(t))
 	p.flags = []string{"--addr", "127.0.0.1:" + port, "--token-file", filepath.Join(p.dir, devTokenFile())}
 	p.save("run.sh", script)
-	p.cmd = exec.CommandContext(t.Context(), os.Args[0], slices.Concat([]string{"dev", "--nodes=1", "--base-port", port}, flags, []string{"--", "sh", "run.sh"})...)
+	p.start(append([]string{"--nodes=1", "--base-port", port}, flags...)...)
+	return p
+}
+
+func (p *devProject) start(flags ...string) {
+	t := p.t
+	t.Helper()
+	p.cmd = exec.CommandContext(t.Context(), os.Args[0], slices.Concat([]string{"dev"}, flags, []string{"--", "sh", "run.sh"})...)
 	reader, writer, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -101,7 +116,7 @@ func startDevProject(t *testing.T, script string, flags ...string) *devProject {
 	go func() { _, _ = io.Copy(&p.out, reader) }()
 	p.pipe, p.cmd.Dir, p.cmd.Stdout, p.cmd.Stderr = reader, p.dir, writer, writer
 	p.cmd.Env = slices.DeleteFunc(os.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "GOTMPDIR=") })
-	p.cmd.Env = append(p.cmd.Env, raftTimeout(1), "LIMPET_TOKEN=stale", "HATCHET_CLIENT_TLS_ROOT_CA_FILE=stale.pem")
+	p.cmd.Env = append(p.cmd.Env, raftTimeout(1), "HOME="+p.home, "LIMPET_TOKEN=stale", "HATCHET_CLIENT_TLS_ROOT_CA_FILE=stale.pem")
 	if err := p.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -115,7 +130,6 @@ func startDevProject(t *testing.T, script string, flags ...string) *devProject {
 			t.Log(&p.out)
 		}
 	})
-	return p
 }
 
 func (p *devProject) save(name, text string) {
@@ -151,8 +165,8 @@ func TestDevHandsStateOverToNewCode(t *testing.T) {
 	t.Parallel()
 	p := startDevProject(t, `mktemp -p "$GOTMPDIR" > build; test -x "$LIMPET_BIN" && echo "$LIMPET_DISK" > disk; `+workerScript("a"))
 	p.out.await(t, "version 1 serves")
-	if got, want := p.read("disk"), filepath.Join(p.dir, devcluster.DefaultDir, "disk"); got != want {
-		t.Errorf("the program got the disk %q, want %q and an executable LIMPET_BIN", got, want)
+	if got, want := p.read("disk"), filepath.Join(p.home, "limpet-dev"); filepath.Dir(got) != want {
+		t.Errorf("the program got the disk %q, want one in %q and an executable LIMPET_BIN", got, want)
 	}
 	p.wantAnswer(p.call(), "a:1")
 
@@ -188,6 +202,9 @@ func TestDevHandsStateOverToNewCode(t *testing.T) {
 	}
 	if count, exited := p.read("count.json"), p.read("exited"); count != "4" || exited != "d" {
 		t.Errorf("after Ctrl-C: got the saved count %q from version %q, want 4 from d", count, exited)
+	}
+	if left, _ := os.ReadDir(p.home); len(left) > 0 {
+		t.Errorf("a project without folders has left %v in the home directory", left)
 	}
 }
 

@@ -38,6 +38,8 @@ const (
 	anyBrowserPort = 7
 )
 
+const maxNodes = 5
+
 const (
 	// BasePort is the default first port of the first node.
 	BasePort = 7077
@@ -64,6 +66,10 @@ type Cluster struct {
 	ParkAfter time.Duration `json:"park_after,omitempty"`
 	// Workers contains the names of the demo's workers.
 	Workers []string `json:"workers,omitempty"`
+	// Disk is the directory for the folders of keys if it is outside Dir, and otherwise empty. See [Cluster.DiskPath].
+	Disk string `json:"disk,omitempty"`
+	// Project is the directory of the user's project. If it is set, a new disk is created outside the project.
+	Project string `json:"-"`
 	// Program is the path of the program that nodes and workers run. If it is empty, they run the program of this
 	// process.
 	Program string `json:"-"`
@@ -214,7 +220,7 @@ func (d *Cluster) args(n int) []string {
 
 // check returns an error for the first invalid field.
 func (d *Cluster) check() error {
-	if d.Nodes != 1 && d.Nodes != 3 && d.Nodes != 5 {
+	if d.Nodes != 1 && d.Nodes != 3 && d.Nodes != maxNodes {
 		return newErrorf(BadInput, "--nodes is %d: must be 1, 3 or 5", d.Nodes)
 	}
 	if last := 1<<16 - portsPerNode*d.Nodes; d.Base < 1 || d.Base > last {
@@ -230,10 +236,10 @@ func (d *Cluster) Prepare(fixedPort bool) (notes []string, err error) {
 	if err := d.check(); err != nil {
 		return nil, err
 	}
-	if d.Dir, err = filepath.Abs(d.Dir); err != nil {
-		return nil, fmt.Errorf("check the data directory: %w", err)
+	if err := d.makeDirAbsolute(); err != nil {
+		return nil, err
 	}
-	open, err := files.RestrictDir(d.Dir, "dev.json", "cluster.key", "dev-key.json", "token", "env", "addr", "tls", "node-*/log")
+	open, err := files.RestrictDir(d.Dir, "dev.json", lockFileName, "cluster.key", "dev-key.json", "token", "env", "addr", "tls", "node-?", "node-?.pid")
 	if err != nil {
 		return nil, fmt.Errorf("check the data directory: %w", err)
 	}
@@ -246,10 +252,9 @@ func (d *Cluster) Prepare(fixedPort bool) (notes []string, err error) {
 		if err := d.reuseExisting(old, fixedPort); err != nil {
 			return nil, err
 		}
-		fixedPort = true
-		notes = append(notes, "using the existing cluster in the data directory")
+		notes = append(notes, "continuing with the data of the last start")
 	case !errors.Is(err, os.ErrNotExist):
-		return nil, err
+		return nil, fmt.Errorf("%w; to start empty, use --fresh", err)
 	}
 	if err := errors.Join(d.writeKey(), d.makeCertificates()); err != nil {
 		return nil, err
@@ -261,32 +266,43 @@ func (d *Cluster) Prepare(fixedPort bool) (notes []string, err error) {
 	if d.Base != want {
 		notes = append(notes, fmt.Sprintf("port %d or a port next to it is in use; using the ports from %d", want, d.Base))
 	}
-	return notes, d.saveDescription()
-}
-
-// reuseExisting makes d the same cluster as old, which is in the directory of d. It takes over the ports of old, and
-// its TLS setting unless d has one.
-func (d *Cluster) reuseExisting(old *Cluster, fixedPort bool) error {
-	if old.Running() {
-		return newErrorf(Conflict, "a development cluster already runs in %s; stop it, or use another --data-dir", d.Dir)
-	}
-	if old.Nodes != d.Nodes {
-		return newErrorf(Conflict, "%s contains a cluster with %d nodes: use --nodes %d, or another --data-dir", d.Dir, old.Nodes, old.Nodes)
-	}
-	// The nodes have stored the addresses of the others, so the ports can't change.
-	if fixedPort && old.Base != d.Base {
-		return newErrorf(Conflict, "%s contains a cluster with base port %d: use --base-port %d, or another --data-dir", d.Dir, old.Base, old.Base)
-	}
-	d.Key, d.Base = old.Key, old.Base
-	if d.TLS == "" {
-		d.TLS = old.TLS // otherwise, clients would send their tokens without encryption
-	}
-	if old.URL() != d.URL() { // delete the tokens with the old address, because the nodes need a moment to replace them
+	if old != nil && old.URL() != d.URL() { // the nodes need a moment to replace the tokens with the old address
 		for n := range d.Nodes {
 			if err := os.Remove(d.Path(d.Name(n), "admin.token")); err != nil && !errors.Is(err, os.ErrNotExist) {
-				return fmt.Errorf("remove an old token: %w", err)
+				return nil, fmt.Errorf("remove an old token: %w", err)
 			}
 		}
+	}
+	diskNotes, err := d.prepareDisk()
+	if err != nil {
+		return nil, err
+	}
+	return append(notes, diskNotes...), d.saveDescription()
+}
+
+func (d *Cluster) makeDirAbsolute() (err error) {
+	if d.Dir, err = filepath.Abs(d.Dir); err != nil {
+		return fmt.Errorf("check the data directory: %w", err)
+	}
+	return nil
+}
+
+// reuseExisting makes d the same cluster as old, which is in the directory of d. It takes over the disk of old, its ports unless
+// fixedPort is true, and its TLS setting unless d has one.
+func (d *Cluster) reuseExisting(old *Cluster, fixedPort bool) error {
+	if old.Running() {
+		return d.runningError()
+	}
+	if old.Nodes != d.Nodes {
+		return newErrorf(Conflict, "%s contains a cluster with %d node(s): use --nodes %[2]d to continue with its data, or --nodes %d --fresh to start empty",
+			d.Dir, old.Nodes, d.Nodes)
+	}
+	d.Key, d.Disk = old.Key, old.Disk
+	if !fixedPort {
+		d.Base = old.Base
+	}
+	if d.TLS == "" {
+		d.TLS = old.TLS // otherwise, clients would send their tokens without encryption
 	}
 	return nil
 }
@@ -351,14 +367,6 @@ func Load(dir string) (*Cluster, error) {
 	return d, err
 }
 
-// IsClusterDisk reports whether path is in the directory of a development cluster, and so can be deleted with that cluster.
-// A shell keeps such a path in LIMPET_DISK after it has read the file env.
-func IsClusterDisk(path string) bool {
-	dir := filepath.Dir(path)
-	_, err := os.Stat(filepath.Join(dir, "dev.json"))
-	return filepath.Base(path) == "disk" && (err == nil || filepath.Base(dir) == DefaultDir)
-}
-
 func readDescription(dir string) (*Cluster, error) {
 	file := filepath.Join(dir, "dev.json")
 	raw, err := os.ReadFile(file)
@@ -386,7 +394,7 @@ func (d *Cluster) findPorts(fixed bool) error {
 			return nil
 		}
 		if fixed {
-			return newErrorf(Conflict, "another process uses %s: stop it, or start a new cluster with another --base-port", taken)
+			return newErrorf(Conflict, "another process uses %s: stop it, or use another --base-port", taken)
 		}
 		d.Base += portRetryDistance
 	}

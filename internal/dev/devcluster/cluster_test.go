@@ -72,9 +72,9 @@ func TestADirectoryHasOneCluster(t *testing.T) {
 		base  int
 		err   string
 	}{
-		{false, Cluster{Base: 9000, Nodes: 3}, 7000, ""}, // the ports can't change, because the nodes have stored each other's addresses
+		{false, Cluster{Base: 9000, Nodes: 3}, 7000, ""}, // shells and programs still have these ports
 		{true, Cluster{Base: 7000, Nodes: 3}, 7000, ""},
-		{true, Cluster{Base: 9000, Nodes: 3}, 0, "use --base-port 7000"},
+		{true, Cluster{Base: 9000, Nodes: 3}, 9000, ""},
 		{false, Cluster{Base: 7000, Nodes: 5}, 0, "use --nodes 3"},
 	} {
 		c.now.Dir = t.TempDir()

@@ -136,8 +136,8 @@ func (d *Cluster) Env(token string) []string {
 
 // WriteEnv writes the token, the addresses and the variables of SDKs to files, where commands and shells find them.
 func (d *Cluster) WriteEnv(token string) error {
-	disk := "LIMPET_DISK=" + shell.Quote(d.Path("disk")) // the first worker with a folder creates it
-	for _, f := range [][2]string{                       // programs that wait for the file env also need the other files
+	disk := "LIMPET_DISK=" + shell.Quote(d.DiskPath())
+	for _, f := range [][2]string{ // programs that wait for the file env also need the other files
 		{"token", token},
 		{"addr", strings.TrimPrefix(d.HostPort(), "ipv4:")},
 		{"env", strings.Join(append(d.Env(token), "LIMPET_URL="+d.URL(), disk), "\n")}, // the URL is for calls with curl

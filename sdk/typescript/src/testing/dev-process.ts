@@ -26,7 +26,9 @@ export async function startDevProcess(flags: string[], program = searchProgram()
   const { basePort, reservation } = await reservePorts();
   const dataDir = await mkdtemp(join(tmpdir(), 'limpet-test-'));
   const args = ['dev', '--base-port', String(basePort), '--data-dir', dataDir, ...flags];
-  const child = spawn(program, args, { stdio: ['ignore', 'pipe', 'pipe'] });
+  // With its own directory for settings, the cluster doesn't use or create the key of the user's development clusters.
+  const env = { ...process.env, HOME: dataDir, XDG_CONFIG_HOME: dataDir };
+  const child = spawn(program, args, { stdio: ['ignore', 'pipe', 'pipe'], env });
   const closed = once(child, 'close').catch(() => {});
   // Test runners kill a test that takes too long. Its end closes the input of the watchdog, which then stops the nodes.
   const script = `process.stdin.resume().on('close', () => process.kill(${child.pid}))`;
