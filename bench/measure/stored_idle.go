@@ -71,7 +71,7 @@ func (t *counterTrial) listFirstPages(ctx context.Context) error {
 	for _, list := range []*callSeries{
 		{title: "limpet --help, for comparison", call: t.command("--help")},
 		{title: "limpet key list --stored", call: t.command("key", "list", "--stored", counterClass)},
-		{title: "the same with a prefix", call: t.command("key", "list", "--stored", counterClass+"/"+importedPrefix+"e7")},
+		{title: "the same with a prefix", call: t.command("key", "list", "--stored", counterClass, "--prefix", importedPrefix+"e7")},
 		{title: "the same with --failing", call: t.command("key", "list", "--stored", counterClass, "--failing")},
 		{title: "limpet class list", call: t.command("class", "list")},
 		{title: "limpet class get", call: t.command("class", "get", counterClass)},

@@ -43,7 +43,7 @@ func (t *storedTrial) compareLists(ctx context.Context) error {
 			// The caches of a node grow with any stored data, up to a fixed size.
 			t.timed("import of as many items in short lists", short.importLists("other", t.items/shortListItems, shortListItems)),
 			p.compareNodes("if both clusters have as many items"),
-			t.timed("deletion of these short lists", short.command("key", "delete", "--all", "listed/other", "--yes")))
+			t.timed("deletion of these short lists", short.command("key", "delete", "--all", "listed", "--prefix", "other", "--yes")))
 	})
 }
 
@@ -187,7 +187,7 @@ func (t *storedTrial) moveLongList(ctx context.Context) error {
 		t.underLoad("export", shell(`"$0" key export "$1" > "$2"`)),
 		t.underLoad("import that replaces the key", t.command("key", "import", file, "--replace")),
 		t.saveAndRestore,
-		t.underLoad("export, which equals the first", shell(`"$0" key export "$1" | cmp - "$2"`)),
+		t.underLoad("export, which equals the first", shell(`sum() { sed '1s/,"revision":"[^"]*"}$//' | cksum; }; [ "$("$0" key export "$1" | sum)" = "$(sum < "$2")" ]`)),
 		t.underLoad("deletion", t.command("key", "delete", listKey, "--yes")),
 		t.underLoad("the next 30 s", func(ctx context.Context) error { testbed.Sleep(ctx, 30*time.Second); return nil }),
 		t.reportResources,

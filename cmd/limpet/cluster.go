@@ -16,6 +16,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/dev/devcluster"
 	"github.com/limpet-dev/limpet/internal/net/tlsfiles"
+	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
 func newCluster(c *client) *cobra.Command {
@@ -174,10 +175,9 @@ func (c *client) selectLeavingNode() error {
 		}
 		c.addr = cmp.Or(readLine(filepath.Join(devcluster.DefaultDir, "addr")), localNode)
 	}
-	all := c.addr
-	first, _, several := strings.Cut(strings.TrimPrefix(all, "ipv4:"), ",")
-	if c.addr = strings.TrimSpace(first); several {
-		c.warn(fmt.Sprintf("the addresses %s belong to several nodes: removing the node at %s; to choose another one, use --addr", all, c.addr))
+	if first, _, several := strings.Cut(strings.TrimPrefix(c.addr, "ipv4:"), ","); several {
+		hint := "choose the node, as in `" + commandWithValue("limpet cluster leave --addr {}", strings.TrimSpace(first)) + "`"
+		return &exitError{code: exitUsage, err: input.Invalid("--addr", c.addr, "must be the address of one node", hint)}
 	}
 	return nil
 }

@@ -162,7 +162,9 @@ func TestLeaveNeedsAddressOfNode(t *testing.T) {
 		}
 	}
 	leaves("second", "--addr", second)
-	leaves("second", "--addr", second+","+first)
+	if code, out, _ := runCLI(t, "cluster", "leave", "--yes", "--token", "x", "--addr", second+","+first); code != exitUsage {
+		t.Errorf("with two addresses: exit %d with %q, want exit code 2", code, out)
+	}
 	t.Setenv("HATCHET_CLIENT_HOST_PORT", first) // it can be one address for all nodes
 	if code, out, _ := runCLI(t, "cluster", "leave", "--yes", "--token", "x"); code != exitUsage {
 		t.Errorf("with the address of the SDKs: exit %d with %q, want exit code 2", code, out)

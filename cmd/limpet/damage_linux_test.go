@@ -235,7 +235,7 @@ func TestDamagedLeaderWithAReplacedFollower_Release(t *testing.T) {
 	awaitHealthy()
 	t.Logf("all nodes are healthy after %v", time.Since(began))
 	for node := range 3 {
-		if got := runSuccessfully(t, at(node, "key", "export", "notes")...); got != lines.String() {
+		if got := runSuccessfully(t, at(node, "key", "export", "notes")...); withoutRevisions(got) != lines.String() {
 			t.Errorf("%s exports %d bytes that differ from the %d imported ones", d.Name(node), len(got), lines.Len())
 		}
 	}

@@ -99,7 +99,7 @@ func TestOperatorsSeeAndForgetDisks(t *testing.T) {
 	want(exitOK, "repo/c", "", "key", "list", "--stored", "repo")
 	want(exitOK, "left out 3 key(s)", "", "key", "export", "repo")
 	want(exitOK, "imported 1 key", line, "key", "import", "--replace")
-	if got := want(exitOK, "left out 2 key(s)", "", "key", "export", "repo"); got != line {
+	if got := want(exitOK, "left out 2 key(s)", "", "key", "export", "repo"); withoutRevisions(got) != line {
 		t.Errorf("the export is %q", got)
 	}
 	backup := filepath.Join(t.TempDir(), "backup")

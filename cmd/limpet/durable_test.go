@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
@@ -203,7 +204,14 @@ func TestDrainNamesTheSleepingRunThatItWaitsFor(t *testing.T) {
 		return strings.Contains(out, "EVICTED")
 	})
 	code, out, progress := runCLI(t, append([]string{"worker", "drain", "gpu-1", "--wait", "--deadline", "3s"}, connection...)...)
-	if want := "HARD run " + r.ID() + ` of "sleeper" has no task on the worker now`; code != exitOK || !strings.Contains(progress, want) {
+	if want := "HARD run " + r.ID() + ` of "sleeper" has no task on the worker now`; code != exitFailure || !strings.Contains(progress, want) {
 		t.Errorf("the command exits with %d and prints %q and %q, want %q", code, progress, out, want)
+	}
+	code, out, _ = runCLI(t, append([]string{"worker", "drain", "gpu-1", "--wait", "-o", "jsonl"}, connection...)...)
+	if code != exitFailure || !strings.Contains(out, `"is_cut_off":true`) {
+		t.Errorf("for programs, the command exits with %d and prints %q", code, out)
+	}
+	if checkEndOfDrain("w", &limpetv1.DrainInfo{Drained: true, UnsavedKeys: 1}) == nil {
+		t.Error("a failed free run is no failure of the drain")
 	}
 }

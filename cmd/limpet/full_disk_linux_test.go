@@ -76,7 +76,7 @@ func (c fullDiskCase) check(t *testing.T) {
 	}
 	t.Logf("accepted after %s; %d MiB were free, and now %d MiB", time.Since(began).Round(time.Second), before>>20, d.freeBytes(full)>>20)
 	testkit.WaitFor(t, "the space of all deleted keys", func() bool { return d.freeBytes(full) > before+uint64(c.valuesMiB)<<20*4/10 })
-	if got := strings.Count(d.run("key", "export", "doc/000"), "\n"); got < 50 {
+	if got := strings.Count(d.run("key", "export", "doc", "--prefix", "000"), "\n"); got < 50 {
 		t.Errorf("only %d of the first 100 keys are left", got)
 	}
 }
@@ -87,7 +87,7 @@ func TestADiskWithoutAnySpaceNamesItsRemedy_Release(t *testing.T) {
 	d.importKeys(100)
 	d.awaitFullDisk(0)
 	removeFile := d.fillDisk(0, 1<<20)
-	d.run("key", "delete", "--all", "doc/00", "--yes")
+	d.run("key", "delete", "--all", "doc", "--prefix", "00", "--yes")
 	testkit.WaitFor(t, "the advice", func() bool { return strings.Contains(d.run("cluster", "status", "-o", "json"), "delete other files") })
 	removeFile()
 	testkit.WaitFor(t, "the space of the deleted keys", func() bool { return d.freeBytes(0) > 130<<20 && d.tryImport([]int{0}, 10) })
@@ -137,7 +137,7 @@ func (d smallDisks) tryImport(keys []int, valueBytes int) bool {
 	for _, key := range keys {
 		fmt.Fprintf(&lines, `{"class":"doc","key":"%05d","state":{"text":%q}}`+"\n", key, clustertest.RandomText(uint64(key), valueBytes))
 	}
-	code := run(d.t.Context(), d.connect("key", "import", "--replace"), stdio{&lines, &out, &out})
+	code := run(d.t.Context(), d.connect("key", "import", "--replace", "--force"), stdio{&lines, &out, &out})
 	if code != exitOK && !strings.Contains(out.String(), "nearly full") {
 		d.t.Fatalf("the import has failed: %s", &out)
 	}

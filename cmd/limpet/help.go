@@ -24,7 +24,7 @@ a class with a key, and a sticky workflow (SOFT or HARD, with Hatchet's SDKs unc
   Inspect:    limpet worker list | limpet cluster status
               limpet explain [ID]            show why a key, run or worker waits, and what to do
   Operate:    limpet server --config FILE    start one node of a production cluster
-              limpet agent -- COMMAND        start a worker program, and restart it if it fails
+              limpet agent --help            how to start a worker program, and restart it if it fails
               limpet worker drain WORKER | limpet snapshot save FILE | limpet cluster transfer-leader
 `
 

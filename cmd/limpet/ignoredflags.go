@@ -20,7 +20,7 @@ import (
 
 // A flag can be valid and still have no effect: it is empty, it is repeated, or it doesn't apply in combination with
 // other flags. Scripts that work today may contain such flags, so the command only warns. It refuses to run only if it
-// would start or change other runs than the user meant.
+// would start or change other runs or keys than the user meant.
 
 // flagCondition describes flags that have no effect in some case.
 type flagCondition struct {
@@ -98,9 +98,12 @@ func (c *client) checkIgnoredFlags(cmd *cobra.Command, args []string) error {
 	}
 	var errs []error
 	for _, name := range repeatedFlags(flags, c.commandLine) {
-		if selectsRunsToChange(cmd, name) {
+		switch {
+		case selectsRunsToChange(cmd, name):
 			errs = append(errs, fmt.Errorf("--%s is given more than once: must be given once, because only the last value would select runs", name))
-		} else {
+		case selectsStoredKeys(cmd, name):
+			errs = append(errs, fmt.Errorf("--%s is given more than once: must be given once, because only the last value would select keys", name))
+		default:
 			c.warn(fmt.Sprintf("--%s is given more than once, and only the last value counts", name))
 		}
 	}
@@ -112,6 +115,10 @@ func (c *client) checkIgnoredFlags(cmd *cobra.Command, args []string) error {
 			errs = append(errs, fmt.Errorf("--%s is empty: must be a JSON object, @FILE or -; for no data, use {}", f.Name))
 		case selectsRunsToChange(cmd, f.Name) && f.Name != "status":
 			errs = append(errs, fmt.Errorf("--%s is empty: must have a value, because the command would otherwise select all runs", f.Name))
+		case selectsStoredKeys(cmd, f.Name):
+			errs = append(errs, fmt.Errorf("--%s is empty: must have a value; for a whole class, name the class, and omit --prefix", f.Name))
+		case f.Name == "tenant" || f.Name == "context": // an empty variable in a script must not choose whose data is used
+			errs = append(errs, fmt.Errorf("--%s is empty: must have a value; for the default %[1]s, omit the flag", f.Name))
 		case f.DefValue == "" || acceptsFile(f):
 			c.warn(fmt.Sprintf("--%s is empty, so it has no effect", f.Name))
 		}
@@ -136,6 +143,11 @@ func isInputOfNewRuns(cmd *cobra.Command, flag string) bool {
 // selectsRunsToChange reports whether a flag belongs to the filter of a command that cancels, replays or retries runs.
 func selectsRunsToChange(cmd *cobra.Command, flag string) bool {
 	return cmd.Annotations[bulkAnnotation] != "" && slices.Contains(runFilterFlags(), flag)
+}
+
+// selectsStoredKeys reports whether a flag selects the keys that a command exports or deletes.
+func selectsStoredKeys(cmd *cobra.Command, flag string) bool {
+	return slices.Contains([]string{"limpet key export", "limpet key delete"}, cmd.CommandPath()) && (flag == "prefix" || flag == "all")
 }
 
 // repeatedFlags returns the sorted names of the flags that take one value, but have different ones in a command line.

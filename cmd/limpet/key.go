@@ -40,7 +40,7 @@ stored keys that no worker holds, in the state stored. For these keys, LAST-USED
 calls of shared methods don't count.
 
 With --stored, list the keys of a stored class that have state, lists or timers instead, also if no worker holds them.`,
-		example: "  limpet key list --space chat --worker gpu-1\n  limpet key list --recent\n  limpet key list --state unbound\n  limpet key list --stored chat/user-",
+		example: "  limpet key list --space chat --worker gpu-1\n  limpet key list --recent\n  limpet key list --state unbound\n  limpet key list --stored chat --prefix user-",
 		fetch: func(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.StickyKeyInfo, string, error) {
 			return listKeys(ctx, a, req)
 		},
@@ -52,12 +52,12 @@ With --stored, list the keys of a stored class that have state, lists or timers 
 			return c.printTable("KEY STATE WORKER LEASE WARM STARTED WAITING AGE IDLE +FENCE +WORKER-ID +FREE-RUN REASON", rows(keys, keyRow))
 		},
 	}
-	stored := &storedKeyList{client: c, limit: &req.Limit}
+	stored := &storedKeyList{client: c, limit: &req.Limit, prefix: &req.Prefix}
 	l.printInstead = stored.printIfChosen
 	cmd := l.command(c)
 	stored.bind(cmd.Flags())
 	cmd.Flags().BoolVar(&req.ByLastUse, "recent", false, "list the most recently used keys first, and include stored keys without a worker")
-	cmd.Flags().StringVar(&req.Prefix, "prefix", "", "list only keys whose name begins with this text, such as chat/1")
+	cmd.Flags().StringVar(&req.Prefix, "prefix", "", "list only keys whose name begins with this text, such as chat/1; with --stored, omit the class")
 	cmd.Flags().StringVar(&req.Space, "space", "", "list only keys of this space")
 	cmd.Flags().StringVar(&req.Worker, "worker", "", "list only keys of this worker: name, ID or the start of an ID")
 	cmd.Flags().StringVar(&req.State, "state", "", "list only keys that are "+choice.Or(admin.KeyStates())+"; with --recent also "+admin.StoredKey)

@@ -18,19 +18,32 @@ import (
 )
 
 func newExportKeys(c *client) *cobra.Command {
-	return &cobra.Command{
-		Use: "export CLASS[/PREFIX]", Short: "Print the state, the lists and the timers of stored keys as JSON lines", Args: cobra.ExactArgs(1),
+	var prefix string
+	cmd := &cobra.Command{
+		Use: "export CLASS[/KEY]", Short: "Print the state, the lists and the timers of stored keys as JSON lines", Args: cobra.ExactArgs(1),
 		Long: `Print the state, the lists and the timers of the keys of a stored class as JSON lines, for "limpet key import". Each key
 begins with one line. A long list continues in the lines after it.
+
+CLASS selects the whole class, or with --prefix the keys that begin with a text. CLASS/KEY selects one key, and the exit code is 3
+if nothing is stored for it. With the "revision" in a key's line, "limpet key import --replace" notices later changes of the key.
 
 The lines of a key have its data after one of its commits, but the keys are read one page after the other, and calls continue
 meanwhile. If a list is cleared or cut while it is being read, the command reads its key again. It fails after ten tries, or if the
 key has more than 64 MiB.
 The output isn't encrypted, and lacks the steps of failing timers. It also lacks folders, and so the keys that have only a folder.
-If the export is interrupted, its last line is incomplete, so no import accepts it.`,
-		Example: "  limpet key export chat > chat.jsonl\n  limpet key export chat/user-",
-		RunE:    func(cmd *cobra.Command, args []string) error { return c.exportKeys(cmd.Context(), args[0]) },
+If the output is a file, only its owner can read it afterwards. If the export is interrupted, its last line is incomplete, so no
+import accepts it.`,
+		Example: "  limpet key export chat > chat.jsonl\n  limpet key export chat/17\n  limpet key export chat --prefix user-",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			selection, err := parseKeySelection("limpet key export", args[0], prefix)
+			if err != nil {
+				return err
+			}
+			return c.exportKeys(cmd.Context(), selection)
+		},
 	}
+	cmd.Flags().StringVar(&prefix, "prefix", "", "export only keys that begin with this text, which is written without the class")
+	return cmd
 }
 
 // keyExport is one execution of `limpet key export`.
@@ -50,8 +63,12 @@ type keyExport struct {
 	lineEnd string
 }
 
-func (c *client) exportKeys(ctx context.Context, selection string) error {
-	req := newStatesRequest(selection)
+func (c *client) exportKeys(ctx context.Context, selection keySelection) error {
+	if err := c.checkSelectedKey(ctx, selection); err != nil {
+		return err
+	}
+	c.restrictOutput("export")
+	req := selection.request()
 	req.WithValues, req.WithItems = true, true
 	if _, _, isTerminal := output.TerminalSize(c.io.out); !isTerminal { // otherwise, progress would land in the middle of a key
 		f, _ := c.io.out.(*os.File)
@@ -61,7 +78,7 @@ func (c *client) exportKeys(ctx context.Context, selection string) error {
 	e := &keyExport{}
 	err := c.call(ctx, 0, func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		e.storedReader = storedReader{c, limpetv1.NewMemberClient(conn)}
-		err := e.visitKeys(ctx, req, func(k *limpetv1.StoredKeyInfo) bool {
+		err := e.visitKeys(ctx, selection, req, func(k *limpetv1.StoredKeyInfo) bool {
 			if e.keyErr == nil { // the client can call this function again, for the local node, and no key may be written twice
 				e.keyErr = e.exportKey(ctx, k)
 			}
@@ -78,7 +95,7 @@ func (c *client) exportKeys(ctx context.Context, selection string) error {
 	case err != nil:
 		return err
 	case e.keys+e.folderKeys == 0:
-		return c.printNote("%s", noStoredKeysText(selection))
+		return c.printNote("%s", selection.emptyText())
 	case e.timersWithSteps > 0:
 		c.warn(fmt.Sprintf("%d timer(s), such as %s, have stored steps, which the export doesn't contain; after an import, these steps run again, "+
 			"also those that run at most once", e.timersWithSteps, e.exampleTimer))

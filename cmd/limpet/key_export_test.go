@@ -51,10 +51,10 @@ func TestStoredKeysSurviveImportBackupAndRestore(t *testing.T) {
 	// The second batch meets a key that exists.
 	want(exitOK, "imported 1 key", lines[1001], "key", "import")
 	want(exitConflict, "1000 key(s) were imported, up to line 1000; to continue, repeat the command with --from-line 1001", all, "key", "import")
-	want(exitOK, "imported 2 key", "\ufeff"+strings.Join(lines, "\r\n"), "key", "import", "-", "--from-line", "1001", "--replace")
+	want(exitOK, "imported 2 key", "\ufeff"+strings.Join(lines, "\r\n"), "key", "import", "-", "--from-line", "1001", "--replace", "--force")
 
 	var writes writeLog
-	run(t.Context(), append([]string{"key", "export", "chat/000"}, flags...), stdio{strings.NewReader(""), &writes, &strings.Builder{}})
+	run(t.Context(), append([]string{"key", "export", "chat", "--prefix", "000"}, flags...), stdio{strings.NewReader(""), &writes, &strings.Builder{}})
 	for i := 1; i < len(writes); i++ {
 		want(exitUsage, "incomplete", strings.Join(writes[:i], ""), "key", "import", "--replace")
 	}
@@ -70,10 +70,10 @@ func TestStoredKeysSurviveImportBackupAndRestore(t *testing.T) {
 		t.Errorf("after a backup: %s", out)
 	}
 	want(exitOK, "stored keys: 1002, with 1002 timers", "", "snapshot", "inspect", file)
-	want(exitOK, "deleted 1000 key", "", "key", "delete", "--all", "chat/0", "--yes")
+	want(exitOK, "deleted 1000 key", "", "key", "delete", "--all", "chat", "--prefix", "0", "--yes")
 	want(exitConflict, "2 stored keys", "", "snapshot", "restore", file)
 	want(exitOK, " stored keys, ", "", "snapshot", "restore", file, "--yes")
-	if got := want(exitOK, "exported 1002 key", "", "key", "export", "chat"); got != all {
+	if got := want(exitOK, "exported 1002 key", "", "key", "export", "chat"); withoutRevisions(got) != all {
 		t.Errorf("the export differs from the import: %.300s", got)
 	}
 
@@ -124,7 +124,7 @@ func TestLongListsSurviveExportImportAndRestore(t *testing.T) {
 	want(exitOK, "", "", "snapshot", "save", file)
 	wantSameExport := func(after string) {
 		t.Helper()
-		if got := want(exitOK, "exported 4 key", "", "key", "export", "chat"); got != exported {
+		if got := want(exitOK, "exported 4 key", "", "key", "export", "chat"); withoutRevisions(got) != withoutRevisions(exported) {
 			t.Errorf("after %s, the export has %d bytes instead of %d", after, len(got), len(exported))
 		}
 	}
@@ -134,7 +134,7 @@ func TestLongListsSurviveExportImportAndRestore(t *testing.T) {
 	wantSameExport("an import")
 	const replaced = `{"class":"chat","key":"long","list":"l","start":0,"items":["new"]}`
 	during := &writerWithHook{hook: func() {
-		want(exitOK, "imported 1 key", `{"class":"chat","key":"long","state":{}}`+"\n"+replaced, "key", "import", "--replace")
+		want(exitOK, "imported 1 key", `{"class":"chat","key":"long","state":{}}`+"\n"+replaced, "key", "import", "--replace", "--force")
 		want(exitOK, "deleted 1 key", "", "key", "delete", "chat/max", "--yes")
 	}}
 	code := run(t.Context(), append([]string{"key", "export", "chat"}, flags...), stdio{strings.NewReader(""), during, &strings.Builder{}})

@@ -36,11 +36,11 @@ const (
 type keyImport struct {
 	*client
 
-	file      *os.File
-	replace   bool
-	firstLine int
-	step      string        // what the command is doing, for the progress
-	longLists map[int]int64 // from the listChecker
+	file           *os.File
+	replace, force bool
+	firstLine      int
+	step           string        // what the command is doing, for the progress
+	longLists      map[int]int64 // from the listChecker
 }
 
 func newImportKeys(c *client) *cobra.Command {
@@ -65,12 +65,21 @@ and in each further line "start", the position of its first item. Correct or rem
 
 A key appears only when all its items have arrived. Until then, the old and the new items both count towards the quota.
 
-The command checks the whole file first, and imports nothing if a line is wrong. It can't check that a state fits its class.
-Then it sends the keys in batches. If the cluster refuses a batch, the error says which lines were imported, and how to continue.`,
-		Example: "  limpet key import chat.jsonl\n  limpet key export chat --context old | limpet key import --context new --replace",
+A key that has stored data needs --replace, which accepts it only if it is unchanged since the export. For this, the key's line
+must keep its "revision", also if you edit the rest. --replace also refuses a key that was deleted after its export from this
+cluster. With --force, it overwrites every key, also with lines that have no revision or are from another cluster.
+
+The command checks the whole file first, and imports nothing if a line is wrong or --replace refuses a key. It can't check that a
+state fits its class. Then it sends the keys in batches. If the cluster refuses a batch, the error says which lines were
+imported, and how to continue.`,
+		Example: "  limpet key import chat.jsonl\n  limpet key export chat --context old | limpet key import --context new\n" +
+			"  limpet key export chat | jq -c 'del(.state.draft)' | limpet key import --replace",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if k.firstLine < 1 {
 				return &exitError{code: exitUsage, err: fmt.Errorf("--from-line is %d: must be 1 or more", k.firstLine)}
+			}
+			if k.force && !k.replace {
+				return &exitError{code: exitUsage, err: errors.New("--force needs --replace; use `limpet key import --replace --force`")}
 			}
 			if err := c.checkOutput(); err != nil {
 				return err
@@ -84,13 +93,21 @@ Then it sends the keys in batches. If the cluster refuses a batch, the error say
 			if err := k.check(cmd.Context()); err != nil {
 				return err
 			}
+			if k.replacesOnlyUnchanged() {
+				if err := k.checkConflicts(cmd.Context()); err != nil {
+					return err
+				}
+			}
 			return k.send(cmd.Context())
 		},
 	}
-	cmd.Flags().BoolVar(&k.replace, "replace", false, "overwrite the state, the lists and the timers of keys that have stored data")
+	cmd.Flags().BoolVar(&k.replace, "replace", false, "overwrite the state, the lists and the timers of keys that are unchanged since their export")
+	cmd.Flags().BoolVar(&k.force, "force", false, "with --replace, also overwrite keys that have changed, and store deleted keys again")
 	cmd.Flags().IntVar(&k.firstLine, "from-line", 1, "skip the lines before this one, to continue an import")
 	return cmd
 }
+
+func (k *keyImport) replacesOnlyUnchanged() bool { return k.replace && !k.force }
 
 // open sets k.file. The input is read twice, so it copies a pipe to a temporary file.
 func (k *keyImport) open(ctx context.Context, name string) (closeFile func(), err error) {
@@ -272,6 +289,9 @@ func (k *keyImport) check(ctx context.Context) error {
 		return &exitError{code: exitUsage, err: fmt.Errorf("nothing was imported: %w", err)}
 	case keys == 0: // an export that fails at its start leaves an empty file
 		return &exitError{code: exitUsage, err: fmt.Errorf("nothing was imported: the input has no keys from line %d on", k.firstLine)}
+	case expired > 0 && k.replacesOnlyUnchanged(): // calls that change nothing may have renewed these keys
+		return &exitError{code: exitConflict, err: fmt.Errorf("nothing was imported: %d key(s) have expired in the file, so --replace would delete them; "+
+			"export them again, or remove \"expires\", or delete them with `limpet key import --replace --force`", expired)}
 	case expired > 0:
 		k.warn(fmt.Sprintf(`%d key(s) have expired, so the cluster deletes them at once; to keep them, remove "expires"`, expired))
 	}

@@ -159,7 +159,7 @@ func (s *importSender) sendBatch(ctx context.Context) error {
 	if len(p.batch) == 0 {
 		return nil
 	}
-	req := &limpetv1.ImportStoredKeysRequest{Keys: p.batch, Replace: s.replace, Operation: s.operation}
+	req := &limpetv1.ImportStoredKeysRequest{Keys: p.batch, Replace: s.force, ReplaceUnchanged: s.replacesOnlyUnchanged(), Operation: s.operation}
 	if _, err := withinTimeout(ctx, s.client, s.admin.ImportStoredKeys, req); err != nil {
 		return err
 	}
@@ -180,7 +180,7 @@ func (p *importProgress) explain(err error) error {
 			done = "no batch was confirmed"
 		}
 		return fmt.Errorf("%w; %s, and the lines %d to %d may have been stored; to continue, repeat the command with --from-line %[3]d; "+
-			"if that command finds stored data, use --from-line %[5]d instead", err, done, p.firstLine, p.lastLine, p.lastLine+1)
+			"if that command refuses these keys, use --from-line %[5]d instead", err, done, p.firstLine, p.lastLine, p.lastLine+1)
 	case p.imported > 0:
 		return fmt.Errorf("%s; to continue, repeat the command with --from-line %d: %w", done, p.firstLine, err)
 	}

@@ -81,16 +81,10 @@ func withinTimeout[Request, Response any](
 	return method(ctx, req)
 }
 
-// newStatesRequest returns a request for the largest page of the keys in CLASS or CLASS/PREFIX.
-func newStatesRequest(selection string) *limpetv1.ListStatesRequest {
-	space, prefix, _ := strings.Cut(selection, "/")
-	return &limpetv1.ListStatesRequest{Space: space, Prefix: prefix, Limit: class.MaxStoredKeysPerCall}
-}
-
-// visitStoredKeys calls visit for the keys of all pages, until it returns false.
-func (c *client) visitStoredKeys(ctx context.Context, req *limpetv1.ListStatesRequest, visit func(*limpetv1.StoredKeyInfo) bool) error {
+// visitStoredKeys calls visit for the selected keys in all pages of req, until it returns false.
+func (c *client) visitStoredKeys(ctx context.Context, s keySelection, req *limpetv1.ListStatesRequest, visit func(*limpetv1.StoredKeyInfo) bool) error {
 	return c.call(ctx, 0, func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		return storedReader{c, limpetv1.NewMemberClient(conn)}.visitKeys(ctx, req, visit)
+		return storedReader{c, limpetv1.NewMemberClient(conn)}.visitKeys(ctx, s, req, visit)
 	})
 }
 
@@ -101,18 +95,18 @@ type storedReader struct {
 	member limpetv1.MemberClient
 }
 
-func (r storedReader) visitKeys(ctx context.Context, req *limpetv1.ListStatesRequest, visit func(*limpetv1.StoredKeyInfo) bool) error {
+func (r storedReader) visitKeys(ctx context.Context, s keySelection, req *limpetv1.ListStatesRequest, visit func(*limpetv1.StoredKeyInfo) bool) error {
 	for {
 		page, err := withinTimeout(ctx, r.client, r.member.ListStates, req)
 		if err != nil {
 			return err
 		}
 		for _, k := range page.GetKeys() {
-			if !visit(k) {
+			if isOtherKey := s.key != "" && k.GetKey() != s.key; isOtherKey || !visit(k) {
 				return nil
 			}
 		}
-		if page.GetNext() == "" || page.GetNext() == req.GetAfter() {
+		if s.key != "" || page.GetNext() == "" || page.GetNext() == req.GetAfter() {
 			return nil
 		}
 		req.After = page.GetNext()
@@ -125,20 +119,17 @@ func (r storedReader) readKey(ctx context.Context, space, key string) (*limpetv1
 	return res.GetStored(), err
 }
 
-func noStoredKeysText(selection string) string {
-	return fmt.Sprintf("no stored keys found in %s; the name of a class includes its namespace", output.Key(selection))
-}
-
 // storedKeyList contains the flags with which `limpet key list` lists stored keys.
 type storedKeyList struct {
 	client           *client
 	selection, after string
 	isOnlyFailing    bool
 	limit            *int32
+	prefix           *string
 }
 
 func (s *storedKeyList) bind(f *pflag.FlagSet) {
-	f.StringVar(&s.selection, "stored", "", "list the stored keys of CLASS, or of CLASS/PREFIX")
+	f.StringVar(&s.selection, "stored", "", "list the stored keys of CLASS, or the one key CLASS/KEY")
 	f.StringVar(&s.after, "after", "", "with --stored, list only keys after this key, which is written without its class")
 	f.BoolVar(&s.isOnlyFailing, "failing", false, "with --stored, list only keys with a timer that has failed")
 }
@@ -150,27 +141,34 @@ func (s *storedKeyList) printIfChosen(cmd *cobra.Command) (bool, error) {
 		return false, &exitError{code: exitUsage, err: errors.New("--after and --failing need --stored CLASS")}
 	case !isSet("stored"):
 		return false, nil
-	case isSet("space") || isSet("worker") || isSet("state") || isSet("prefix") || isSet("recent"):
-		return true, &exitError{code: exitUsage, err: errors.New("--stored can't be combined with --space, --worker, --state, --prefix or --recent")}
+	case isSet("space") || isSet("worker") || isSet("state") || isSet("recent"):
+		return true, &exitError{code: exitUsage, err: errors.New("--stored can't be combined with --space, --worker, --state or --recent")}
 	}
 	if err := checkLimit(*s.limit); err != nil {
 		return true, err
 	}
-	keys, note, err := s.fetch(cmd.Context())
+	selection, err := parseKeySelection("limpet key list --stored", s.selection, *s.prefix)
+	if err == nil {
+		err = s.client.checkSelectedKey(cmd.Context(), selection)
+	}
 	if err != nil {
 		return true, err
 	}
-	l := list[*limpetv1.StoredKeyInfo]{header: "KEY BYTES CHANGED EXPIRES TIMERS FAILING NEXT-TIMER", row: storedKeyRow, emptyText: noStoredKeysText(s.selection)}
+	keys, note, err := s.fetch(cmd.Context(), selection)
+	if err != nil {
+		return true, err
+	}
+	l := list[*limpetv1.StoredKeyInfo]{header: "KEY BYTES CHANGED EXPIRES TIMERS FAILING NEXT-TIMER", row: storedKeyRow, emptyText: selection.emptyText()}
 	if s.isOnlyFailing || s.after != "" {
 		l.emptyText = "no stored keys match the filter"
 	}
 	return true, l.show(s.client, keys, note)
 }
 
-func (s *storedKeyList) fetch(ctx context.Context) (keys []*limpetv1.StoredKeyInfo, note string, err error) {
-	req := newStatesRequest(s.selection)
+func (s *storedKeyList) fetch(ctx context.Context, selection keySelection) (keys []*limpetv1.StoredKeyInfo, note string, err error) {
+	req := selection.request()
 	req.After, req.OnlyFailing, req.Limit = s.after, s.isOnlyFailing, min(*s.limit, req.GetLimit()-1)+1
-	err = s.client.visitStoredKeys(ctx, req, func(k *limpetv1.StoredKeyInfo) bool {
+	err = s.client.visitStoredKeys(ctx, selection, req, func(k *limpetv1.StoredKeyInfo) bool {
 		if len(keys) == int(*s.limit) {
 			note = "... more keys found; to list them, raise --limit, or add --after=" + output.Key(keys[len(keys)-1].GetKey())
 		} else {
@@ -202,7 +200,7 @@ func storedKeyRow(k *limpetv1.StoredKeyInfo) []string {
 }
 
 func newDeleteKeys(c *client) *cobra.Command {
-	var selection string
+	var className, prefix string
 	var yes bool
 	cmd := &cobra.Command{
 		Use: "delete CLASS/KEY...", Short: "Delete the state, the lists, the timers and the folders of keys of stored classes",
@@ -212,15 +210,18 @@ Earlier folders of the key stay: SOFT ones for three days, and HARD ones until y
 
 With --all, the command counts the keys first, and deletes only those. Backups and the history of calls still contain the
 data. A running node erases it from its other files within the setting erase-within.`,
-		Example: "  limpet key delete chat/17 chat/18\n  limpet key delete --all chat/test-\n  limpet key delete --all chat --yes",
+		Example: "  limpet key delete chat/17 chat/18\n  limpet key delete --all chat --prefix test-\n  limpet key delete --all chat --yes",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if cmd.Flags().Changed("all") == (len(args) > 0) {
 				return errors.New("name either keys, or a class with --all")
 			}
+			if cmd.Flags().Changed("prefix") && len(args) > 0 {
+				return errors.New("--prefix needs a class with --all, as in `limpet key delete --all chat --prefix test-`")
+			}
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keys, what, err := c.selectStoredKeys(cmd.Context(), args, selection)
+			keys, what, err := c.selectStoredKeys(cmd.Context(), args, className, prefix)
 			if err == nil && len(keys) > 0 {
 				err = c.confirm(yes, "delete the state, the lists, the timers and any current folder of "+input.Line(what))
 			}
@@ -237,7 +238,8 @@ data. A running node erases it from its other files within the setting erase-wit
 			return &exitError{code: exitNotFound, err: fmt.Errorf("nothing is stored for %s; `limpet key list --stored CLASS` shows the exact names", input.Line(nameKeys(missing)))}
 		},
 	}
-	cmd.Flags().StringVar(&selection, "all", "", "delete all stored keys of CLASS, or of CLASS/PREFIX")
+	cmd.Flags().StringVar(&className, "all", "", "delete all stored keys of CLASS")
+	cmd.Flags().StringVar(&prefix, "prefix", "", "with --all, delete only keys that begin with this text, which is written without the class")
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation; scripts need this flag")
 	return cmd
 }
@@ -255,8 +257,9 @@ func nameKeys(names []string) string {
 	return strings.Join(words, ", ")
 }
 
-// selectStoredKeys returns the keys in names by their classes, and describes them. Without names, it lists the keys in selection.
-func (c *client) selectStoredKeys(ctx context.Context, names []string, selection string) (keys map[string][]string, what string, err error) {
+// selectStoredKeys returns the keys in names by their classes, and describes them. Without names, it lists the keys of a class
+// that begin with prefix.
+func (c *client) selectStoredKeys(ctx context.Context, names []string, className, prefix string) (keys map[string][]string, what string, err error) {
 	keys, names = map[string][]string{}, slices.Compact(slices.Sorted(slices.Values(names)))
 	for _, name := range names {
 		space, key, _ := strings.Cut(name, "/")
@@ -271,15 +274,24 @@ func (c *client) selectStoredKeys(ctx context.Context, names []string, selection
 	if len(names) > 0 {
 		return keys, nameKeys(names), nil
 	}
+	selection, err := parseKeySelection("limpet key delete --all", className, prefix)
+	if err != nil {
+		return nil, "", err
+	}
+	if selection.key != "" {
+		hint := fmt.Sprintf("for this one key, use `%s`; for all keys that begin with this text, use `%s`",
+			commandWithValue("limpet key delete {}", className), selection.commandFor(selection.key))
+		return nil, "", &exitError{code: exitUsage, err: input.Invalid("--all", className, "must be a class", hint)}
+	}
 	count := 0
-	err = c.visitStoredKeys(ctx, newStatesRequest(selection), func(k *limpetv1.StoredKeyInfo) bool {
+	err = c.visitStoredKeys(ctx, selection, selection.request(), func(k *limpetv1.StoredKeyInfo) bool {
 		keys[k.GetSpace()], count = append(keys[k.GetSpace()], k.GetKey()), count+1
 		return true
 	})
 	if err == nil && count == 0 {
-		c.warn(input.Line(noStoredKeysText(selection)))
+		c.warn(input.Line(selection.emptyText()))
 	}
-	return keys, fmt.Sprintf("%d key(s) in %s", count, output.Key(selection)), err
+	return keys, fmt.Sprintf("%d key(s) in %s", count, selection), err
 }
 
 // deleteStoredKeys returns how many keys it has deleted, and the names of the keys that had no data.

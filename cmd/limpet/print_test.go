@@ -118,7 +118,7 @@ func commandLinesOf(cmd *cobra.Command) (out [][]string) {
 		if strings.Contains(name, "=") {
 			name, _, _ = strings.Cut(name, "|")
 		}
-		line = append(line, name)
+		line = append(line, strings.TrimSuffix(name, "[/KEY]"))
 	}
 	if cmd.Flags().Lookup("yes") != nil {
 		line = append(line, "--yes")

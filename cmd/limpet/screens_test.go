@@ -153,7 +153,7 @@ func devScreens(t *testing.T) string {
 	}
 	(&devCommand{io: stdio{nil, &out, &out}, cluster: *here, demo: true}).printBanner([]string{"a note"}, "node-2", "LINK")
 	(&devCommand{io: stdio{nil, &out, &out}, cluster: *here, program: devProgram{command: []string{"python"}}}).printBanner(nil, "node-2", "LINK")
-	(&devCommand{io: stdio{nil, &out, &out}, cluster: devcluster.Cluster{Dir: "/elsewhere", Base: 8000, Nodes: 1, TLS: devcluster.WithTLS}, keepDataDir: true}).printBanner(nil, "node-1", "")
+	(&devCommand{io: stdio{nil, &out, &out}, cluster: devcluster.Cluster{Dir: "/elsewhere", Base: 8000, Nodes: 1, TLS: devcluster.WithTLS}, hasDataDir: true}).printBanner(nil, "node-1", "")
 	for _, line := range []string{"lab status", "lab status -o jsonl", "lab kill node-1", "lab thaw gpu-1", "lab freeze node-4"} {
 		code, text, errs := runCLI(t, strings.Fields(line)...)
 		fmt.Fprintf(&out, "\n$ limpet %s\n%s%s(%d)\n", line, text, errs, code)

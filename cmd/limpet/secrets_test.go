@@ -56,15 +56,15 @@ func TestTokenCanEndWithLineBreak(t *testing.T) {
 }
 
 // `limpet token create > FILE` usually creates a file that all users of the machine can read. The command must then
-// print a warning.
-func TestWarningForSecretInReadableFile(t *testing.T) {
+// change its mode.
+func TestOnlyTheOwnerCanReadSecretsAndExports(t *testing.T) {
 	hideClusters(t)
 	at := (&fakeNode{text: "x"}).start(t)
-	for _, args := range [][]string{{"keygen"}, {"token", "create", "--addr", at, "--token-file", "token"}} {
+	for _, args := range [][]string{{"keygen"}, {"token", "create", "--addr", at, "--token-file", "token"}, {"key", "export", "chat", "--addr", at, "--token-file", "token"}} {
 		if err := os.WriteFile("token", []byte("x\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		for mode, want := range map[os.FileMode]bool{0o644: true, 0o640: true, 0o600: false} {
+		for _, mode := range []os.FileMode{0o644, 0o640, 0o600} {
 			out, err := os.OpenFile("out", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, mode)
 			if err == nil {
 				err = out.Chmod(mode)
@@ -76,8 +76,8 @@ func TestWarningForSecretInReadableFile(t *testing.T) {
 			if code := run(t.Context(), args, stdio{strings.NewReader(""), out, &errs}); code != exitOK {
 				t.Errorf("%q: exit %d: %s", args, code, &errs)
 			}
-			if got := strings.Contains(errs.String(), "chmod go="); got != want {
-				t.Errorf("%q into a file with mode %o: warns %q", args, mode, &errs)
+			if info, err := out.Stat(); err != nil || info.Mode().Perm() != 0o600 {
+				t.Errorf("%q into a file with mode %o: got %v, %v", args, mode, info, err)
 			}
 			if err := out.Close(); err != nil {
 				t.Fatal(err)

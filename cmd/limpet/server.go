@@ -74,9 +74,7 @@ func newKeygen(io stdio) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if othersCanRead(io.out) {
-				_, _ = fmt.Fprintln(io.err, "limpet: warning: other users of this machine can read the file with the cluster key; run `chmod go= FILE`, and next time `(umask 077; limpet keygen > FILE)`")
-			}
+			(&client{io: io}).restrictOutput("cluster key")
 			_, err = fmt.Fprintln(io.out, key)
 			return err
 		},

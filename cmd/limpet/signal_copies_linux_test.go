@@ -19,7 +19,7 @@ func TestAgentLetsItsProgramFinishAfterACopyOfTheSignal(t *testing.T) {
 		return err == nil
 	}
 	const script = `cd "$DIR"; trap 'sleep 0.3; touch saved; exit 0' INT TERM; touch started; while :; do sleep 0.1; done`
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "agent", "--addr", addr, "--token-file", tokenFile,
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "agent", "--state=disk", "--addr", addr, "--token-file", tokenFile,
 		"--data-dir", filepath.Join(dir, "agent"), "--no-gossip", "--", "sh", "-c", script)
 	cmd.Env = append(os.Environ(), "DIR="+dir)
 	if err := cmd.Start(); err != nil {

@@ -138,11 +138,11 @@ func TestBackupAndRestoreWithRealS3AndBadNetwork_Release(t *testing.T) {
 		commandProxy.Plan(buckettest.IsDownload, buckettest.BreakAnswer, buckettest.Unavailable, buckettest.StallAnswer, buckettest.LoseAnswer)
 		fresh.run(func() {
 			snapshot(atFresh, "restore", "s3://manual/mine"+commandQuery)
-			want := output(atOld, "key", "export", "note")
+			want := withoutRevisions(output(atOld, "key", "export", "note"))
 			if strings.Count(want, "\n") != 90 {
 				t.Fatalf("the export has %d bytes", len(want))
 			}
-			testkit.WaitFor(t, "an equal export", func() bool { return output(atFresh, "key", "export", "note") == want })
+			testkit.WaitFor(t, "an equal export", func() bool { return withoutRevisions(output(atFresh, "key", "export", "note")) == want })
 		})
 
 		testkit.WaitFor(t, "an automatic backup", func() bool { return len(nodeProxy.Pending()) == 0 && !reportsMissingBucket() })

@@ -5,10 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"time"
 
@@ -69,9 +67,7 @@ func (c *client) createToken(ctx context.Context, req *limpetv1.CreateTokenReque
 			if err != nil {
 				return err
 			}
-			if othersCanRead(c.io.out) {
-				c.warn("other users of this machine can read the file with the token; run `chmod go= FILE`, and next time use --out FILE, which creates a file that only you can read")
-			}
+			c.restrictOutput("token")
 			return c.printResult(map[string]any{"token": res.GetToken(), "id": res.GetId()}, "%s", res.GetToken())
 		}
 		// Create the file before the token. Otherwise, a token that can't be written would be valid, but lost.
@@ -263,15 +259,4 @@ admin.token in its data directory.`,
 	}
 	cmd.Flags().StringVar(&req.Reason, "reason", "", "reason to record in the audit log")
 	return cmd
-}
-
-// othersCanRead reports whether out is a file that other users of this machine can read. Shells create files for `>`
-// with the umask, which most often lets everybody read them.
-func othersCanRead(out io.Writer) bool {
-	f, ok := out.(*os.File)
-	if !ok || runtime.GOOS == "windows" {
-		return false
-	}
-	info, err := f.Stat()
-	return err == nil && info.Mode().IsRegular() && info.Mode().Perm()&files.OtherUsers != 0
 }

@@ -36,7 +36,9 @@ call without this flag keeps this choice; to hand the keys over after all, pause
 At the deadline, the worker counts as drained even if tasks are unfinished. SOFT tasks are queued for other workers. HARD runs
 wait, fail or move to another worker, as the on_lost setting of their workflow says. Sticky keys that are left move
 without a free run, and the command prints their number. A second call can shorten the deadline, but not extend it.
-To end a drain, use "limpet worker resume".`,
+To end a drain, use "limpet worker resume".
+
+With --wait, the exit code is 1 if the deadline has cut off tasks, HARD runs or keys, or if a key was not saved.`,
 		Example: "  limpet worker drain gpu-2 --deadline 10m --reason 'kernel update' --wait",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := flags.check(); err != nil {
@@ -71,7 +73,7 @@ func (f *drainFlags) bind(cmd *cobra.Command) {
 	cmd.Flags().DurationVar(&f.deadline, "deadline", 0, "time after which the drain ends, even if tasks are unfinished; 0 for no deadline")
 	cmd.Flags().StringVar(&f.reason, "reason", "", "reason to record in the audit log")
 	cmd.Flags().BoolVar(&f.keepKeys, "keep-keys-until-idle", false, "serve each sticky key of the worker until its idle time is over, instead of handing it over")
-	cmd.Flags().BoolVar(&f.wait, "wait", false, "wait until the worker has drained; exit with 5 if it is resumed")
+	cmd.Flags().BoolVar(&f.wait, "wait", false, "wait until the worker has drained; exit with 1 if work was cut off or not saved, 5 if it is resumed")
 }
 
 func (c *client) drain(ctx context.Context, req *limpetv1.SetModeRequest, wait bool) error {
@@ -104,17 +106,35 @@ func (c *client) drain(ctx context.Context, req *limpetv1.SetModeRequest, wait b
 				return &exitError{code: exitConflict, err: errors.New("worker " + id + " was resumed before it had drained")}
 			}
 		}
-		if c.isForPrograms() {
-			return c.printValue(map[string]any{"worker_id": id, "mode": "draining", "drain": messageToMap(drain)})
+		if err := c.printDrain(id, drain); err != nil || !wait {
+			return err
 		}
-		if drain.GetDrained() {
-			c.printLine("worker %s has drained%s", id, pinsAfterDrain(drain))
-			c.explainEndOfDrain(drain)
-			return nil
-		}
-		c.printLine("worker %s is draining", id)
-		return c.showDrain(drain)
+		return checkEndOfDrain(id, drain)
 	})
+}
+
+func (c *client) printDrain(id string, d *limpetv1.DrainInfo) error {
+	if c.isForPrograms() {
+		return c.printValue(map[string]any{"worker_id": id, "mode": "draining", "drain": messageToMap(d)})
+	}
+	if d.GetDrained() {
+		c.printLine("worker %s has drained%s", id, pinsAfterDrain(d))
+		c.explainEndOfDrain(d)
+		return nil
+	}
+	c.printLine("worker %s is draining", id)
+	return c.showDrain(d)
+}
+
+// checkEndOfDrain returns an error if a drain has ended without saving all keys, or without finishing all work.
+func checkEndOfDrain(id string, d *limpetv1.DrainInfo) error {
+	switch {
+	case d.GetUnsavedKeys() > 0:
+		return fmt.Errorf("the drain of worker %s has ended with %d unsaved key(s)", id, d.GetUnsavedKeys())
+	case d.GetIsCutOff():
+		return fmt.Errorf("the deadline has ended the drain of worker %s before its work was finished; `%s` shows the worker's runs", id, commandWithValue("limpet run list --worker {}", id))
+	}
+	return nil
 }
 
 // reportKeptKeys prints to standard error that a worker keeps its sticky keys because of an earlier drain, if req has

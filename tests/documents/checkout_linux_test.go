@@ -64,6 +64,9 @@ func (c *checkout) start(t *testing.T, cluster string) {
 		return
 	}
 	c.stop()
+	if err := os.RemoveAll(filepath.Join(c.dir, ".limpet-dev")); err != nil { // each cluster starts empty
+		t.Fatal(err)
+	}
 	log, err := os.Create(filepath.Join(c.dir, "cluster.log"))
 	if err != nil {
 		t.Fatal(err)

@@ -38,7 +38,7 @@ func TestFrozenWorkerCannotOverwriteTheRow(t *testing.T) {
 		dir.run(`"$limpet" run trigger say --input '{"chat": "17", "text": "` + text + `"}' ` + flags)
 	}
 
-	dir.start("cluster", syscall.SIGINT, `exec "$limpet" dev --nodes 1 --base-port `+strconv.Itoa(testkit.FreePorts(t)))
+	dir.start("cluster", syscall.SIGINT, `exec "$limpet" dev --data-dir .limpet-dev --nodes 1 --base-port `+strconv.Itoa(testkit.FreePorts(t)))
 	dir.await(`[ -s .limpet-dev/env ] && "$limpet" cluster status`)
 	old := dir.start("old", syscall.SIGKILL, startPython+`"$repository/tests/documents/testdata/slow_save.py"`)
 	dir.await(`"$limpet" worker list --lease live | grep ' old '`)

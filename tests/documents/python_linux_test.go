@@ -275,7 +275,7 @@ func (p pythonProgram) run(dir scriptDir) {
 			t.Fatal(err)
 		}
 	}
-	dir.start("cluster", syscall.SIGINT, fmt.Sprintf("exec limpet dev --nodes %d --base-port %d", max(p.nodes, 1), port))
+	dir.start("cluster", syscall.SIGINT, fmt.Sprintf("exec limpet dev --data-dir .limpet-dev --nodes %d --base-port %d", max(p.nodes, 1), port))
 	dir.await(`[ -s .limpet-dev/env ] && limpet cluster status`)
 	worker := "program.py"
 	if p.usesChat {

@@ -226,8 +226,8 @@ type storedKey struct {
 
 // export returns the round's key of a class.
 func (r *round) export(class string) (key storedKey) {
-	// The command selects by prefix, and no round's key begins with another round's key.
-	if line := r.dir.run(fmt.Sprintf("limpet key export %s/%s 2>> export.log", class, r.key)); line != "" {
+	// With --prefix, a key without data is no error. No round's key begins with another round's key.
+	if line := r.dir.run(fmt.Sprintf("limpet key export %s --prefix %s 2>> export.log", class, r.key)); line != "" {
 		if err := json.Unmarshal([]byte(line), &key); err != nil {
 			r.errorf("%v in %s", err, line)
 		}

@@ -62,7 +62,7 @@ func TestRecipes(t *testing.T) {
 				t.Skip("needs the library that `make deps NAME=typescript` builds")
 			}
 			dir := scriptDir{t: t, path: t.TempDir(), env: env}
-			dir.start("cluster", syscall.SIGINT, fmt.Sprint("exec limpet dev --nodes 1 --base-port ", testkit.FreePorts(t)))
+			dir.start("cluster", syscall.SIGINT, fmt.Sprint("exec limpet dev --data-dir .limpet-dev --nodes 1 --base-port ", testkit.FreePorts(t)))
 			dir.await(`[ -s .limpet-dev/env ] && limpet cluster status`)
 			dir.start("worker", syscall.SIGKILL, pythonShell+worker)
 			dir.await(fmt.Sprintf(`[ $(limpet class list --no-headers | wc -l) = %d ]`, classes))
