@@ -31,7 +31,16 @@ def test_worker_cancels_an_attempt_that_has_completed_elsewhere(bed, language, n
 @slow
 @pytest.mark.parametrize("has_identity", [False, True])
 def test_worker_registers_its_methods_again_after_a_restore(new_bed, language, has_identity, tmp_path):
-    agent = [os.environ["LIMPET_BIN"], "agent", "--state=disk", "--identity", "one", "--data-dir", str(tmp_path / "agent"), "--"]
+    agent = [
+        os.environ["LIMPET_BIN"],
+        "agent",
+        "--state=disk",
+        "--identity",
+        "one",
+        "--data-dir",
+        str(tmp_path / "agent"),
+        "--",
+    ]
     command = [*(agent if has_identity else []), *probe(language)]
     with new_bed() as bed:
         caller, key = bed.caller(language), new_key(bed, "storedlive")

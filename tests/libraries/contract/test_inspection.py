@@ -81,7 +81,11 @@ def test_runs_have_their_times_and_log_lines(bed, language, one_caller):
 @pytest.mark.parametrize("has_agent", [False, True], ids=["direct", "agent"])
 def test_times_and_log_lines_arrive_until_the_worker_stops(bed, language, one_caller, has_agent, tmp_path):
     key = bed.key_of(unique_class("live"))
-    agent = [bed.cluster.program, "agent", "--state=disk", "--data-dir", str(tmp_path), "--no-gossip", "--"] if has_agent else []
+    agent = (
+        [bed.cluster.program, "agent", "--state=disk", "--data-dir", str(tmp_path), "--no-gossip", "--"]
+        if has_agent
+        else []
+    )
     with bed.worker(language, key.cls, command=[*agent, *probe(language)]):
         check_calls(bed, key, one_caller)
     check_free_run(bed, key, language)

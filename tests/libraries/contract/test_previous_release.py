@@ -85,7 +85,9 @@ def test_libraries_agents_and_nodes_can_be_mixed(
 ):
     programs = {"new": os.environ["LIMPET_BIN"], "old": str(release / "limpet")}
     monkeypatch.setenv("LIMPET_BIN", programs[nodes])
-    prefix = [programs[agent], "agent", "--state=disk", "--data-dir", str(tmp_path), "--no-gossip", "--"] if agent else []
+    prefix = (
+        [programs[agent], "agent", "--state=disk", "--data-dir", str(tmp_path), "--no-gossip", "--"] if agent else []
+    )
     command = [*prefix, *(old_probe if library == "old" else probe(language))]
     with new_bed() as bed, bed.worker(language, "both", command=command) as worker:
         key, inner, caller = bed.key_of("both"), bed.key_of("both", "/"), bed.caller(language)

@@ -29,7 +29,11 @@ def deliver_late_write(key):
     "has_agent", [False, pytest.param(True, marks=[pytest.mark.slow, pytest.mark.needs_nodes])], ids=["direct", "agent"]
 )
 def test_late_write_of_a_failed_save_erases_nothing(bed, language, one_caller, key, has_agent, tmp_path):
-    agent = [bed.cluster.program, "agent", "--state=disk", "--data-dir", str(tmp_path), "--no-gossip", "--"] if has_agent else []
+    agent = (
+        [bed.cluster.program, "agent", "--state=disk", "--data-dir", str(tmp_path), "--no-gossip", "--"]
+        if has_agent
+        else []
+    )
     with bed.worker(language, key.cls, command=[*agent, *probe(language)]) as worker:
         key.file("late-save").touch()
         one_caller.failure("call", key.request("saved", add("failed")))

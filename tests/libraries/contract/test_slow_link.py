@@ -79,7 +79,9 @@ class Network:
         return process
 
     def start_worker(self, machine, language, cls, *, with_agent=False):
-        agent = [self.program, "agent", "--state=disk", "--data-dir", cls, "--identity", cls, "--"] if with_agent else []
+        agent = (
+            [self.program, "agent", "--state=disk", "--data-dir", cls, "--identity", cls, "--"] if with_agent else []
+        )
         worker = self.start(cls, [*machine, *agent, *probe(language), "worker", cls, "40"], LIMPET_BIN=self.program)
         wait_until(lambda: self.worker_of(cls), "the worker had connected")
         return worker

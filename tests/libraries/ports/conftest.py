@@ -67,7 +67,15 @@ def open_url(request: urllib.request.Request):
 @pytest.fixture
 def trial(tmp_path: Path) -> Iterator[Trial]:
     with DevCluster(nodes=len(NODES)) as cluster:
-        command = [cluster.program, "agent", "--state=disk", f"--data-dir={tmp_path / 'agent'}", "--", sys.executable, worker.__file__]
+        command = [
+            cluster.program,
+            "agent",
+            "--state=disk",
+            f"--data-dir={tmp_path / 'agent'}",
+            "--",
+            sys.executable,
+            worker.__file__,
+        ]
         with cluster.worker(worker.app, command=command, env={"HOME": str(tmp_path)}) as agent:
             yield (started := Trial(cluster, tmp_path, agent.process.pid))
             for node in NODES:
