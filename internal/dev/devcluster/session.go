@@ -30,8 +30,18 @@ func sessionEntries() []ownEntry {
 // dataEntries returns the other entries, including those of the demo, apart from the disk, the lock and dev.json.
 func dataEntries() []ownEntry {
 	return []ownEntry{
-		{"cluster.key", ""}, {"dev-key.json", ""}, {"tls", "node-1.key"}, {"node-[1-5]", "log"}, {"node-[1-5].pid", ""},
-		{"gpu-[1-4]", "log"}, {"gpu-[1-4].pid", ""}, {"chat-[12]", "log"}, {"chat-[12].pid", ""}, {"runs.jsonl", ""}, {"conversation-[0-9]", ""}, {"conversation-1[01]", ""},
+		{"cluster.key", ""},
+		{"dev-key.json", ""},
+		{"tls", "node-1.key"},
+		{"node-[1-5]", "log"},
+		{"gpu-[1-4]", "log"},
+		{"chat-[12]", "log"},
+		{"node-[1-5].pid", ""},
+		{"gpu-[1-4].pid", ""},
+		{"chat-[12].pid", ""},
+		{"runs.jsonl", ""},
+		{"conversation-[0-9]", ""},
+		{"conversation-1[01]", ""},
 	}
 }
 
