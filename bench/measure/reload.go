@@ -74,7 +74,7 @@ class Saved extends Stateful {
 createServer().listen(PORT, '127.0.0.1');
 const app = new App();
 app.stateful(Kept, { state: { calls: 0 } });
-app.stateful(Saved);
+app.stateful(Saved, { saves: 'onLeave' });
 await app.worker('reloaded').start();
 `
 )

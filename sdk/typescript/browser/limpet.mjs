@@ -516,8 +516,6 @@ class Calls {
   #tickets;
   #workerCheck;
   #retryForMs;
-  /** @type {Set<string>} */
-  #warnedMethods = new Set();
   /** The number of requests that hold a connection until a call ends. */
   #waiting = 0;
 
@@ -548,10 +546,7 @@ class Calls {
     if (!/^[!-~]{1,255}$/.test(idempotencyKey)) {
       throw invalid(method, 'idempotencyKey', idempotencyKey, '1 to 255 ASCII characters without spaces');
     }
-    const body = encodeArgument(method, argument, (problem) => {
-      if (!this.#warnedMethods.has(method)) console.warn(`limpet: a value of ${method} changes on its way: ${problem}`);
-      this.#warnedMethods.add(method);
-    });
+    const body = encodeArgument(method, argument);
     const headers = { 'Content-Type': 'application/json', 'Idempotency-Key': idempotencyKey };
     const path = `call/{key}/${encodeURIComponent(method)}`;
     return this.#ask({ method: 'POST', path, headers, body }, mayWait, signal);
@@ -955,8 +950,8 @@ class KeyWatcher {
   }
 }
 
-// Values follow the rules of the library for Node.js. They are converted as by JSON.stringify, with a warning if they lose
-// something. A value that would mislead its receiver is a TypeError. Binary data is a Uint8Array.
+// Values follow the rules of the library for Node.js. They are converted as by JSON.stringify, and a value that would lose
+// something is a TypeError. Binary data is a Uint8Array.
 
 /** @typedef {(string | number)[]} Path */
 
@@ -964,9 +959,8 @@ class KeyWatcher {
  * Returns the body of a call.
  * @param {string} method
  * @param {unknown} argument
- * @param {(problem: string) => void} warn
  */
-function encodeArgument(method, argument, warn) {
+function encodeArgument(method, argument) {
   if (argument === undefined) return '';
   /** @type {Map<unknown, string>} */
   const paths = new Map();
@@ -982,12 +976,8 @@ function encodeArgument(method, argument, warn) {
     }
     if (typeof item === 'bigint') throw refusal('is a BigInt: send it as a string');
     const isGap = item === undefined && Array.isArray(this);
-    const loss = isGap ? 'is undefined, and would arrive as null' : findLoss(item, original);
-    if (loss) {
-      const isWrong = ['Map', 'Set'].includes(typeOf(item)) || (path === 'input' && arrivesEmpty(item));
-      if (isWrong) throw refusal(loss);
-      warn(`${path} ${loss}`);
-    }
+    const loss = isGap ? 'is undefined, and would arrive as null: write `value ?? null`' : findLoss(item, original);
+    if (loss) throw refusal(loss);
     paths.set(item, path);
     return item; // it may have bytesKey, because a page can send binary data in the form of the HTTP API
   };
@@ -1003,25 +993,20 @@ function encodeArgument(method, argument, warn) {
  */
 function findLoss(item, original) {
   const type = typeOf(item);
-  if (type === 'Number') return Number.isFinite(+item) ? undefined : `is ${item}, and would arrive as null`;
-  if (typeof item === 'function' || typeof item === 'symbol') return `is a ${typeof item}, which JSON doesn't have`;
-  if (item === null && typeOf(original) === 'Date') return 'is an invalid Date, and would arrive as null';
+  if (type === 'Number')
+    return Number.isFinite(+item)
+      ? undefined
+      : `is ${item}, and would arrive as null: write \`Number.isFinite(value) ? value : null\``;
+  if (typeof item === 'function' || typeof item === 'symbol')
+    return `is a ${typeof item}, which JSON doesn't have: leave it out`;
+  if (item === null && typeOf(original) === 'Date') return 'is an invalid Date, and would arrive as null: send null';
   if (['Null', 'Undefined', 'Array', 'String', 'Boolean'].includes(type)) return undefined;
   if (isBinary(item) || item instanceof Blob) return `is a ${type}: binary data must be a Uint8Array`;
-  if (type === 'Error') return 'is an Error, whose message would be lost';
+  if (type === 'Error') return 'is an Error, whose message would be lost: write `error.message`';
   const hasHiddenContent = Object.keys(item).length === 0 && (type !== 'Object' || hasGetters(item));
   if (!hasHiddenContent) return undefined;
-  return `is a ${type === 'Object' ? item.constructor.name : type}, whose entries would be lost`;
-}
-
-/**
- * Reports whether a value is a collection or binary data whose JSON is {}.
- * @param {any} item
- */
-function arrivesEmpty(item) {
-  if (typeof item !== 'object' || !item || Object.keys(item).length > 0) return false;
-  if (isBinary(item)) return item.byteLength > 0;
-  return Symbol.iterator in item || Symbol.asyncIterator in item || item instanceof Blob;
+  const cure = Symbol.iterator in item ? 'write `[...value]`' : 'send its data in a plain object';
+  return `is a ${type === 'Object' ? item.constructor.name : type}, whose entries would be lost: ${cure}`;
 }
 
 /** @param {unknown} item */

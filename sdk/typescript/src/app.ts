@@ -1,4 +1,3 @@
-import { createLog } from './base/log.js';
 import { invalid } from './base/options.js';
 import type { HatchetClient } from './base/sdk-types.js';
 import { type Backend, createClass, type StatefulClass, type StoredClass } from './caller.js';
@@ -7,6 +6,7 @@ import { type ClassOptions, define } from './declare.js';
 import type { Definition } from './definition.js';
 import type { Stateful } from './stateful.js';
 import type { Stored } from './stored.js';
+import { refuseInTrial } from './trial-work.js';
 import { Worker, type WorkerOptions } from './worker.js';
 
 /** App is a set of stateful classes. It needs no token and no cluster until a call or a worker starts. */
@@ -35,14 +35,16 @@ export class App {
   stateful<T extends Stored<object>>(type: new () => T, options: ClassOptions<NoInfer<T>>): StoredClass<T>;
   stateful<T extends Stateful>(type: new () => T, options?: ClassOptions<NoInfer<T>>): StatefulClass<T>;
   stateful<T extends Stateful>(type: new () => T, options: ClassOptions<T> = {}): StatefulClass<T> {
-    const warn = (message: string) => (this.fake ? createLog() : this.target.createLog('Limpet')).warn(message);
-    const definition = define<T>(type, options, warn);
+    const definition = define<T>(type, options);
     const { name } = definition;
     if (this.definitions.some((other) => other.name === name)) {
       throw new TypeError(`${type.name}: the app already has a class with the name ${name}; set the option name`);
     }
     this.definitions.push(definition);
-    return createClass(definition, () => this.fake ?? this.target.backend);
+    return createClass(definition, () => {
+      refuseInTrial(definition);
+      return this.fake ?? this.target.backend;
+    });
   }
 
   /** Returns a worker for classes of this app, and for ordinary workflows. */

@@ -313,7 +313,7 @@ export function createCaller<T>(
       );
     };
     const request = (args: unknown[]): Request => {
-      const input = encodeArgument(method, args, method.warnOfChange);
+      const input = encodeArgument(method, args);
       signal?.throwIfAborted();
       return { ...address, input };
     };

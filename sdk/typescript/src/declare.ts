@@ -1,4 +1,3 @@
-import { createLog } from './base/log.js';
 import {
   aBoolean,
   aDuration,
@@ -15,7 +14,6 @@ import {
 } from './base/options.js';
 import { aSchema, type Schema } from './base/schema.js';
 import type { Definition, Method } from './definition.js';
-import { mayDeclarePort } from './state/guesses/source-text.js';
 import { StateType } from './state/state-type.js';
 import { Stateful } from './stateful.js';
 import { type StateOf, Stored } from './stored.js';
@@ -41,7 +39,7 @@ export interface MethodOptions<Argument = unknown> {
   atMostOnce?: boolean;
   /** Only the timers of its key can call the method, and the cluster refuses all callers. It needs a stored class. */
   timerOnly?: boolean;
-  /** Checks the argument. Without a schema, the method receives any JSON that a caller sends. */
+  /** Checks the argument. Without a schema, the method receives any JSON from a program, and no argument from a ticket. */
   input?: Schema<Argument>;
 }
 
@@ -76,6 +74,11 @@ export interface ClassOptions<T> {
   onStop?: 'hand_over' | 'keep_until_idle';
   /** While a worker with a higher version is live and not draining, no key goes to this worker. The default is 0. */
   version?: number;
+  /**
+   * A class with the hook `save` must say when it saves. 'afterEachCall' gives the option `save` to each method that isn't
+   * shared. With 'onLeave', a crash loses the confirmed calls since the key has arrived. A stored class can only say 'onLeave'.
+   */
+  saves?: T extends Stored<object> ? 'onLeave' : 'afterEachCall' | 'onLeave';
   /**
    * Declares that the store refuses a `save` after a `load` with a higher fence. A stopping worker then saves its instances
    * even if it can't reach the cluster.
@@ -126,6 +129,10 @@ const classRules = {
     accepts: (value: unknown) => value === 'hand_over' || value === 'keep_until_idle',
   },
   version: aWholeNumber(0, 2 ** 31 - 1),
+  saves: {
+    allowed: "'afterEachCall' or 'onLeave'",
+    accepts: (value: unknown) => value === 'afterEachCall' || value === 'onLeave',
+  },
   fenced: aBoolean,
   state: {
     allowed: 'an object with the defaults, or a Standard Schema',
@@ -153,11 +160,7 @@ const methodRules: Record<keyof MethodOptions, Rule> = {
 };
 
 /** define checks a class and its options. It throws a TypeError for the first mistake. */
-export function define<T extends Stateful>(
-  type: new () => T,
-  options: ClassOptions<T>,
-  warn: Warn = createLog().warn,
-): Definition {
+export function define<T extends Stateful>(type: new () => T, options: ClassOptions<T>): Definition {
   if (typeof type !== 'function' || !(type.prototype instanceof Stateful)) {
     throw invalid('stateful', 'the class', type, 'a subclass of Stateful');
   }
@@ -166,9 +169,10 @@ export function define<T extends Stateful>(
   const name = options.name ?? type.name.toLowerCase();
   if (!aName.accepts(name)) throw invalid(where, 'name', name, `${aName.allowed}; set the option name`);
   if (options.name === undefined && type.name.length <= 2) {
-    const advice =
-      'if a minifier has renamed the class, other builds and HTTP callers will not find it; set the option name';
-    process.emitWarning(`the class ${type.name} gets the name "${name}": ${advice}`, { code: 'LIMPET_SHORT_NAME' });
+    throw new TypeError(
+      `the class ${type.name} has a name that a minifier may have chosen, so another build could get other keys: ` +
+        `write \`name: '${name}'\` in its options, or a longer name if it has no keys yet`,
+    );
   }
   if (type.length > 0) throw new TypeError(`${where}: the constructor must have no parameters`);
   const isStored = type.prototype instanceof Stored;
@@ -181,16 +185,10 @@ export function define<T extends Stateful>(
   }
   const stateType = isStored ? new StateType(where, options.state) : undefined;
   const base = findDeclaredBase(type);
-  const methods = defineMethods(where, membersOf(type), options.methods ?? {}, base?.methods ?? [], isStored, warn);
-  const loadMethod = mayDeclarePort(type)
-    ? defineMethod(`${where}.${loadMethodName}`, loadMethodName, () => {}, warn)
-    : undefined;
-  if (loadMethod && methods.some(({ name }) => name.toLowerCase() === loadMethodName)) {
-    throw new TypeError(`${where}.${loadMethodName}: this name is reserved in a class with a Port; choose another`);
-  }
-  if (methods.length === 0 && !loadMethod) {
-    throw new TypeError(`${where} has no method to call; hooks and fields with arrow functions don't count`);
-  }
+  const members = membersOf(type);
+  const methods = defineMethods(where, members, options.methods ?? {}, base?.methods ?? [], isStored);
+  checkSaves(where, options as SaveOptions, members.has('save'), isStored, methods);
+  const savesEachCall = options.saves === 'afterEachCall';
   const names = methods.map((method) => method.name);
   for (const method of Object.keys(options.methods ?? {})) {
     if (!names.includes(method)) throw invalid(where, 'a name in methods', method, oneOf(names));
@@ -215,16 +213,60 @@ export function define<T extends Stateful>(
     listSchemas,
     keepSeconds: secondsOf(options.keep),
     isRecorded: options.record ?? true,
-    methods,
-    loadMethod,
+    methods: savesEachCall ? methods.map((method) => ({ ...method, save: !method.shared })) : methods,
   };
+}
+
+interface SaveOptions {
+  readonly saves?: string;
+  readonly methods?: Record<string, MethodOptions | undefined>;
+}
+
+/** checkSaves throws unless exactly a class with the hook `save` says when it saves. */
+function checkSaves(
+  where: string,
+  { saves, methods: given = {} }: SaveOptions,
+  hasHook: boolean,
+  isStored: boolean,
+  methods: readonly Method[],
+): void {
+  if (!hasHook) {
+    if (saves) throw new TypeError(`${where} has the option saves, but no save hook: remove the option`);
+    return;
+  }
+  const ordinary = methods.filter(({ shared }) => !shared);
+  if (saves === 'onLeave' || (!saves && ordinary.every(({ save }) => save))) return;
+  if (isStored) {
+    throw new TypeError(
+      `${where} has the hook save, which a stored class runs only when the key leaves: write \`saves: 'onLeave'\`. ` +
+        'A crash then loses the data of that hook, so keep confirmed changes in state, which is stored with each call',
+    );
+  }
+  if (!saves) {
+    throw new TypeError(
+      `${where} has the hook save, but doesn't say when it saves: write \`saves: 'afterEachCall'\` or ` +
+        "`saves: 'onLeave'` in its options. With the second one, a crash loses confirmed calls",
+    );
+  }
+  const exception = ordinary.find(({ name }) => given[name]?.save === false);
+  if (!exception) return;
+  throw new TypeError(
+    `${exception.title}: save is false, but the class saves after each call: write \`saves: 'onLeave'\`, and ` +
+      '`save: true` for the methods that must save',
+  );
+}
+
+/** defineLoadMethod returns the method that nodes call to load an instance with ports for a request. It does nothing. */
+export function defineLoadMethod({ title, methods }: Definition): Method {
+  if (methods.some(({ name }) => name.toLowerCase() === loadMethodName)) {
+    throw new TypeError(`${title}.${loadMethodName}: this name is reserved in a class with a Port; choose another`);
+  }
+  return defineMethod(`${title}.${loadMethodName}`, loadMethodName, () => {});
 }
 
 function secondsOf(duration: string | undefined): number | undefined {
   return duration === undefined ? undefined : toSeconds(duration);
 }
-
-type Warn = (message: string) => unknown;
 
 type Inherited = Pick<Definition, 'methods' | 'listSchemas'>;
 
@@ -254,7 +296,6 @@ function defineMethods(
   options: Record<string, unknown>,
   inherited: readonly Method[],
   isStored: boolean,
-  warn: Warn,
 ): Method[] {
   const reserved = isStored ? [...reservedNames, ...reservedInStored] : reservedNames;
   const hookNames = isStored ? [...hooks, 'rollback'] : hooks;
@@ -272,7 +313,6 @@ function defineMethods(
       `${where}.${name}`,
       name,
       fn as Method['fn'],
-      warn,
       new Map(Object.entries(options)).get(name),
       inherited.find((other) => other.name === name),
     );
@@ -292,14 +332,7 @@ function defineMethods(
   return methods;
 }
 
-function defineMethod(
-  where: string,
-  name: string,
-  fn: Method['fn'],
-  warn: Warn,
-  given: unknown = {},
-  base?: Method,
-): Method {
+function defineMethod(where: string, name: string, fn: Method['fn'], given: unknown = {}, base?: Method): Method {
   const ifPrivate = 'if it is private, start its name with # or _';
   if (!aName.accepts(name.toLowerCase())) {
     throw invalid(where, 'the name in lower case', name.toLowerCase(), `${aName.allowed}; ${ifPrivate}`);
@@ -337,14 +370,9 @@ function defineMethod(
     );
   }
   if (atMostOnce && retries > 0) throw invalid(where, 'retries', retries, '0, because atMostOnce is true');
-  // fn.length doesn't count a parameter with a default value, so only the source shows that there is no parameter.
-  const hasParameter = !/^[\w\s]*\(\s*\)/.test(String(fn)) || /\barguments\b|\[native code\]/.test(String(fn));
-  if (input && !hasParameter) throw new TypeError(`${where} has the option input, but no parameter`);
-  let hasWarned = false;
   return {
     name,
     title: where,
-    hasParameter,
     fn,
     retries,
     timeoutSeconds: toSeconds(timeout),
@@ -355,9 +383,5 @@ function defineMethod(
     atMostOnce,
     timerOnly,
     input,
-    warnOfChange(problem) {
-      if (!hasWarned) warn(`a value of ${where} changes on its way: ${problem}`);
-      hasWarned = true;
-    },
   };
 }

@@ -1,6 +1,6 @@
 import { show } from './base/options.js';
 import type { Schema } from './base/schema.js';
-import { type Chunk, decodeJson, encodeValue, parseJson, type SentChunk, type Warn } from './base/values.js';
+import { type Chunk, decodeJson, encodeValue, parseJson, type SentChunk } from './base/values.js';
 import { messageOf } from './errors.js';
 import type { StateType } from './state/state-type.js';
 
@@ -11,7 +11,6 @@ export interface Method {
   readonly name: string;
   /** The name in errors, such as Chat.say. */
   readonly title: string;
-  readonly hasParameter: boolean;
   readonly fn: (this: object, argument: unknown) => unknown;
   readonly retries: number;
   readonly timeoutSeconds: number;
@@ -22,8 +21,6 @@ export interface Method {
   readonly atMostOnce: boolean;
   readonly timerOnly: boolean;
   readonly input: Schema | undefined;
-  /** Logs the first loss in an argument, a result or a streamed value of this method. */
-  readonly warnOfChange: (problem: string) => void;
 }
 
 /** Definition is a class with its checked options. */
@@ -48,8 +45,6 @@ export interface Definition {
   readonly keepSeconds: number | undefined;
   readonly isRecorded: boolean;
   readonly methods: readonly Method[];
-  /** Undefined unless the class has ports. Nodes call this method, which does nothing, to load an instance for a request. */
-  readonly loadMethod: Method | undefined;
 }
 
 /** titleOf names a key in messages, such as Chat 'k'. */
@@ -63,13 +58,13 @@ export function describeTimerOnly({ title }: Method): string {
 }
 
 /** encodeArgument returns the JSON values for the argument of a method, or undefined if there is none. */
-export function encodeArgument(method: Method, [argument, ...more]: unknown[], warn?: Warn): unknown {
+export function encodeArgument(method: Method, [argument, ...more]: unknown[]): unknown {
   if (more.length > 0) throw new TypeError(`${method.title} accepts one argument, but got ${more.length + 1}`);
-  return argument === undefined ? undefined : encodeValue(argument, 'input', `the argument of ${method.title}`, warn);
+  return argument === undefined ? undefined : encodeValue(argument, 'input', `the argument of ${method.title}`);
 }
 
 export function encodeResult(method: Method, result: unknown): unknown {
-  return encodeValue(result, 'output', `the result of ${method.title}`, method.warnOfChange);
+  return encodeValue(result, 'output', `the result of ${method.title}`);
 }
 
 /** decodeChunk returns a chunk for a caller. It throws a TypeError if its value would change. */

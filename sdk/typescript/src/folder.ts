@@ -1,9 +1,10 @@
 import { checkOptions, invalid, type Rule, toMilliseconds } from './base/options.js';
 import type { Definition } from './definition.js';
 import { NonRetryableError } from './errors.js';
-import { findFields, fixField } from './fixed-field.js';
+import { describeLateField, findFields, fixField } from './fixed-field.js';
 import type { LockedFolder } from './scope.js';
 import { type Binding, construct, type Stateful } from './stateful.js';
+import type { Declarations } from './trial.js';
 
 // A worker must register the options of a folder before it has an instance. It gets them from a trial; see trial.ts.
 
@@ -39,13 +40,15 @@ const rules = {
 
 type Place = Pick<LockedFolder, 'path' | 'isNew'>;
 
-/** Set while the library runs a constructor. It gets the arguments of each `new Folder`. */
-let findPlace: ((options: FolderOptions) => Place) | undefined;
+type FindPlace = (folder: Folder, options: FolderOptions) => Place;
+
+/** Set while the library runs a constructor. It gets each new Folder with its options. */
+let findPlace: FindPlace | undefined;
 
 /**
- * Folder is a directory for each key, on the worker's `disk`. Declare it as the first field of a Stored class, and write its
- * options in that place: `folder = new Folder({ sticky: 'SOFT' })`. To read them, a worker runs the class's constructor once
- * at its start, up to this field.
+ * Folder is a directory for each key, on the worker's `disk`. Declare it as a field of a Stored class:
+ * `folder = new Folder({ sticky: 'SOFT' })`. To read its options, a worker runs the class's constructor once at its start,
+ * without a key. So put it before the fields that need the key.
  *
  * The directory has the files that the key's previous instance left there. Otherwise, it is empty, and `isNew` is true. A
  * failed call rolls back `state`, but not files. If the first `load` of a folder fails, the folder is discarded.
@@ -59,7 +62,7 @@ export class Folder {
         "a Folder must be a field of a Stored class, as in `folder = new Folder({ sticky: 'SOFT' })`, and can't be static",
       );
     }
-    this.#place = findPlace(options);
+    this.#place = findPlace(this, options);
   }
 
   /** The absolute path of the directory. Only this instance uses it, until its `close` has returned. */
@@ -83,7 +86,7 @@ function readOptions(where: string, options: FolderOptions): FolderPolicy {
 }
 
 /** withFolders calls a function that runs a constructor, and passes the options of each new Folder to find. */
-export function withFolders<T>(find: (options: FolderOptions) => Place, run: () => T): T {
+export function withFolders<T>(find: FindPlace, run: () => T): T {
   findPlace = find;
   try {
     return run();
@@ -92,34 +95,39 @@ export function withFolders<T>(find: (options: FolderOptions) => Place, run: () 
   }
 }
 
-/** readFolder checks the options that a trial has found. It throws a TypeError if they are wrong. */
-export function readFolder({ title, stateType }: Definition, options: FolderOptions): FolderPolicy {
-  if (stateType) return readOptions(`the Folder of ${title}`, options);
-  throw new TypeError(`${title} has a Folder, but stores nothing: extend Stored instead of Stateful`);
+/** readFolder checks the options of the folders that a trial has found. It throws a TypeError if they are wrong. */
+export function readFolder(
+  { title, stateType }: Definition,
+  folders: readonly FolderOptions[],
+): FolderPolicy | undefined {
+  if (folders.length === 0) return undefined;
+  if (!stateType) throw new TypeError(`${title} has a Folder, but stores nothing: extend Stored instead of Stateful`);
+  if (folders.length > 1) throw new TypeError(`${title} has two folders, but the limit is one: use subdirectories`);
+  return readOptions(`the Folder of ${title}`, folders[0] ?? ({} as FolderOptions));
 }
 
-/** constructWithFolder is like construct. The place and the policy are undefined if the trial has found no folder. */
+/** constructWithFolder is like construct. The place is undefined if the trial has found no folder. */
 export function constructWithFolder(
   definition: Definition,
   binding: Binding,
   place: Place | undefined,
-  policy: FolderPolicy | undefined,
+  { folder: policy, folderCount, trialError }: Declarations,
 ): Stateful {
   const { title } = definition;
-  let count = 0;
-  const find = (options: FolderOptions) => {
+  let [count, isAsRegistered] = [0, true];
+  const find: FindPlace = (_, options) => {
     const { hard, waitMs } = readOptions(`the Folder of ${title}`, options ?? {});
-    if (!place || !policy) {
-      throw new NonRetryableError(
-        `the worker hasn't found the Folder of ${title} at its start: make it the first field, and write its options ` +
-          "in that place, as in `folder = new Folder({ sticky: 'SOFT' })`",
-      );
+    if (!place || !policy || ++count > folderCount) {
+      const what = `${policy ? 'the last' : 'the'} Folder of ${title}`;
+      const example = `folder = new Folder({ sticky: '${options.sticky}' })`;
+      const limit = policy ? '. A class can have only one folder' : '';
+      throw new NonRetryableError(describeLateField(what, example, trialError) + limit);
     }
-    if (++count > 1) throw new NonRetryableError(`${title} has two folders, but the limit is one: use subdirectories`);
-    if (hard === policy.hard && waitMs === policy.waitMs) return { path: place.path, isNew: place.isNew };
-    throw new NonRetryableError(`the Folder of ${title} must have the same options for all keys`);
+    isAsRegistered = hard === policy.hard && waitMs === policy.waitMs; // a subclass can replace this folder
+    return { path: place.path, isNew: place.isNew };
   };
   const instance = withFolders(find, () => construct(definition.type, binding));
+  if (!isAsRegistered) throw new NonRetryableError(`the Folder of ${title} must have the same options for all keys`);
   for (const [name, folder] of count > 0 ? findFields(instance, Folder) : []) {
     fixField(instance, name, folder, `the Folder ${title}.${name} can't be replaced: the worker chooses its path`);
   }

@@ -2,12 +2,13 @@ import { resolve } from 'node:path';
 import { anObject, checkOptions, invalid, isText, type Rule, show, toMilliseconds } from './base/options.js';
 import type { Definition } from './definition.js';
 import { NonRetryableError } from './errors.js';
-import { findFields, fixField } from './fixed-field.js';
+import { describeLateField, findFields, fixField } from './fixed-field.js';
 import { type Command, currentScope, type PortSpec } from './scope.js';
+import type { Declarations } from './trial.js';
 
 // Only a finished constructor shows the names of an instance's fields. So a Port begins without a name and a number, and
-// gets both between the constructor and `load`. A worker's registration needs no names: declare.ts guesses from the source
-// text whether a class has ports, and each load checks that guess.
+// gets both between the constructor and `load`. A worker's registration needs no names: a trial shows whether a class has
+// ports (see trial.ts), and each load checks that.
 
 export interface PortOptions {
   /** The time that open requests get when the key leaves its worker, from '0s' to '1h'. The default is '30s'. */
@@ -128,7 +129,11 @@ function commandOf(where: string, args: readonly string[], options: StartOptions
 }
 
 /** findPorts names the ports of a new instance after their fields, and makes these fields read-only. */
-export function findPorts({ title, loadMethod }: Definition, instance: object): DeclaredPort[] {
+export function findPorts(
+  { title }: Definition,
+  instance: object,
+  { loadMethod, trialError }: Declarations,
+): DeclaredPort[] {
   const found = findFields(instance, Port);
   if (found.length > maxPorts) {
     throw new NonRetryableError(`${title} has ${found.length} ports, but the limit is ${maxPorts}`);
@@ -140,10 +145,7 @@ export function findPorts({ title, loadMethod }: Definition, instance: object): 
     if (!aPortName.accepts(name)) throw refuse(`needs another name than ${show(name)}: use ${aPortName.allowed}`);
     if (field.title) throw refuse('is also in another field or instance: write `new Port()` for each field');
     if (!loadMethod) {
-      throw refuse(
-        "wasn't found in the class's source text, so the worker hasn't registered it: write it in the class as " +
-          `\`${name} = new Port({ grace: '30s' })\`, which a minifier keeps recognizable`,
-      );
+      throw new NonRetryableError(describeLateField(`the Port ${title}.${name}`, `${name} = new Port()`, trialError));
     }
     field.title = `${title}.${name}`;
     fixField(instance, name, port, describe("can't be replaced: its number belongs to the instance"));

@@ -1,7 +1,8 @@
 import { invalid, isObject, type Rule, show } from './base/options.js';
 import type { Definition } from './definition.js';
 import { NonRetryableError } from './errors.js';
-import { findFields, fixField } from './fixed-field.js';
+import { describeLateField, findFields, fixField } from './fixed-field.js';
+import type { Declarations } from './trial.js';
 
 // A worker needs the name of a resource for its registration, and the amount before it constructs an instance. It gets both
 // from a trial run of the constructor; see trial.ts. Each load checks that the real instance declares the same.
@@ -47,10 +48,10 @@ type ResourceListener = (resource: Resource, amount: ResourceAmount) => number |
 let onResource: ResourceListener | undefined;
 
 /**
- * Resource declares how much of a worker's resource an instance holds, such as gigabytes of GPU memory. Declare it as the
- * first public field of any class: `gpu = new Resource(14)` or `gpu = new Resource((key) => sizes[key])`. The field's name
- * is the resource's name in the worker's option `resources`. To read it, a worker runs the class's constructor once at its
- * start, up to this field.
+ * Resource declares how much of a worker's resource an instance holds, such as gigabytes of GPU memory. Declare it as a
+ * public field of any class: `gpu = new Resource(14)` or `gpu = new Resource((key) => sizes[key])`. The field's name is the
+ * resource's name in the worker's option `resources`. To read it, a worker runs the class's constructor once at its start,
+ * without a key. So put it before the fields that need the key.
  *
  * The function runs before each load, when the key has no instance yet. So it can't use `this`.
  */
@@ -130,10 +131,10 @@ export async function amountFor({ title }: Definition, { name, amount }: Resourc
   throw invalid(`the Resource ${title}.${name}`, `the amount for the key ${show(key)}`, units, anAmount.allowed);
 }
 
-/** constructWithResource runs a constructor. The policy and the key's amount are undefined if the trial has found no resource. */
+/** constructWithResource runs a constructor. The key's amount is undefined if the trial has found no resource. */
 export function constructWithResource<T extends object>(
   { title }: Definition,
-  policy: ResourcePolicy | undefined,
+  { resource: policy, trialError }: Declarations,
   units: number | undefined,
   construct: () => T,
 ): T {
@@ -141,10 +142,7 @@ export function constructWithResource<T extends object>(
   const instance = withResources((resource, amount) => {
     declared.set(resource, amount);
     if (policy) return units;
-    throw new NonRetryableError(
-      `the worker hasn't found the Resource of ${title} at its start: make it the first field, as in ` +
-        "`gpu = new Resource(14)`; after a minifier, the worker's option resources must have the field's name",
-    );
+    throw new NonRetryableError(describeLateField(`the Resource of ${title}`, 'gpu = new Resource(14)', trialError));
   }, construct);
   if (!policy) return instance;
   const fields = findFields(instance, Resource);
@@ -155,6 +153,11 @@ export function constructWithResource<T extends object>(
   const isSame = typeof amount === 'function' ? typeof policy.amount === 'function' : amount === policy.amount;
   const where = `the Resource ${title}.${policy.name}`;
   if (name !== policy.name || !isSame) {
+    if (trialError && declared.size > 1) {
+      throw new NonRetryableError(
+        describeLateField(`the last Resource of ${title}`, `${name} = new Resource(14)`, trialError),
+      );
+    }
     throw new NonRetryableError(`${where} must be declared alike for all keys: pass a function of the key`);
   }
   fixField(instance, name, resource, `${where} can't be replaced: the cluster has counted its amount`);

@@ -1,6 +1,6 @@
 import type { Context } from './base/sdk-types.js';
 import { encodeChunk } from './base/values.js';
-import type { Method } from './definition.js';
+import { NonRetryableError } from './errors.js';
 import { currentStep, isLateWork, type Scope, type StepScope, sharedScopeOf, type Task } from './scope.js';
 import type { KeyState } from './state/key-state.js';
 
@@ -62,7 +62,10 @@ export abstract class Stateful {
   /** Runs before the first call, when the key arrives at the worker. */
   load?(): unknown;
 
-  /** Runs before the key leaves, after each call with the option `save`, and before it if other methods have run. */
+  /**
+   * Runs before the key leaves, after each call with the option `save`, and before it if other methods have run. A class
+   * with this hook needs the option `saves`.
+   */
   save?(): unknown;
 
   /** Runs once whenever the instance leaves memory, with or without a save, and also if `load` has failed. */
@@ -120,32 +123,44 @@ export abstract class Stateful {
   }
 }
 
-// A chunk can end with the first half of a character, which then waits for the next chunk. A half that nothing
-// completes becomes U+FFFD, as in any conversion to UTF-8.
+// A chunk can end with the first half of a character, which then waits for the next chunk. A half that nothing completes
+// would arrive as U+FFFD, so it is an error.
 
 /** Text is the stream of one attempt of a call. */
 interface Text {
-  readonly method: Method;
   half: string;
 }
 
 const texts = new WeakMap<Task, Text>();
 
-/** withText runs one attempt of a call, and then sends the rest of its text. */
-export async function withText<T>(task: Task, method: Method, attempt: () => Promise<T>): Promise<T> {
-  const text = { method, half: '' };
-  texts.set(task, text);
-  try {
-    return await attempt();
-  } finally {
-    sendHalf(task, text);
-  }
+const anyHalf = /\p{Cs}/u;
+const firstHalfAtEnd = /[\ud800-\udbff]$/;
+
+/** withText runs one attempt of a call. */
+export async function withText<T>(task: Task, attempt: () => Promise<T>): Promise<T> {
+  texts.set(task, { half: '' });
+  return attempt();
+}
+
+/** checkTextEnd throws if the text of a method that has returned ends inside a character. */
+export function checkTextEnd(task: Task): void {
+  checkCharacters(texts.get(task)?.half ?? '');
+}
+
+function checkCharacters(text: string): void {
+  if (!anyHalf.test(text)) return;
+  throw new NonRetryableError(
+    'the streamed text has half of a character (a lone surrogate), which would arrive as U+FFFD: ' +
+      'cut texts between characters, or write `this.stream(text.toWellFormed())`',
+  );
 }
 
 /** streamChunk sends an argument of `stream`. Without a task, it only checks the argument. */
 function streamChunk(task: Task | undefined, chunk: unknown): Promise<void> {
-  const [encoded, isJson] = encodeChunk(chunk, (problem) => task && texts.get(task)?.method.warnOfChange(problem));
+  const [encoded, isJson] = encodeChunk(chunk);
   if (!task) return Promise.resolve();
+  const half = texts.get(task)?.half ?? '';
+  checkCharacters(isJson ? half : (half + encoded).replace(firstHalfAtEnd, ''));
   const step = currentStep();
   return streamEncoded(task, step?.scope.task === task ? step : undefined, encoded, isJson);
 }
@@ -167,21 +182,16 @@ export function streamEncoded(
   const text = texts.get(task);
   if (!text) return task.stream(encoded, isJson); // a free run
   if (isJson) {
-    sendHalf(task, text);
+    if (text.half) task.stream(replaceHalves(text.half)).catch(() => {}); // the error also fails the call
+    text.half = '';
     return task.stream(encoded, true);
   }
   const joined = text.half + encoded;
-  text.half = /[\ud800-\udbff]/.test(joined.slice(-1)) ? joined.slice(-1) : '';
-  return task.stream(replaceHalves(text.half ? joined.slice(0, -1) : joined, text.method));
+  text.half = firstHalfAtEnd.test(joined.slice(-1)) ? joined.slice(-1) : '';
+  return task.stream(replaceHalves(text.half ? joined.slice(0, -1) : joined));
 }
 
-function sendHalf(task: Task, text: Text): void {
-  if (text.half) task.stream(replaceHalves(text.half, text.method)).catch(() => {}); // the error also fails the call
-  text.half = '';
-}
-
-function replaceHalves(text: string, method: Method): string {
-  const whole = text.replace(/\p{Cs}/gu, '\ufffd');
-  if (whole !== text) method.warnOfChange('the streamed text has half of a character, which arrives as U+FFFD');
-  return whole;
+/** replaceHalves is for the replay of a step, whose stored chunks can have halves from an earlier release. */
+function replaceHalves(text: string): string {
+  return text.replace(/\p{Cs}/gu, '\ufffd');
 }

@@ -1,10 +1,16 @@
 import { isDeepStrictEqual, types } from 'node:util';
-import { isObject, show } from './base/options.js';
+import { isObject } from './base/options.js';
 import { describeIssues, type Schema, type SchemaIssue, type SchemaResult } from './base/schema.js';
 import { Digits, decodeValue, type Envelope, type OnDigits } from './base/values.js';
 import type { Method } from './definition.js';
 import { BadArgumentError, messageOf } from './errors.js';
 import { withOrigin } from './scope.js';
+
+/** hasArgument is false for null, and for the {} that HTTP clients often send to a method without a required parameter. */
+export function hasArgument({ fn }: Method, { input }: Envelope): boolean {
+  if (input === undefined || input === null) return false;
+  return !(fn.length === 0 && isObject(input) && Object.keys(input).length === 0);
+}
 
 /** parseArgument returns the argument for a method. It throws if the input doesn't match the method's schema. */
 export async function parseArgument(method: Method, envelope: Envelope): Promise<unknown> {
@@ -19,10 +25,6 @@ export async function parseArgument(method: Method, envelope: Envelope): Promise
     input = decodeValue(envelope, 'input', method.input && keep);
   } catch (error) {
     throw new BadArgumentError(`invalid argument of ${method.title}: ${messageOf(error)}`);
-  }
-  if (!method.hasParameter && input !== undefined && input !== null) {
-    if (isObject(input) && Object.keys(input).length === 0) return undefined; // HTTP clients often send {}
-    throw new BadArgumentError(`input is ${show(input)}: must be absent, as ${method.title} has no argument`);
   }
   // Callers can send null for a missing argument, but default values of parameters and schemas apply only to undefined.
   if (!method.input) return input === null && method.fn.length === 0 ? undefined : input;

@@ -160,11 +160,8 @@ export class Worker {
         localResources,
       );
       this.#instances.push(instances);
-      for (const method of [
-        ...definition.methods,
-        ...(definition.loadMethod ? [definition.loadMethod] : []),
-        undefined,
-      ]) {
+      const { loadMethod } = instances.declared;
+      for (const method of [...definition.methods, ...(loadMethod ? [loadMethod] : []), undefined]) {
         this.#registrations.push(registrationOf(space, definition, method));
         for (const action of actionsOf(space, definition, method))
           this.#handlers.set(action, { space, instances, method });
@@ -179,9 +176,10 @@ export class Worker {
         ...(definitions.some(({ methods }) => methods.some(({ shared }) => shared)) && sharedSlots),
       },
       labels: allLabels,
-      classes: this.#instances.flatMap(({ definition, declared: { folder, resource } }) => {
+      classes: this.#instances.flatMap(({ definition, declared }) => {
+        const { resource } = declared;
         const offered = resource && { name: resource.name, total: totals.get(resource.name) ?? 0 };
-        return workerClassOf(qualify(settings, definition.name), definition, folder, offered) ?? [];
+        return workerClassOf(qualify(settings, definition.name), definition, declared, offered) ?? [];
       }),
       unrecorded: definitions.filter((one) => !one.isRecorded).map((one) => qualify(settings, one.name)),
     };
@@ -275,7 +273,7 @@ export class Worker {
 
   async #serve(): Promise<never> {
     adapterIfUsed()?.checkClient(this.#target.usedClient); // fails now if the SDK doesn't fit
-    const portClass = this.#instances.find(({ definition }) => definition.loadMethod)?.definition.title;
+    const portClass = this.#instances.find(({ declared }) => declared.loadMethod)?.definition.title;
     this.#link.start({
       workerName: this.#offer.name,
       watchesWorker: this.#wantsCompanion,
@@ -284,8 +282,8 @@ export class Worker {
     });
     if (this.#disk || portClass) await this.#link.checkCompanion(); // fails now, also if no node answers
     for (const instances of this.#instances) {
-      const { folder, resource } = instances.declared;
-      if (folder || resource || instances.definition.loadMethod) void this.#closeLeftoversOften(instances);
+      const { folder, resource, loadMethod } = instances.declared;
+      if (folder || resource || loadMethod) void this.#closeLeftoversOften(instances);
     }
     await this.#link.putWorkflows(this.#registrations);
     if (this.#sdkOptions) {

@@ -15,8 +15,8 @@ class Hidden {
 const bytes = Uint8Array.of(0, 255);
 const encoded = '{"$limpet.bytes":"AP8="}';
 
-/** Each row has an argument, its JSON or the pattern of its error, and the field of its warning. */
-const sent: [unknown, string | RegExp, string?][] = [
+/** Each row has an argument, and its JSON or the pattern of its error. */
+const sent: [unknown, string | RegExp][] = [
   [{ a: [null, false, '', {}, []], b: undefined }, '{"a":[null,false,"",{},[]]}'],
   [[Object(1), Object(''), Object(false), Object.create(null)], '[1,"",false,{}]'],
   [[new Date(0), new URL('https://a.test')], '["1970-01-01T00:00:00.000Z","https://a.test/"]'],
@@ -26,19 +26,19 @@ const sent: [unknown, string | RegExp, string?][] = [
   [runInNewContext('Uint8Array.of(0, 255)'), encoded],
   [new Uint8Array(300_000), `{"$limpet.bytes":"${'A'.repeat(400_000)}"}`],
   [Buffer.from(bytes), '{"type":"Buffer","data":[0,255],"$limpet.bytes":true}'],
-  [Number.NaN, 'null', 'input'],
-  [{ a: [-Infinity] }, '{"a":[null]}', 'input.a.0'],
-  [[Object(Number.NaN)], '[null]', 'input.0'],
-  [[undefined], '[null]', 'input.0'],
-  [[new Date('')], '[null]', 'input.0'],
-  [{ a() {} }, '{}', 'input.a'],
-  [{ a: Symbol() }, '{}', 'input.a'],
-  [Object.assign(new Error('lost'), { code: 1 }), '{"code":1}', 'input'],
-  [/a/, '{}', 'input'],
-  [new Hidden(), '{}', 'input'],
-  [[Promise.resolve()], '[{}]', 'input.0'],
-  [{ a: new Blob(['a']) }, '{"a":{}}', 'input.a'],
-  [Float32Array.of(1), '{"0":1}', 'input'],
+  [Number.NaN, /input is /],
+  [{ a: [-Infinity] }, /input\.a\.0 is /],
+  [[Object(Number.NaN)], /input\.0 is /],
+  [[undefined], /input\.0 is /],
+  [[new Date('')], /input\.0 is /],
+  [{ a() {} }, /input\.a is /],
+  [{ a: Symbol() }, /input\.a is /],
+  [Object.assign(new Error('lost'), { code: 1 }), /input is /],
+  [/a/, /input is /],
+  [new Hidden(), /input is /],
+  [[Promise.resolve()], /input\.0 is /],
+  [{ a: new Blob(['a']) }, /input\.a is /],
+  [Float32Array.of(1), /input is /],
   [new Map([[1, 2]]), /input is a Map/],
   [{ a: [new Set()] }, /input.a.0 is a Set/],
   [runInNewContext('({ a: new Map() })'), /input.a is a Map/],
@@ -85,18 +85,12 @@ async function expect(outcome: Promise<unknown>, want: unknown): Promise<void> {
   else assert.deepEqual(await outcome, want);
 }
 
-for (const [index, [argument, want, changedField]] of sent.entries()) {
+for (const [index, [argument, want]] of sent.entries()) {
   test(`both clients send argument ${index} as ${String(want).slice(0, 60)}`, async (t) => {
-    const fields: unknown[] = [];
-    const warn = (text: string) => fields.push(/input\S*/.exec(text)?.[0]);
-    t.mock.method(console, 'warn', warn);
     const { client, bodies } = connectToNode(t, 'null');
-    const fromNode = async () => JSON.stringify(encodeValue(argument, 'input', 'the argument', warn));
+    const fromNode = async () => JSON.stringify(encodeValue(argument, 'input', 'the argument'));
     const fromBrowser = () => client.call('say', argument).then(() => bodies[0]);
-    for (const send of [fromNode, fromBrowser]) {
-      await expect(send(), want);
-      assert.deepEqual(fields.splice(0), changedField ? [changedField] : []);
-    }
+    for (const send of [fromNode, fromBrowser]) await expect(send(), want);
   });
 }
 

@@ -582,12 +582,8 @@ test('an exception of onStatus ends its watcher, but not the waiting call', asyn
   await b.expectNoRequests();
 });
 
-test('a page can still encode binary data itself, and each method warns once of a loss', async (t) => {
+test('a page can still encode binary data itself', async (t) => {
   const b = new Bench(t);
-  const warn = t.mock.method(console, 'warn', () => {});
-  for (const method of ['say', 'say', 'show']) {
-    void b.client.start(method, [{ '$limpet.bytes': 'AP8=' }, Number.NaN]);
-    assert.equal((await b.next()).init.body, '[{"$limpet.bytes":"AP8="},null]');
-  }
-  assert.equal(warn.mock.callCount(), 2);
+  void b.client.start('say', [{ '$limpet.bytes': 'AP8=' }]);
+  assert.equal((await b.next()).init.body, '[{"$limpet.bytes":"AP8="}]');
 });

@@ -217,8 +217,8 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
       visit() {}
     }
     const app = newApp();
-    const rooms = app.stateful(Room, { maxKeys: 1 });
-    const shortRooms = app.stateful(Room, { name: 'short', idle: '1s' });
+    const rooms = app.stateful(Room, { saves: 'onLeave', maxKeys: 1 });
+    const shortRooms = app.stateful(Room, { saves: 'onLeave', name: 'short', idle: '1s' });
     await startWorker(t, app);
     await rooms.key('a').visit();
     assert.equal(await rooms.key('b', { release: true }).visit(), null);
@@ -339,7 +339,10 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     const app = newApp();
     const note = app.hatchet.task({ name: 'note', fn: ({ text }: { text: string }) => void runs.push(text) });
     const logs = app.stateful(Log);
-    const writers = app.stateful(Writer, { methods: { write: { retries: 1 }, fail: { retries: 1, save: true } } });
+    const writers = app.stateful(Writer, {
+      saves: 'onLeave',
+      methods: { write: { retries: 1 }, fail: { retries: 1, save: true } },
+    });
     await startWorker(t, app, { workflows: [note] });
     const count = (text: string) => runs.filter((other) => other === text).length;
     await writers.key('k').write();
@@ -535,7 +538,7 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
       }
     }
     const app = newApp();
-    const rooms = app.stateful(Room, { fenced: true, methods: { visit: { timeout: '1h' } } });
+    const rooms = app.stateful(Room, { saves: 'onLeave', fenced: true, methods: { visit: { timeout: '1h' } } });
     const worker = await startWorker(t, app, { slots: 1, drainTimeout: '3h' });
     await rooms.key('idle').visit(false);
     const long = await rooms.key('busy').visit.start(true);

@@ -2,7 +2,6 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { App, Stateful } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
-import { z } from 'zod';
 
 class Chat extends Stateful {
   say(text: string) {
@@ -23,6 +22,7 @@ function withMembers(members: object): unknown {
 const mistakes: [what: string, type: unknown, options: unknown, named: RegExp][] = [
   ['no subclass', class Plain {}, {}, /Plain.*Stateful/],
   ['no name', class extends Chat {}, {}, /name is ''/],
+  ['a name as from a minifier', class e extends Chat {}, {}, /minifier.*`name: 'e'`/],
   ['options that are no object', Chat, 5, /options is 5/],
   ['an unknown option', Chat, { max_keys: 1 }, /max_keys.*maxKeys/],
   ['a name with a dot', Chat, { name: 'a.b' }, /name is 'a\.b'/],
@@ -36,13 +36,11 @@ const mistakes: [what: string, type: unknown, options: unknown, named: RegExp][]
   ['negative retries', Chat, { methods: { say: { retries: -1 } } }, /Chat\.say: retries is -1/],
   ['milliseconds', Chat, { methods: { say: { timeout: '5ms' } } }, /timeout is '5ms'/],
   ['no schema', Chat, { methods: { say: { input: String } } }, /input is .*Standard Schema/],
-  ['a schema without a parameter', Chat, { methods: { count: { input: z.string() } } }, /Chat\.count.*input/],
   ['save without a hook', Chat, { methods: { say: { save: true } } }, /Chat\.say.*save hook/],
   ['shared and save', Chat, { methods: { say: { shared: true, save: true } } }, /Chat\.say: shared and save/],
   ['atMostOnce and retries', Chat, { methods: { say: { atMostOnce: true, retries: 1 } } }, /retries is 1.*atMostOnce/],
   ['an unknown way to stop', Chat, { onStop: 'keep' }, /onStop is 'keep'.*keep_until_idle/],
   ['a large version', Chat, { version: 2 ** 31 }, /version is 2147483648.*from 0 to 2147483647/],
-  ['no method', class Empty extends Stateful {}, {}, /Empty has no method/],
   ['two parameters', withMembers({ add: (a: number, b: number) => a + b }), {}, /Odd\.add has 2 parameters/],
   ['names that differ in case', withMembers({ Say() {} }), {}, /Say and say/],
   ['a reserved name', withMembers({ stream() {} }), {}, /Odd\.stream.*reserved/],
@@ -80,7 +78,7 @@ test('callers have inherited methods, but no hooks, accessors or private methods
     }
     join() {}
   }
-  assert.deepEqual(Object.keys(new App().stateful(Room).key('k')), ['join', 'say', 'count']);
+  assert.deepEqual(Object.keys(new App().stateful(Room, { saves: 'onLeave' }).key('k')), ['join', 'say', 'count']);
 });
 
 test('without a token, the error says where limpet dev has one', (t) => {

@@ -30,7 +30,7 @@ function setUp(findStale: FindStale = async () => []) {
     }
     commit() {}
   }
-  const definition = define(Room, { maxKeys: 2, fenced: true, methods: { commit: { save: true } } });
+  const definition = define(Room, { saves: 'onLeave', maxKeys: 2, fenced: true, methods: { commit: { save: true } } });
   const log = (message: string) => logged.push(message);
   const instances = new Instances(definition, { warn: log, error: log }, findStale);
   const task = (key: string, fence: number, signal = new AbortController().signal) => {
@@ -180,7 +180,7 @@ test('a rescue saves the result of a cancelled attempt, unless a step has thrown
       return takesStep ? step('pay', () => 'paid').catch(() => 'declined') : 'complete';
     }
   }
-  const definition = define(Shop, { fenced: true });
+  const definition = define(Shop, { saves: 'onLeave', fenced: true });
   let controller: AbortController;
   for (const input of [false, true]) {
     controller = new AbortController();

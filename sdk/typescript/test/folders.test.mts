@@ -1,7 +1,8 @@
 // The declaration of a folder, its life around load and close, and the companion's lines. The contract has the ordinary cases.
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
-import { existsSync } from 'node:fs';
+import { existsSync, statSync } from 'node:fs';
+import { dirname } from 'node:path';
 import { test } from 'node:test';
 import { App, Folder, type FolderOptions, NonRetryableError, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
@@ -10,19 +11,17 @@ import { Target } from '../dist/cluster/target.js';
 import { workerClassOf } from '../dist/cluster/workflows.js';
 import { define } from '../dist/declare.js';
 import { Instances } from '../dist/instances/instances.js';
-import { mayDeclareFolder } from '../dist/state/guesses/source-text.js';
 import { findDeclarations } from '../dist/trial.js';
 import { playCompanions, settings, setVariable, startLink } from './played-companion.mjs';
-import { captureWarnings, type Loose } from './scripted.mjs';
+import type { Loose } from './scripted.mjs';
 import { Gate, settle } from './support.mjs';
 
 class Base extends Stored<object> {
   look() {}
 }
 
-function policyOf(type: Loose, warn: (message: string) => void = assert.fail) {
-  return findDeclarations(define(type, type.prototype instanceof Stored ? ({ state: {} } as Loose) : {}), { warn })
-    .folder;
+function policyOf(type: Loose) {
+  return findDeclarations(define(type, type.prototype instanceof Stored ? ({ state: {} } as Loose) : {})).folder;
 }
 
 test('the options of a folder are checked', () => {
@@ -47,84 +46,57 @@ test('the options of a folder are checked', () => {
   assert.throws(() => policyOf(Plain), /stores nothing/);
 });
 
-test('only a class with a folder is constructed without a key, and only up to that field', () => {
-  const ran: string[] = [];
-  const Minified = Folder;
+test('a subclass inherits the folder of its base class, or replaces it', async () => {
   class Parent extends Base {
-    before = ran.push('before');
-    readonly #folder = new Minified({ wait: '1m', sticky: 'SOFT' });
-    after = ran.push(this.#folder.path);
+    folder = new Folder({ wait: '1m', sticky: 'SOFT' });
   }
   class Child extends Parent {}
-  class Other extends Base {
-    // new Folder({ sticky: 'SOFT' })
-    toast = ran.push(JSON.stringify({ sticky: true }));
+  class Hard extends Parent {
+    override folder = new Folder({ sticky: 'HARD' });
+    exists() {
+      return existsSync(this.folder.path);
+    }
   }
-  assert.equal(policyOf(Other), undefined);
-  assert.deepEqual(workerClassOf('c', define(Child, { state: {}, keep: '1h' }), policyOf(Child))?.folder, {
+  class Twice extends Parent {
+    second = new Folder({ sticky: 'SOFT' });
+  }
+  const child = define(Child, { state: {}, keep: '1h' });
+  assert.deepEqual(workerClassOf('c', child, findDeclarations(child))?.folder, {
     hard: false,
     waitMs: 60_000,
     keepMs: 3_600_000,
   });
-  assert.deepEqual(ran, ['before']);
+  assert.deepEqual(policyOf(Hard), { hard: true, waitMs: 0 });
+  assert.throws(() => policyOf(Twice), /two folders/);
+  const app = new App();
+  const cluster = new FakeCluster(app);
+  assert.equal(await app.stateful(Hard, { state: {} }).key('k').exists(), true);
+  await cluster.stop();
 });
 
-test('the option sticky of other functions causes no trial run, but each compiled form of a Folder does', () => {
-  const matches = (code: string) => mayDeclareFolder(new Function(`return class { field = ${code} }`)());
-  const others = [
-    "hatchet.workflow({ name: 'w', sticky: 'SOFT' })",
-    "child.run(input, { sticky: 'HARD' })",
-    "renew({ sticky: 'SOFT' })",
-    "new Client().run({ sticky: 'SOFT' })",
-    "new Workflow({ name: 'w', sticky: 'SOFT' })",
-    "new Workflow({ sticky: 'SOFT', name: 'w' })",
-    'mail.Folder({ sticky: true })',
-  ];
-  const folders = [
-    'new limpet_1.Folder({ sticky: policy })',
-    'new (_limpet().Folder)({ size: 1, sticky })',
-    'new e({sticky:"HARD"})',
-    'new(r(7).a)({"sticky":`SOFT`,"wait":"1m"})',
-    'new _module_0__/* .Folder */ .a({\n  sticky: "SOFT",\n})',
-    'new __module$5b$x["Folder"]({ sticky: "SOFT" })',
-    // biome-ignore lint/suspicious/noTemplateCurlyInString: it is source text
-    'new e({ wait: `${seconds}s`, sticky: "SOFT" })',
-  ];
-  assert.deepEqual([...others, ...folders].filter(matches), folders);
-});
-
-test('a folder that the worker has not registered fails the load', async (t) => {
-  const warnings = captureWarnings(t);
-  const options = { sticky: 'SOFT' } as const;
-  class Hidden extends Base {
-    folder = new Folder(options);
-  }
+test('a folder that the worker has not registered fails the load', async () => {
+  let constructions = 0;
   class Late extends Base {
     copy = { ...this.state };
     folder = new Folder({ sticky: 'SOFT' });
   }
   class Twice extends Base {
     first = new Folder({ sticky: 'SOFT' });
+    path = this.first.path;
     second = new Folder({ sticky: 'SOFT' });
   }
-  class Unset extends Base {
-    folder = new Folder({} as { sticky: 'SOFT' });
-  }
   class Changing extends Base {
-    folder = new Folder({ sticky: 'SOFT', wait: this.key ? '1s' : '2s' });
+    folder = new Folder({ sticky: 'SOFT', wait: constructions++ ? '1s' : '2s' });
   }
   const app = new App();
   const cluster = new FakeCluster(app);
   for (const [type, problem] of [
-    [Hidden, /write its options in that place/],
-    [Late, /make it the first field/],
-    [Unset, /sticky.*'SOFT' or 'HARD'/],
-    [Twice, /two folders/],
+    [Late, /has no state.*Put it before the fields that need the key/],
+    [Twice, /only one folder/],
     [Changing, /same options/],
   ] as const) {
     await assert.rejects(app.stateful<Base>(type, { state: {} }).key('k').look(), problem);
   }
-  assert.match(warnings.join(), /constructor of Late fails without a key/);
   await cluster.stop();
 });
 
@@ -157,6 +129,7 @@ test('the fake keeps a folder in an import, and deletes it at expiry and at its 
   const workspaces = app.stateful(Workspace, { state: { items: [] }, keep: '1h' });
   const cluster = new FakeCluster(app);
   const path = await workspaces.key('k').where();
+  for (const directory of [path, dirname(path)]) assert.equal(statSync(directory).mode & 0o777, 0o700);
   await cluster.setState(workspaces, 'k', { items: ['a'] });
   cluster.killWorker();
   assert.equal(await workspaces.key('k').where(), path);
@@ -166,29 +139,6 @@ test('the fake keeps a folder in an import, and deletes it at expiry and at its 
   assert.deepEqual([existsSync(path), existsSync(next)], [false, true]);
   await cluster.stop();
   assert.equal(existsSync(next), false);
-});
-
-test('a folder is no field that can refer to the state', async () => {
-  const empty: string[] = [];
-  class Cart extends Stored<{ items: string[] }> {
-    folder = new Folder({ sticky: 'SOFT' });
-    reset(count: number) {
-      this.state.items = empty;
-      return count;
-    }
-    add(item: string) {
-      this.state.items.push(item);
-    }
-  }
-  const app = new App();
-  const carts = app.stateful(Cart, { state: { items: [] } });
-  const cluster = new FakeCluster(app);
-  for (const key of ['a', 'b']) {
-    await carts.key(key).reset(1);
-    await carts.key(key).add(key);
-  }
-  assert.deepEqual([await carts.readState('b'), empty, cluster.errors], [{ items: ['b'] }, [], []]);
-  await cluster.stop();
 });
 
 /** scriptedWorker has the outcome of each event: a function to call, which can return false for "stale". */
@@ -217,7 +167,7 @@ function scriptedWorker(script: Record<string, () => unknown>) {
       return reach('peek');
     }
   }
-  const definition = define(Thing, { state: {}, methods: { peek: { shared: true } } });
+  const definition = define(Thing, { state: {}, saves: 'onLeave', methods: { peek: { shared: true } } });
   const log = { warn() {}, error: (message: string) => logged.push(message) };
   const instances = new Instances(definition, log, async (keys) => [...keys]);
   let lose = () => {};

@@ -304,13 +304,11 @@ test('an iterator ends with its method', async (t) => {
   assert.throws(() => cluster.instance(chats, 'k')?.lines.length, /readList/);
 });
 
-test('a subclass inherits lists and their schemas, and the fake still reloads its state', async (t) => {
-  const states = new Set<object>();
+test('a subclass inherits lists and their schemas', async (t) => {
   class Base extends Stored<object> {
     lines = new StoredList<string>();
     protected notes = new StoredList<string>();
     say(text: string) {
-      states.add(this.state);
       for (const list of [this.lines, this.notes]) list.append(text);
       return this.notes.last(5);
     }
@@ -324,7 +322,7 @@ test('a subclass inherits lists and their schemas, and the fake still reloads it
   const cluster = new FakeCluster(app);
   t.after(() => cluster.stop());
   await children.key('k').say('a');
-  assert.deepEqual([await children.key('k').say('b'), states.size], [['a', 'b'], 2]);
+  assert.deepEqual(await children.key('k').say('b'), ['a', 'b']);
   assert.deepEqual(await children.key('other').say('c'), ['c']);
   await assert.rejects(children.key('k').say('long'), badState(/lines\.2/));
 });

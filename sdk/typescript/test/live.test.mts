@@ -178,7 +178,7 @@ test('values are encoded at once, and arrive in order with the text', async (t) 
   for (const [chunk, reason] of [
     [null, /argument is null/],
     [undefined, /argument is undefined/],
-    [Number.NaN, /argument is NaN/],
+    [Number.NaN, /value is NaN/],
     [new Map([[1, 2]]), /value is a Map/],
   ] as const) {
     await assert.rejects(kernel.run(doing((self) => self.stream(chunk as never))), { reason });

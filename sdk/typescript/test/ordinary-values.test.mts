@@ -11,11 +11,11 @@ import { spawnInEarlierForm } from '../dist/adapter/older-steps.js';
 import { encodeValue, parseJson } from '../dist/base/values.js';
 import { define } from '../dist/declare.js';
 import { parseArgument } from '../dist/validation.js';
+import { captureWarnings } from './scripted.mjs';
 
 interface Row {
   readonly name: string;
   readonly want: string;
-  readonly warns?: boolean;
   readonly needsCluster?: boolean;
 }
 
@@ -23,29 +23,23 @@ const table: { app: App; cases: Row[]; outcomeOf(row: Row): Promise<{ got: strin
   new URL('programs/values.mjs', import.meta.url).href
 );
 
-/** setUp starts a fake cluster, and returns a function that lists the warnings about values. */
-function setUp(t: TestContext, app: App): () => string[] {
+function setUp(t: TestContext, app: App): void {
   const cluster = new FakeCluster(app);
   t.after(() => cluster.stop());
-  const { mock } = t.mock.method(console, 'error', () => {});
-  return () =>
-    mock.calls.map((call) => String(call.arguments[0])).filter((line) => line.includes('changes on its way'));
+  captureWarnings(t);
 }
 
 for (const row of table.cases.filter(({ needsCluster }) => !needsCluster)) {
-  test(`outcome and warning: ${row.name}`, async (t) => {
-    const warnings = setUp(t, table.app);
+  test(`outcome: ${row.name}`, async (t) => {
+    setUp(t, table.app);
     const { got, error } = await table.outcomeOf(row);
     assert.equal(got, row.want, error || undefined);
-    await table.outcomeOf(row);
-    assert.equal(warnings().length, row.warns ? 1 : 0);
   });
 }
 
-test('a streamed value is converted, but an event and the argument of a timer are refused', async (t) => {
+test('a streamed value, an event and the argument of a timer are refused if they would change', async (t) => {
   class Meter extends Stored<object> {
     async report() {
-      await this.stream('\ud83d');
       await this.stream([Number.NaN]);
     }
     announce() {
@@ -57,10 +51,8 @@ test('a streamed value is converted, but an event and the argument of a timer ar
   }
   const app = new App();
   const meter = app.stateful(Meter, { state: {} }).key('k');
-  const warnings = setUp(t, app);
-  const chunks = [];
-  for await (const { text, value } of await meter.report.start()) chunks.push(value ?? text);
-  assert.deepEqual([chunks, warnings().length], [['\ufffd', [null]], 1]);
+  setUp(t, app);
+  await assert.rejects(meter.report(), { reason: /value\.0 is NaN.*Number\.isFinite/ });
   await assert.rejects(meter.announce(), { reason: /event\.0 is NaN/ });
   await assert.rejects(meter.plan(), { reason: /input is NaN/ });
 });

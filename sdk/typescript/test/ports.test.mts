@@ -12,7 +12,7 @@ import { workerClassOf } from '../dist/cluster/workflows.js';
 import { define } from '../dist/declare.js';
 import { Instances } from '../dist/instances/instances.js';
 import type { PortRequest } from '../dist/scope.js';
-import { mayDeclarePort } from '../dist/state/guesses/source-text.js';
+import { findDeclarations } from '../dist/trial.js';
 import { playCompanions, setVariable, startLink } from './played-companion.mjs';
 import type { Loose } from './scripted.mjs';
 import { Gate, settle, waitFor } from './support.mjs';
@@ -39,45 +39,15 @@ function isAlive(pid: number): boolean {
   }
 }
 
-test('each compiled form of a Port is found, but no similar code of other classes', () => {
-  const matches = (code: string) => mayDeclarePort(new Function(`return class { ${code} }`)());
-  const others = [
-    "harbour = new Port('Hamburg')",
-    "serial = new Port({ path: '/dev/tty0' })",
-    'view = new ViewPort(); air = new Airport()',
-    'find() { const port = new Port(); return port }',
-    '/* web = new Port() */ number = 1',
-    'invoice = new Invoice(); read() { return this.invoice.number }',
-    'invoice = new e; watch = new t; read() { this.watch.start(); return this.invoice.number }',
-    "runner = new Runner(); run() { this.runner.start(['a']) }",
-    "plan = new Subscription({ grace: '3d' })",
-    "plan = new e({ grace: '3d', seats: 2 })",
-  ];
-  const ports = [
-    'web = new Port()',
-    'web = new Port({})',
-    'constructor() { this.web = new limpet_1.Port(); }',
-    'constructor() { __publicField(this, "web", new Port2()); }',
-    'web = new Port$1',
-    'web = new (_limpet().Port)()',
-    'web = new __module$5b$x["Port"]({\n  grace: settings.read("grace", 1),\n})',
-    'web = new Port({ grace })',
-    'web=new e({"grace":`2m`})',
-    'web=new(r(7).a);load(){return this.web.start(["a"])}',
-    'web=new e;load(){t().listen(this.web.number,"127.0.0.1")}',
-  ];
-  assert.deepEqual([...others, ...ports].filter(matches), ports);
-  assert.ok(mayDeclarePort(new Function('return class extends class{web=new e}{load(){this.web.start([t])}}')()));
-});
-
 test('a class with a port registers a method for loading, which callers neither see nor declare', () => {
   class Base extends Stored<object> {
     web = new Port();
   }
   class Site extends Base {}
   const definition = define(Site, { state: {}, keep: '1h' });
-  assert.deepEqual([definition.methods, definition.loadMethod?.name], [[], 'limpet-load']);
-  assert.deepEqual(workerClassOf('site', definition)?.ports, { keepMs: 3_600_000 });
+  const declared = findDeclarations(definition);
+  assert.deepEqual([definition.methods, declared.loadMethod?.name], [[], 'limpet-load']);
+  assert.deepEqual(workerClassOf('site', definition, declared)?.ports, { keepMs: 3_600_000 });
   assert.deepEqual(new App().stateful(Site, { state: {} }).key('k'), {});
   class Own extends Stateful {
     'Limpet-Load'() {}
@@ -86,7 +56,7 @@ test('a class with a port registers a method for loading, which callers neither 
   class OwnWithPort extends Own {
     web = new Port();
   }
-  assert.throws(() => define(OwnWithPort, {}), /reserved/);
+  assert.throws(() => findDeclarations(define(OwnWithPort, {})), /reserved/);
 });
 
 test('a mistake in the declaration of a port fails the load', async (t) => {
@@ -95,7 +65,8 @@ test('a mistake in the declaration of a port fails the load', async (t) => {
   class Base extends Stateful {
     look() {}
   }
-  class Hidden extends Base {
+  class Late extends Base {
+    name = this.key;
     web = outside();
   }
   class Private extends Base {
@@ -129,7 +100,7 @@ test('a mistake in the declaration of a port fails the load', async (t) => {
     }
   }
   for (const [type, problem] of [
-    [Hidden, /Hidden.web wasn't found.*web = new Port\({ grace/],
+    [Late, /Late.web.*has no key.*web = new Port\(\)/],
     [Private, /public field/],
     [Early, /use it in load/],
     [Twice, /Twice.alias is also in another field/],
@@ -261,7 +232,7 @@ function scriptedWorker(script: Record<string, () => unknown> = {}) {
       await this.web.start(['in-method']);
     }
   }
-  const definition = define(Thing, { state: {} });
+  const definition = define(Thing, { state: {}, saves: 'onLeave' });
   const instances = new Instances(definition, { warn() {}, error() {} }, async (keys) => [...keys]);
   const requests: PortRequest[] = [];
   const drainTimes: number[] = [];
@@ -287,7 +258,7 @@ function scriptedWorker(script: Record<string, () => unknown> = {}) {
     },
   });
   const call = (name: 'load' | 'restart', fence = 1, controller?: AbortController) => {
-    const method = (name === 'load' ? definition.loadMethod : definition.methods[0]) ?? assert.fail();
+    const method = (name === 'load' ? instances.declared.loadMethod : definition.methods[0]) ?? assert.fail();
     return instances.call(method, {}, taskWith(fence, controller)).catch((error: Error) => error);
   };
   const free = (controller?: AbortController) => instances.free(taskWith(1, controller), false).catch(() => {});

@@ -10,7 +10,6 @@ import { define } from '../dist/declare.js';
 import { Instances } from '../dist/instances/instances.js';
 import { LocalResources } from '../dist/instances/local-resources.js';
 import { amountInThousandths, readTotals } from '../dist/resource.js';
-import { countResources } from '../dist/state/guesses/source-text.js';
 import { findDeclarations } from '../dist/trial.js';
 import { RpcError } from '../dist/wire/connection.js';
 import { actionTypes, Link, reportTypes } from '../dist/wire/link.js';
@@ -24,9 +23,9 @@ class Base extends Stateful {
   look() {}
 }
 
-function declarationsOf(type: Loose, names: string[] = []) {
+function declarationsOf(type: Loose) {
   const options: Loose = type.prototype instanceof Stored ? { state: {} } : {};
-  return findDeclarations(define(type, options), { warn: assert.fail }, names);
+  return findDeclarations(define(type, options));
 }
 
 test('an amount is rounded up and a total down, but noise does not count', () => {
@@ -62,10 +61,9 @@ test('a wrong declaration is refused before the worker starts', () => {
   assert.throws(() => new Resource(1), /must be a field/);
 });
 
-test('one trial finds the folder and the resource in any order, and runs no later initializer', () => {
-  const ran: string[] = [];
+test('one trial finds the folder and the resource in any order', () => {
   class Store extends Stored<object> {
-    readonly #before = ran.push(`before${this.key}`);
+    readonly #before = 1;
     look() {
       return this.#before;
     }
@@ -73,7 +71,6 @@ test('one trial finds the folder and the resource in any order, and runs no late
   class First extends Store {
     gpu = new Resource(14);
     folder = new Folder({ sticky: 'HARD' });
-    after = ran.push('after');
   }
   class Last extends Store {
     gpu: Resource;
@@ -82,15 +79,17 @@ test('one trial finds the folder and the resource in any order, and runs no late
     constructor() {
       super();
       this.gpu = new Resource(14);
-      ran.push('after');
     }
   }
   for (const type of [First, Last]) {
-    assert.deepEqual(declarationsOf(type), {
-      folder: { hard: true, waitMs: 0 },
-      resource: { name: 'gpu', amount: 14 },
-    });
-    assert.deepEqual(ran.splice(0), ['before']);
+    const { folder, resource } = declarationsOf(type);
+    assert.deepEqual(
+      [folder, resource],
+      [
+        { hard: true, waitMs: 0 },
+        { name: 'gpu', amount: 14 },
+      ],
+    );
   }
 });
 
@@ -105,53 +104,14 @@ test('a subclass inherits the resource of its base class, or replaces its amount
   assert.deepEqual([declarationsOf(Child).resource?.amount, declarationsOf(Small).resource?.amount], [14, 2]);
 });
 
-test('each compiled form of a Resource causes a trial, but other classes do not', () => {
-  const classWith = (code: string) => new Function(`return class { constructor() { ${code} } }`)();
-  const others = [
-    "this.otel = new Resource({ name: 'a' })",
-    "this.otel = new Resource( 'a')",
-    'this.lock = new Resource()',
-    'this.hook = new AsyncResource(name)',
-    'this.item = new Client().Resource(1)',
-    'this.item = new Map; Resource(1)',
-    'this.cache = new e(14)',
-    '/* this.memory = new Resource(14) */',
-    'const resource = new Resource(attributes)',
-    'this.describe = () => { return new Resource(attributes) }',
-    'this.sdk = new NodeSDK({ resource: new Resource(attributes) })',
-    'this.gpu = new Map()',
-    'this.gpu = new Device({ index: 0 })',
-  ];
-  const resources = [
-    'this.memory = new Resource(14)',
-    'this.memory = new limpet_1.Resource((key) => 1)',
-    'this.memory = new (_limpet().Resource)(size)',
-    'this.memory = new __module$5b$x["Resource"](1)',
-    '__publicField(this, "memory", new Resource2(1))',
-    'this.memory = isLarge ? new Resource(14) : new Resource(2)',
-    'this.memory = isLarge ? share(a, b) : new Resource(2)',
-    'this.memory = (__runInitializers(this, initializers), new Resource(14))',
-    'this.gpu=new e(14)',
-    'this.gpu=new(r(7).a)(t=>1)',
-  ];
-  assert.deepEqual(
-    [...others, ...resources].map((code) => countResources(classWith(code), ['gpu'])),
-    [...others.map(() => 0), ...resources.map(() => 1)],
-  );
-});
-
-test('a resource that the worker cannot register or evaluate fails the load', async (t) => {
-  const warnings = captureWarnings(t);
-  const create = () => new Resource(1);
-  class Hidden extends Base {
-    gpu = create();
-  }
+test('a resource that the worker cannot register or evaluate fails the load', async () => {
+  let constructions = 0;
   class Late extends Base {
-    size = this.key ? 1 : fail();
+    size = this.key.length;
     gpu = new Resource(1);
   }
   class Changing extends Base {
-    gpu = new Resource(this.key ? 1 : 2);
+    gpu = new Resource(++constructions);
   }
   class Captured extends Base {
     gpu = new Resource(async () => (await 1) + this.key.length);
@@ -171,8 +131,7 @@ test('a resource that the worker cannot register or evaluate fails the load', as
   const app = new App();
   const cluster = new FakeCluster(app);
   for (const [type, problem] of [
-    [Hidden, /hasn't found the Resource of Hidden/],
-    [Late, /make it the first field/],
+    [Late, /hasn't found the Resource of Late.*Put it before/],
     [Changing, /alike for all keys/],
     [Captured, /can't use this\.key/],
     [Unknown, /Unknown\.gpu: the amount for the key 'k' is undefined: must be a number above 0/],
@@ -181,7 +140,6 @@ test('a resource that the worker cannot register or evaluate fails the load', as
   ] as const) {
     await assert.rejects(app.stateful<Base>(type).key('k').look(), problem);
   }
-  assert.match(warnings.join(), /constructor of Late fails without a key; if the class has a Resource/);
   await cluster.stop();
 });
 

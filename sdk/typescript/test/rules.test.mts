@@ -47,7 +47,7 @@ function setUp(t: TestContext, options: ClassOptions<{ add(n: number): number }>
   }
 
   const app = new App();
-  const counters = app.stateful(Counter, options);
+  const counters = app.stateful(Counter, { saves: 'onLeave', ...options });
   const cluster = new FakeCluster(app);
   t.after(() => cluster.stop());
   return { steps, store, actions, counters, counter: counters.key('k'), cluster };
@@ -93,17 +93,13 @@ test('invalid input fails without a retry and without a load', async (t) => {
   }, input);
   const { steps, counter } = setUp(t, { methods: { add: { retries: 2, input: counted } } });
   await assert.rejects(counter.add({ n: 'x' } as never), { status: 'FAILED', reason: /Counter\.add: input\.n/ });
-  await assert.rejects(Reflect.apply(counter.read, undefined, [1]), { reason: /input is 1.*no argument/ });
   assert.deepEqual([checks, steps], [1, []]);
   assert.equal(await counter.add({ n: 4 } as never), 4);
 });
 
-test('a method without an argument accepts an empty object, which HTTP clients often send', async (t) => {
+test('a method without a parameter ignores an argument, such as the empty object that HTTP clients often send', async (t) => {
   const { counter } = setUp(t);
   assert.equal(await Reflect.apply(counter.read, undefined, [{}]), 0);
-  for (const input of [[], { n: 1 }]) {
-    await assert.rejects(Reflect.apply(counter.read, undefined, [input]), { reason: /no argument/ });
-  }
 });
 
 test('close can not wait for its own key', { timeout: 60_000 }, async (t) => {

@@ -1,6 +1,7 @@
 import type { TestContext } from 'node:test';
 import { App, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
+import { z } from 'zod';
 
 // biome-ignore lint/suspicious/noExplicitAny: the tests use states of all shapes
 export type Loose = any;
@@ -15,7 +16,6 @@ export function scripted(state: Loose, load?: Action) {
     override load() {
       load?.(this);
     }
-    override close() {} // with a hook, the fake reloads the state only when a test asks for it
     run(index: number) {
       return actions[index]?.(this);
     }
@@ -31,7 +31,13 @@ export function scripted(state: Loose, load?: Action) {
   }
   if (!load) Reflect.deleteProperty(Cart.prototype, 'load');
   const app = new App();
-  const methods = { peek: { shared: true }, once: { atMostOnce: true }, retried: { retries: 1 } };
+  const input = z.number(); // for calls with a ticket
+  const methods = {
+    run: { input },
+    peek: { input, shared: true },
+    once: { input, atMostOnce: true },
+    retried: { input, retries: 1 },
+  };
   const carts = app.stateful(Cart, { state, methods });
   const cluster = new FakeCluster(app);
   const register = (action: Action) => actions.push(action) - 1;
@@ -59,4 +65,15 @@ export function captureWarnings(t: TestContext): string[] {
 
 export function fail(): never {
   throw new Error('no');
+}
+
+export type Choose = <T>(choices: readonly T[]) => T;
+
+/** chooser returns a seeded source of choices. */
+export function chooser(seed: number): Choose {
+  let state = Math.imul(seed, 0x9e3779b1);
+  return (choices) => {
+    state = (Math.imul(state, 1664525) + 1013904223) >>> 0;
+    return choices[Math.floor((state / 2 ** 32) * choices.length)] as never;
+  };
 }

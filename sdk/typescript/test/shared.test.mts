@@ -80,7 +80,11 @@ function setUp(t: TestContext, options: { onStop?: 'keep_until_idle'; fenced?: t
       return hooks[name]?.shift()?.();
     }
   }
-  const definition = define(Room, { ...options, methods: { peek: { shared: true }, saved: { save: true } } });
+  const definition = define(Room, {
+    saves: 'onLeave',
+    ...options,
+    methods: { peek: { shared: true }, saved: { save: true } },
+  });
   return { steps, hooks, ...serve(t, definition, works) };
 }
 
@@ -96,7 +100,7 @@ test('a worker declares its shared and atMostOnce methods', () => {
   }
   const declare = (options: { shared?: true; atMostOnce?: true }) => {
     const definition = define(Shop, { methods: { payNow: options, book: options } });
-    const declared = workerClassOf('shop', definition);
+    const declared = workerClassOf('shop', definition, { folder: undefined, loadMethod: undefined });
     return [declared?.sharedMethods, declared?.atMostOnceMethods];
   };
   const names = ['book', 'paynow'];

@@ -26,7 +26,7 @@ class Key {
   /** call runs a method, and returns the names in state.access afterwards. */
   call(defaults: object, method: (state: Loose, key: KeyState) => unknown = () => {}): string[] {
     const log = { warn: (line: string) => this.warnings.push(line) };
-    const key = new KeyState(new StateType('Doc', defaults), 'Doc', this.#state, log);
+    const key = new KeyState({ type: new StateType('Doc', defaults), key: 'k', title: 'Doc' }, this.#state, log);
     method(key.value, key);
     const { version, changes } = key.endCall(0);
     if (version) this.#state = { version, stored: applyChanges(this.#state.stored, changes) };

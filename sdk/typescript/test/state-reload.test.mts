@@ -3,21 +3,9 @@ import { randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
 import { test } from 'node:test';
 import { inspect } from 'node:util';
-import { App, Stored } from 'limpet';
-import { FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
-import { type Action, captureWarnings, fail, type Loose, scripted } from './scripted.mjs';
+import { type Action, type Choose, captureWarnings, chooser, fail, type Loose, scripted } from './scripted.mjs';
 import { Gate } from './support.mjs';
-
-type Choose = <T>(choices: readonly T[]) => T;
-
-function chooser(seed: number): Choose {
-  let state = Math.imul(seed, 0x9e3779b1);
-  return (choices) => {
-    state = (Math.imul(state, 1664525) + 1013904223) >>> 0;
-    return choices[Math.floor((state / 2 ** 32) * choices.length)] as never;
-  };
-}
 
 function generateJson(choose: Choose, depth = 2): unknown {
   const next = () => generateJson(choose, depth - 1);
@@ -40,7 +28,7 @@ function put(choose: Choose, self: Loose, value: unknown): void {
 
 const defaultsOf = () => ({ any: {}, items: [], nested: { z: 0, a: 0 } });
 
-const changes: Record<string, (choose: Choose, self: Loose, constant: object) => unknown> = {
+const changes: Record<string, (choose: Choose, self: Loose) => unknown> = {
   'JSON values': (choose, self) => put(choose, self, generateJson(choose)),
   'one object in two places': (choose, self) => put(choose, self, pickObject(choose, self.state.any)),
   'undefined members': (choose, self) => put(choose, self, { a: undefined }),
@@ -63,8 +51,7 @@ const changes: Record<string, (choose: Choose, self: Loose, constant: object) =>
       ]),
     ),
   deletions: (choose, self) => delete choose([self.state.nested, self.state.any, self.state])[choose(['z', 'a', 'y'])],
-  'a reset to a constant': (choose, self, constant) =>
-    Object.assign(self, { state: choose([constant, { ...constant }]) }),
+  'a reset': (_, self) => Object.assign(self, { state: defaultsOf() }),
   destroy: (_, self) => self.destroy(),
 };
 
@@ -79,12 +66,12 @@ const Schema = z.looseObject({
 async function play(seed: number, kinds: string[], reloads: boolean): Promise<string[]> {
   const choose = chooser(seed);
   const { run, peek, read, carts, cluster } = scripted(seed % 2 ? defaultsOf() : Schema);
-  const [constant, history] = [defaultsOf(), [] as string[]];
+  const history: string[] = [];
   const show = (value: unknown) => inspect(value, { depth: null, showHidden: true, breakLength: Infinity });
   await cluster.setState(carts, 'ann', { any: { a: generateJson(choose) } });
   for (let step = 0; step < 16; step++) {
     const key = choose(['ann', 'ann', 'bob']);
-    const change: Action = (self) => changes[choose([...kinds, 'JSON values'])]?.(choose, self, constant);
+    const change: Action = (self) => changes[choose([...kinds, 'JSON values'])]?.(choose, self);
     const actions = choose([[], [change], [change], [change, change], [change, fail]]);
     const call = choose([run, run, run, run, peek])(key, (self) => {
       history.push(show(self.state));
@@ -106,15 +93,14 @@ for (const kinds of [...Object.keys(changes).map((kind) => [kind]), Object.keys(
   });
 }
 
-test('an object in two places stays in its older place, with one warning', async (t) => {
-  const warnings = captureWarnings(t);
-  const { run, read } = scripted({ backup: [], lines: [] }, (self) => (self.lines = self.state.lines));
-  for (const line of ['a', 'b']) {
-    await run('k', ({ state }) => (state.backup = state.lines));
-    await run('k', (self) => self.lines.push(line));
-  }
-  assert.deepEqual([await read('k'), warnings.length], [{ backup: ['a'], lines: ['a', 'b'] }, 1]);
-  assert.match(warnings.join(), /state\.lines and state\.backup/);
+test('an object in two places is refused', async () => {
+  const { run, read } = scripted({ backup: [], lines: [] });
+  await assert.rejects(
+    run('k', ({ state }) => (state.backup = state.lines)),
+    { code: 'limpet.bad_state', reason: /state\.backup and state\.lines are one object.*structuredClone/ },
+  );
+  await run('k', ({ state }) => state.lines.push('a'));
+  assert.deepEqual(await read('k'), { backup: [], lines: ['a'] });
 });
 
 test('the getters and missing prototypes of the defaults survive a reload and a spread', async (t) => {
@@ -150,23 +136,36 @@ test('Object.assign resets a state whose defaults have a getter', async () => {
   const { run } = scripted(initial);
   const reset: Action = ({ state }) => [Object.assign(state, initial), state.count++, state.twice][2];
   assert.equal(await run('k', reset), 2);
-  await run('k', (self) => (self.state = initial));
+  await run('k', (self) => (self.state = { ...initial }));
   assert.equal(await run('k', reset), 2);
 });
 
-test('other getters and missing prototypes cause warnings with their paths', async (t) => {
-  const warnings = captureWarnings(t);
-  await scripted({}).run('k', ({ state }) =>
-    Object.assign(state, {
-      counts: Object.create(null),
-      item: {
-        get total() {
-          return 1;
-        },
-      },
-    }),
-  );
-  assert.match(warnings.join(), /state\.counts has no prototype.*state\.item\.total is a getter/);
+test("a getter in the defaults that doesn't read its object is the default of an ordinary field", async () => {
+  const { run, carts, cluster } = scripted({
+    get limit() {
+      return 'this'.length;
+    },
+  });
+  await run('k', ({ state }) => state.limit++);
+  await cluster.release(carts, 'k');
+  assert.equal(await run('k', ({ state }) => state.limit), 5);
+});
+
+test("a trait that JSON can't hold, and the defaults don't declare, is refused", async () => {
+  const { run, read } = scripted({});
+  for (const [item, problem] of [
+    [Object.create(null), 'lacks a prototype'],
+    [Object.defineProperty({}, 'total', { get: () => 1, enumerable: true, configurable: true }), 'total is a getter'],
+    [Object.defineProperty({}, 'a', { value: 1 }), 'hidden'],
+    [new Proxy([], {}), 'Proxy'],
+    [Object.seal({ a: 1 }), 'sealed'],
+  ]) {
+    await assert.rejects(
+      run('k', ({ state }) => void Object.assign(state, { item })),
+      { code: 'limpet.bad_state', reason: new RegExp(`state\\.item.*${problem}.*\`this\\.state\\.item = `) },
+    );
+  }
+  assert.equal(await read('k'), undefined);
 });
 
 test('a generated default of a stored item stays the same', async () => {
@@ -176,7 +175,7 @@ test('a generated default of a stored item stays the same', async () => {
     const { run, peek, stored, carts, cluster } = scripted(z.object({ items, count: z.number().default(0) }));
     await cluster.setState(carts, 'k', { items: [{ unknown: 1 }] });
     const idOf: Action = ({ state }) => state.items[0].id;
-    const id = await peek('k', idOf);
+    const id = await run('k', idOf);
     assert.deepEqual([await peek('k', idOf), await run('k', idOf)], [id, id]);
     await run('k', ({ state }) => state.count++);
     day++;
@@ -185,17 +184,19 @@ test('a generated default of a stored item stays the same', async () => {
   }
 });
 
-test('a shared call warns of a generated default that is not stored yet', async (t) => {
-  const warnings = captureWarnings(t);
+test("a shared call can't read a generated default that is not stored yet", async () => {
   const { run, peek, carts, cluster } = scripted(
     z.object({ id: z.string().default(randomUUID), n: z.number().default(0) }),
   );
   for (const key of ['called', 'old']) await cluster.setState(carts, key, { n: 1 });
   await run('called', () => {});
   await cluster.release(carts, 'called');
-  for (const key of ['new', 'called', 'old', 'old']) await peek(key, ({ state }) => state.id);
-  assert.equal(warnings.length, 1);
-  assert.match(warnings.join(), /state\.id of Cart .old./);
+  for (const key of ['new', 'called']) await peek(key, ({ state }) => state.id);
+  assert.equal(await peek('old', ({ state }) => state.n), 1);
+  for (const read of [({ state }) => state.id, ({ state }) => ({ ...state })] as Action[]) {
+    await assert.rejects(peek('old', read), { code: 'limpet.bad_state', reason: /state\.id of Cart .old./ });
+  }
+  assert.equal(await run('old', ({ state }) => state.id), await peek('old', ({ state }) => state.id));
 });
 
 test("a listener that load has added sees the running method's changes, but can't make any", async () => {
@@ -224,50 +225,17 @@ test("work that has outlived its method doesn't see the changes of a running met
   assert.equal(await run('k', (self) => [self.state.count++, gate.open(), self.late][2]), 0);
 });
 
-test('an infinite default is refused when the class is declared', () => {
-  for (const state of [{ best: Infinity }, z.object({ best: z.number().default(Infinity) })]) {
-    assert.throws(() => scripted(state), /state\.best is Infinity/);
+test('a stored text is no number, and stays stored', async () => {
+  for (const option of [{ zip: 0 }, z.object({ zip: z.number().default(0) })]) {
+    const { run, stored, carts, cluster } = scripted(option);
+    await cluster.setState(carts, 'k', { zip: '00501' });
+    await assert.rejects(run('k', fail), { code: 'limpet.bad_state', reason: /state\.zip.*add one with a new name/ });
+    assert.deepEqual(await stored('k'), { zip: '00501' });
   }
 });
 
-test('the fake reloads the state before every second call, unless the instance can refer to it', async () => {
-  const [seen, caches] = [new WeakSet<object>(), new WeakMap<object, object>()];
-  class Plain extends Stored<{ numbers: number[] }> {
-    add(number: number) {
-      const wasSeen = seen.has(this.state.numbers);
-      seen.add(this.state.numbers);
-      this.state.numbers.push(number);
-      return wasSeen;
-    }
-  }
-  class WithField extends Plain {
-    numbers = this.state.numbers;
-  }
-  class WithPrivateField extends Plain {
-    readonly #numbers = this.state.numbers;
-    list() {
-      return this.#numbers;
-    }
-  }
-  class Inheriting extends WithPrivateField {}
-  class WithWeakMap extends Plain {
-    remember() {
-      caches.set(this, this.state);
-    }
-  }
-  class WithHook extends Plain {
-    override load() {}
-  }
-  for (const type of [Plain, WithField, WithPrivateField, Inheriting, WithWeakMap, WithHook]) {
-    const app = new App();
-    const logs = app.stateful(type, { state: { numbers: [] } });
-    const cluster = new FakeCluster(app);
-    await logs.key('ann').add(0);
-    const instance = cluster.instance(logs, 'ann');
-    const results = await Promise.all([1, 2, 3, 4].map((number) => logs.key('ann').add(number)));
-    assert.deepEqual(results, [type !== Plain, true, type !== Plain, true], type.name);
-    assert.equal(cluster.instance(logs, 'ann'), instance);
-    assert.deepEqual(instance?.state.numbers, [0, 1, 2, 3, 4]);
-    await cluster.stop();
+test('an infinite default is refused when the class is declared', () => {
+  for (const state of [{ best: Infinity }, z.object({ best: z.number().default(Infinity) })]) {
+    assert.throws(() => scripted(state), /state\.best is Infinity/);
   }
 });

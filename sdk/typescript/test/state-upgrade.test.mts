@@ -104,7 +104,7 @@ test('errors name the old field, and show where long values differ', async () =>
   const Renamed = z.preprocess(oldFirst, z.object(members));
   await assert.rejects(
     upgrade(Renamed, { a: 1, old: 'five' }, () => {}),
-    { reason: /state\.total.*state\.old$/ },
+    { reason: /state\.total.*state\.old\. Nothing stored is lost/ },
   );
   const Copied = z.preprocess(
     (x: Loose) => ({ ...x, text: x.old ?? x.text }),

@@ -325,7 +325,7 @@ test('a failed method lets its payment run, but starts no new step', async () =>
         await step(name, () => tick().then(() => effects.push(`${name} ${attempt}`)), { atMostOnce });
       }
     };
-    return Promise.all([step('mail', () => attempt > 1 || fail()), order()]);
+    return Promise.all([step('mail', () => attempt > 1 || fail()), order()]).then(() => {});
   });
   await carts.key('k').retried(action);
   assert.deepEqual(effects, ['pay 1', 'ship 2']);

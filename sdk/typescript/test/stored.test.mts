@@ -220,10 +220,13 @@ test('a call with an old version waits for the earlier report, and one without a
 });
 
 function changesOf(option: unknown, fields: Record<string, string>, change: (state: Loose) => unknown): string[] {
-  const state = new KeyState(new StateType('T', option), 'T', {
-    version: 'v',
-    stored: new Map(Object.entries(fields)),
-  });
+  const state = new KeyState(
+    { type: new StateType('T', option), key: 'k', title: 'T' },
+    {
+      version: 'v',
+      stored: new Map(Object.entries(fields)),
+    },
+  );
   change(state.value);
   const names = Object.fromEntries(Object.entries(operations).map(([name, number]) => [number, name]));
   return state.endCall(0).changes.map(({ name, operation, value }) => `${names[operation]} ${name} ${value}`);
@@ -321,7 +324,7 @@ test('a call that appends to a list encodes and parses none of its old items', (
   const Line = z.object({ role: z.string(), text: z.string() });
   for (const option of [{ lines: [] }, z.object({ lines: z.array(Line).max(3).default([]) })]) {
     const stored = new Map([['lines', '[{"role":"r","text":"old"}]']]);
-    const state = new KeyState(new StateType('T', option), 'T', { version: 'v', stored });
+    const state = new KeyState({ type: new StateType('T', option), key: 'k', title: 'T' }, { version: 'v', stored });
     const append = (text: string) => {
       assert.equal(state.discardStrayChange('nobody'), undefined);
       (state.value as Loose).lines.push({ text, role: 'r' }); // the schema has another order

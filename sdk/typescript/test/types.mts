@@ -59,6 +59,8 @@ app.stateful(Chat, { methods: { sya: {} } });
 app.stateful(Chat, { methods: { say: { input: z.object({ text: z.number() }) } } });
 // @ts-expect-error: the option has no such value
 app.stateful(Chat, { onStop: 'keep' });
+// @ts-expect-error
+app.stateful(Chat, { saves: 'always' });
 // @ts-expect-error: the class doesn't extend Stateful
 app.stateful(class {});
 
@@ -143,6 +145,8 @@ app.stateful(Chat, {}).watch('k');
 
 // @ts-expect-error: a default is missing
 app.stateful(Notes, { state: {} });
+// @ts-expect-error
+app.stateful(Notes, { state: { lines: [] }, saves: 'afterEachCall' });
 // @ts-expect-error: the schema doesn't match the state
 app.stateful(Notes, { state: z.object({ lines: z.number().default(0) }) });
 // @ts-expect-error: the class stores nothing

@@ -47,6 +47,7 @@ class Chat extends Stateful {
 function declareChat(app: App) {
   return app.stateful(Chat, {
     name: 'sdk-chat',
+    saves: 'onLeave',
     maxKeys: 5,
     idle: '1h',
     age: '1d',
@@ -163,7 +164,7 @@ describe('the program works with a DevCluster', { timeout: 200_000 }, () => {
   test('an app with a client, and a worker that handles signals by default', async () => {
     const other = new App(cluster.hatchet);
     assert.equal(other.hatchet, cluster.hatchet);
-    const copies = other.stateful(Chat);
+    const copies = other.stateful(Chat, { saves: 'onLeave' });
     assert.equal(copies.name, 'chat');
     await assert.rejects(copies.key('k').say('hello'), ClusterError);
 

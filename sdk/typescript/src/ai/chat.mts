@@ -1,5 +1,6 @@
 import type { UIMessage, UIMessageChunk } from 'ai';
 import { aCount, anObject, isText, show } from '../base/options.js';
+import type { Schema } from '../base/schema.js';
 import { AppError, isError, NonRetryableError, reasonOf } from '../errors.js';
 import { log } from '../scope.js';
 import { Stored } from '../stored.js';
@@ -8,7 +9,7 @@ import { applyAnswers, type ChatRequest, check, checkRequest, optional, toUserMe
 import { type AgentSettings, checkSettings } from './durable.mjs';
 import { type Draft, History, ownerOf, storeTurn } from './history.mjs';
 import { type Owner, Run } from './owner.mjs';
-import { forPage } from './packing.mjs';
+import { forPage, hasHalf } from './packing.mjs';
 import { declineTurn, newTurn, showTurn, type Turn, unpackTurn } from './turn.mjs';
 
 /** ChatPage is the result of `Chat.messages`. */
@@ -19,11 +20,20 @@ export interface ChatPage {
   cursor: string;
 }
 
+/** The methods of Chat check their arguments themselves, so their schemas accept any value. */
+function checkedByMethod<Argument>(): Schema<Argument> {
+  return { '~standard': { validate: (value) => ({ value: value as Argument }) } };
+}
+
 /** chatMethods has the options of a Chat's methods, for the option `methods` of `App.stateful`. */
-export const chatMethods: { chat: { timeout: string }; messages: { shared: true }; stop: { shared: true } } = {
-  chat: { timeout: '1h' },
-  messages: { shared: true },
-  stop: { shared: true },
+export const chatMethods: {
+  chat: { timeout: string; input: Schema<ChatRequest> };
+  messages: { shared: true; input: Schema<{ before?: number } | undefined> };
+  stop: { shared: true; input: Schema<string> };
+} = {
+  chat: { timeout: '1h', input: checkedByMethod() },
+  messages: { shared: true, input: checkedByMethod() },
+  stop: { shared: true, input: checkedByMethod() },
 };
 
 const maxPageTurns = 50;
@@ -162,7 +172,9 @@ export abstract class Chat<State extends object = object> extends Stored<State> 
     let textId: string | undefined;
     return (chunk) => {
       if (chunk.type === 'text-start') textId = chunk.id;
-      const isPlain = chunk.type === 'text-delta' && chunk.id === textId && !chunk.providerMetadata;
+      // Only JSON can carry half of a character.
+      const isPlain =
+        chunk.type === 'text-delta' && chunk.id === textId && !chunk.providerMetadata && !hasHalf(chunk.delta);
       void this.stream(isPlain ? chunk.delta : forPage(chunk));
     };
   }

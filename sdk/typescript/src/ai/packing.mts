@@ -61,7 +61,7 @@ export function forPage<T>(value: T): T {
   return JSON.parse(JSON.stringify(value).replace(/(?<=[{,]")(?=\$limpet\.bytes":)/g, () => '$'));
 }
 
-function hasHalf(text: string): boolean {
+export function hasHalf(text: string): boolean {
   return /\p{Cs}/u.test(text);
 }
 

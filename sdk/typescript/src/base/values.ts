@@ -2,9 +2,8 @@ import { types } from 'node:util';
 import { messageOf, NonRetryableError } from '../errors.js';
 import { invalid, isObject, show } from './options.js';
 
-// Arguments, results and streamed values are converted as by JSON.stringify. If a value loses something without having
-// toJSON, as NaN or a function does, its method warns once. A value that would mislead its receiver is an error: a Map
-// that would arrive empty, or a rounded ID. Events and the arguments of timers are stored, so for them any loss is an error.
+// Arguments, results and streamed values are converted as by JSON.stringify. It is an error if a value would lose something
+// without having toJSON, as NaN, a function or a Map would. Only a member that is undefined is left out.
 //
 // Binary data has these forms:
 //
@@ -38,9 +37,6 @@ export class Digits {
   }
 }
 
-/** Warn gets the description of a loss. Without it, a loss is an error. */
-export type Warn = (problem: string) => void;
-
 /** Chunk is a piece of streamed text, a streamed value, or the mark of a new attempt or of dropped text. */
 export interface Chunk {
   readonly text: string;
@@ -58,8 +54,8 @@ export interface Chunk {
 export type SentChunk = Chunk & { readonly isJson?: true };
 
 /** encodeChunk returns the text for an argument of `stream`. A value that is sent as a string, such as a Date, is text. */
-export function encodeChunk(chunk: unknown, warn: Warn): [text: string, isJson: boolean] {
-  const json = typeof chunk === 'string' ? chunk : encodeValue(chunk, 'value', 'the argument of stream', warn);
+export function encodeChunk(chunk: unknown): [text: string, isJson: boolean] {
+  const json = typeof chunk === 'string' ? chunk : encodeValue(chunk, 'value', 'the argument of stream');
   if (json === null) throw invalid('stream', 'the argument', chunk, 'a string, or another JSON value except null');
   return typeof json === 'string' ? [json, false] : [JSON.stringify(json), true];
 }
@@ -70,7 +66,7 @@ export function encodeBase64(bytes: Uint8Array): object {
 }
 
 /** encodeValue returns the JSON values for an argument or a result. `root` begins the names of fields in errors. */
-export function encodeValue(value: unknown, root: string, what: string, warn?: Warn): unknown {
+export function encodeValue(value: unknown, root: string, what: string): unknown {
   const paths = new Map<unknown, string>();
   function replace(this: Record<string, unknown>, field: string, item: unknown): unknown {
     if (typeof item === 'string' || typeof item === 'boolean' || Number.isFinite(item)) return item;
@@ -83,14 +79,8 @@ export function encodeValue(value: unknown, root: string, what: string, warn?: W
       throw new TypeError(`${path} has the key ${bytesKey}, and would arrive as bytes`);
     if (typeof item === 'bigint') throw new TypeError(`${path} is a BigInt: send it as a string`);
     const isGap = item === undefined && Array.isArray(this);
-    const loss = isGap ? 'is undefined, and would arrive as null' : findLoss(item, original);
-    if (loss) {
-      // A caller may never read a field such as the headers of a response. But it does need the value as a whole.
-      const isLostAsWhole = path === root && arrivesEmpty(item);
-      const isWrong = types.isMap(item) || types.isSet(item) || isLostAsWhole;
-      if (isWrong || !warn) throw new TypeError(`${path} ${loss}`);
-      warn(`${path} ${loss}`);
-    }
+    const loss = isGap ? 'is undefined, and would arrive as null: write `value ?? null`' : findLoss(item, original);
+    if (loss) throw new TypeError(`${path} ${loss}`);
     paths.set(item, path);
     return item;
   }
@@ -101,27 +91,23 @@ export function encodeValue(value: unknown, root: string, what: string, warn?: W
   }
 }
 
-/** findLoss says what JSON would drop from a value. `item` is the result of its method toJSON, if it has one. */
+/** findLoss says what JSON would drop from a value, and what to send. `item` is the result of its method toJSON, if it has one. */
 function findLoss(item: unknown, original: unknown): string | undefined {
-  if (typeof item === 'number') return `is ${item}, and would arrive as null`;
-  if (typeof item === 'function' || typeof item === 'symbol') return `is a ${typeof item}, which JSON doesn't have`;
-  if (item === null) return types.isDate(original) ? 'is an invalid Date, and would arrive as null' : undefined;
+  if (typeof item === 'number')
+    return `is ${item}, and would arrive as null: write \`Number.isFinite(value) ? value : null\``;
+  if (typeof item === 'function' || typeof item === 'symbol')
+    return `is a ${typeof item}, which JSON doesn't have: leave it out`;
+  if (item === null)
+    return types.isDate(original) ? 'is an invalid Date, and would arrive as null: send null' : undefined;
   if (types.isNumberObject(item) && !Number.isFinite(+item)) return findLoss(+item, item);
   if (!isObject(item) || types.isBoxedPrimitive(item)) return undefined;
   const type = Object.prototype.toString.call(item).slice('[object '.length, -1);
   if (ArrayBuffer.isView(item) || types.isAnyArrayBuffer(item)) return `is a ${type}: binary data must be a Uint8Array`;
-  if (types.isNativeError(item)) return 'is an Error, whose message would be lost';
+  if (types.isNativeError(item)) return 'is an Error, whose message would be lost: write `error.message`';
   const hasHiddenContent = Object.keys(item).length === 0 && (type !== 'Object' || hasGetters(item));
-  return hasHiddenContent
-    ? `is a ${type === 'Object' ? item.constructor.name : type}, whose entries would be lost`
-    : undefined;
-}
-
-/** arrivesEmpty reports whether a value is a collection or binary data whose JSON is {}. */
-function arrivesEmpty(item: unknown): boolean {
-  if (!isObject(item) || Object.keys(item).length > 0) return false;
-  if (ArrayBuffer.isView(item) || types.isAnyArrayBuffer(item)) return item.byteLength > 0;
-  return Symbol.iterator in item || Symbol.asyncIterator in item || item instanceof Blob;
+  if (!hasHiddenContent) return undefined;
+  const cure = Symbol.iterator in item ? 'write `[...value]`' : 'send its data in a plain object';
+  return `is a ${type === 'Object' ? item.constructor.name : type}, whose entries would be lost: ${cure}`;
 }
 
 function hasGetters(item: object): boolean {

@@ -1,6 +1,6 @@
 import type { Definition, Method } from '../definition.js';
-import type { FolderPolicy } from '../folder.js';
 import { freeRetries, freeTimeoutSeconds } from '../instances/leftovers.js';
+import type { Declarations } from '../trial.js';
 import { encodeRequest, type Request } from '../wire/connection.js';
 import type { CreateTaskOpts, ResourceOptions, WorkerClass } from '../wire/generated.js';
 import type { Registration } from '../wire/link.js';
@@ -43,11 +43,11 @@ export function labelOf(space: string, { maxKeys, idleSeconds, ageSeconds }: Def
 export function workerClassOf(
   space: string,
   definition: Definition,
-  policy?: FolderPolicy,
+  { folder: policy, loadMethod }: Pick<Declarations, 'folder' | 'loadMethod'>,
   resource?: ResourceOptions,
 ): Partial<WorkerClass> | undefined {
-  if (!policy && !resource && !hasWorkerOptions(definition)) return undefined;
-  const { version, neverEvicts, keepsUntilIdle, methods, loadMethod, stateType, keepSeconds = 0 } = definition;
+  if (!policy && !resource && !loadMethod && !hasWorkerOptions(definition)) return undefined;
+  const { version, neverEvicts, keepsUntilIdle, methods, stateType, keepSeconds = 0 } = definition;
   const folder = policy && { folder: { ...policy, keepMs: keepSeconds * 1000 } };
   const ports = loadMethod && { ports: { keepMs: keepSeconds * 1000 } };
   const namesWith = (option: 'shared' | 'atMostOnce') =>
@@ -70,10 +70,9 @@ export function workerClassOf(
   };
 }
 
-function hasWorkerOptions(definition: Definition): boolean {
-  const { version, neverEvicts, keepsUntilIdle, methods, loadMethod, stateType } = definition;
+function hasWorkerOptions({ version, neverEvicts, keepsUntilIdle, methods, stateType }: Definition): boolean {
   const hasMethods = methods.some(({ shared, atMostOnce }) => shared || atMostOnce);
-  return version > 0 || neverEvicts || keepsUntilIdle || hasMethods || !!loadMethod || !!stateType;
+  return version > 0 || neverEvicts || keepsUntilIdle || hasMethods || !!stateType;
 }
 
 /** registrationOf returns the request that registers the workflow of a method, or without one the free workflow. */

@@ -20,8 +20,6 @@ export interface Entry extends Binding {
   /** Set when the cluster has granted the claim, and the amount is free in this worker. The amount is in the user's unit. */
   resource?: { readonly amount: number; release(): void };
   lastUsed: number;
-  /** The calls of a stored class's instance, without shared calls. */
-  calls: number;
   running: Running | undefined;
   /** True from the end of load until the instance begins to leave. Only then can shared calls enter. */
   isOpen: boolean;

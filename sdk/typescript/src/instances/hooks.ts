@@ -10,7 +10,7 @@ import { type DeclaredPort, findPorts } from '../port.js';
 import { amountFor, amountInThousandths, constructWithResource, type ResourcePolicy } from '../resource.js';
 import { type FolderStore, type LockedFolder, type OpenPorts, Scope, type Task } from '../scope.js';
 import type { KeyState } from '../state/key-state.js';
-import type { Stateful } from '../stateful.js';
+import { checkTextEnd, type Stateful } from '../stateful.js';
 import { bindLists } from '../stored-list.js';
 import type { Declarations } from '../trial.js';
 import { type Entries, type Entry, stalledSeconds } from './entries.js';
@@ -99,15 +99,18 @@ export class Hooks {
   async #runLoad(entry: Entry, task: Task): Promise<Stateful> {
     try {
       return await this.during(entry, task, 'load', async () => {
-        const { folder, resource } = this.declared;
-        const instance = constructWithResource(this.definition, resource, entry.resource?.amount, () =>
-          constructWithFolder(this.definition, entry, entry.folder?.locked, folder),
+        const { definition, declared } = this;
+        const instance = constructWithResource(definition, declared, entry.resource?.amount, () =>
+          constructWithFolder(definition, entry, entry.folder?.locked, declared),
         );
         entry.instance = instance;
         const hidden = entry.state && reservedInStored.find((name) => Object.hasOwn(instance, name));
         if (hidden) throw new NonRetryableError(`the field ${hidden} hides a member of Stored; choose another name`);
-        bindLists(this.definition, instance);
-        const ports = findPorts(this.definition, instance);
+        if (instance.save && !this.hasSave) {
+          throw new NonRetryableError('the hook save is a field: write it as a method, as in `async save() { ... }`');
+        }
+        bindLists(definition, instance);
+        const ports = findPorts(definition, instance, declared);
         if (ports.length > 0) await this.#openPorts(entry, task, ports);
         await instance.load?.();
         if (entry.ports?.isLost) throw new Error(lostPorts);
@@ -188,11 +191,8 @@ export class Hooks {
     entry.needsRescue = false;
     entry.latestCall = undefined;
     try {
-      const result = await this.during(entry, task, method, () => {
-        const returned: unknown = method.fn.call(instance, argument);
-        if (typeof Object(returned).then === 'function') entry.state?.noteWaiting();
-        return returned;
-      });
+      const result: unknown = await this.during(entry, task, method, () => method.fn.call(instance, argument));
+      checkTextEnd(task);
       return encodeResult(method, result);
     } finally {
       // A method that the stop has interrupted has done half of its work, and starts again on another worker.
@@ -238,7 +238,6 @@ export class Hooks {
     clearTimeout(timer);
     if (entry.ports) await entry.ports.close();
     this.discardStrayChange(entry.state);
-    entry.state?.close();
     entry.folder?.release();
     const release = () => entry.resource?.release();
     if (closing) closing.then(release, release);
@@ -278,6 +277,7 @@ export class Hooks {
       scope.storedVersion = task.freedVersion ?? task.store?.version;
     }
     entry.scope = scope;
+    if (isHook) scope.state?.beginHook();
     if (!isHook) task?.times?.begin('method');
     else if (code === 'load') task?.times?.begin('load');
     else if (code !== 'rollback' && entry.instance?.[code]) task?.times?.begin('save');
@@ -301,6 +301,7 @@ export class Hooks {
     } finally {
       task?.times?.end();
       scope.end();
+      if (isHook) scope.state?.endHook();
       entry.task = undefined;
       entry.scope = undefined;
       entry.running = undefined;

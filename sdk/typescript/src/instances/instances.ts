@@ -2,11 +2,11 @@ import { type Log, warnOnce } from '../base/log.js';
 import type { Envelope } from '../base/values.js';
 import { untilAborted } from '../base/waiting.js';
 import { type Definition, describeTimerOnly, type Method, titleOf } from '../definition.js';
-import { NonRetryableError } from '../errors.js';
+import { BadArgumentError, NonRetryableError } from '../errors.js';
 import { type Task, throwIfAborted } from '../scope.js';
 import { type Stateful, withText } from '../stateful.js';
 import { type Declarations, findDeclarations } from '../trial.js';
-import { parseArgument } from '../validation.js';
+import { hasArgument, parseArgument } from '../validation.js';
 import { Entries, type Entry } from './entries.js';
 import { describeFailure } from './failure.js';
 import { Fences } from './fences.js';
@@ -68,10 +68,8 @@ export class Instances {
     private readonly log: Pick<Log, 'warn' | 'error'>,
     findStale: FindStale,
     resources = new LocalResources(),
-    /** A fake cluster passes it. The first call of an instance has the number 1. */
-    private readonly isReloadDue?: (instance: Stateful, callNumber: number) => boolean,
   ) {
-    this.declared = findDeclarations(definition, log, resources.names);
+    this.declared = findDeclarations(definition);
     this.#entries = new Entries(definition, log, (key) => this.#shared.admit(key));
     this.#fences = new Fences();
     this.#shared = new SharedCalls(definition, log, {
@@ -112,14 +110,25 @@ export class Instances {
   }
 
   /** call runs a method, after loading the instance if necessary, and returns the envelope of the result. */
-  call(method: Method, input: Envelope, task: Task): Promise<Envelope> {
+  call(method: Method, envelope: Envelope, task: Task): Promise<Envelope> {
     // Such a call was queued before the method got the option, or an older worker has registered the class again.
     if (method.timerOnly && !task.callId) return Promise.reject(new NonRetryableError(describeTimerOnly(method)));
-    return withText(task, method, () => {
+    // Nodes name a user for each call with a ticket, and for no other call.
+    const isUnchecked = !!task.user && !method.input;
+    if (isUnchecked && hasArgument(method, envelope)) return Promise.reject(this.#refuseUnchecked(method));
+    const input = isUnchecked ? {} : envelope;
+    return withText(task, () => {
       if (method.shared) return this.#shared.call(method, input, task);
       const calling = this.#callInTurn(method, input, task);
       return task.hasSteps ? calling.then((output) => reportUnusedSteps(task).then(() => output)) : calling;
     });
+  }
+
+  #refuseUnchecked({ name, title }: Method): Error {
+    const problem = `${title} accepts no argument from a ticket, because it has no option input`;
+    const cure = `Declare a schema for the argument, as in \`methods: { ${name}: { input: z.string() } }\``;
+    warnOnce(this.log, `${problem}. ${cure}`);
+    return new BadArgumentError(problem);
   }
 
   #callInTurn(method: Method, input: Envelope, task: Task): Promise<Envelope> {
@@ -130,7 +139,6 @@ export class Instances {
       const instance = entry.instance ?? (await this.#hooks.load(entry, task));
       if (entry.ports) await entry.ports.admit();
       throwIfAborted(task);
-      if (entry.state && this.isReloadDue?.(instance, ++entry.calls)) await this.#stored.reloadState(entry, task);
       if (entry.state) return { output: await this.#stored.callAndCommit(entry, entry.state, task, method, argument) };
       const invoke = () => this.#hooks.runMethod(entry, task, method, argument);
       const findRecorded = () => {
@@ -202,7 +210,7 @@ export class Instances {
       );
     const unused = { task: undefined, instance: undefined, running: undefined };
     const flags = { isOpen: false, wasLoaded: false, isGivenUp: false, hasChanges: false, needsRescue: false };
-    const entry: Entry = { key, fence, lastUsed: Date.now(), calls: 0, dropText, ...unused, ...flags };
+    const entry: Entry = { key, fence, lastUsed: Date.now(), dropText, ...unused, ...flags };
     this.#entries.set(key, entry);
     return entry;
   }

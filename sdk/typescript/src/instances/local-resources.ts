@@ -18,10 +18,6 @@ export class LocalResources {
   /** A resource without a total has no limit here. */
   constructor(private readonly totals: ReadonlyMap<string, number> = new Map()) {}
 
-  get names(): string[] {
-    return [...this.totals.keys()];
-  }
-
   /** addClass adds the function that closes the leftovers of a class with this resource. */
   addClass(name: string, sweep: () => Promise<void>): void {
     let sweeping: Promise<void> | undefined;

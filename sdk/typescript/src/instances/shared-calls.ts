@@ -7,7 +7,7 @@ import { Scope, storeOf, type Task } from '../scope.js';
 import { SharedState } from '../state/copy.js';
 import { emptyCommit } from '../state/key-state.js';
 import { createLists } from '../state/list-version.js';
-import type { Stateful } from '../stateful.js';
+import { checkTextEnd, type Stateful } from '../stateful.js';
 import { parseArgument } from '../validation.js';
 import type { Entry } from './entries.js';
 
@@ -68,6 +68,7 @@ export class SharedCalls {
     this.#byKey.set(task.key, calls.add(call));
     const result = this.#execute(call, method, input).finally(() => {
       call.scope?.end();
+      if (!call.scope?.hasReturned) call.scope?.shared?.state?.noteFailure();
       if (call.entry) call.entry.lastUsed = Date.now();
       if (calls.delete(call) && calls.size === 0) this.#byKey.delete(task.key);
     });
@@ -129,6 +130,7 @@ export class SharedCalls {
     task.times?.end(); // after an error, the report ends the step
     task.signal.throwIfAborted();
     state?.checkUnchanged(method.title);
+    checkTextEnd(task);
     const output = encodeResult(method, result);
     void task.store?.attach({ ...emptyCommit, isShared: true });
     return { output };
@@ -153,10 +155,11 @@ export class SharedCalls {
     const { stateType } = this.definition;
     if (!stateType) return undefined;
     const [store, title] = [storeOf(task, this.definition), titleOf(this.definition, task.key)];
+    const owner = { type: stateType, key: task.key, title };
     const known = state?.findReading(store.version);
-    if (known) return new SharedState(stateType, title, store.cursor, known.lists, () => known);
+    if (known) return new SharedState(owner, store.cursor, known.lists, () => known);
     const loaded = await untilAborted(store.load(), [task.signal]);
     const read = () => stateType.readKey(title, loaded);
-    return new SharedState(stateType, title, loaded.cursor, createLists(loaded.lists), read);
+    return new SharedState(owner, loaded.cursor, createLists(loaded.lists), read);
   }
 }

@@ -67,18 +67,13 @@ export class StoredCalls {
     }
   }
 
-  /** reloadState gives an instance a newly decoded state. */
-  async reloadState(entry: Entry, task: Task): Promise<void> {
-    const current = await storeOf(task, this.definition).load();
-    if (!entry.state?.adopt(current.version)) return; // the state was replaced, so the commit must fail
-    this.hooks.discardStrayChange(entry.state);
-    entry.state = this.#createState(task.key, current);
-  }
-
   /** callAndCommit runs a method, and attaches its commit to the task, or rolls the state back. */
   async callAndCommit(entry: Entry, state: KeyState, task: Task, method: Method, argument: unknown): Promise<unknown> {
     timed(task.times, 'save', () => this.hooks.discardStrayChange(state));
-    state.beginCall(entry.instance as Stateful);
+    if (state.takeReplacement() && !(await this.#runRollbackHook(entry, state, task))) {
+      throw new Error(`rollback of ${titleOf(this.definition, task.key)} has failed, so the call hasn't run`);
+    }
+    state.beginCall();
     try {
       const output = await this.hooks.runMethod(entry, task, method, argument);
       for (const [name, timer] of state.timers) {
@@ -91,6 +86,8 @@ export class StoredCalls {
       }
       throwIfAborted(task);
       const commit = timed(task.times, 'save', () => state.endCall((this.definition.keepSeconds ?? 0) * 1000));
+      const waiting = state.checkOtherCalls();
+      if (waiting) await waiting.then(() => throwIfAborted(task));
       const store = storeOf(task, this.definition);
       const isDropped = store.isLastCall && !hookNames.some((name) => name in (entry.instance as Stateful));
       state.reported = store.attach(isDropped ? { ...commit, hasDroppedInstance: true } : commit);
@@ -104,8 +101,13 @@ export class StoredCalls {
   }
 
   /** rollBack returns to the committed state, and lets the instance follow. If that fails, it closes the instance. */
-  async #rollBack(entry: Entry, state: KeyState, task: Task): Promise<boolean> {
+  #rollBack(entry: Entry, state: KeyState, task: Task): Promise<boolean> {
     state.rollBack();
+    state.takeReplacement();
+    return this.#runRollbackHook(entry, state, task);
+  }
+
+  async #runRollbackHook(entry: Entry, state: KeyState, task: Task): Promise<boolean> {
     const instance = entry.instance as Stored<object> | undefined;
     if (!instance?.rollback || entry.isGivenUp) return true;
     this.hooks.discardStrayChange(state);
@@ -121,12 +123,8 @@ export class StoredCalls {
   }
 
   #createState(key: string, current: LoadedState): KeyState {
-    const state = new KeyState(
-      this.definition.stateType as StateType,
-      titleOf(this.definition, key),
-      current,
-      this.log,
-    );
+    const owner = { type: this.definition.stateType as StateType, key, title: titleOf(this.definition, key) };
+    const state = new KeyState(owner, current, this.log);
     state.events.begin(current.cursor);
     return state;
   }

@@ -1,7 +1,7 @@
 import { messageOf } from '../errors.js';
 import type { FieldChange } from '../wire/generated.js';
 import type { StateCache } from './cache.js';
-import { describeSource, findUnchangedSource } from './guesses/error-sources.js';
+import { describeSource, findUnchangedSource } from './error-sources.js';
 import { type Fields, findChangedFields, findDifference } from './json.js';
 import { maxKeyBytes, sizeOf } from './limits.js';
 import { migrate } from './migration.js';

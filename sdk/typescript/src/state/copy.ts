@@ -1,23 +1,29 @@
 import { StateError } from '../errors.js';
 import { StateCache } from './cache.js';
 import type { Lists } from './list-version.js';
-import type { Reading, StateType } from './state-type.js';
+import { StateObjects } from './objects.js';
+import type { Owner } from './owner.js';
+import type { Reading } from './state-type.js';
 
 /** StateCopy is a state for code that may only read it. */
 export class StateCopy {
   readonly value: object;
+  readonly #objects: StateObjects;
   readonly #cache = new StateCache();
 
   constructor(
-    private readonly type: StateType,
+    private readonly owner: Owner,
     readonly reading: Reading,
   ) {
-    this.value = type.createState(reading);
+    this.value = owner.type.createState(reading);
+    this.#objects = StateObjects.record(owner, this.value);
   }
 
-  /** findChange returns the path of a field that the code has changed. */
+  /** findChange returns the path of a field that the code has changed. It claims the objects that the code has assigned. */
   findChange(cache = this.#cache): string | undefined {
-    return this.type.findChange(this.value, this.reading.seen, cache);
+    if (this.#objects.isIntact(this.value)) return undefined;
+    this.#objects.claimNew(this.value);
+    return this.owner.type.findChange(this.value, this.reading.seen, cache);
   }
 }
 
@@ -25,18 +31,21 @@ export class StateCopy {
 export class SharedState {
   #copy: StateCopy | undefined;
 
-  /** `title` names the class and the key. */
   constructor(
-    private readonly type: StateType,
-    private readonly title: string,
+    private readonly owner: Owner,
     readonly cursor: string,
     readonly lists: Lists,
     private readonly read: () => Reading,
   ) {}
 
   get value(): object {
-    this.#copy ??= new StateCopy(this.type, this.read());
+    this.#copy ??= new StateCopy(this.owner, this.read());
     return this.#copy.value;
+  }
+
+  /** noteFailure claims the objects that a failed method has assigned. */
+  noteFailure(): void {
+    this.#copy?.findChange();
   }
 
   /** checkUnchanged throws a StateError if the method with this title has changed its copy. */
@@ -44,7 +53,7 @@ export class SharedState {
     const name = this.#copy?.findChange();
     if (!name) return;
     throw new StateError(
-      `${method} has changed ${name} of ${this.title}; nothing is stored, because a shared method can only read the state`,
+      `${method} has changed ${name} of ${this.owner.title}; nothing is stored, because a shared method can only read the state`,
     );
   }
 }

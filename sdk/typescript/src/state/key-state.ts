@@ -5,14 +5,14 @@ import type { Commit, TimerSetting } from '../wire/generated.js';
 import { StateCache } from './cache.js';
 import { type Base, ChangePlanner, diffFields } from './changes.js';
 import { StateCopy } from './copy.js';
-import { StateOwner } from './guesses/owner.js';
 import { type Fields, findChangedFields } from './json.js';
 import { describeLargest, describeNearlyFull, maxKeyBytes, sizeOf } from './limits.js';
 import { ListChanges, type ListView, viewOf } from './list-changes.js';
 import { createLists, type ListHead, type Lists } from './list-version.js';
 import { createVersion, readDeleted, recordsDeletions } from './nested-defaults.js';
-import { isContainer } from './object-content.js';
 import { StateObjects } from './objects.js';
+import type { Owner } from './owner.js';
+import { type RunningState, runningStates, scanNow, scanSoon } from './running-states.js';
 import type { Reading, StateType, VersionedFields } from './state-type.js';
 
 /** The names of fields can come from data, so a class logs a limited number of warnings about them. */
@@ -105,7 +105,7 @@ class CallEvents {
  * Methods and hooks run one at a time, and share one object. All other code gets a copy, so that background work can't
  * change the state in the middle of a method. The object, the copy and the copy before it are checked for stray changes.
  */
-export class KeyState {
+export class KeyState implements RunningState {
   /** The timers of the running method, in the order in which they were set. Undefined cancels a timer. */
   readonly timers = new Map<string, Timer | undefined>();
   readonly events = new CallEvents();
@@ -126,18 +126,23 @@ export class KeyState {
   /** True until the method can have run again, so that a loop in a listener compares the state only once. */
   #isLiveCopyCurrent = false;
   #hasWarnedOfSize = false;
-  #hasCheckedDefaults = false;
-  readonly #owner: StateOwner;
+  #varyingDefaults: ReadonlyMap<string, string> | undefined;
+  #isInMethod = false;
+  /** Why the running method or hook must fail, if its state has had an object of another key. */
+  #refusal: string | undefined;
+  #hasReplacedObjects = false;
   readonly #cache = new StateCache();
+  private readonly type: StateType;
+  private readonly title: string;
 
-  /** Throws a StateError if the state doesn't fit its type. `title` names the class and the key. */
+  /** Throws a StateError if the state doesn't fit its type. */
   constructor(
-    private readonly type: StateType,
-    private readonly title: string,
+    private readonly owner: Owner,
     state: StoredState,
     private readonly log?: Pick<Log, 'warn'>,
   ) {
-    this.#owner = new StateOwner(type.shape, title, (topic, problem) => this.#warnOnce(topic, problem));
+    this.type = owner.type;
+    this.title = owner.title;
     this.#committed = this.#read(state);
     this.#value = this.#committed.objects.root;
     if (!recordsDeletions(state.version)) this.#warnOfMissingDefaults(state.stored);
@@ -159,28 +164,27 @@ export class KeyState {
     return this.#pending ?? this.#committed;
   }
 
-  /** The state for methods and hooks. Using it throws a StateError if a method has taken another key's data. */
+  /** The state for methods and hooks. */
   get value(): object {
     this.#isLiveCopyCurrent = false;
-    if (this.#owner.isInMethod && isContainer(this.#value)) this.#value = this.#owner.scan(this.#value);
     return this.#value;
   }
 
   set value(value: object) {
     this.#isLiveCopyCurrent = false;
-    this.#value = isContainer(value) ? this.#owner.admitState(value) : value;
+    this.#value = value;
   }
 
   /** The state after the latest method that has returned, for work that has outlived its method. */
   get copy(): object {
     const { seen, unreadable } = this.#latest;
-    this.#copy ??= new StateCopy(this.type, { seen, unreadable });
+    this.#copy ??= new StateCopy(this.owner, { seen, unreadable });
     return this.#copy.value;
   }
 
   /** Like copy, but with the changes that the running method has made so far, because it may be waiting for the reader. */
   get liveCopy(): object {
-    if (this.#owner.isInMethod && !this.#isLiveCopyCurrent) {
+    if (this.#isInMethod && !this.#isLiveCopyCurrent) {
       this.#updateLiveCopy();
       this.#isLiveCopyCurrent = true;
       queueMicrotask(() => {
@@ -200,13 +204,12 @@ export class KeyState {
     const shown = this.#liveCopy?.reading ?? this.#latest;
     // A changed copy stays, so that the end of the call finds the change.
     if (findChangedFields(seen, shown.seen).length === 0 || this.#liveCopy?.findChange()) return;
-    this.#liveCopy = new StateCopy(this.type, { seen, unreadable: shown.unreadable });
+    this.#liveCopy = new StateCopy(this.owner, { seen, unreadable: shown.unreadable });
   }
 
   /** encodeNow returns the fields with the running method's changes, or undefined if they can't be stored at the moment. */
   encodeNow(): Fields | undefined {
     try {
-      this.#owner.followOriginals();
       return this.#cache.encode(this.#value);
     } catch {
       return undefined; // the method can still repair the value, and otherwise fails
@@ -215,18 +218,13 @@ export class KeyState {
 
   /** findChangeSince returns the path of a field that differs from a result of encodeNow. */
   findChangeSince(before: Fields): string | undefined {
-    try {
-      this.#owner.followOriginals();
-    } catch {
-      return 'state'; // the end of the call reports the details
-    }
     return this.type.findChange(this.#value, before, this.#cache);
   }
 
   /** copyForStep returns a new copy of the result of encodeNow. */
   copyForStep(): StateCopy | undefined {
     const seen = this.encodeNow();
-    return seen && new StateCopy(this.type, { seen, unreadable: (this.#cleared ?? this.#latest).unreadable });
+    return seen && new StateCopy(this.owner, { seen, unreadable: (this.#cleared ?? this.#latest).unreadable });
   }
 
   /** changeLists returns the running method's changes of the lists. */
@@ -246,22 +244,35 @@ export class KeyState {
     return snapshots.map(({ lists }) => lists);
   }
 
-  /** beginCall prepares the state for a method of the instance. Stray changes must have been discarded. */
-  beginCall(instance: object): void {
+  /** beginCall prepares the state for a method. Stray changes must have been discarded. endCall or rollBack must follow. */
+  beginCall(): void {
     this.timers.clear();
-    this.#owner.instance = instance;
-    if (this.#owner.hasLostObjects) this.#restore('other code');
-    this.#owner.beginMethod(this.#latest.objects.entries);
+    this.#isInMethod = true;
+    runningStates.add(this);
   }
 
-  /** noteWaiting is called when the running method has returned a promise, so that other code can run before its end. */
-  noteWaiting(): void {
-    this.#owner.noteWaiting();
+  /** beginHook and endHook surround each hook, because a hook can assign objects too. */
+  beginHook(): void {
+    runningStates.add(this);
   }
 
-  /** close is called when the instance has left the worker. */
-  close(): void {
-    this.#owner.close();
+  endHook(): void {
+    runningStates.delete(this);
+    this.claimNewObjects();
+  }
+
+  claimNewObjects(): number {
+    const { objects } = this.#cleared ?? this.#latest;
+    const refusal = objects.claimNew(this.#value);
+    this.#refusal ??= refusal;
+    return objects.size;
+  }
+
+  /** takeReplacement reports once that objects of the state have been replaced with copies, so that references are stale. */
+  takeReplacement(): boolean {
+    const hasReplaced = this.#hasReplacedObjects;
+    this.#hasReplacedObjects = false;
+    return hasReplaced;
   }
 
   /** adopt continues with the state in memory if it has this version. After destroy, the instance must go instead. */
@@ -275,19 +286,19 @@ export class KeyState {
   /** findReading returns the state with a version that the cluster has named for a shared call, if it is in memory. */
   findReading(version: string): (Reading & { readonly lists: Lists }) | undefined {
     const found = [this.#committed, this.#pending].find((snapshot) => snapshot?.version === version);
-    if (found?.version && !found.isExact) this.#warnOfVaryingDefaults(found);
-    return found;
+    if (!found?.version || found.isExact) return found;
+    this.#varyingDefaults ??= this.#findVaryingDefaults(found);
+    return { ...found, unreadable: new Map([...found.unreadable, ...this.#varyingDefaults]) };
   }
 
-  #warnOfVaryingDefaults({ version, stored, seen }: Snapshot): void {
-    if (this.#hasCheckedDefaults) return;
-    this.#hasCheckedDefaults = true;
-    if (findChangedFields(seen, stored).length === 0) return;
-    for (const name of findChangedFields(this.type.readKey(this.title, { version, stored }).seen, seen)) {
-      const problem = `state.${name} of ${this.title} has a default that differs after each load`;
-      const advice = 'call an ordinary method of the key once';
-      this.#warnOnce('varying', `${problem}, and a shared method can't store it; ${advice}`);
-    }
+  /** findVaryingDefaults returns the problems of the fields with a generated default, such as an ID, that isn't stored yet. */
+  #findVaryingDefaults({ version, stored, seen }: Snapshot): ReadonlyMap<string, string> {
+    if (findChangedFields(seen, stored).length === 0) return new Map();
+    const names = findChangedFields(this.type.readKey(this.title, { version, stored }).seen, seen);
+    const describe = (name: string) =>
+      `state.${name} of ${this.title} has a default that differs after each load, and a shared method can't store it: ` +
+      "call a method that isn't shared once for this key";
+    return new Map(names.map((name) => [name, describe(name)]));
   }
 
   /** canReturnTo reports whether the version shows that the pending commit hasn't counted. */
@@ -296,23 +307,52 @@ export class KeyState {
   }
 
   rollBack(): void {
+    this.claimNewObjects();
+    this.#endMethod();
     if (this.#pending) this.#retireCopy();
     this.#pending = undefined;
     this.#cleared = undefined;
     this.#listChanges = undefined;
     this.#retireLiveCopy();
-    this.#owner.undoMethod();
-    this.#restore('method');
+    this.#restore();
   }
 
-  /** discardStrayChange undoes a change that no method has made, and describes it. */
+  #endMethod(): void {
+    this.#isInMethod = false;
+    runningStates.delete(this);
+  }
+
+  /** discardStrayChange undoes a change that no method has made, and describes it. It also replaces lost objects. */
   discardStrayChange(culprit: string): string | undefined {
-    const [inCopy, own] = [this.#takeChangeInCopy(), this.#findChange(this.#value)];
-    if (own) this.#restore('other code');
-    const inOldCopy = this.#oldCopy?.findChange();
+    const [inCopy, inOldCopy] = [this.#takeChangeInCopy(), this.#oldCopy?.findChange()];
     if (inOldCopy) this.#oldCopy = undefined;
-    const name = own ?? inCopy ?? inOldCopy;
-    return name && `${culprit} has changed ${name} of ${this.title}; this is discarded, as only methods can`;
+    const describe = (name: string | undefined) =>
+      name && `${culprit} has changed ${name} of ${this.title}; this is discarded, as only methods can`;
+    return this.#repairValue(describe) ?? describe(inCopy ?? inOldCopy);
+  }
+
+  /** repairValue returns the state of methods and hooks to its latest snapshot, and returns the problem, if there was one. */
+  #repairValue(describeChange: (name: string | undefined) => string | undefined): string | undefined {
+    const latest = this.#latest;
+    const isIntact = latest.objects.isIntact(this.#value);
+    if (!isIntact) {
+      this.claimNewObjects();
+      scanNow(); // a running method of another key can have made the change
+    }
+    // A lost object is the fault of the key that has taken it, and that key's call fails.
+    const isLost = latest.objects.findLoss() !== undefined;
+    let problem = this.#refusal ?? (isIntact || isLost ? undefined : describeChange(this.#findChange(this.#value)));
+    if (!isIntact && !isLost && !problem) {
+      try {
+        // The code has assigned objects with the same content.
+        latest.objects = latest.objects.normalize(this.#value);
+        this.#value = latest.objects.root;
+      } catch (error) {
+        problem = this.#toStateError(error).message;
+      }
+    }
+    if (isLost || problem) this.#restore();
+    return problem;
   }
 
   /** takeChangeInCopy returns the name of a field that has changed in the copy, and then forgets the copy. */
@@ -338,6 +378,7 @@ export class KeyState {
   }
 
   destroy(): void {
+    this.claimNewObjects();
     this.#cleared = this.#read({ version: '', stored: new Map() });
     this.#value = this.#cleared.objects.root;
     this.#listChanges = undefined;
@@ -353,6 +394,7 @@ export class KeyState {
           'can change the state. Let a callback resolve a promise, and change the state after awaiting it',
       );
     }
+    this.#checkOwnership();
     const timers = [...this.timers].flatMap(([name, timer]) => (timer ? [settingOf(name, timer)] : []));
     const cancelledTimers = [...this.timers].filter(([, timer]) => !timer).map(([name]) => name);
     const listChanges = this.#listChanges?.encode();
@@ -378,9 +420,26 @@ export class KeyState {
       this.#committed = { ...next, version: baseVersion };
     }
     this.#retireLiveCopy();
-    this.#owner.endMethod();
+    this.#endMethod();
     const events = this.events.take();
     return { ...emptyCommit, baseVersion, version, destroy, changes, timers, cancelledTimers, keepMs, events };
+  }
+
+  /**
+   * checkOtherCalls follows endCall, because a commit can have data that a running method of another key has written. If that
+   * method has an object of this state, it throws or rejects with a StateError. The caller must then roll back.
+   */
+  checkOtherCalls(): Promise<void> | undefined {
+    if (!this.#pending || runningStates.size === 0) return undefined;
+    const scanning = scanSoon();
+    return scanning ? scanning.then(() => this.#checkOwnership()) : void this.#checkOwnership();
+  }
+
+  /** checkOwnership also checks the objects that the method has removed, because it may have copied their content. */
+  #checkOwnership(): void {
+    const snapshots = [this.#pending, this.#cleared, this.#committed];
+    const problem = snapshots.reduce((found, snapshot) => found ?? snapshot?.objects.findLoss(), this.#refusal);
+    if (problem) throw new StateError(problem);
   }
 
   /** read returns the snapshot of a new state. */
@@ -388,7 +447,7 @@ export class KeyState {
     const reading = this.type.readKey(this.title, { version, stored });
     const [value, seen] = [this.type.createState(reading), share(reading.seen, stored)];
     if (!this.#hasGetters) this.#cache.fill(value, seen);
-    const objects = StateObjects.record(this.#owner, value);
+    const objects = StateObjects.record(this.owner, value);
     return { ...reading, version, stored, lists: createLists(lists), seen, objects, isExact: false, isMigrated: false };
   }
 
@@ -400,24 +459,22 @@ export class KeyState {
   /** prepareToStore returns the stored form of the state, and makes the state in memory equal to a load of that form. */
   #prepareToStore(base: Snapshot): Pick<Snapshot, 'stored' | 'seen' | 'objects'> {
     try {
-      this.#owner.followOriginals();
       let seen = this.#cache.encode(this.#value);
-      let hasLostTraits = false;
-      const state = this.#owner.copyResets(this.#value);
-      const objects = base.objects.normalize(state, this.type.shape, (topic, problem) => {
-        hasLostTraits = true;
-        this.#warnOnce(topic, `the state of ${this.title} is stored as JSON: ${problem}`);
-      });
+      const objects = base.objects.normalize(this.#value);
       this.#value = objects.root;
-      if (hasLostTraits || this.#hasGetters) seen = this.#cache.encode(this.#value);
+      if (this.#hasGetters) seen = this.#cache.encode(this.#value);
       const { stored, order } = new ChangePlanner(this.type, this.#cache, base, this.#value, seen).plan();
       objects.orderFields(order);
       const ordered = order.filter((name) => seen.has(name)).map((name) => [name, ''] as const);
       return { stored, seen: new Map([...ordered, ...seen]), objects };
     } catch (error) {
-      if (error instanceof StateError) throw error;
-      throw new StateError(`the state of ${this.title} can't be stored exactly: ${messageOf(error)}`);
+      throw this.#toStateError(error);
     }
+  }
+
+  #toStateError(error: unknown): StateError {
+    if (error instanceof StateError) return error;
+    return new StateError(`the state of ${this.title} can't be stored exactly: ${messageOf(error)}`);
   }
 
   #checkSize(stored: Fields, seen: Fields, before: Fields): void {
@@ -444,12 +501,15 @@ export class KeyState {
   }
 
   /** restore keeps the objects if it can, so that a reference like `this.lines = this.state.lines` stays valid. */
-  #restore(changedBy: 'method' | 'other code'): void {
+  #restore(): void {
     const latest = this.#latest;
-    const value = latest.objects.restore(changedBy);
-    this.#value = this.#findChange(value) ? this.type.createState(latest) : value;
-    latest.objects = StateObjects.record(this.#owner, this.#value);
-    this.#owner.updateOriginals();
+    const restored = latest.objects.restore();
+    // The record doesn't show all changes, such as a symbol as a key.
+    const isExact = !this.#findChange(restored.root);
+    latest.objects = isExact ? restored : StateObjects.record(this.owner, this.type.createState(latest));
+    this.#value = latest.objects.root;
+    this.#hasReplacedObjects ||= restored.hasCopies || !isExact;
+    this.#refusal = undefined;
   }
 }
 

@@ -1,5 +1,5 @@
-import { patternOf } from './guesses/old-fields.js';
 import { type Fields, isObjectJson, joinMembers, membersOf, splitJson } from './json.js';
+import { patternOf } from './old-fields.js';
 
 /** Migration describes how stored JSON gets the shape that this code sees. */
 export interface Migration {

@@ -8,7 +8,7 @@ export interface Content {
   readonly names: readonly string[] | undefined;
   readonly values: readonly unknown[];
   readonly bytes: Uint8Array | undefined;
-  /** True for a Proxy, and for an object with a member that is read-only or not enumerable. */
+  /** True for a Proxy, and for an object with a member that is not enumerable, or is read-only in an extensible object. */
   readonly isIrregular: boolean;
 }
 
@@ -29,9 +29,20 @@ export function pathOf({ parent, name }: Place): string {
   return parent ? `${pathOf(parent)}.${name}` : String(name);
 }
 
+/** codeOf returns the expression with which a method reaches a place. */
+export function codeOf({ parent, name }: Place): string {
+  if (!parent) return `this.${name}`;
+  return codeOf(parent) + (/^[A-Za-z_$][\w$]*$/.test(String(name)) ? `.${name}` : `[${JSON.stringify(name)}]`);
+}
+
 export function isContainer(value: unknown): value is object {
   if (typeof value !== 'object') return false;
   return Array.isArray(value) || isPlainObject(value) || types.isUint8Array(value);
+}
+
+/** childrenOf returns the objects in an object. It calls no getter. */
+export function childrenOf(object: object): object[] {
+  return types.isUint8Array(object) ? [] : contentOf(object).values.filter(isContainer);
 }
 
 /** contentOf returns `known` itself if the object still has that content. */
@@ -46,7 +57,7 @@ export function contentOf(object: object, known?: Content): Content {
   const names = Object.keys(object);
   const values = names.map((name) => {
     const member = Object.getOwnPropertyDescriptor(object, name) as PropertyDescriptor;
-    isIrregular ||= member.writable === false || !member.configurable;
+    isIrregular ||= (member.writable === false || !member.configurable) && Object.isExtensible(object);
     return 'value' in member ? member.value : new Accessor(member);
   });
   if (Object.getOwnPropertyNames(object).length > names.length) isIrregular ||= hasHiddenValue(object);
@@ -59,17 +70,22 @@ function hasHiddenValue(object: object): boolean {
 
 export function hasContent(object: object, { prototype, names, values, bytes }: Content): boolean {
   if (bytes) return Buffer.compare(object as Uint8Array, bytes) === 0;
-  if (!names) return (object as unknown[]).length === values.length && beginsWith(object as unknown[], values);
-  const present = Object.keys(object);
-  if (present.length !== names.length || Object.getPrototypeOf(object) !== prototype) return false;
-  return present.every((name, index) => {
-    if (name !== names[index]) return false;
-    return values[index] instanceof Accessor || Object.is((object as Record<string, unknown>)[name], values[index]);
-  });
+  if (!names) return hasItems(object as unknown[], values);
+  if (Object.getPrototypeOf(object) !== prototype) return false;
+  let count = 0;
+  // This is much faster than Object.keys. The prototype of a plain object has no enumerable members.
+  for (const name in object) {
+    if (name !== names[count]) return false;
+    const value = values[count++];
+    if (!(value instanceof Accessor || Object.is((object as Record<string, unknown>)[name], value))) return false;
+  }
+  return count === names.length;
 }
 
-function beginsWith(list: readonly unknown[], items: readonly unknown[]): boolean {
-  return items.every((item, index) => Object.is(item, list[index]));
+function hasItems(list: readonly unknown[], items: readonly unknown[]): boolean {
+  if (list.length !== items.length) return false;
+  for (let index = 0; index < items.length; index++) if (!Object.is(items[index], list[index])) return false;
+  return true;
 }
 
 /** setContent changes an object in place, as far as the object allows it. */
@@ -117,24 +133,4 @@ export function membersIn({ names, values }: Content): Map<string, unknown> {
 
 export function withMembers(content: Content, members: ReadonlyMap<string, unknown>): Content {
   return { ...content, names: [...members.keys()], values: [...members.values()] };
-}
-
-/** repeatChange returns `target` with the change from `before` to `after`, or undefined if that would undo another change. */
-export function repeatChange(before: Content, after: Content, target: object): Content | undefined {
-  const content = contentOf(target, before);
-  if (content === before) return after;
-  if (!after.names) {
-    const isAppended = !after.bytes && beginsWith(after.values, before.values);
-    return isAppended
-      ? { ...content, values: [...content.values, ...after.values.slice(before.values.length)] }
-      : undefined;
-  }
-  const [old, now, members] = [membersIn(before), membersIn(after), membersIn(content)];
-  for (const name of new Set([...old.keys(), ...now.keys()])) {
-    if (old.get(name) instanceof Accessor || Object.is(now.get(name), old.get(name))) continue;
-    if (!Object.is(members.get(name), old.get(name))) return undefined;
-    if (now.has(name)) members.set(name, now.get(name));
-    else members.delete(name);
-  }
-  return withMembers(content, members);
 }

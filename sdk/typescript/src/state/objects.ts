@@ -1,8 +1,12 @@
-import type { StateOwner } from './guesses/owner.js';
+import { messageOf, StateError } from '../errors.js';
 import {
   Accessor,
   type Content,
+  codeOf,
+  contentOf,
+  createObject,
   hasContent,
+  isContainer,
   mapChildren,
   membersIn,
   type Place,
@@ -11,28 +15,39 @@ import {
   setContent,
   withMembers,
 } from './object-content.js';
+import { claim, countLosses, isLost, type Owner } from './owner.js';
 import type { Shape } from './shape.js';
 
-interface Entry extends Place {
-  content: Content;
+/** ShapedPlace is a place together with the default that the class has there. */
+interface ShapedPlace extends Place {
+  readonly shape: Shape | undefined;
 }
 
-/** Warn reports a difference between a state and its stored form. Each `topic` is logged once. */
-export type Warn = (topic: string, problem: string) => void;
+interface Entry extends ShapedPlace {
+  content: Content;
+  /** False if the program has assigned the object. Other code may then use it too, so a rollback must not write into it. */
+  isDecoded: boolean;
+}
 
 /** StateObjects records the objects of a state between two calls, so that a rollback can keep references to them valid. */
 export class StateObjects {
   root: object = {};
-  readonly entries = new Map<object, Entry>();
+  /** True if this state is the result of restore, and has copies in place of objects that code may still refer to. */
+  hasCopies = false;
+  readonly #entries = new Map<object, Entry>();
+  /** The result of countLosses when no recorded object was lost. */
+  #checkedLosses = countLosses();
 
-  private constructor(private readonly owner: StateOwner) {}
+  private constructor(private readonly owner: Owner) {}
 
-  /** record accepts a state whose objects belong to the owner, or have just been decoded. */
-  static record(owner: StateOwner, state: object): StateObjects {
+  /** record accepts a state that has just been decoded. */
+  static record(owner: Owner, state: object): StateObjects {
     const objects = new StateObjects(owner);
-    const visit = (object: object, parent: Place | undefined, name: Place['name']): object => {
-      const entry = { parent, name, content: owner.record(object) };
-      objects.entries.set(object, entry);
+    const visit = (object: object, parent: Entry | undefined, name: Place['name']): object => {
+      claim(object, owner);
+      const shape = parent ? parent.shape?.member(name) : owner.type.shape;
+      const entry = { parent, name, shape, content: contentOf(object), isDecoded: true };
+      objects.#entries.set(object, entry);
       mapChildren(entry.content, (child, member) => visit(child, entry, member));
       return object;
     };
@@ -40,142 +55,197 @@ export class StateObjects {
     return objects;
   }
 
+  get size(): number {
+    return this.#entries.size;
+  }
+
+  /** isIntact reports whether a state has exactly the recorded objects, with their recorded content. */
+  isIntact(state: object): boolean {
+    if (state !== this.root) return false;
+    for (const [object, { content }] of this.#entries) if (!hasContent(object, content)) return false;
+    return true;
+  }
+
+  /** findLoss returns the reason why a call must fail, if another key has taken one of the recorded objects. */
+  findLoss(): string | undefined {
+    if (this.#checkedLosses === countLosses()) return undefined;
+    for (const [object, entry] of this.#entries) {
+      if (isLost(object, this.owner)) return this.#describeSharing(entry, 'another key has had');
+    }
+    this.#checkedLosses = countLosses();
+    return undefined;
+  }
+
   /**
-   * normalize makes the state that a method has left behave like a state that was just loaded, and returns its record.
-   * Objects keep their identity where possible. The state must be encodable.
+   * claimNew claims the objects that code has added since the record, and returns the reason why its call must fail, if any.
+   * It accepts a state that can't be stored.
    */
-  normalize(state: object, rootShape: Shape, warn: Warn): StateObjects {
+  claimNew(state: unknown): string | undefined {
+    let refusal: string | undefined;
+    const found = new Map<object, ShapedPlace>();
+    const addChildren = (object: object, parent: ShapedPlace) =>
+      mapChildren(contentOf(object), (child, name) => {
+        const isNew = !this.#entries.has(child) && !found.has(child);
+        if (isNew) found.set(child, { parent, name, shape: parent.shape?.member(name) });
+        return child;
+      });
+    try {
+      if (isContainer(state) && !this.#entries.has(state))
+        found.set(state, { ...rootPlace, shape: this.owner.type.shape });
+      for (const [object, entry] of this.#entries) if (!hasContent(object, entry.content)) addChildren(object, entry);
+      for (const [object, place] of found) {
+        const problem = this.#claim(object, place);
+        refusal ??= problem;
+        addChildren(object, place);
+      }
+    } catch (error) {
+      // A Proxy or a getter has thrown. That must not fail the call of the key that has asked for a scan.
+      refusal ??= `the state of ${this.owner.title} can't be read: ${messageOf(error)}`;
+    }
+    return refusal;
+  }
+
+  /**
+   * normalize returns the record of the state that a method has left, which must be encodable. It throws if an object belongs
+   * to another key, or would behave differently after a load. Only frozen objects lose their identity: they get mutable copies.
+   */
+  normalize(state: object): StateObjects {
     const { owner } = this;
     const next = new StateObjects(owner);
-    let unchangedObjects = 0;
-    const normalizeObject = (given: object, place: Place, shape: Shape | undefined): object => {
-      let object = owner.admit(given, place);
-      const twin = next.entries.get(object) ?? this.#findOlderPlace(object, place, state);
-      if (twin) {
-        const both = `${pathOf(twin)} and ${pathOf(place)}`;
-        warn(`twin ${fieldOf(place)}`, `${both} are one object, but from now on two; store a copy or an ID instead`);
-        object = owner.create(owner.record(object));
-      }
-      const content = owner.record(object);
-      const loaded = asLoaded(object, content, place, shape, warn);
-      const losesAccessors = loaded !== content && content.values.some((value) => value instanceof Accessor);
-      const mustStay = losesAccessors && owner.mayBeConstant(object);
-      if (mustStay || content.isIrregular || !Object.isExtensible(object)) return owner.replace(object, loaded, place);
-      if (loaded !== content) owner.rewrite(object, loaded);
+    next.#checkedLosses = this.#checkedLosses;
+    const visit = (given: object, parent: Entry | undefined, name: Place['name']): object => {
+      const shape = parent ? parent.shape?.member(name) : owner.type.shape;
+      const old = this.#entries.get(given);
+      const content = contentOf(given, old?.content);
+      const entry = { parent, name, shape, content, isDecoded: old?.isDecoded ?? false };
+      const twin = next.#entries.get(given);
+      if (twin) throw new Error(describeTwins(twin, entry));
+      const refusal = old ? undefined : this.#claim(given, entry);
+      if (refusal) throw new StateError(refusal);
+      const isUnchanged = content === old?.content && shape === old.shape && Object.isExtensible(given);
+      const object = isUnchanged ? given : this.#normalizeObject(given, entry);
+      next.#entries.set(object, entry);
+      const visited = mapChildren(entry.content, (child, member) => visit(child, entry, member));
+      if (visited !== entry.content) rewrite(object, entry, visited);
       return object;
     };
-    const visit = (given: object, parent: Place | undefined, name: Place['name'], shape: Shape | undefined): object => {
-      const place = { parent, name };
-      const unchanged = this.#findUnchanged(given, place);
-      if (unchanged) unchangedObjects++;
-      const object = unchanged ? given : normalizeObject(given, place, shape);
-      const content = unchanged ?? owner.record(object);
-      const entry = { parent, name, content };
-      next.entries.set(object, entry);
-      const visited = mapChildren(content, (child, member) => visit(child, entry, member, shape?.member(member)));
-      if (visited !== content) entry.content = next.#rewrite(object, visited);
-      return object;
-    };
-    next.root = visit(state, undefined, rootPlace.name, rootShape);
-    // The method can have changed an object before it removed it, and another key can take that object later.
-    for (const object of unchangedObjects < this.entries.size ? this.entries.keys() : []) {
-      if (!next.entries.has(object) && owner.owns(object)) owner.record(object);
-    }
+    next.root = visit(state, undefined, rootPlace.name);
     return next;
   }
 
   /** orderFields puts the top-level fields into the given order. */
   orderFields(names: readonly string[]): void {
-    const entry = this.entries.get(this.root) as Entry;
+    const entry = this.#entries.get(this.root) as Entry;
     if (names.every((name, index) => name === entry.content.names?.[index])) return;
     const members = membersIn(entry.content);
     const ordered = names.filter((name) => members.has(name)).map((name) => [name, members.get(name)] as const);
-    entry.content = this.#rewrite(this.root, withMembers(entry.content, new Map([...ordered, ...members])));
+    rewrite(this.root, entry, withMembers(entry.content, new Map([...ordered, ...members])));
   }
 
   /**
-   * restore returns the state with its recorded content. It never writes to an object that another key uses. Unless the
-   * key's own method has made the changes, it also leaves objects alone that may be constants of the program.
+   * restore returns a state with the recorded content. It writes only into objects that the library has decoded, and that no
+   * other key has had. Any other object stays if it is unchanged and this key's alone, and otherwise gets a copy.
    */
-  restore(changedBy: 'method' | 'other code'): object {
-    const { owner } = this;
-    const visit = (object: object): object => {
-      const entry = this.entries.get(object) as Entry;
-      const content = mapChildren(entry.content, visit);
-      const hasChanged = !hasContent(object, entry.content);
-      const mustStay = hasChanged && changedBy === 'other code' && owner.mayBeConstant(object);
-      if (mustStay || !owner.owns(object) || !Object.isExtensible(object)) return owner.replace(object, content, entry);
+  restore(): StateObjects {
+    const next = new StateObjects(this.owner);
+    const visit = (given: object, parent: Entry | undefined): object => {
+      const old = this.#entries.get(given) as Entry;
+      const entry = { ...old, parent };
+      entry.content = mapChildren(old.content, (child) => visit(child, entry));
+      const hasChanged = entry.content !== old.content || !hasContent(given, old.content);
+      const mustStay = (hasChanged && !old.isDecoded) || isLost(given, this.owner) || !Object.isExtensible(given);
+      const object = mustStay ? this.#copy(entry) : given;
+      next.hasCopies ||= mustStay;
       // The content of an array doesn't show further properties.
-      if (hasChanged || Array.isArray(object)) setContent(object, entry.content);
-      if (content !== entry.content) owner.rewrite(object, content);
+      if (!mustStay && old.isDecoded && (hasChanged || Array.isArray(object))) setContent(object, entry.content);
+      next.#entries.set(object, entry);
       return object;
     };
-    return visit(this.root);
+    next.root = visit(this.root, undefined);
+    return next;
   }
 
   /** membersOf returns the recorded members or items of an object. */
   membersOf(object: unknown): ReadonlyMap<string, unknown> {
-    const entry = this.entries.get(object as object);
+    const entry = this.#entries.get(object as object);
     return entry ? membersIn(entry.content) : new Map();
   }
 
-  #rewrite(object: object, content: Content): Content {
-    this.owner.rewrite(object, content);
-    return this.owner.record(object);
+  /** claim returns the reason why the key can't have an object, if there is one. */
+  #claim(object: object, place: ShapedPlace): string | undefined {
+    const { owner } = this;
+    if (place.shape && owner.type.takesDefaultFrom(object)) claim(object, 'defaults');
+    const holder = claim(object, owner);
+    if (holder !== 'defaults') return holder && this.#describeSharing(place, 'another key has had');
+    owner.type.distrustDefaults();
+    return this.#describeSharing(place, "the class's defaults have");
   }
 
-  /** findUnchanged returns the recorded content of an object that needs no further check. */
-  #findUnchanged(object: object, place: Place): Content | undefined {
-    const old = this.entries.get(object);
-    if (!old || !isSamePlace(old, place) || this.owner.hasLostObjects) return undefined;
-    return Object.isExtensible(object) && hasContent(object, old.content) ? old.content : undefined;
+  #describeSharing(place: Place, holder: string): string {
+    return (
+      `${pathOf(place)} of ${this.owner.title} is an object that ${holder} too; nothing is stored. ` +
+      `Assign a copy, as in \`${codeOf(place)} = structuredClone(value)\``
+    );
   }
 
-  /** findOlderPlace returns the recorded place of an object if the object is still there, and also at the given place. */
-  #findOlderPlace(object: object, place: Place, state: object): Place | undefined {
-    const old = this.entries.get(object);
-    if (!old || isSamePlace(old, place)) return undefined;
-    const valueAt = ({ parent, name }: Place): unknown => (parent ? Object(valueAt(parent))[name] : state);
-    return valueAt(old) === object ? old : undefined;
+  #normalizeObject(object: object, entry: Entry): object {
+    const loaded = asLoaded(object, entry);
+    if (Object.isExtensible(object)) {
+      if (loaded !== entry.content) rewrite(object, entry, loaded);
+      return object;
+    }
+    entry.content = loaded;
+    return this.#copy(entry);
+  }
+
+  /** copy creates an object with the content of an entry. */
+  #copy(entry: Entry): object {
+    const copy = createObject(entry.content);
+    claim(copy, this.owner);
+    entry.isDecoded = true;
+    return copy;
   }
 }
 
-function isSamePlace(a: Place | undefined, b: Place | undefined): boolean {
-  return a && b ? a.name === b.name && isSamePlace(a.parent, b.parent) : a === b;
+function rewrite(object: object, entry: Entry, content: Content): void {
+  setContent(object, content);
+  entry.content = contentOf(object); // JavaScript puts members with numeric names first
 }
 
-function fieldOf(place: Place): Place['name'] {
-  return place.parent?.parent ? fieldOf(place.parent) : place.name;
+function describeTwins(first: Place, second: Place): string {
+  return (
+    `${pathOf(first)} and ${pathOf(second)} are one object, but would be two after a load. ` +
+    `Store an ID, or a copy, as in \`${codeOf(second)} = structuredClone(${codeOf(first)})\``
+  );
 }
 
-/** asLoaded returns the content that an object would have after a load. That is the given content if nothing differs. */
-function asLoaded(object: object, content: Content, place: Place, shape: Shape | undefined, warn: Warn): Content {
+/**
+ * asLoaded returns the content that an object would have after a load, which is the entry's content if nothing differs. It
+ * throws if the object has a trait that JSON can't hold, and that the defaults don't declare.
+ */
+function asLoaded(object: object, entry: Entry): Content {
+  const { content, shape } = entry;
+  const refuse = (problem: string, copy: string, otherCure = '') =>
+    new Error(
+      `${pathOf(entry)}${problem}, which a load would lose. ` +
+        `Assign a plain copy, as in \`${codeOf(entry)} = ${copy}\`${otherCure}`,
+    );
+  const spread = content.names ? '{ ...value }' : content.bytes ? 'Uint8Array.from(value)' : '[...value]';
+  if (content.isIrregular) throw refuse(' is a Proxy, or has hidden or read-only members', spread);
+  const isSealed = !Object.isExtensible(object) && !Object.isFrozen(object);
+  if (isSealed) throw refuse(' is sealed or not extensible', spread);
   if (!content.names) return content;
-  const report = (topic: string, problem: string) => warn(`${topic} ${fieldOf(place)}`, pathOf(place) + problem);
-  if (content.isIrregular && Object.isExtensible(object)) {
-    report('irregular', ' is a Proxy or has hidden or read-only members, but from now on a plain object');
-  }
-  let loaded = content;
   const hasPrototype = content.prototype !== null && 'hasOwnProperty' in content.prototype;
   if (!hasPrototype && !shape?.lacksPrototype) {
-    const advice = 'use Object.hasOwn, or make Object.create(null) its default in the option state';
-    report('prototype', ` has no prototype, but from now on inherits members such as constructor; ${advice}`);
-    loaded = { ...loaded, prototype: Object.prototype };
+    throw refuse(' lacks a prototype', spread, ', or make Object.create(null) its default in the option state');
   }
-  if (content.values.some((value) => value === undefined || value instanceof Accessor)) {
-    const members = membersIn(content);
-    for (const [name, member] of members) {
-      if (shape?.accessors.has(name)) continue;
-      const isComputed = member instanceof Accessor;
-      if (isComputed) report('getter', `.${name} is a getter, but from now on a fixed value; compute it in a method`);
-      const value = isComputed ? Reflect.get(object, name) : member;
-      if (value === undefined) members.delete(name);
-      else members.set(name, value);
-    }
-    const isSame =
-      members.size === content.values.length &&
-      [...members.values()].every((value, index) => value === content.values[index]);
-    if (!isSame) loaded = withMembers(loaded, members);
-  }
+  const getter = content.names.find(
+    (name, at) => content.values[at] instanceof Accessor && !shape?.accessors.has(name),
+  );
+  if (getter !== undefined)
+    throw refuse(`.${getter} is a getter`, spread, ', or declare the getter in the option state');
+  const loaded = content.values.includes(undefined)
+    ? withMembers(content, new Map([...membersIn(content)].filter(([, value]) => value !== undefined)))
+    : content;
   return shape ? shape.applyTo(loaded) : loaded;
 }

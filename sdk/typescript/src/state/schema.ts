@@ -1,6 +1,6 @@
 import { describeIssues, type Schema, type SchemaResult } from '../base/schema.js';
-import { describeSource, findSource } from './guesses/error-sources.js';
-import { hide, type Path, unknownPathsOf } from './guesses/strict-schemas.js';
+import { describeSource, findSource } from './error-sources.js';
+import { hide, type Path, unknownPathsOf } from './strict-schemas.js';
 
 /**
  * validateState applies a schema to a state. A strict schema doesn't see the members that it would refuse as unknown.

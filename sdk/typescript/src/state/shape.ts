@@ -1,11 +1,9 @@
 import { isDeepStrictEqual } from 'node:util';
-import { usesThis } from './guesses/source-text.js';
 import { isPlainObject } from './json.js';
 import {
   Accessor,
   type Content,
   contentOf,
-  createObject,
   mapChildren,
   membersIn,
   setContent,
@@ -15,47 +13,33 @@ import {
 /** Shape describes an object in the defaults of a class. A load restores the traits that JSON lacks from it. */
 export class Shape {
   readonly lacksPrototype: boolean;
-  /** The getters that compute a member from `this`. Any other getter can't see the state of a key. */
+  /** The getters that compute a member from `this`. Any other getter only supplies the default of an ordinary member. */
   readonly accessors = new Map<string, Accessor>();
   /** The paths of these getters, also inside members. */
   readonly computedPaths = new Set<string>();
-  readonly #children = new Map<string | number, Shape>();
-  readonly #default: object;
+  readonly #members = new Map<string | number, Shape>();
 
   constructor(object: object, path = 'state') {
     const content = contentOf(object);
     this.lacksPrototype = content.prototype === null;
     for (const [name, member] of membersIn(content)) {
-      if (!(member instanceof Accessor && usesThis(member.descriptor.get))) continue;
+      if (!(member instanceof Accessor && readsThis(member.descriptor, object))) continue;
       // Without a setter, Object.assign(this.state, defaults) would throw.
       this.accessors.set(name, new Accessor({ ...member.descriptor, set: member.descriptor.set ?? (() => {}) }));
       this.computedPaths.add(`${path}.${name}`);
     }
-    const copy = mapChildren(content, (child, name) => {
+    if (!content.names) return; // the positions of items change
+    mapChildren(content, (child, name) => {
       const shape = new Shape(child, `${path}.${name}`);
-      this.#children.set(name, shape);
-      for (const computed of this.member(name)?.computedPaths ?? []) this.computedPaths.add(computed);
-      return shape.#default;
+      this.#members.set(name, shape);
+      for (const computed of shape.computedPaths) this.computedPaths.add(computed);
+      return child;
     });
-    this.#default = createObject(copy);
   }
 
-  get hasChildren(): boolean {
-    return this.#children.size > 0;
-  }
-
-  /** at returns the shape of a member or an item of the default. */
-  at(name: string | number): Shape | undefined {
-    return this.#children.get(name);
-  }
-
-  /** member is like at, but ignores items, because their positions change. */
+  /** member returns the shape of a member of the default. */
   member(name: string | number): Shape | undefined {
-    return typeof name === 'string' ? this.at(name) : undefined;
-  }
-
-  isDefault(value: object): boolean {
-    return isDeepStrictEqual(value, this.#default);
+    return this.#members.get(name);
   }
 
   /** applyTo returns the content of a plain object with the traits of the default. It is the same if it has them. */
@@ -73,7 +57,18 @@ export class Shape {
   /** restoreTraits changes a value that has just been decoded. */
   restoreTraits(value: unknown): void {
     if (!isPlainObject(value)) return;
-    for (const [name, shape] of this.#children) if (Object.hasOwn(value, name)) shape.restoreTraits(value[name]);
+    for (const [name, shape] of this.#members) if (Object.hasOwn(value, name)) shape.restoreTraits(value[name]);
     if (this.lacksPrototype || this.accessors.size > 0) setContent(value, this.applyTo(contentOf(value)));
   }
+}
+
+/** readsThis calls a getter of the defaults, and reports whether it has used its object in any way. */
+function readsThis({ get }: PropertyDescriptor, object: object): boolean {
+  let hasRead = false;
+  const noteRead = () => {
+    hasRead = true;
+  };
+  // Each operation on a Proxy first looks its trap up in the handler.
+  get?.call(new Proxy(object, new Proxy({}, { get: noteRead })));
+  return hasRead;
 }

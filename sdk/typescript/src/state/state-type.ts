@@ -3,8 +3,6 @@ import { aSchema, type Schema } from '../base/schema.js';
 import { bytesKey } from '../base/values.js';
 import { messageOf, StateError } from '../errors.js';
 import { StateCache } from './cache.js';
-import { findConsumed } from './guesses/old-fields.js';
-import { markAsShared } from './guesses/owner.js';
 import {
   decodeField,
   decodeState,
@@ -16,7 +14,10 @@ import {
   orderLike,
 } from './json.js';
 import { deletedField, fillDefaults, findMissing, readDeleted, recordsDeletions } from './nested-defaults.js';
+import { findConsumed } from './old-fields.js';
+import { claimAll } from './owner.js';
 import { parseState } from './schema.js';
+import { SchemaDefaults } from './schema-defaults.js';
 import { Shape } from './shape.js';
 
 const maxDepthOfDefaults = 8;
@@ -31,7 +32,7 @@ export interface VersionedFields {
 /** Reading is stored state as this code sees it: with defaults, and without the members that it doesn't know. */
 export interface Reading {
   readonly seen: Fields;
-  /** The problems of fields without a default that JavaScript can't represent. They stay stored, and using them throws. */
+  /** The problems of the fields whose use throws, such as a field without a default that JavaScript can't represent. */
   readonly unreadable: ReadonlyMap<string, string>;
 }
 
@@ -41,6 +42,7 @@ export class StateType {
   /** The topics of the warnings that the class has logged. */
   readonly warnedOf = new Set<string>();
   readonly #schema: Schema | undefined;
+  readonly #schemaDefaults: SchemaDefaults | undefined;
   readonly #defaults: Fields = new Map();
   readonly #defaultValues: Record<string, unknown>;
 
@@ -52,7 +54,9 @@ export class StateType {
       this.#defaultValues = decodeState(this.#defaults);
       checkNames(this.read({ version: '', stored: new Map() }).seen);
       const defaults = this.#schema ? parseState(this.#schema, () => ({})) : option;
-      this.shape = new Shape(markAsShared(defaults as object));
+      claimAll(defaults as object, 'defaults');
+      this.shape = new Shape(defaults as object);
+      this.#schemaDefaults = this.#schema && new SchemaDefaults(this.#schema);
     } catch (error) {
       const allowed = 'an object with the defaults, or a Standard Schema with a default for each field';
       throw new TypeError(`${title}: the option state must be ${allowed}: ${messageOf(error)}`);
@@ -87,11 +91,27 @@ export class StateType {
 
   /** readKey is like read, but throws the error for users. `title` names the class and the key. */
   readKey(title: string, state: VersionedFields): Reading {
+    let reading: Reading;
     try {
-      return this.read(state);
+      reading = this.read(state);
     } catch (error) {
-      throw new StateError(`the stored state of ${title} doesn't fit its type: ${messageOf(error)}`);
+      throw new StateError(
+        `the stored state of ${title} doesn't fit its type: ${messageOf(error)}. Nothing stored is lost. ` +
+          'To change the type of a field, keep the old field, add one with a new name, and fill that one in your methods',
+      );
     }
+    if (findChangedFields(reading.seen, state.stored).length > 0) this.#schemaDefaults?.check();
+    return reading;
+  }
+
+  /** takesDefaultFrom reports whether the schema copies a default from this object. */
+  takesDefaultFrom(object: object): boolean {
+    return this.#schemaDefaults?.comeFrom(object) ?? false;
+  }
+
+  /** distrustDefaults is called when a method has had an object of the defaults. Only a schema reads these objects again. */
+  distrustDefaults(): void {
+    this.#schemaDefaults?.distrust();
   }
 
   /** createState returns a new state. It shares no object with the defaults of a schema, or with other keys. */
@@ -125,7 +145,7 @@ export class StateType {
     return this.#schema ? seen.has(name) : this.#defaults.size === 0 || this.#defaults.has(name);
   }
 
-  /** findConsumed returns the stored members that the schema has renamed or converted; see guesses/old-fields.ts. */
+  /** findConsumed returns the stored members that the schema has renamed or converted; see old-fields.ts. */
   findConsumed(stored: Fields, seen: Fields): ReadonlySet<string> {
     const hasOldFields = [...stored].some(([name, json]) => json !== seen.get(name));
     return this.#schema && hasOldFields ? findConsumed(this.#schema, stored, seen) : new Set();

@@ -1,4 +1,4 @@
-import { findOrigins } from './guesses/list-items.js';
+import { findOrigins } from './item-origins.js';
 import { isObjectJson, joinMembers, membersOf, splitJson } from './json.js';
 import type { StateObjects } from './objects.js';
 

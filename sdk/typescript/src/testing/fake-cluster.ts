@@ -90,7 +90,6 @@ export class FakeCluster {
   readonly #queue = new KeyQueue();
   readonly #previousBackend: Backend | undefined;
   readonly #context: Context<unknown> | undefined;
-  readonly #resourceNames: readonly string[];
   readonly #store = new FakeStore((row, path, committing) => this.#deleteFolder(row, path, committing));
   readonly #disk = new FakeDisk();
   readonly #steps = new FakeSteps(() => this.killWorker());
@@ -119,7 +118,7 @@ export class FakeCluster {
   ) {
     if (!(app instanceof App)) throw invalid('FakeCluster', 'app', app, 'an App');
     checkOptions('FakeCluster', options, { context: anObject, resources: anObjectOfTotals });
-    this.#resourceNames = [...readTotals('FakeCluster', options.resources).keys()];
+    readTotals('FakeCluster', options.resources);
     this.#context = options.context as Context<unknown> | undefined;
     this.#previousBackend = app.fake;
     app.fake = {
@@ -230,7 +229,10 @@ export class FakeCluster {
     await this.#replace(...this.#storedKey(declared, key), {});
   }
 
-  /** Is like `declared.key(key, options)`, but `currentUser` returns the user in these calls, as with a ticket. */
+  /**
+   * Is like `declared.key(key, options)`, but the calls come from a ticket: `currentUser` returns the user, and an
+   * argument needs the option `input`.
+   */
   asUser<T extends Stateful>(
     user: string,
     declared: StatefulClass<T>,
@@ -347,7 +349,7 @@ export class FakeCluster {
   }
 
   async #createUrl(definition: Definition, { key, port }: UrlRequest): Promise<string> {
-    const { loadMethod: method, title } = definition;
+    const [{ title }, method] = [definition, this.#spaceOf(definition).instances.declared.loadMethod];
     // A method of the key would wait for itself.
     if (method && !this.#spaceOf(definition).instances.isOpen(key) && !isInsideKey(definition, key)) {
       const options = { metadata: {}, signal: undefined, idempotencyKey: undefined };
@@ -635,9 +637,7 @@ export class FakeCluster {
   }
 
   #spaceOf(definition: Definition): FakeSpace {
-    const space =
-      this.#spaces.get(definition) ??
-      new FakeSpace(definition, (message) => this.errors.push(message), this.#resourceNames);
+    const space = this.#spaces.get(definition) ?? new FakeSpace(definition, (message) => this.errors.push(message));
     this.#spaces.set(definition, space);
     return space;
   }

@@ -7,12 +7,10 @@ import { stalledSeconds } from '../instances/entries.js';
 import { describeFailure } from '../instances/failure.js';
 import { Instances } from '../instances/instances.js';
 import { freeRetries } from '../instances/leftovers.js';
-import { LocalResources } from '../instances/local-resources.js';
 import { sharedGraceMs } from '../instances/shared-calls.js';
 import type { Task } from '../scope.js';
 import type { FakeCall } from './fake-call.js';
 import { FakePorts } from './fake-ports.js';
-import { isReloadDue } from './reloads.js';
 
 /** keyLeft aborts the attempts of shared calls that the cluster takes back before a free run. */
 export const keyLeft = new Error('the key has left the worker');
@@ -58,11 +56,9 @@ export class FakeSpace {
   constructor(
     private readonly definition: Definition,
     logError: (message: string) => void,
-    resourceNames: readonly string[],
   ) {
     const warn = (message: string) => this.isKilled || createLog().warn(message);
-    const unlimited = new LocalResources(new Map(resourceNames.map((name) => [name, Number.POSITIVE_INFINITY])));
-    this.instances = new Instances(definition, { warn, error: logError }, async () => [], unlimited, isReloadDue);
+    this.instances = new Instances(definition, { warn, error: logError }, async () => []);
   }
 
   /** hasRoomFor reports whether a key is on the worker, or can arrive without an eviction. */

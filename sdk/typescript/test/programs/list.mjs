@@ -159,6 +159,11 @@ const lists =
           peek: { ...read, shared: true },
         },
       })
-    : app.stateful(List, { ...options, fenced: true, methods: { read, append: saved, relay: saved, follow: saved } });
+    : app.stateful(List, {
+        ...options,
+        saves: 'onLeave',
+        fenced: true,
+        methods: { read, append: saved, relay: saved, follow: saved },
+      });
 
 await app.worker(name, { drainTimeout: '10s' }).start();

@@ -486,24 +486,32 @@ class StoredProbe extends limpet.Stored {
   };
 }
 
+/** The methods accept steps of any form, also from tickets. */
+const input = { '~standard': { validate: (value) => ({ value }) } };
+
 const storedOptions = {
   state: { lines: [], typescript: 0, nested: { typescript: '' }, typescript_blobs: [] },
   keep: '30d',
   idle: '2h',
   age: '3d',
   methods: {
-    retried: { retries: 1 },
-    short: { timeout: '1s' },
-    paused: { retries: 2, backoff: '2s' },
-    hasty: { startTimeout: '1s' },
+    run: { input },
+    retried: { input, retries: 1 },
+    short: { input, timeout: '1s' },
+    paused: { input, retries: 2, backoff: '2s' },
+    hasty: { input, startTimeout: '1s' },
+    camelCase: { input },
   },
 };
 
 const validate = (value) => (Number.isInteger(value) ? { value } : { issues: [{ message: 'must be a number' }] });
 const methods = {
-  saved: { save: true },
-  retried: { retries: 1 },
-  short: { timeout: '1s' },
+  run: { input },
+  saved: { input, save: true },
+  retried: { input, retries: 1 },
+  short: { input, timeout: '1s' },
+  echo: { input },
+  reverse: { input },
   number: { input: { '~standard': { validate } } },
 };
 const classes = new Map();
@@ -518,7 +526,7 @@ function bareClass(name) {
       return { lines: this.state.lines };
     }
   }
-  return [Bare, { name, state: { lines: [] } }];
+  return [Bare, { name, state: { lines: [] }, methods: { run: { input } } }];
 }
 
 /** liveClass returns the class and the options with the methods peek and once. */
@@ -541,7 +549,7 @@ function liveClass(Base, options) {
     }
   }
   const hasOptions = !process.env.WITHOUT_OPTIONS;
-  const methods = { ...options.methods, peek: { shared: hasOptions }, once: { atMostOnce: hasOptions } };
+  const methods = { ...options.methods, peek: { input, shared: hasOptions }, once: { input, atMostOnce: hasOptions } };
   if (mode === 'worker' && process.env.WITHOUT_ONCE) {
     delete Live.prototype.once;
     delete methods.once;
@@ -599,8 +607,8 @@ function declare(name) {
     name.startsWith('stored') && !process.env.NOT_STORED
       ? [StoredProbe, { name, record: !name.includes('unrecorded'), ...storedOptions }]
       : isFenced(name)
-        ? [FencedProbe, { name, maxKeys: 3, methods, fenced: true }]
-        : [Probe, { name, maxKeys: 3, methods }];
+        ? [FencedProbe, { name, maxKeys: 3, methods, saves: 'onLeave', fenced: true }]
+        : [Probe, { name, maxKeys: 3, methods, saves: 'onLeave' }];
   // Callers know all methods.
   const hasLiveMethods = mode === 'caller' || isLive(name);
   let declared = hasLiveMethods ? liveClass(type, options) : [type, options];

@@ -1,24 +1,16 @@
 // The TypeScript classes for tests/libraries/contract/state_table.py.
 import { createInterface } from 'node:readline';
-import { setImmediate as nextTurn } from 'node:timers/promises';
-import { App, Stored } from 'limpet';
+import { App, AppError, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 
-const PLANS = { pro: { name: 'pro', features: ['f0'] } };
-const CATALOGUE = {};
-const RATES = { quote: { usd: 1 }, offer: { usd: 1 } };
-const CURRENCIES = { c0: 1 };
-const LISTS = new Map();
-const [EMPTY, ALSO_EMPTY] = [[], []];
+const planOf = () => ({ name: 'pro', features: ['f0'] });
+const PLANS = { account: planOf(), shallow: planOf(), copier: planOf() };
+const FROZEN_PLAN = Object.freeze({ name: 'pro', features: Object.freeze(['f0']) });
+const RATES = { usd: 1 };
 
 function update(name) {
-  if (name === 'account') PLANS.pro.features.push(`f${PLANS.pro.features.length}`);
-  else if (name === 'exchange') CURRENCIES[`c${Object.keys(CURRENCIES).length}`] = 1;
-  else if (name !== 'cart') RATES[name].usd++;
-  else {
-    CATALOGUE.lamp ??= { price: 0 };
-    CATALOGUE.lamp.price++;
-  }
+  if (name === 'quote') RATES.usd++;
+  else PLANS[name].features.push('f1');
 }
 
 class Document extends Stored {
@@ -31,77 +23,61 @@ class Document extends Stored {
   }
 }
 
-class Account extends Stored {
-  upgrade() {
-    this.state.plan = { ...PLANS.pro };
-    return this.state.plan.features;
-  }
-}
-
-class Cart extends Stored {
-  load() {}
-  add() {
-    this.state.products.push(CATALOGUE.lamp);
-    return this.look();
-  }
-  look() {
-    return this.state.products.map(({ price }) => price);
-  }
-}
-
-class Exchange extends Stored {
-  take() {
-    this.state.rates = CURRENCIES;
-    return Object.keys(this.state.rates).length;
-  }
-}
-
-const quoting = (name) =>
+const shopping = (starter) =>
   class extends Stored {
-    async wait() {
-      this.state.rates = RATES[name];
-      this.state.views++;
-      await nextTurn().then(() => update(name));
-      return this.state.rates.usd;
+    add() {
+      this.state.cart ??= starter;
+      this.state.cart.items.push(this.key);
+      return this.view();
     }
-    take() {
-      this.state.rates = RATES[name];
-      return this.state.rates.usd;
+    fail() {
+      this.add();
+      throw new AppError('declined', 'the card is declined');
+    }
+    view() {
+      return this.state.cart?.items ?? [];
     }
   };
 
+const upgrading = (getPlan) =>
+  class extends Stored {
+    upgrade() {
+      this.state.plan = getPlan();
+      return this.view();
+    }
+    view() {
+      return this.state.plan.features;
+    }
+  };
+
+class Quote extends Stored {
+  take() {
+    this.state.rates = RATES;
+    return this.view();
+  }
+  view() {
+    return this.state.rates.usd;
+  }
+  peek() {
+    return RATES.usd;
+  }
+}
+
 class Notes extends Stored {
-  close() {} // with a hook, the fake doesn't decode the state again between calls
-  clear() {
-    this.state.lines = [];
-    LISTS.set(`notes of ${this.key}`, this.state.lines);
+  #note;
+  begin() {
+    this.#note = { text: '' };
+    this.state.notes.push(this.#note);
   }
   write() {
-    this.state.lines.push('x');
-    LISTS.get(`notes of ${this.key}`).unshift('y');
-    return this.state.lines;
+    this.#note.text += 'x';
   }
-}
-
-class Basket extends Stored {
-  clear() {
-    this.state.lines = EMPTY;
+  link() {
+    this.begin();
+    this.state.latest = this.#note;
   }
-  add() {
-    this.state.lines.push(this.key);
-    return this.state.lines;
-  }
-}
-
-class Commented extends Stored {
-  /** An earlier version kept the lines in this.#lines. */
-  clear() {
-    // audit(this, 'clear')
-    this.state.lines = ALSO_EMPTY;
-  }
-  add() {
-    this.state.lines.push(this.key);
-    return this.state.lines;
+  view() {
+    return this.state.notes.map(({ text }) => text);
   }
 }
 
@@ -109,13 +85,24 @@ const app = new App();
 const state = {
   access: { everyone: 'read' },
   views: 0,
+  cart: null,
   plan: { name: 'free', features: [] },
-  products: [],
   rates: {},
-  lines: [],
+  notes: [],
+  latest: null,
 };
-const [Quote, Offer] = [quoting('quote'), quoting('offer')];
-const types = { Document, Account, Cart, Exchange, Quote, Offer, Notes, Basket, Commented };
+const types = {
+  Document,
+  Starter: shopping({ items: [] }),
+  Basket: shopping({ items: [] }),
+  Account: upgrading(() => PLANS.account),
+  Shallow: upgrading(() => ({ ...PLANS.shallow })),
+  Copier: upgrading(() => structuredClone(PLANS.copier)),
+  Frozen: upgrading(() => FROZEN_PLAN),
+  Quote,
+  Notes,
+  Linked: Notes,
+};
 const classes = new Map(
   Object.entries(types).map(([title, type]) => {
     const name = title.toLowerCase();

@@ -37,6 +37,7 @@ function schemaWithTwoFailures(zodModule) {
 
 const app = new App();
 const tallies = app.stateful(Tally, {
+  saves: 'onLeave',
   maxKeys: Number(process.env.MAX_KEYS ?? 10),
   ...(process.env.ZOD && { methods: { add: { input: schemaWithTwoFailures(process.env.ZOD) } } }),
 });

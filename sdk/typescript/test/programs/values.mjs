@@ -31,7 +31,6 @@ circle.self = circle;
 
 const same = (name, value) => ({ name, value, want: value });
 const converted = (name, value, want) => ({ name, value, want });
-const lossy = (name, value, want) => ({ name, value, want, warns: true });
 const refused = (name, value) => ({ name, value, want: error });
 
 // Each value is sent as an argument, and returned as a result.
@@ -53,23 +52,23 @@ const values = [
   converted('boxed number', [Object(1)], [1]),
   converted('symbol as a key', { [Symbol('a')]: 1 }, {}),
   converted('match of a pattern', 'ab'.match(/a(b)/), ['ab', 'b']),
-  lossy('NaN', Number.NaN, null),
-  lossy('NaN in a field', { mean: Number.NaN }, { mean: null }),
-  lossy('infinity', [Number.POSITIVE_INFINITY, Number.NEGATIVE_INFINITY], [null, null]),
-  lossy('undefined in an array', [1, undefined], [1, null]),
-  lossy('array with gaps', new Array(2), [null, null]),
-  lossy('invalid Date', { at: new Date('never') }, { at: null }),
-  lossy('Error', new Error('no'), {}),
-  lossy('Error in a field', { ok: false, error: new Error('no') }, { ok: false, error: {} }),
-  lossy('Error with a code', [Object.assign(new Error('no'), { code: 7 })], [{ code: 7 }]),
-  lossy('function in a field', { id: 1, close() {} }, { id: 1 }),
-  lossy('function in an array', [() => {}], [null]),
-  lossy('symbol in a field', { id: 1, tag: Symbol('a') }, { id: 1 }),
-  lossy('pattern in a field', { pattern: /a/ }, { pattern: {} }),
-  lossy('Promise in a field', { id: 1, done: Promise.resolve() }, { id: 1, done: {} }),
-  lossy('URLSearchParams in a field', { query: new URLSearchParams('a=1') }, { query: {} }),
-  lossy('instance with only private fields', new Private(), {}),
-  lossy('Float32Array', Float32Array.of(0.5), { 0: 0.5 }),
+  refused('NaN', Number.NaN),
+  refused('NaN in a field', { mean: Number.NaN }),
+  refused('infinity', [Number.POSITIVE_INFINITY, Number.NEGATIVE_INFINITY]),
+  refused('undefined in an array', [1, undefined]),
+  refused('array with gaps', new Array(2)),
+  refused('invalid Date', { at: new Date('never') }),
+  refused('Error', new Error('no')),
+  refused('Error in a field', { ok: false, error: new Error('no') }),
+  refused('Error with a code', [Object.assign(new Error('no'), { code: 7 })]),
+  refused('function in a field', { id: 1, close() {} }),
+  refused('function in an array', [() => {}]),
+  refused('symbol in a field', { id: 1, tag: Symbol('a') }),
+  refused('pattern in a field', { pattern: /a/ }),
+  refused('Promise in a field', { id: 1, done: Promise.resolve() }),
+  refused('URLSearchParams in a field', { query: new URLSearchParams('a=1') }),
+  refused('instance with only private fields', new Private()),
+  refused('Float32Array', Float32Array.of(0.5)),
   same('Buffer', Buffer.from([0, 255])),
   same('Uint8Array', Uint8Array.of(0, 255)),
   refused('Map', new Map([[1, 2]])),
@@ -111,10 +110,6 @@ class Habits extends limpet.Stateful {
   }
   async say(chunks) {
     for (const codes of chunks) await this.stream(String.fromCharCode(...codes));
-  }
-  // Each method warns only once, so the second row with a warning needs its own.
-  sayMore(chunks) {
-    return this.say(chunks);
   }
   fail(type) {
     throw new globalThis[type]('declined');
@@ -193,13 +188,9 @@ const habitRows = [
     want: '',
   },
   { name: 'character in two chunks', run: say([a, high], [low]), want: 'a😀' },
-  { name: 'stream that ends inside a character', run: say([a, high]), want: 'a\ufffd', warns: true },
-  {
-    name: 'halves inside a stream',
-    run: (key) => textOf(key.sayMore.start([[high], [a, low, a]])),
-    want: '\ufffda\ufffda',
-    warns: true,
-  },
+  { name: 'stream that ends inside a character', run: say([a, high]), want: error },
+  { name: 'first half inside a stream', run: say([high], [a]), want: error },
+  { name: 'second half inside a stream', run: say([a, low, a]), want: error },
   { name: 'reason of an Error', run: reasonOf('Error'), want: 'declined' },
   { name: 'reason of a RangeError', run: reasonOf('RangeError'), want: 'RangeError: declined' },
   { name: 'no result', run: (key) => key.nothing(), want: null },
@@ -223,8 +214,8 @@ const habitRows = [
 const expect = (want) => (want === error ? want : show(want));
 
 export const cases = [
-  ...values.flatMap(({ name, value, want, warns }, number) => {
-    const [key, row] = [declaredValues.key(number % 4), { want: expect(want), warns }];
+  ...values.flatMap(({ name, value, want }, number) => {
+    const [key, row] = [declaredValues.key(number % 4), { want: expect(want) }];
     return [
       { ...row, name: `${name}: argument`, run: () => key[`take${number}`](value) },
       { ...row, name: `${name}: result`, run: () => key[`give${number}`]().then(show) },

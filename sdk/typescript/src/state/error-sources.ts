@@ -1,5 +1,5 @@
-import type { SchemaIssue, SchemaResult } from '../../base/schema.js';
-import { type Fields, isPlainObject } from '../json.js';
+import type { SchemaIssue, SchemaResult } from '../base/schema.js';
+import { type Fields, isPlainObject } from './json.js';
 import { pathOf, valueAt } from './strict-schemas.js';
 
 /** The search for the cause of an error tries this many members. */

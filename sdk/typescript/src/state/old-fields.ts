@@ -1,7 +1,7 @@
 import { isDeepStrictEqual } from 'node:util';
-import type { Schema } from '../../base/schema.js';
-import { decodeState, type Fields, isPlainObject } from '../json.js';
-import { validateState } from '../schema.js';
+import type { Schema } from '../base/schema.js';
+import { decodeState, type Fields, isPlainObject } from './json.js';
+import { validateState } from './schema.js';
 
 // A stored member that is missing in a schema's output is either unknown, and must stay for other versions of the code,
 // or consumed, as in a renaming, and must go. A schema doesn't report which, so experiments with its input find out.

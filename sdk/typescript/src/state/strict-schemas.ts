@@ -1,4 +1,4 @@
-import type { SchemaIssue } from '../../base/schema.js';
+import type { SchemaIssue } from '../base/schema.js';
 
 export type Path = readonly PropertyKey[];
 

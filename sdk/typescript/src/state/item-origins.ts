@@ -1,4 +1,4 @@
-import { isObjectJson, membersOf } from '../json.js';
+import { isObjectJson, membersOf } from './json.js';
 
 /** Items has the items of a list, and their JSON. */
 interface Items {
