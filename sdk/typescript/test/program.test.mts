@@ -97,7 +97,11 @@ function declareClasses() {
     state: { lines: [] },
     keep: '30d',
     version: 2,
-    methods: { say: { retries: 1, backoff: '1s', startTimeout: '1h' }, read: { shared: true } },
+    methods: {
+      say: { input: z.string(), retries: 1, backoff: '1s', startTimeout: '1h' },
+      read: { shared: true },
+      draw: { input: z.instanceof(Uint8Array) },
+    },
   });
   const vaults = app.stateful(Vault, { state: z.object({ words: z.array(z.string()).default([]) }), record: false });
   const shells = app.stateful(Shell, {
