@@ -40,7 +40,7 @@ class Kept(limpet.Stored[Count]):
         self.state.calls += 1
         return [VERSION, self.state.calls]
 
-@app.stateful()
+@app.stateful(saves="on_leave")
 class Saved(limpet.Stateful):
     async def load(self) -> None:
         self.calls = int(file.read_text()) if file.exists() else 0

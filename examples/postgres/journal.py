@@ -22,7 +22,8 @@ CLAIM = """
 """
 
 
-@app.stateful(max_keys=50, idle="30m", fenced=True)
+# `add` has save=True, and `search` changes nothing, so a crash loses no confirmed call.
+@app.stateful(max_keys=50, idle="30m", fenced=True, saves="on_leave")
 class Journal(limpet.Stateful):
     async def load(self) -> None:
         async with pool.connection() as db:  # each such block is one transaction

@@ -9,8 +9,9 @@ from limpet._adapter import _sdk
 from limpet._base import _options
 from limpet._base._settings import Settings, read_environment
 from limpet._call import Declaration, Transport, declaration_of
+from limpet._class_body import check_shared_objects
 from limpet._cluster._transport import ClusterTransport
-from limpet._declare import Class, LoadMethod, check_class_members, find_methods
+from limpet._declare import Class, LoadMethod, Saves, check_class_members, find_methods
 from limpet._folder import find_folder
 from limpet._port import find_ports
 from limpet._resource import find_resource
@@ -83,6 +84,7 @@ class App:
         max_keys: int | None = None,
         idle: _options.Duration | None = None,
         age: _options.Duration | None = None,
+        saves: Saves | None = None,
         fenced: bool = False,
         keep: _options.Duration | None = None,
         record: bool = True,
@@ -100,6 +102,7 @@ class App:
         max_keys: int | None = None,
         idle: _options.Duration | None = None,
         age: _options.Duration | None = None,
+        saves: Saves | None = None,
         fenced: bool = False,
         keep: _options.Duration | None = None,
         record: bool = True,
@@ -111,6 +114,9 @@ class App:
 
         `name` defaults to the name of the class in lower case. A worker holds up to `max_keys` instances. A key is
         saved and freed after `idle` without a call (15 minutes by default), and after `age` even if it is busy.
+
+        A class with the hook `save` says when it runs. `saves="after_each_call"` gives `save=True` to each method that
+        isn't shared. With `saves="on_leave"`, it runs when the key leaves, so a crash loses confirmed calls.
 
         `fenced` declares that the store refuses a `save` after a `load` with a higher fence. A stopping worker then
         saves its instances even if it can't reach the cluster.
@@ -135,7 +141,10 @@ class App:
                 )
             if fenced is True and is_stored:
                 raise ValueError(f"fenced of {title} is True: remove it, because the cluster stores the class's state")
+            if saves is not None:
+                _options.choice(f"saves of {title}", saves, get_args(Saves))
             check_class_members(owner)
+            check_shared_objects(owner)
             ports = find_ports(owner)
             cls = Class(
                 owner,
@@ -144,7 +153,9 @@ class App:
                 None if idle is None else _options.duration(f"idle of {title}", idle, 7),
                 None if age is None else _options.duration(f"age of {title}", age, 365),
                 _options.boolean(f"fenced of {title}", fenced),
-                find_methods(owner, Stored if is_stored else Stateful, is_stored=is_stored, has_ports=bool(ports)),
+                find_methods(
+                    owner, Stored if is_stored else Stateful, is_stored=is_stored, has_ports=bool(ports), saves=saves
+                ),
                 StateType(title, find_state_annotation(owner)) if is_stored else None,
                 None if keep is None else _options.duration(f"keep of {title}", keep, _options.MAX_STORED_DAYS),
                 _options.boolean(f"record of {title}", record),

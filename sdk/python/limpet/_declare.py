@@ -8,13 +8,14 @@ import typing
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 from pydantic import PydanticUserError, ValidationError
 
 from limpet._base import _log, _options
 from limpet._base._amounts import Amount
 from limpet._base._generics import TypeArguments, arguments_of, substitute
+from limpet._base._numbers import NumberRules
 from limpet._base._values import ChangedValueError, Codec, Encoded, explain
 from limpet._errors import BadArgumentError, NonRetryableError
 from limpet._state._state_type import StateType
@@ -23,10 +24,21 @@ from limpet._state._step_type import StepType
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
+Saves = Literal["after_each_call", "on_leave"]
+
 HOOKS = ("load", "save", "close")
 LOAD_METHOD = "limpet-load"
 _RESERVED = ("key", "fence", "run_id", "context", "stream", "last_call")
 _RESERVED_IN_STORED = ("state", "timer", "cancel_timer", "destroy", "publish", "cursor")
+_STATEFUL_SAVES = (
+    'write @app.stateful(saves="after_each_call") to save before each caller gets its result, or '
+    '@app.stateful(saves="on_leave") to save when the key leaves its worker. With on_leave, a crash loses '
+    "confirmed calls"
+)
+_STORED_SAVES = (
+    'write @app.stateful(saves="on_leave"). A stored class has no other choice, because its state is what is stored '
+    "with each call. A crash loses the data that only the hook saves, even after confirmed calls"
+)
 
 
 @dataclass(frozen=True)
@@ -127,7 +139,6 @@ class Method:
         self.description = inspect.getdoc(function)
         self._function = function
         self._type_arguments = type_arguments
-        self._has_warned = False
         options.check(title)
         _options.name(f"the name of {title} in lower case", self.name.lower())
         if not inspect.iscoroutinefunction(function):
@@ -181,11 +192,19 @@ class Method:
     def describe_timer_only(self) -> str:
         return f"{self.title} has timer_only=True: only the timers of its key can call this method"
 
-    def warn_of_change(self, problem: str) -> None:
-        """Logs the first change of an argument, a result or a streamed value that the program hasn't requested."""
-        if not self._has_warned:
-            self._has_warned = True
-            _log.warning(f"a value of {self.title} changes on its way: {problem}")
+    def check_ticket_call(self, envelope: dict[str, Any]) -> None:
+        """Raises `BadArgumentError` if no annotation would check the argument that a ticket's user has sent."""
+        if (
+            (parameter := self._parameter)
+            and parameter.annotation is parameter.empty
+            and envelope.get("input") is not None
+        ):
+            problem = f"{self.title} takes no argument from a ticket, because its parameter has no annotation"
+            _log.warn_once(
+                f"{problem}: declare the type, as in async def {self.name}(self, {parameter.name}: str), "
+                f"or accept any JSON with {parameter.name}: Any"
+            )
+            raise BadArgumentError(problem)
 
     def encode_argument(self, args: tuple[Any, ...], kwargs: dict[str, Any], *, exact: bool = False) -> dict[str, Any]:
         """Returns the envelope of an argument. It is empty if the caller has passed none.
@@ -196,16 +215,20 @@ class Method:
             given = list(self._signature.bind(*args, **kwargs).arguments.values())
         except TypeError as error:
             raise TypeError(f"{self.title}: {error}") from None
-        warn = None if exact else self.warn_of_change
+        if not given:
+            return {}
         try:  # the worker judges the type, because the caller's class may only be a stub
-            return _envelope("input", self._codecs[0].encode(given[0], must_be_valid=False, warn=warn)) if given else {}
+            return _envelope("input", self._codecs[0].encode(given[0], must_be_valid=False, may_convert=not exact))
         except ChangedValueError as error:
             raise ValueError(f"can't send the argument of {self.title}: {error}") from None
 
-    def decode_argument(self, envelope: dict[str, Any]) -> Callable[[object], Coroutine[Any, Any, Any]]:
+    def decode_argument(
+        self, envelope: dict[str, Any], *, is_stored: bool = False
+    ) -> Callable[[object], Coroutine[Any, Any, Any]]:
         """Returns a function that calls the method of an instance with the argument in an envelope.
 
         The function works once, and then drops the argument, so that `_ownership` doesn't find an outside reference.
+        `is_stored` means that the argument is a timer's, which an earlier release can have stored.
         """
         value, parameter = envelope.get("input"), self._parameter
         if parameter is None:
@@ -214,7 +237,7 @@ class Method:
         elif "input" in envelope or parameter.default is parameter.empty:
             codec = self._codecs[0]
             try:
-                arguments = [codec.decode(value, envelope.get("hints") or {})]
+                arguments = [codec.decode(value, envelope.get("hints") or {}, NumberRules(allows_booleans=is_stored))]
             except (ValueError, TypeError, LookupError, AttributeError, RecursionError) as error:
                 if value is not None or parameter.default is parameter.empty:
                     raise BadArgumentError(f"invalid argument of {self.title}: {_describe('input', error)}") from None
@@ -227,7 +250,7 @@ class Method:
     def encode_result(self, result: Any) -> dict[str, Any]:
         """Returns the envelope of a result. It raises now for a result that would fail later, after `save`."""
         try:
-            return _envelope("output", self._codecs[1].encode(result, must_be_valid=True, warn=self.warn_of_change))
+            return _envelope("output", self._codecs[1].encode(result, must_be_valid=True, may_convert=True))
         except ChangedValueError as error:
             raise NonRetryableError(f"can't send the result of {self.title}: {error}") from None
         except ValidationError as error:
@@ -248,7 +271,9 @@ class LoadMethod(Method):
             raise TypeError(f"{owner.__name__}.{LOAD_METHOD} needs another name: limpet uses it in a class with a Port")
         super().__init__(f"{owner.__name__}.{LOAD_METHOD}", _load_only, MethodOptions(), {})
 
-    def decode_argument(self, envelope: dict[str, Any]) -> Callable[[object], Coroutine[Any, Any, Any]]:
+    def decode_argument(
+        self, envelope: dict[str, Any], *, is_stored: bool = False
+    ) -> Callable[[object], Coroutine[Any, Any, Any]]:
         return _load_only
 
 
@@ -273,14 +298,22 @@ def signature_of(function: Callable[..., Any]) -> inspect.Signature:
     return inspect.signature(function)
 
 
-def _inherit_options(classes: Sequence[type[Any]], name: str) -> MethodOptions:
+def _inherit_options(classes: Sequence[type[Any]], name: str, saves: Saves | None) -> MethodOptions:
     """Returns the options of the nearest definition of a method that has some."""
     found = [options for cls in classes if (options := getattr(vars(cls).get(name), "_limpet_options", None))]
     kept: dict[str, Any] = {
-        option: next((value for options in found if (value := getattr(options, option)) is not None), False)
+        option: next((value for options in found if (value := getattr(options, option)) is not None), None)
         for option in _KEPT_OPTIONS
     }
-    return replace(found[0] if found else MethodOptions(), **kept)
+    if saves == "after_each_call" and not kept["shared"]:
+        if kept["save"] is False:
+            raise TypeError(
+                f'{classes[0].__name__}.{name} has save=False, but its class has saves="after_each_call": remove '
+                'save=False, or write saves="on_leave", and give save=True to the methods that need it'
+            )
+        kept["save"] = True
+    flags: dict[str, Any] = {option: bool(value) for option, value in kept.items()}
+    return replace(found[0] if found else MethodOptions(), **flags)
 
 
 @dataclass(frozen=True)
@@ -370,7 +403,9 @@ def find_members(cls: type[Any], kind: type[T]) -> dict[str, T]:
     return {name: member for name, member in members.items() if issubclass(type(member), kind)}
 
 
-def find_methods(cls: type[Any], base: type[Any], *, is_stored: bool, has_ports: bool) -> dict[str, Method]:
+def find_methods(
+    cls: type[Any], base: type[Any], *, is_stored: bool, has_ports: bool, saves: Saves | None
+) -> dict[str, Method]:
     """Checks a subclass of base, which is Stateful or Stored, and returns its public methods by name."""
     hooks, reserved = ((*HOOKS, "rollback"), _RESERVED + _RESERVED_IN_STORED) if is_stored else (HOOKS, _RESERVED)
     for name in reserved:
@@ -383,6 +418,13 @@ def find_methods(cls: type[Any], base: type[Any], *, is_stored: bool, has_ports:
             raise TypeError(f"{cls.__name__}.{name} must be declared as async def {name}(self)")
     if not _accepts_only_self(cls.__init__):
         raise TypeError(f"{cls.__name__}.__init__ must work without arguments; read the state of a key in load")
+    has_save = cls.save is not base.save
+    if saves and not has_save:
+        raise TypeError(
+            f'{cls.__name__} has saves="{saves}", but no hook: remove the option, or add async def save(self)'
+        )
+    if saves == "after_each_call" and is_stored:
+        raise TypeError(f'{cls.__name__} has saves="after_each_call": {_STORED_SAVES}')
 
     methods: dict[str, Method] = {}
     for name in dir(cls):
@@ -390,7 +432,7 @@ def find_methods(cls: type[Any], base: type[Any], *, is_stored: bool, has_ports:
         if name.startswith("_") or name in hooks + reserved or not inspect.isfunction(function):
             continue
         type_arguments = arguments_of(cls, next(owner for owner in cls.__mro__ if name in vars(owner)))
-        found = Method(f"{cls.__name__}.{name}", function, _inherit_options(cls.__mro__, name), type_arguments)
+        found = Method(f"{cls.__name__}.{name}", function, _inherit_options(cls.__mro__, name, saves), type_arguments)
         if twin := next((other for other in methods if other.lower() == name.lower()), None):
             raise TypeError(f"{found.title} and {twin} differ only in case: rename one of them")
         if found.options.save and is_stored:
@@ -399,11 +441,14 @@ def find_methods(cls: type[Any], base: type[Any], *, is_stored: bool, has_ports:
             raise TypeError(
                 f"{found.title} has timer_only=True, but the class has no timers: inherit from limpet.Stored"
             )
-        if found.options.save and cls.save is base.save:
+        if found.options.save and not has_save:
             raise TypeError(f"{found.title} has save=True, but the class has no hook: add async def save(self)")
         methods[name] = found
     if not methods and not has_ports:
         raise TypeError(f"{cls.__name__} has no method to call: add a public async method")
+    if has_save and not saves and not all(one.options.save or one.options.shared for one in methods.values()):
+        advice = _STORED_SAVES if is_stored else _STATEFUL_SAVES
+        raise TypeError(f"{cls.__name__} has the hook save, but doesn't say when it saves: {advice}")
     return methods
 
 

@@ -84,7 +84,7 @@ class Stateful:
         Text never fails a call. Beyond 8 MiB, the rest is dropped, and readers get a chunk with `dropped`.
         """
         task, scope = _current_task(self), current_scope()
-        text, is_json = encode_streamed(text, task.method.warn_of_change if task.method else _log.warn_once)
+        text, is_json = encode_streamed(text)
         is_own_scope = scope and scope.key == self.key and isinstance(self, scope.cls.type)
         if scope and is_own_scope and not scope.is_open and not scope.is_hook:
             owner = "step" if isinstance(scope, StepScope) else "call"
@@ -101,7 +101,10 @@ class Stateful:
         """Runs before the first call, when the key has arrived at this worker."""
 
     async def save(self) -> None:
-        """Runs before the key leaves, after each call with `save=True`, and before it if other methods have run."""
+        """Runs before the key leaves, after each call with `save=True`, and before it if other methods have run.
+
+        A class with this hook needs the option `saves`, unless all its methods have `save=True` or are shared.
+        """
 
     async def close(self) -> None:
         """Runs last and once whenever the instance leaves memory, also without `save` and after a failed `load`."""

@@ -1,19 +1,17 @@
 """The base class of stored classes, and the functions that read and delete their keys without a worker."""
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from datetime import datetime, timedelta
 from typing import Any, Generic, TypeVar, cast
 
-from limpet._base import _log, _options
+from limpet._base import _options
 from limpet._base._generics import arguments_of
 from limpet._base._values import encode_event
 from limpet._call import Transport, declaration_of
 from limpet._errors import BadArgumentError, NonRetryableError, StateError
-from limpet._state._guesses._renamed_fields import describe_unreadable
-from limpet._state._guesses._unknown_members import describe_lost_text
 from limpet._state._key_state import KeyState, Timer
+from limpet._state._renamed_fields import describe_unreadable
 from limpet._state._state_type import Fields
 from limpet._stateful import Stateful
 from limpet._task import Scope, StepScope, current_scope, is_inside_key
@@ -49,7 +47,7 @@ class Stored(Stateful, Generic[S]):
             if scope.view is None and isinstance(scope, StepScope):
                 scope.view = state.view_for_step()
             scope.note_current_task()
-            return cast(S, scope.view.value if scope.view else state.value_for_method(self))
+            return cast(S, scope.view.value if scope.view else state.value_for_method())
         return cast(S, state.copy_with_changes() if _may_work_for_method(self, scope) else state.copy())
 
     @state.setter
@@ -107,7 +105,10 @@ class Stored(Stateful, Generic[S]):
         return Done()
 
     async def rollback(self) -> None:
-        """Runs after `state` has lost the changes of a call that hasn't completed, so that the instance can follow."""
+        """Runs after `state` has returned to its stored content, so that the instance can follow.
+
+        Objects that methods have put into the state are then replaced, so take references to them again.
+        """
 
 
 def _may_work_for_method(instance: Stored[Any], scope: Scope | None) -> bool:
@@ -118,8 +119,10 @@ def _may_work_for_method(instance: Stored[Any], scope: Scope | None) -> bool:
         return False
     state = instance._limpet_state
     if state.shared_calls and state.is_in_call:  # a shared method must never see uncommitted changes
-        problem = "a thread gets the state from before the running call, because it may belong to a shared call"
-        state.warn_once("thread", f"{problem}; start it with limpet.to_thread")
+        raise StateError(
+            f"a thread can't read the state of {type(instance).__name__} now, because it could belong to a shared call "
+            "or to the running method, which see different states: start it with await limpet.to_thread(function)"
+        )
     return not state.shared_calls
 
 
@@ -192,15 +195,10 @@ def prepare_read(
         if fields is None:
             return None
         try:
-            state = state_type.decode(fields)
+            return state_type.decode(fields)
         except StateError as error:
             reason = describe_unreadable(state_type, fields, error)
             raise StateError(f"the stored state of {owner.__name__} {key!r} doesn't fit its type: {reason}") from None
-        with contextlib.suppress(StateError):
-            if "text" not in state_type.warned and (problem := describe_lost_text(fields, state_type.encode(state))):
-                state_type.warned.add("text")
-                _log.warning(f"{owner.__name__} {key!r}: {problem}")
-        return state
 
     transport = declaration.transport()
     return transport, transport.read_state(declaration.cls, key), decode

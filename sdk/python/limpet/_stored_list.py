@@ -59,7 +59,7 @@ class StoredList(Generic[T]):
         if isinstance(item_type, str):
             raise TypeError(f"StoredList needs the type of its items, not the string {item_type!r}: omit the quotes")
         try:
-            self._type = StepType(item_type, checks_options=True)
+            self._type = StepType(item_type, is_item=True)
         except TypeError as error:
             raise TypeError(f"StoredList needs the type of its items, as in StoredList(str): {error}") from None
 

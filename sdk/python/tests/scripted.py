@@ -56,18 +56,17 @@ async def keys_of(state_type: Any, stored: Any = None, **members: Any) -> AsyncI
     """`stored` is the JSON of the key "ann". `members` become attributes of the class."""
     app = limpet.App()
     actions: list[Any] = []
-    find_action = actions.__getitem__  # hides the actions from the search for constants
 
     class Base(limpet.Stored[state_type]):
         async def close(self) -> None:
             """With a hook, the fake reloads the state only when the test asks for it."""
 
         async def run(self, index: int) -> None:
-            await find_action(index)(self)
+            await actions[index](self)
 
         @limpet.method(shared=True)
         async def peek(self, index: int) -> None:
-            await find_action(index)(self)
+            await actions[index](self)
 
     cls: Any = app.stateful(type("Thing", (Base,), members))
     async with FakeCluster(app) as cluster:

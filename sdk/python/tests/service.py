@@ -22,7 +22,7 @@ async def wait_for_file(name: str) -> None:
         await asyncio.sleep(0.02)
 
 
-@app.stateful(max_keys=2, idle="1h", age="1d")
+@app.stateful(max_keys=2, idle="1h", age="1d", saves="on_leave")
 class Notes(limpet.Stateful):
     async def load(self) -> None:
         self._step("load")
@@ -91,7 +91,7 @@ class Desk(limpet.Stateful):
         return dict(self.context.additional_metadata)
 
 
-@app.stateful(name="team_board")
+@app.stateful(name="team_board", saves="on_leave")
 class Board(limpet.Stateful):
     """Its name begins with the namespace of a test."""
 

@@ -46,7 +46,7 @@ class Booking(BaseModel):
     guests: list[int] = []
 
 
-@app.stateful(max_keys=2)
+@app.stateful(max_keys=2, saves="on_leave")
 class Notes(limpet.Stateful):
     async def load(self) -> None:
         world.step("load", self.key)

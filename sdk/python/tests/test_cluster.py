@@ -106,7 +106,7 @@ async def test_fenced_key_is_saved_in_the_last_third_of_a_hand_over(
     """A long call has the only slot, so no free run can start."""
     own, has_started, was_saved = limpet.App(), asyncio.Event(), asyncio.Event()
 
-    @own.stateful(fenced=True)
+    @own.stateful(fenced=True, saves="on_leave")
     class Rescued(limpet.Stateful):
         async def save(self) -> None:
             was_saved.set()

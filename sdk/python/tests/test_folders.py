@@ -27,7 +27,10 @@ from tests import test_instances
 def declare(base: Any = limpet.Stored, app: limpet.App | None = None, keep: str | None = None, **members: Any) -> Any:
     async def look(self: Any) -> None: ...
 
-    return (app or limpet.App()).stateful(keep=keep)(type("Thing", (base,), {"look": look, **members}))
+    has_save = members.get("save", getattr(base, "save", limpet.Stateful.save)) is not limpet.Stateful.save
+    return (app or limpet.App()).stateful(keep=keep, saves="on_leave" if has_save else None)(
+        type("Thing", (base,), {"look": look, **members})
+    )
 
 
 @pytest.mark.parametrize(

@@ -83,12 +83,11 @@ def test_arguments_and_results_keep_their_iterators(root: str) -> None:
     assert (next(parts.message["content"]), text.message["content"]) == (part, "hi")
 
 
-async def test_storing_a_used_iterator_warns(caplog: pytest.LogCaptureFixture) -> None:
+async def test_used_iterator_is_refused() -> None:
     message = ARGUMENT.decode({"role": "user", "content": [{"type": "text", "text": "a"}]}, {})
     list(message["content"])
     async with keys_of(dict, items=limpet.StoredList(Message)) as keys:
-        await keys.run(lambda self: self.items.append(message))
-    assert ["already read" in line for line in caplog.messages] == [True]
+        assert "already read" in await keys.refusal("self.items.append(message)", message=message)
 
 
 @pytest.mark.parametrize("verb", ["append", "return", "yield"])

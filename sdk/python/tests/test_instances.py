@@ -18,7 +18,8 @@ class Task:
     run_id: str = "run"
     is_last_attempt: bool = False
     is_cancelled: bool = False
-    has_steps = has_children = is_last_call = False
+    has_steps = has_children = is_last_call = is_timer = False
+    user = None
     times: CallTimes = field(default_factory=CallTimes)
 
     def enter(self, scope: object) -> None: ...
@@ -43,7 +44,7 @@ class Worker:
         self.while_asking = self.while_closing = self.while_saving = lambda: asyncio.sleep(0)
         worker = self
 
-        @limpet.App().stateful(max_keys=2, idle="1m", fenced=True)
+        @limpet.App().stateful(max_keys=2, idle="1m", fenced=True, saves="on_leave")
         class Thing(limpet.Stateful):
             async def load(self) -> None:
                 worker.events.append(f"load {self.key}{self.fence}")

@@ -118,7 +118,7 @@ async def test_item_cannot_lose_the_options_of_its_containers() -> None:
 
     async with keys_with(Item) as keys:
         reason = await keys.refusal("self.items.append(item)", item=Item(recent=deque([1], maxlen=2)))
-        assert "value.recent loses its maxlen" in reason
+        assert "value.recent has a maxlen" in reason
         await keys.run(lambda self: self.items.append(Item()))
         assert [item.recent.maxlen for item in await keys.run(iterate)] == [3]
         assert await keys.run(lambda _: limpet.step("a", lambda: deque([1], maxlen=2), returns=deque[int]))

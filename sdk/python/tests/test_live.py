@@ -56,7 +56,7 @@ class Methods:
         return await act(name, self)
 
 
-@app.stateful(max_keys=1, idle="10s")
+@app.stateful(max_keys=1, idle="10s", saves="on_leave")
 class Kernel(Methods, limpet.Stateful):
     async def save(self) -> None:
         await act("save", self)
@@ -420,7 +420,7 @@ async def test_values_arrive_in_order_with_the_text() -> None:
 
 
 @pytest.mark.parametrize(
-    ("value", "words"), [(None, "other than None"), (math.nan, "other than None"), ([object()], "value.0")]
+    ("value", "words"), [(None, "other than None"), (math.nan, "not a finite number"), ([object()], "value.0")]
 )
 async def test_value_that_json_cannot_carry_is_refused(value: Any, words: str) -> None:
     actions["stream"] = lambda self: self.stream(value)
@@ -448,7 +448,7 @@ def test_bad_option_of_a_class(options: dict[str, Any], words: str) -> None:
 def override(name: str, **options: Any) -> Any:
     async def function(self: Any, name: str) -> None: ...
 
-    cls = limpet.App().stateful(type("Child", (Kernel,), {name: limpet.method(**options)(function)}))
+    cls = limpet.App().stateful(saves="on_leave")(type("Child", (Kernel,), {name: limpet.method(**options)(function)}))
     return declaration_of(cls).cls.methods[name].options
 
 

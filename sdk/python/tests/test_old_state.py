@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal
 
 import limpet
 import pytest
-from pydantic import AfterValidator, AliasChoices, BaseModel, Field, create_model, model_validator
+from pydantic import AfterValidator, AliasChoices, BaseModel, BeforeValidator, Field, create_model, model_validator
 from scripted import keys_of
 
 
@@ -124,35 +124,36 @@ async def test_strict_type_reads_and_keeps_removed_fields(part: Any) -> None:
         assert keys.stored() == {"gone": 1, "parts": [{"kind": "text", "text": "ab", "gone": 2}]}
 
 
-async def test_text_that_is_read_as_a_number_is_reported_and_kept(caplog: pytest.LogCaptureFixture) -> None:
-    async with keys_of(dict[str, Line], {"exact": {"id": "501"}, "zip": {"id": "00501"}}) as keys:
-        await keys.do("self.state['zip'].text = 'a'")
-        assert keys.stored()["zip"] == {"id": "00501", "text": "a"}
-    assert ["state.zip.id" in line for line in caplog.messages] == [True]
-
-
 @pytest.mark.parametrize(
-    ("kind", "stored", "code", "want"),
+    ("kind", "stored", "name"),
     [
-        (list[int], ["00501", "7", "08"], "a[2] += 1; a.reverse(); a.append(501)", [9, "7", "00501", 501]),
-        (set[int], ["02", "01"], "a ^= {2, 3}", ["01", 3]),
-        (list[tuple[int, int]], [["00501", 1]], "a[0] = a[0][0], 2", [["00501", 2]]),
-        (list[tuple[int, Any]], [["00501", "01"]], "a[0] = a[0][0], 1", [["00501", 1]]),
-        (list[dict[str, int]], [{"zip": "00501"}], "a[0] = {'n': 501} | a[0]", [{"zip": "00501", "n": 501}]),
-        (dict[str, int], {"x": "00501", "y": "7"}, "a['z'] = a.pop('x')", {"y": "7", "z": "00501"}),
-        (dict[int, int], {"00501": 1, "02": 1}, "a[501] += 1; del a[2]", {"00501": 2}),
+        (int, "00501", "state.a"),
+        (int, "+49", "state.a"),
+        (int, True, "state.a"),
+        (float, "NaN", "state.a"),
+        (list[int], ["7", "08"], "state.a.1"),
+        (set[int], ["02"], "state.a.0"),
+        (Line, {"id": "00501"}, "state.a.id"),
+        (dict[int, int], {"00501": 1}, "state.a.00501"),
     ],
 )
-async def test_text_stays_in_a_changed_container(
-    kind: Any, stored: Any, code: str, want: Any, caplog: pytest.LogCaptureFixture
+async def test_stored_value_that_is_no_exact_number_fails_the_calls_and_stays(
+    kind: Any, stored: Any, name: str
 ) -> None:
-    async with keys_of(dict[str, Annotated[kind, AfterValidator(lambda a: a)]], {"a": stored}) as keys:
-        for _ in range(2):
+    async with keys_of(dict[str, kind], {"a": stored}) as keys:
+        reason = await keys.refusal("self.state.clear()")
+        assert name in reason and "BeforeValidator(" in reason
+        with pytest.raises(limpet.StateError, match=name):
             await limpet.read_state(keys.cls, "ann")
-        warnings = list(caplog.messages)
-        await keys.do(f"a = self.state['a']; {code}")
-        assert keys.stored() == {"a": want}
-        assert ["state.a" in line for line in warnings] == [True]
+        assert keys.stored() == {"a": stored}
+
+
+async def test_text_is_read_as_a_number_if_it_loses_nothing_or_a_validator_converts_it() -> None:
+    number = Annotated[int, BeforeValidator(int)]
+    model = create_model("State", exact=(int, 0), zip=(number, 0), counts=(dict[number, int], {}))
+    async with keys_of(model, {"exact": "501", "zip": "00501", "counts": {"01": 1, "02": 1}}) as keys:
+        await keys.do("s = self.state; s.exact += 1; s.zip += 1; s.counts[1] += 1; del s.counts[2]")
+        assert keys.stored() == {"exact": 502, "zip": 502, "counts": {"1": 2}}
 
 
 async def test_unreadable_key_can_be_deleted_but_not_by_itself() -> None:

@@ -1,4 +1,4 @@
-"""Checks the contract's table of values with a fake cluster, and the warnings and errors for values that change."""
+"""Checks the contract's table of values with a fake cluster, and the errors for values that change."""
 
 import asyncio
 import importlib.util
@@ -26,18 +26,11 @@ spec.loader.exec_module(table)
 CASES = [case for case in table.cases() if case.name != "cause of an error"]
 
 
-def warnings_in(caplog: pytest.LogCaptureFixture, text: str = "changes on its way") -> list[str]:
-    return [message for message in caplog.messages if text in message]
-
-
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
-async def test_outcome_and_warning(case: Any, caplog: pytest.LogCaptureFixture) -> None:
+async def test_outcome(case: Any, caplog: pytest.LogCaptureFixture) -> None:
     async with FakeCluster(table.app):
         got, error = await table.outcome_of(case)
-        if ":" in case.name:  # a value, whose second call must not warn again
-            await table.outcome_of(case)
     assert got == case.want, error
-    assert len(warnings_in(caplog)) == case.warns, caplog.messages
     assert table.HIDDEN not in error + caplog.text
 
 
@@ -89,15 +82,14 @@ class Plank:
     ],
 )
 def test_serializer_of_a_part_or_around_it_requests_its_change(annotation: Any, value: Any) -> None:
-    codec, warnings = Codec(annotation, "input"), []
-    assert codec.decode(*codec.encode(value, must_be_valid=True, warn=warnings.append)) != value
-    assert warnings == []
+    codec = Codec(annotation, "input")
+    assert codec.decode(*codec.encode(value, must_be_valid=True, may_convert=True)) != value
     with pytest.raises(ValueError, match="would"):  # a stored value stays strict
         codec.encode(value, must_be_valid=True)
 
 
 @pytest.mark.parametrize(
-    ("annotation", "value", "warning"),
+    ("annotation", "value", "problem"),
     [
         (table.DatedCents, table.DatedCents(cents=1), "input.cents would arrive as a different int"),
         (tuple[Rounded, Bill], (0.25, Bill(amount=1)), "input.1.amount would arrive as a different int"),
@@ -105,16 +97,16 @@ def test_serializer_of_a_part_or_around_it_requests_its_change(annotation: Any, 
         (Bill | table.Price, Bill(amount=1), "input.amount would arrive as a different int"),
         (table.User, table.Item("a"), "input is an Item, but would arrive as a User: annotate its own class"),
         (
-            tuple[table.Point, dict[int, int]],
-            ({"x": 1, "y": 2}, {1: 1, "01": 2}),
+            tuple[table.Point, dict[Annotated[str, AfterValidator(str.lower)], int]],
+            ({"x": 1, "y": 2}, {"A": 1, "a": 2}),
             "input.1 would lose entries, because its type makes keys equal or removes them",
         ),
     ],
 )
-def test_other_parts_do_not_hide_a_warning(annotation: Any, value: Any, warning: str) -> None:
-    warnings = []
-    Codec(annotation, "input").encode(value, must_be_valid=True, warn=warnings.append)
-    assert warnings == [warning]
+def test_other_parts_do_not_hide_a_change(annotation: Any, value: Any, problem: str) -> None:
+    with pytest.raises(ValueError) as refusal:
+        Codec(annotation, "input").encode(value, must_be_valid=True, may_convert=True)
+    assert str(refusal.value) == problem
 
 
 class Wallet(BaseModel):
@@ -151,24 +143,18 @@ async def test_stored_value_must_not_change_and_its_error_hides_it(place: str, n
     assert table.HIDDEN not in failure.value.reason
 
 
-async def test_streamed_value_is_converted_but_an_event_is_refused(caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize("way", ["stream", "publish"])
+async def test_streamed_value_and_event_must_not_change(way: str) -> None:
     app = limpet.App()
 
     @app.stateful()
     class Meter(limpet.Stored):
-        async def first(self) -> None:
-            await self.stream([math.nan])
-            await self.stream({"other": math.inf})
-
-        async def second(self) -> None:
-            await self.stream([math.nan])
-            self.publish([math.nan])
+        async def send(self) -> None:
+            await getattr(self, way)([math.nan])
 
     async with FakeCluster(app):
-        assert [chunk.value async for chunk in await limpet.start(Meter.key("k").first)] == [[None], {"other": None}]
         with pytest.raises(limpet.CallError, match=r"value\.0 is not a finite"):
-            await Meter.key("k").second()
-    assert [len(warnings_in(caplog, f"of Meter.{name} changes")) for name in ("first", "second")] == [1, 1]
+            await Meter.key("k").send()
 
 
 async def test_text_of_a_reader_between_calls_reaches_no_call() -> None:

@@ -71,7 +71,7 @@ import limpet
 
 app = limpet.App()
 
-@app.stateful(name={name!r})
+@app.stateful(name={name!r}, saves="on_leave")
 class Program(limpet.Stateful):
     async def run(self, text: str) -> str:
 {method}

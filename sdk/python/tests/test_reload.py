@@ -49,7 +49,6 @@ Queue = Annotated[deque[int], Field(default_factory=deque)]
 # The type of a field, its default, and statements. A and B stand for two such fields, and n is a random number.
 KINDS: dict[str, tuple[Any, Any, list[str]]] = {
     "list": (list[int], list, ["A.append(n)", "A = A[1:]", "A.reverse()"]),
-    "constant": (list[int], list, ["A = self.EMPTY", "A.append(n)"]),
     "twice": (list[list[int]], list, ["A = B", "A = [[n]] * 2", "A.extend(B[:1])", "A[0].append(n)"]),
     "deque": (deque[int], lambda: deque(maxlen=2), ["A.extend([n, n])", "A.appendleft(n)", "A = deque()"]),
     "factory": (defaultdict[int, int], lambda: defaultdict(lambda: 100), ["A[n] += 1", "A.clear()"]),
@@ -109,7 +108,7 @@ def show(state: Any) -> str:
 
 async def observe(state_type: Any, calls: list[Call], reloads: list[bool]) -> dict[str, list[Any]]:
     seen = defaultdict(list)
-    async with keys_of(state_type, EMPTY=[]) as keys:
+    async with keys_of(state_type) as keys:
         for (key, method, code, n), reload in zip(calls, reloads, strict=False):
             if reload:
                 await keys.reload(key)
@@ -153,65 +152,89 @@ async def test_declared_limit_factory_and_infinity_survive() -> None:
 
 
 @pytest.mark.parametrize("in_load", [False, True])
-async def test_undeclared_limit_and_factory_stay(in_load: bool, caplog: pytest.LogCaptureFixture) -> None:
-    async def prepare(self: Any) -> None:
-        self.state.recent = deque(self.state.recent, maxlen=4)
-        self.state.queues["a"] = deque(self.state.queues["a"], maxlen=2)
-        self.state.credit = defaultdict(lambda: 5, self.state.credit)
+@pytest.mark.parametrize(
+    ("code", "problem"),
+    [
+        ("s.recent = deque(s.recent, maxlen=4)", "state.recent has a maxlen"),
+        ("s.queues['a'] = deque(maxlen=2)", "state.queues.a has a maxlen"),
+        ("s.credit = defaultdict(lambda: 5)", "state.credit has a factory"),
+        ("s.credit.default_factory = int", "state.credit has a factory"),
+    ],
+)
+async def test_undeclared_limit_or_factory_is_refused(code: str, problem: str, in_load: bool) -> None:
+    async def load(self: Any) -> None:
+        exec(code if in_load else "", globals(), {"s": self.state})
 
-    async with keys_of(Limits, {"queues": {"a": []}}, **({"load": prepare} if in_load else {})) as keys:
-        await (keys.do("pass") if in_load else keys.run(prepare))
-        assert ("$limpet.options" in keys.stored(), caplog.messages) == (not in_load, [])
+    async with keys_of(Limits, {"queues": {"a": []}}, load=load) as keys:
+        reason = await keys.refusal("pass" if in_load else f"s = self.state; {code}", **globals())
+        assert problem in reason and "default_factory=lambda: " in reason
+        await keys.do("s = self.state; s.recent += range(5); s.queues['a'] += range(3); s.credit['a'] += 1")
+        stored = keys.stored()
+        assert (stored["recent"], stored["queues"], stored["credit"]) == ([2, 3, 4], {"a": [0, 1, 2]}, {"a": 101})
+
+
+STORED_OPTIONS = [[["credit"], ["value", 5]], [["queues", None], 2], [["recent"], 4]]
+
+
+@pytest.mark.parametrize("reloads", [False, True])
+async def test_stored_options_keep_their_meaning(reloads: bool) -> None:
+    async with keys_of(Limits, {"queues": {"a": []}, "$limpet.options": STORED_OPTIONS}) as keys:
         for n in range(5):
             for end in keys.fail, keys.do:
                 await end(f"s = self.state; s.recent.append({n}); s.queues['a'].append({n}); s.credit['{n}'] -= 1")
-            await keys.reload()
+            if reloads:
+                await keys.reload()
         stored = keys.stored()
         assert (stored["recent"], stored["queues"], stored["credit"]["4"]) == ([1, 2, 3, 4], {"a": [3, 4]}, 4)
+        assert stored["$limpet.options"] == STORED_OPTIONS
+        assert await keys.run(lambda self: self.state.queues["a"].maxlen, method="peek") == 2
+        assert "state.recent" in await keys.refusal("self.state.recent = deque(maxlen=9)", deque=deque)
 
 
-async def test_equal_options_are_stored_once_and_removed_with_their_containers() -> None:
+async def test_stored_options_follow_their_containers_and_end_with_them() -> None:
+    model = create_model("State", queues=(list[deque[int]], []))
+    async with keys_of(model, {"queues": [[], [], []], "$limpet.options": [[["queues", 1], 2]]}) as keys:
+        await keys.do("del self.state.queues[0]")
+        await keys.reload()
+        assert await keys.run(lambda self: [queue.maxlen for queue in self.state.queues]) == [2, None]
+        await keys.do("del self.state.queues[0]")
+        assert keys.stored() == {"queues": [[]]}
+
+
+async def test_stored_factory_gives_its_limit_to_new_items() -> None:
+    model = create_model("State", a=(defaultdict[str, Queue], defaultdict(deque)))
+    async with keys_of(model, {"a": {}, "$limpet.options": [[["a"], ["deque", 1]]]}) as keys:
+        for _ in range(2):
+            await keys.do("self.state.a['x'] += [1, 2]")
+            await keys.reload()
+        assert keys.stored()["a"] == {"x": [2]}
+
+
+async def test_damaged_options_are_removed() -> None:
     async with keys_of(Limits, {"$limpet.options": "damaged"}) as keys:
-        await keys.do("self.state.queues = {name: deque(maxlen=2) for name in 'abc'}", deque=deque)
-        assert keys.stored()["$limpet.options"] == [[["queues", None], 2]]
-        assert await keys.run(lambda self: self.state.queues["c"].maxlen, method="peek") == 2
-        await keys.do("self.state.queues.clear()")
+        await keys.do("self.state.recent.append(1)")
         assert "$limpet.options" not in keys.stored()
 
 
 @pytest.mark.parametrize("reloads", [False, True])
-@pytest.mark.parametrize("remedy", [None, "type", "load"])
-async def test_dict_stores_no_options(remedy: str | None, reloads: bool, caplog: pytest.LogCaptureFixture) -> None:
-    async def load(self: Any) -> None:
-        if remedy == "load":
-            self.state.update({name: deque(items, maxlen=1) for name, items in self.state.items()})
-
-    limited = Annotated[deque[int], AfterValidator(lambda d: deque(d, maxlen=1))]
-    async with keys_of(dict[str, limited if remedy == "type" else deque[int]], load=load) as keys:
+async def test_type_of_an_item_can_declare_its_limit(reloads: bool) -> None:
+    async with keys_of(dict[str, Annotated[deque[int], AfterValidator(lambda d: deque(d, maxlen=1))]]) as keys:
         await keys.do("self.state['a'] = deque([1], maxlen=1)", deque=deque)
         if reloads:
             await keys.reload()
         await keys.do("self.state['a'].append(2)")
-        assert keys.stored() == {"a": [2] if remedy else [1, 2]}
-    assert ("state.a" in caplog.text) == (remedy != "type")
+        assert keys.stored() == {"a": [2]}
 
 
-@pytest.mark.parametrize("is_declared", [False, True])
-async def test_factory_that_computes_must_be_declared(is_declared: bool, caplog: pytest.LogCaptureFixture) -> None:
-    numbers = [2, 1]
-
-    def factory() -> int:
-        return numbers.pop()
-
-    plain = defaultdict[str, int]
-    declared = Annotated[plain, AfterValidator(lambda d: defaultdict(factory, d))]
-    async with keys_of(create_model("State", ids=(list[declared if is_declared else plain], []))) as keys:
+async def test_type_of_an_item_can_declare_a_factory_that_computes() -> None:
+    factory = [2, 1].pop
+    declared = Annotated[defaultdict[str, int], AfterValidator(lambda d: defaultdict(factory, d))]
+    async with keys_of(create_model("State", ids=(list[declared], []))) as keys:
         await keys.run(lambda self: self.state.ids.append(defaultdict(factory)))
         for name in "ab":
             await keys.do(f"self.state.ids[0]['{name}']")
             await keys.reload()
-        assert keys.stored() == {"ids": [{"a": 1, "b": 2} if is_declared else {"a": 0, "b": 0}]}
-    assert ("state.ids.0" in caplog.text) != is_declared
+        assert keys.stored() == {"ids": [{"a": 1, "b": 2}]}
 
 
 @dataclass
@@ -266,21 +289,6 @@ async def test_stored_factory_ends_with_its_type_of_items(factory: Any) -> None:
         assert keys.stored() == {"a": {"x": [], "y": [1]}}
 
 
-async def test_random_factory_is_not_stored_as_a_constant() -> None:
-    async with keys_of(create_model("State", a=(defaultdict[str, str], defaultdict(str)))) as keys:
-        await keys.do("self.state.a.default_factory = lambda: ''.join(r.choice('ab') for _ in 'xx')", r=random)
-        assert keys.stored() == {}
-
-
-async def test_old_key_without_room_for_options_can_change() -> None:
-    async def load(self: Any) -> None:
-        self.state.queues = {name: deque(maxlen=int(name[0])) for name in self.state.queues}
-
-    async with keys_of(Limits, {"queues": {digit * 300_000: [] for digit in "12"}}, load=load) as keys:
-        await keys.do("self.state.best = 1")
-        assert keys.stored()["best"] == 1
-
-
 async def test_stored_deque_above_its_limit_stops_growing() -> None:
     async with keys_of(Limits, {"recent": [1, 2, 3, 4]}) as keys:
         for change, want in ("append(5)", [2, 3, 4, 5]), ("pop()", [2, 3, 4]), ("append(6)", [3, 4, 6]):
@@ -288,13 +296,20 @@ async def test_stored_deque_above_its_limit_stops_growing() -> None:
             assert keys.stored()["recent"] == want
 
 
-async def test_object_in_two_places_is_separated_with_one_warning(caplog: pytest.LogCaptureFixture) -> None:
-    async with keys_of(dict[str, Any]) as keys:
-        for _ in range(2):
-            await keys.do("self.state['b'] = self.state['a'] = []")
+@pytest.mark.parametrize(
+    ("code", "first", "second", "line"),
+    [
+        ("s['b'] = s['a']", "state.a", "state.b", "self.state['b']"),
+        ("s['a'] = [[]] * 2", "state.a.0", "state.a.1", "self.state['a'][1]"),
+        ("s['a'].append(new := {}); s['b'] = {'c': new}", "state.a.0", "state.b.c", "self.state['b']['c']"),
+    ],
+)
+async def test_object_in_two_places_is_refused(code: str, first: str, second: str, line: str) -> None:
+    async with keys_of(dict[str, Any], {"a": []}) as keys:
+        reason = await keys.refusal(f"s = self.state; {code}")
+        assert f"{second} is the same object as {first}," in reason and f"{line} = copy.deepcopy(" in reason
         await keys.do("self.state['a'].append(1)")
-        assert await keys.run(lambda self: list(self.state.items())) == [("a", [1]), ("b", [])]
-    assert ["state.a" in line and "state.b" in line for line in caplog.messages] == [True]
+        assert keys.stored() == {"a": [1]}
 
 
 async def test_links_that_the_type_makes_stay(caplog: pytest.LogCaptureFixture) -> None:
@@ -321,41 +336,32 @@ class Selection(BaseModel):
 
 
 @pytest.mark.parametrize("reloads", [False, True])
-@pytest.mark.parametrize("way", ["load", "helper", "new_helper", "validator"])
-async def test_links_that_each_load_makes_stay(way: str, reloads: bool, caplog: pytest.LogCaptureFixture) -> None:
-    async def load(self: Any) -> None:
-        if self.state.items:
-            self.state.current = self.state.items[-1]
-
-    async def load_with_helper(self: Any) -> None:
-        self.state.link()
-
+async def test_links_that_a_validator_makes_stay(reloads: bool) -> None:
     class Validated(Selection):
         _link = model_validator(mode="after")(Selection.link)
 
     add, change = "s = self.state; s.items.append(Item()); s.link()", "self.state.current.count += 1"
-    async with {
-        "load": keys_of(Selection, load=load),
-        "helper": keys_of(Selection, {"items": [{}], "current": {}}, load=load_with_helper),
-        "new_helper": keys_of(Selection, load=load_with_helper),
-        "validator": keys_of(Validated),
-    }[way] as keys:
-        for code in "pass" if way == "helper" else add, change, change, add, change:
+    async with keys_of(Validated) as keys:
+        for code in add, change, change, add, change:
             await keys.fail(code, Item=Item)
             await keys.do(code, Item=Item)
             if reloads:
                 await keys.reload()
         assert [item["count"] for item in keys.stored()["items"]] == [2, 1]
-        assert ["state.current" in line for line in caplog.messages] == [True] * (way in ("load", "new_helper"))
 
 
-async def test_fields_that_load_has_left_apart_keep_no_link() -> None:
+async def test_link_that_load_makes_is_refused() -> None:
     async def load(self: Any) -> None:
-        self.items = self.state["a"]
+        self.state.link()
 
-    async with keys_of(dict[str, list[int]], {"a": [], "b": []}, load=load) as keys:
-        await keys.do("self.state['b'] = self.items")
-        assert await keys.run(lambda self: self.state["a"] is not self.state["b"])
+    async with keys_of(Selection, {"items": [{}], "current": {}}, load=load) as keys:
+        assert "model_validator" in await keys.refusal("self.state.current.count += 1")
+
+
+async def test_shared_call_does_not_take_another_order_of_a_set_for_a_change() -> None:
+    async with keys_of(dict[str, set[int]]) as keys:
+        await keys.do("s = self.numbers = self.state['a'] = set(range(64)); s -= set(range(64)) - {1, 8}")
+        await keys.do("self.state", method="peek")
 
 
 async def test_random_default_of_a_stored_item_stays_the_same() -> None:
@@ -414,11 +420,23 @@ async def test_thread_and_listener_see_the_changes_of_the_running_method() -> No
     async with keys_of(Item, load=load) as keys, asyncio.timeout(60):
         meeting, changing = asyncio.Barrier(2), asyncio.create_task(keys.run(change))
         await meeting.wait()
-        assert await keys.run(ask_thread, method="peek") == 0
+        with pytest.raises(limpet.CallError, match=r"limpet\.to_thread"):
+            await keys.run(ask_thread, method="peek")
+        assert await keys.run(lambda self: limpet.to_thread(lambda: self.state.count), method="peek") == 0
         await meeting.wait()
         with pytest.raises(limpet.CallError, match="undo"):
             await changing
         assert await ask_listener() == 0
+
+
+async def test_thread_gets_no_outdated_state_while_the_method_has_left_it_invalid() -> None:
+    async def change(self: Any) -> None:
+        self.state.count = "many"
+        await asyncio.get_running_loop().run_in_executor(None, lambda: self.state.count)
+
+    async with keys_of(Item) as keys:
+        with pytest.raises(limpet.CallError, match=r"left it invalid: state\.count"):
+            await keys.run(change)
 
 
 T, U = TypeVar("T"), TypeVar("U")
@@ -474,27 +492,13 @@ async def test_fake_reloads_state_unless_the_instance_can_refer_to_it(extra: str
     members = {name: {name: hook} for name in ("load", "save", "rollback", "close")}
     members |= {"slot": {"__slots__": ["numbers"]}, "cache": {"_find": functools.cache(lambda self: self.state)}}
     app = limpet.App()
-    cls = app.stateful(type("Log", (Base,), members.get(extra, {})))
+    cls = app.stateful(saves="on_leave" if extra == "save" else None)(type("Log", (Base,), members.get(extra, {})))
     async with FakeCluster(app) as cluster:
         await cls.key("ann").add(0)
         instance = cluster.instance(cls, "ann")
         assert [await cls.key("ann").add(number) for number in range(1, 5)] == [bool(extra), True] * 2
         assert cluster.instance(cls, "ann") is instance
         assert list(instance.state.numbers) == [0, 1, 2, 3, 4]
-
-
-async def test_failed_call_leaves_no_factory_although_load_uses_the_state() -> None:
-    class Credit(BaseModel):
-        amounts: defaultdict[str, int] = defaultdict(int)
-
-    async def load(self: Any) -> None:
-        self.count = len(self.state.amounts)
-
-    async with keys_of(Credit, load=load) as keys:
-        await keys.do("self.state.amounts.default_factory = lambda: 100; self.state.amounts['a'] += 1")
-        await keys.fail("self.state.amounts.default_factory = lambda: 7")
-        await keys.do("self.state.amounts['b'] += 1")
-        assert keys.stored()["amounts"] == {"a": 101, "b": 101}
 
 
 async def test_changed_private_attribute_is_refused_with_its_own_advice() -> None:

@@ -1,21 +1,26 @@
-"""No key changes the state of another key through an object that both have."""
+"""A call fails if its state has a mutable object that another key, or the defaults of a class, have had."""
 
 import asyncio
+import contextvars
+import copy
+import functools
 import gc
 import weakref
+from collections import deque
 from dataclasses import dataclass, field
-from types import SimpleNamespace
-from typing import Any
+from typing import Annotated, Any
 
 import limpet
 import pytest
-from limpet._state._guesses._constants import find_constants
-from limpet._state._guesses._ownership import _adopted
+from limpet._state import _owners, _ownership
 from limpet._state._key_state import KeyState
+from limpet._state._owners import Owners, owners
 from limpet._state._state_type import StateType
-from limpet.testing import FakeCluster
-from pydantic import BaseModel, Field
-from scripted import keys_of
+from pydantic import AfterValidator, BaseModel, Field, PlainSerializer, PlainValidator, PrivateAttr, create_model
+from scripted import Keys, keys_of
+
+TAKE = "self.state.lines = shared"
+ADD = f"{TAKE}; self.state.lines.append(self.key)"
 
 
 class Cart(BaseModel):
@@ -23,381 +28,445 @@ class Cart(BaseModel):
     groups: dict[str, list[str]] = {}
 
 
-EMPTY: list[str] = []
-INITIAL = Cart(groups={"g": []})
+async def lines_of(keys: Keys, key: str = "ann") -> list[str]:
+    return await keys.run(lambda self: list(self.state.lines), key)
 
 
-def initial_groups() -> dict[str, list[str]]:
-    return {**INITIAL.groups}
-
-
-@pytest.mark.parametrize("way", ["field", "nested", "whole", "shallow"])
-@pytest.mark.parametrize("in_one_call", [False, True])
-async def test_keys_of_two_classes_get_copies_of_a_global(way: str, in_one_call: bool) -> None:
-    class Base(limpet.Stored[Cart]):
-        async def clear(self, line: str | None = None) -> None:
-            if way == "field":
-                self.state.lines = EMPTY
-                self.state.groups["g"] = EMPTY
-            elif way == "nested":
-                self.state.groups = initial_groups()
-            else:
-                self.state = INITIAL if way == "whole" else INITIAL.model_copy()
-            if line:
-                await self.add(line)
-
-        async def add(self, line: str) -> None:
-            self.state.lines.append(line)
-            await asyncio.sleep(0)
-            self.state.groups["g"].append(line)
-            assert line != "bad"
-
-    app = limpet.App()
-    first, second = (app.stateful(type(name, (Base,), {})) for name in "AB")
-
-    async def fill(cls: Any, key: str) -> None:
-        with pytest.raises(limpet.CallError):
-            await cls.key(key).clear("bad")
-        await cls.key(key).clear(key if in_one_call else None)
-        if not in_one_call:
-            await cls.key(key).add(key)
-        await cluster.release(cls, key)
-        assert await limpet.read_state(cls, key) == Cart(lines=[key], groups={"g": [key]})
-
-    async with FakeCluster(app) as cluster:
-        await asyncio.gather(fill(first, "ann"), fill(first, "bob"), fill(second, "eve"))
-        await fill(first, "joe")
-    assert [[], Cart(groups={"g": []})] == [EMPTY, INITIAL]
-
-
-@pytest.mark.parametrize("ends", ["do", "fail"])
-async def test_constant_that_was_changed_through_a_variable_is_refused(ends: str) -> None:
-    async with keys_of(Cart, EMPTY=[]) as keys:
-
-        def change(self: Any) -> None:
-            lines = self.state.lines = self.EMPTY
-            self.state.groups.clear()
-            lines.append("a")
-
-        await getattr(keys, ends)("change(self)", change=change)
-        await keys.reload()
-        assert keys.stored().get("lines") == (["a"] if ends == "do" else None)
-        assert "state.lines" in await keys.refusal("self.state.lines = self.EMPTY", "bob")
-        keys.cls.EMPTY.clear()
-        await keys.do("self.state.lines = self.EMPTY", "bob")
-
-
-async def test_overlapping_changes_of_a_constant_store_nothing() -> None:
-    meeting = asyncio.Barrier(2)
-
-    async def change(self: Any) -> None:
-        lines = self.state.lines = self.EMPTY
-        lines.append(self.key)
-        await meeting.wait()
-
-    async with keys_of(Cart, EMPTY=[]) as keys:
-        errors = await asyncio.gather(keys.run(change), keys.run(change, "bob"), return_exceptions=True)
-        assert all("state.lines" in error.reason for error in errors)
-
-
-async def test_global_that_the_program_fills_and_changes_can_be_taken() -> None:
-    async with keys_of(Cart, CACHE=[]) as keys:
-        for key in "abc":
-            await keys.do("self.CACHE.append(self.key); self.state.lines = self.CACHE", key)
-        await keys.fail("self.state.lines.clear()", "a")
-        assert ["".join(keys.stored(key)["lines"]) for key in "abc"] == ["a", "ab", "abc"]
-        assert list("abc") == keys.cls.CACHE
-
-
-async def test_object_of_unknown_origin_belongs_to_its_first_key(caplog: pytest.LogCaptureFixture) -> None:
-    groups, take = {"g": ["start"]}, "self.state.groups = {**groups}"
+@pytest.mark.parametrize(
+    ("code", "name", "line"),
+    [
+        ("self.state.lines = shared.lines", "state.lines", "self.state.lines"),
+        ("self.state.groups = {**shared.groups}", "state.groups.g", "self.state.groups['g']"),
+        ("self.state = shared", "state", "self.state"),
+        ("self.state = shared.model_copy()", "state.lines", "self.state.lines"),
+    ],
+)
+async def test_second_key_is_refused_although_nothing_has_changed(code: str, name: str, line: str) -> None:
+    shared = Cart(groups={"g": []})
     async with keys_of(Cart) as keys:
-        for key in "ann", "bob":
-            await keys.do(take, key, groups=groups)
-        assert "state.groups.g" in caplog.text
-        for key in "ann", "bob", "ann":
-            await keys.do("self.state.groups['g'].append(self.key)", key)
-        assert [keys.stored(key)["groups"]["g"][1:] for key in ("ann", "bob")] == [["ann", "ann"], ["bob"]]
+        await keys.do(code, shared=shared)
+        reason = await keys.refusal(code, "bob", shared=shared)
+    assert f": {name} is a mutable object that another key" in reason and f"{line} = copy.deepcopy(" in reason
+    assert "ann" not in reason
+
+
+async def test_key_with_the_same_name_in_a_class_with_the_same_name_is_another_key() -> None:
+    shared: list[str] = []
+    async with keys_of(Cart) as first, keys_of(Cart) as second:
+        await first.do(ADD, shared=shared)
+        await second.refusal(TAKE, shared=shared)
+
+
+@pytest.mark.parametrize("end", ["fails", "is cancelled", "leaves", "destroys", "removes", "is shared"])
+async def test_object_of_a_key_stays_refused(end: str) -> None:
+    shared: list[str] = []
+
+    has_taken = asyncio.Event()
+
+    async def hang(self: Any) -> None:
+        self.state.lines = shared
+        has_taken.set()
+        await asyncio.Event().wait()
+
+    async with keys_of(Cart, hang=hang) as keys:
+        if end == "fails":
+            await keys.fail(ADD, shared=shared)
+        elif end == "is cancelled":
+            call = await limpet.start(keys.cls.key("ann").hang)
+            await has_taken.wait()
+            keys.cluster.cancel(call)
+        elif end == "is shared":
+            with pytest.raises(limpet.CallError):
+                await keys.do(ADD, method="peek", shared=shared)
+        else:
+            await keys.do(f"{ADD}; self.destroy()" if end == "destroys" else ADD, shared=shared)
+            await keys.do("self.state.lines = []" if end == "removes" else "pass")
         await keys.reload()
         gc.collect()
-        assert "state.groups.g" in await keys.refusal(take, "eve", groups=groups)
+        for _ in range(100):  # enough for searches for garbage
+            await keys.do("self.state.lines = []", "eve")
+        await keys.refusal(TAKE, "bob", shared=shared)
+
+
+async def test_key_can_take_its_own_object_again_until_another_key_has_had_it() -> None:
+    shared: list[str] = []
+    async with keys_of(Cart) as keys:
+        await keys.fail(TAKE, shared=shared)
+        await keys.do(ADD, shared=shared)
+        await keys.reload()
+        await keys.do(ADD, shared=shared)
+        await keys.refusal(ADD, "bob", shared=shared)
+        await keys.refusal(TAKE, shared=shared)
+        assert keys.stored()["lines"] == ["ann", "ann"]
+
+
+@pytest.mark.parametrize("reader", ["method", "shared method", "step", "background task"])
+async def test_object_that_the_library_has_decoded_belongs_to_its_key(reader: str) -> None:
+    cache: list[Any] = []
+
+    async def remember(self: Any) -> None:
+        cache.append(self.state.lines)
+
+    async with keys_of(Cart, {"lines": ["secret"]}) as keys:
+        if reader == "background task":
+            await keys.do("pass")
+            await remember(keys.cluster.instance(keys.cls, "ann"))
+        elif reader == "step":
+            await keys.run(lambda self: limpet.step("remember", remember, self))
+        else:
+            await keys.run(remember, method="run" if reader == "method" else "peek")
+        await keys.refusal("self.state.lines = cache[0]", "bob", cache=cache)
+        assert await lines_of(keys) == ["secret"]
+
+
+@pytest.mark.parametrize("part", ["self.state", "self.state.groups", "self.state.groups['g']"])
+async def test_each_part_of_the_copy_of_a_shared_call_belongs_to_its_key(part: str) -> None:
+    cache: list[Any] = []
+    async with keys_of(Cart, {"groups": {"g": ["secret"]}}) as keys:
+        await keys.do(f"cache.append({part})", method="peek", cache=cache)
+        await keys.refusal(f"{part} = cache[0]", "bob", cache=cache)
+
+
+async def test_equal_object_that_load_or_a_shared_method_assigns_counts() -> None:
+    shared: list[str] = []
+
+    async def load(self: Any) -> None:
+        if self.key != "eve":
+            self.state.lines = shared
+
+    async with keys_of(Cart, load=load) as keys:
+        await keys.do("pass")
+        assert "state.lines" in await keys.refusal("pass", "bob")
+        with pytest.raises(limpet.CallError, match=r"state\.lines is a mutable object"):
+            await keys.do(TAKE, "eve", "peek", shared=shared)
+
+
+async def test_object_of_a_failed_load_stays_refused() -> None:
+    shared: list[str] = []
+
+    async def load(self: Any) -> None:
+        if self.key == "ann":
+            self.state.lines = shared
+            raise limpet.AppError("no", "no")
+
+    async with keys_of(Cart, load=load) as keys:
+        with pytest.raises(limpet.CallError):
+            await keys.do("pass")
+        await keys.refusal(TAKE, "bob", shared=shared)
+
+
+@pytest.mark.parametrize("code", [TAKE, ADD])
+@pytest.mark.parametrize("is_decoded", [False, True])
+async def test_first_key_continues_with_a_copy_and_its_hook_runs(code: str, is_decoded: bool) -> None:
+    rollbacks = []
+
+    async def rollback(self: Any) -> None:
+        rollbacks.append(self.key)
+
+    async with keys_of(Cart, {"lines": ["a"]}, rollback=rollback) as keys:
+        await keys.do("pass" if is_decoded else "self.state.lines = ['a']")
+        shared = await keys.run(lambda self: self.state.lines)
+        await keys.refusal(code, "bob", shared=shared)
+        before = list(shared)
+        await keys.do("self.state.lines.append('b')")
+        assert (keys.stored()["lines"], shared, rollbacks) == (["a", "b"], before, ["bob", "ann"])
+
+
+async def test_first_key_is_loaded_again_if_its_hook_fails() -> None:
+    async def rollback(self: Any) -> None:
+        raise ValueError
+
+    shared: list[str] = []
+    async with keys_of(Cart, rollback=rollback) as keys:
+        await keys.do(ADD, shared=shared)
+        await keys.refusal(ADD, "bob", shared=shared)
+        assert await lines_of(keys) == ["ann"]
+
+
+@pytest.mark.parametrize("method", ["run", "peek"])
+@pytest.mark.parametrize("ann_has_it", [False, True])
+async def test_call_does_not_store_the_item_of_a_call_that_is_still_running(ann_has_it: bool, method: str) -> None:
+    shared: list[str] = []
+    meeting = asyncio.Barrier(2)
+
+    async def add_and_wait(self: Any) -> None:
+        self.state.lines = shared
+        self.state.lines.append("bob")
+        await meeting.wait()
+        await meeting.wait()
+
+    async def add_after_bob(self: Any) -> None:
+        calls.append(asyncio.create_task(keys.run(add_and_wait, "bob", method), context=outside))
+        await meeting.wait()
+        self.state.lines = shared
+        self.state.lines.append("ann")
+
+    async with keys_of(Cart) as keys:
+        calls: list[asyncio.Task[Any]] = []
+        outside = contextvars.copy_context()
+        await keys.do(TAKE if ann_has_it else "self.state.lines = []", shared=shared)
+        with pytest.raises(limpet.CallError, match=r"state\.lines is a mutable object"):
+            await keys.run(add_after_bob)
+        await meeting.wait()
+        with pytest.raises(limpet.CallError, match=r"state\.lines"):
+            await calls[0]
+        assert [await lines_of(keys, key) for key in ("ann", "bob")] == [[], []]
+
+
+async def test_call_fails_if_another_key_has_taken_its_object_meanwhile() -> None:
+    async def lend(self: Any) -> None:
+        await keys.refusal(ADD, "bob", shared=self.state.lines)
+
+    async with keys_of(Cart) as keys:
+        with pytest.raises(limpet.CallError, match=r"state\.lines is a mutable object"):
+            await keys.run(lend)
+        assert await lines_of(keys) == []
+
+
+@pytest.mark.parametrize(
+    ("code", "searches"),
+    [
+        ("self.state.groups['new'] = ['a']", 0),
+        ("self.state.groups = {**self.state.groups, 'new': []}", 0),
+        ("self.new = self.state.groups['new'] = []", 0),
+        ("self.index = {'by name': [self.state.lines]}; self.state.lines.append('a')", 0),
+        ("outside.append(self.state.lines)", 0),
+        ("outside.append(self.state.lines); self.state.lines.append('a')", 1),
+    ],
+)
+async def test_calls_share_one_search_and_need_none_without_outside_references(
+    code: str, searches: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    started, search = [], _ownership._search_running_calls
+    monkeypatch.setattr(_ownership, "_search_running_calls", lambda given: started.append(1) or search(given))
+    names, outside = list(map(str, range(20))), []
+    meeting = asyncio.Barrier(len(names))
+
+    async def change(self: Any) -> None:
+        await meeting.wait()
+        exec(code, {"self": self, "outside": outside})
+
+    async with keys_of(Cart) as keys:
+        for name in names:
+            await keys.do("self.state.groups['g'] = []", name)
+        await asyncio.gather(*(keys.run(change, name) for name in names))
+    assert searches <= len(started) <= 2 * searches  # the last call at the barrier ends one turn earlier
+
+
+@dataclass(frozen=True)
+class Tagged:
+    tags: list[str] = field(default_factory=list)
+
+
+class Plan(BaseModel, frozen=True):
+    features: tuple[str, ...] = ()
+    limits: frozenset[int] = frozenset()
+
+
+class Bag:
+    def __init__(self, items: Any) -> None:
+        self.items = list(getattr(items, "items", items))
+
+
+Custom = Annotated[Any, PlainValidator(Bag), PlainSerializer(lambda bag: bag.items)]
+
+
+async def test_only_deeply_frozen_objects_can_be_shared() -> None:
+    model = create_model("State", plan=(Plan, Plan()), tagged=(tuple[Tagged, ...], ()), bag=(Custom | None, None))
+    names = {"plan": Plan(features=("a",), limits={1}), "tagged": (Tagged(),), "bag": Bag([])}
+    async with keys_of(model) as keys:
+        await keys.do("s = self.state; s.plan, s.tagged, s.bag = plan, tagged, bag", **names)
+        await keys.do("self.state.plan = plan", "bob", **names)
+        assert "state.tagged.0.tags" in await keys.refusal("self.state.tagged = tagged", "bob", **names)
+        assert "state.bag" in await keys.refusal("self.state.bag = bag", "bob", **names)
+
+
+@pytest.mark.parametrize("is_same_class", [False, True])
+async def test_default_is_refused_for_the_first_key_and_the_next_key_gets_it_unchanged(is_same_class: bool) -> None:
+    shared: list[str] = []
+    async with keys_of(create_model("State", lines=(list[str], shared))) as keys, keys_of(Cart) as others:
+        reason = await (keys if is_same_class else others).refusal(ADD, shared=shared)
+        assert "state.lines is a mutable object that belongs to the defaults" in reason
+        assert (shared, await lines_of(keys, "bob")) == (["ann"], [])
+
+
+@functools.cache
+def starter() -> list[str]:
+    return []
+
+
+@dataclass(eq=False)
+class Hashable:
+    count: int = 0
+
+
+@dataclass(slots=True)
+class CachedDefault:
+    lines: list[str] = field(default_factory=starter)
+
+
+@dataclass
+class HashableDefault:
+    lines: Hashable = Hashable()  # noqa: RUF009
+
+
+@pytest.mark.parametrize(
+    "state_type",
+    [create_model("State", lines=(list[str], Field(default_factory=starter))), CachedDefault, HashableDefault],
+)
+async def test_class_with_a_shared_default_is_refused(state_type: Any) -> None:
+    with pytest.raises(TypeError, match=r"state\.lines gets the same mutable object.*copy\.deepcopy"):
+        async with keys_of(state_type):
+            pass
+
+
+@pytest.mark.parametrize("item", [CachedDefault, Annotated[CachedDefault, AfterValidator(lambda _: CachedDefault())]])
+async def test_item_with_a_shared_default_is_refused(item: Any) -> None:
+    async with keys_of(dict[str, item], {"a": {}}) as keys:
+        assert "state.a.lines gets the same mutable object" in await keys.refusal("pass")
+        with pytest.raises(limpet.StateError, match=r"state\.a\.lines"):
+            await limpet.read_state(keys.cls, "ann")
+
+
+async def test_item_of_a_stored_list_gets_a_copy_of_a_shared_default() -> None:
+    async with keys_of(
+        Cart, items=limpet.StoredList(Annotated[dict, AfterValidator(lambda _: {"a": starter()})])
+    ) as keys:
+        await keys.do("self.items.append({'a': []})")
+        [item] = await keys.run(lambda self: self.items.last(1))
+        assert item == {"a": []} and item["a"] is not starter()
+
+
+@pytest.mark.parametrize("cause", ["failure", "later failure", "stray change"])
+async def test_rollback_replaces_an_assigned_object_and_never_writes_into_it(cause: str) -> None:
+    shared = {"g": ["a"]}
+    async with keys_of(Cart, {"groups": {"g": ["a"]}}) as keys:
+        change = "self.state.groups['g'].append('b')"
+        if cause == "failure":
+            await keys.fail(f"self.state.groups = shared; {change}", shared=shared)
+        else:
+            await keys.do("self.state.groups = shared", shared=shared)
+            await keys.fail(change) if cause == "later failure" else shared["g"].append("b")
+        await keys.do("self.state.groups['g'].append('c')")
+        assert (keys.stored()["groups"], shared) == ({"g": ["a", "c"]}, {"g": ["a", "b"]})
+
+
+def test_rollback_of_a_commit_that_has_not_counted_never_writes_into_an_assigned_object() -> None:
+    state, offers = KeyState(StateType("Cart", Cart), "Cart 'ann'", "", {}), ["tea"]
+    state.begin_call()
+    state.value.lines = offers
+    state.adopt(state.end_call(None).version)
+    state.begin_call()
+    state.value.lines.append("jam")
+    state.end_call(None)
+    state.roll_back()
+    assert (state.value, offers) == (Cart(lines=["tea"]), ["tea", "jam"])
+
+
+async def test_references_to_decoded_objects_survive_rollbacks() -> None:
+    async with keys_of(Cart, {"groups": {"g": []}}) as keys:
+        await keys.do("self.add = self.state.groups['g'].append; self.state.groups = {**self.state.groups}")
+        await keys.fail("self.add('x'); self.state.groups = {}")
+        await keys.fail("self.add('x'); self.destroy()")
+        keys.cluster.instance(keys.cls, "ann").add("stray")
+        await keys.do("self.add('1')")
+        assert keys.stored()["groups"] == {"g": ["1"]}
+
+
+async def test_reference_into_a_frozen_object_stays_valid() -> None:
+    async with keys_of(dict[str, Tagged], {"a": {}}) as keys:
+        await keys.do("self.tagged = self.state['a']")
+        for tag, end in zip("xyz", [keys.do, keys.fail, keys.do], strict=True):
+            await end(f"self.tagged.tags.append('{tag}')")
+        assert keys.stored() == {"a": {"tags": ["x", "z"]}}
+
+
+@pytest.mark.parametrize(("kind", "add"), [(list, "append"), (set, "add")])
+async def test_reference_to_an_assigned_object_keeps_reaching_the_state(kind: Any, add: str) -> None:
+    shared = kind()
+    async with keys_of(dict[str, kind[int]]) as keys:
+        await keys.do("self.state['a'] = shared", shared=shared)
+        for number in 1, 2:
+            await keys.do(f"shared.{add}({number})", shared=shared)
+        assert keys.stored() == {"a": [1, 2]}
 
 
 async def test_stray_assignment_is_discarded_without_touching_the_object() -> None:
     async with keys_of(Cart) as keys:
         await keys.do("self.root = self.state; self.state.lines.append('a')")
         outside = keys.cluster.instance(keys.cls, "ann").root.lines = ["outside"]
-        await keys.reload()
-        assert (outside, keys.stored()["lines"]) == (["outside"], ["a"])
+        assert (await lines_of(keys), outside) == (["a"], ["outside"])
 
 
-class SharedDefault(BaseModel):
-    lines: list[str] = Field(default_factory=lambda: EMPTY)
-
-
-@dataclass(slots=True)
-class SharedDataclassDefault:
-    lines: list[str] = field(default_factory=lambda: EMPTY)
-
-
-@pytest.mark.parametrize("state_type", [SharedDefault, SharedDataclassDefault])
-async def test_defaults_are_private(state_type: Any) -> None:
-    async with keys_of(state_type) as keys:
-        with pytest.raises(limpet.CallError):
-            await keys.do("self.state.lines.append('x')", method="peek")
-        await keys.do("self.state.lines.append('a')")
-        await keys.do("self.destroy(); self.state.lines.append('b')", "bob")
-        assert (keys.stored()["lines"], keys.stored("bob")["lines"], EMPTY) == (["a"], ["b"], [])
-
-
-@pytest.mark.parametrize(
-    "take",
-    [
-        "self.state.groups['g'] = []; self.add = self.state.groups['g'].append",
-        "self.state.groups['g'] = self.EMPTY; self.add = self.state.groups['g'].append",
-        "self.own = self.state.groups['g'] = self.EMPTY; self.add = lambda line: self.own.append(line)",
-    ],
-)
-async def test_reference_of_the_instance_stays_valid(take: str) -> None:
-    async with keys_of(Cart, EMPTY=[]) as keys:
+async def test_deep_copies_are_never_refused() -> None:
+    shared = Cart(groups={"g": []})
+    async with keys_of(Cart) as keys:
         for key in "ann", "bob":
-            await keys.do(take, key)
-            await keys.do("self.add('1'); self.state.lines = self.state.groups['g']", key)
-            await keys.fail("self.add('x'); self.state.groups = {}", key)
-            keys.cluster.instance(keys.cls, key).add("stray")
-            await keys.do("self.add('2')", key)
-            assert keys.stored(key) == {"lines": ["1"], "groups": {"g": ["1", "2"]}}
+            await keys.do(
+                "self.state = copy(shared); self.state.groups['g'].append(self.key)",
+                key,
+                copy=copy.deepcopy,
+                shared=shared,
+            )
+            assert keys.stored(key)["groups"] == {"g": [key]}
 
 
-async def test_change_through_a_reference_that_cannot_follow_the_copy_fails() -> None:
-    async with keys_of(Cart, EMPTY=[]) as keys:
-        await keys.do("self.add = self.EMPTY.append; self.state.lines = self.EMPTY")
-        assert "state.lines" in await keys.refusal("self.add('a')")
+class Tree(BaseModel):
+    children: list["Tree"] = []
+    _parent: Any = PrivateAttr(None)
 
 
-async def test_constant_in_a_method_of_the_state_or_in_an_attribute_is_copied() -> None:
-    class Clearable(Cart):
-        def clear(self) -> None:
-            self.lines = EMPTY
-
-    async with keys_of(Clearable) as keys:
-        await keys.do("self.empty = EMPTY", EMPTY=EMPTY)
-        for clear in ["self.state.clear()", "self.state.lines = self.empty"] * 2:
-            await keys.do(f"{clear}; self.state.lines.append('a')")
-            assert (keys.stored()["lines"], EMPTY) == (["a"], [])
-
-
-async def test_shared_method_and_load_cannot_change_a_constant() -> None:
-    async def load(self: Any) -> None:
-        self.state.lines = self.EMPTY
-        if self.key == "bob":
-            self.state.lines.append("x")
-
-    async with keys_of(Cart, EMPTY=[], load=load) as keys:
-        await keys.refusal("pass", "bob")
-        await keys.refusal("self.state.lines = self.EMPTY; self.state.lines.append('x')", method="peek")
-        await keys.do("self.state.lines.append('a')")
-        assert (keys.stored()["lines"], keys.cls.EMPTY) == (["a"], [])
-
-
-async def test_removed_objects_leave_memory() -> None:
-    async with keys_of(dict[str, Cart]) as keys:
-        await keys.do("self.cart = self.state['c'] = Cart()", Cart=Cart)
-        cart = await keys.run(lambda self: weakref.ref(self.cart))
-        await keys.do("del self.cart, self.state['c']")
-        await keys.do("self.state.update({str(n): Cart() for n in range(500)})", Cart=Cart)
-        gc.collect()
+async def test_removed_object_leaves_memory_at_the_next_call() -> None:
+    async with keys_of(dict[str, list[Cart]]) as keys:
+        await keys.do("self.state['c'] = [Cart()]", Cart=Cart)
+        cart = await keys.run(lambda self: weakref.ref(self.state.pop("c")[0]))
+        await keys.do("pass")
         assert cart() is None
 
 
-async def test_reference_to_a_frozen_object_stays_valid() -> None:
-    class Tagged(BaseModel, frozen=True):
-        tags: set[int] = set()
+@pytest.mark.parametrize("holder", ["program", "cycle", "closure", "instance"])
+async def test_record_ends_with_its_object(holder: str) -> None:
+    """The call fails, because an object that refers back to its parent can't be stored."""
+    held: list[Any] = []
 
-    async with keys_of(dict[str, Tagged], {"a": {}}) as keys:
-        await keys.do("self.tagged = self.state['a']")
-        for n, end in enumerate([keys.do, keys.fail, keys.do]):
-            await end(f"self.tagged.tags.add({n})")
-        assert keys.stored() == {"a": {"tags": [0, 2]}}
+    def plant(self: Any) -> None:
+        tree = Tree(children=[Tree()])
+        tree.children[0]._parent = {"cycle": tree, "closure": lambda: tree, "instance": self}.get(holder)
+        self.tree = tree if holder == "instance" else None
+        self.state.children.append(tree)
+        held.append(tree)
+        raise limpet.AppError("no", "no")
 
-
-@pytest.mark.parametrize("size", [1, 3000])
-async def test_search_for_constants_neither_loads_nor_keeps_cached_values(size: int) -> None:
-    class Lazy(dict[str, Any]):
-        def values(self) -> Any:
-            raise ImportError("an optional package is missing")
-
-    class Model:
-        pass
-
-    cache = {number: Model() for number in range(size)}
-    model = weakref.ref(cache[0])
-    async with keys_of(Cart, CACHE=cache, BACKENDS=Lazy(a=1)) as keys:
-        await keys.do("self.CACHE.clear()")
-        assert model() is None
-
-
-async def test_objects_of_unknown_origin_cause_one_warning(caplog: pytest.LogCaptureFixture) -> None:
-    shared = ["a"]
-    async with keys_of(Cart) as keys:
-        for key in "abc":
-            await keys.do("self.state.groups[self.key] = shared", key, shared=shared)
-    assert len(caplog.messages) == 1
-
-
-async def test_global_that_the_program_has_changed_during_a_call_can_be_taken_again() -> None:
-    async with keys_of(Cart, OFFERS=["tea"]) as keys:
-        await keys.refusal("self.state.lines = self.OFFERS; self.state.groups = {}; self.OFFERS.append('jam')")
-        await keys.do("self.state.lines = self.OFFERS", "bob")
-        assert keys.stored("bob")["lines"] == ["tea", "jam"]
-
-
-def test_declaration_of_a_class_has_no_constants() -> None:
-    """Any constant makes each use of `self.state` search the state."""
-
-    @limpet.App().stateful
-    class Plain(limpet.Stored[dict[str, int]]):
-        async def run(self) -> None: ...
-
-    assert not find_constants(Plain, (), ())
-
-
-async def change_while_the_call_waits(keys: Any, change: Any, key: str = "ann") -> None:
-    async def take(self: Any) -> None:
-        self.state.lines = self.OFFERS
-        await asyncio.create_task(asyncio.to_thread(change))
-
-    await keys.run(take, key)
-
-
-async def test_blame_for_a_change_during_a_wait_names_both_causes_and_ends_when_the_key_leaves() -> None:
-    async with keys_of(Cart, OFFERS=["tea"]) as keys:
-        await change_while_the_call_waits(keys, lambda: keys.cls.OFFERS.append("jam"))
-        reason = await keys.refusal("self.state.lines = self.OFFERS", "bob")
-        assert "a method" in reason and "other code" in reason
-        _closed_instance = keys.cluster.instance(keys.cls, "ann")  # a background task can keep it in memory
+    async with keys_of(Tree) as keys:
+        with pytest.raises(limpet.CallError):
+            await keys.run(plant)
         await keys.reload()
-        await keys.do("self.state.lines = self.OFFERS", "bob")
-        assert keys.stored("bob")["lines"] == ["tea", "jam"]
+        tree, identity = weakref.ref(held[0]), id(held[0].children)
+        await collect(keys)
+        assert identity in owners.by_id
+        held.clear()
+        keys.cluster._runs.clear()  # a failed run has its traceback
+        await collect(keys)
+        assert tree() is None
 
 
-async def test_blame_does_not_end_by_a_change_of_the_call_that_takes_the_object() -> None:
-    async with keys_of(Cart, OFFERS=["tea"]) as keys:
-        await change_while_the_call_waits(keys, lambda: keys.cls.OFFERS.append("jam"))
-        await keys.refusal("lines = self.state.lines = self.OFFERS; lines.append('b')", "bob")
-        await keys.refusal("self.state.lines = self.OFFERS", "cat")
+async def collect(keys: Keys) -> None:
+    gc.collect()
+    owners._credit = 2**30  # as after many calls
+    await keys.do("self.state.children = []", "eve")
+    gc.collect()
 
 
-async def test_change_between_calls_is_not_blamed_when_another_class_notices_it() -> None:
-    offers = ["tea"]
-    async with keys_of(Cart, OFFERS=offers) as first, keys_of(Cart, OFFERS=offers) as second:
-        for keys in first, second:
-            await keys.do("pass")
-        offers.append("jam")
-
-        async def take(self: Any) -> None:
-            self.state.lines = self.OFFERS
-            await second.do("pass")
-
-        await first.run(take)
-        await first.do("self.state.lines = self.OFFERS", "bob")
-        assert first.stored("bob")["lines"] == ["tea", "jam"]
-
-
-@pytest.mark.parametrize("next_key", ["ann", "bob"])
-@pytest.mark.parametrize("between", ["nothing", "call", "leave"])
-async def test_object_of_unknown_origin_can_change_between_calls(between: str, next_key: str) -> None:
-    plan, take = {"g": ["a"]}, "self.state.groups = plan"
-    async with keys_of(Cart) as keys:
-        await keys.do(take, plan=plan)
-        plan["g"].append("b")
-        if between != "nothing":
-            await (keys.do("pass") if between == "call" else keys.reload())
-        for key in next_key, "ann", "cat":
-            await keys.do(take, key, plan=plan)
-            await keys.do("pass", key)
-            assert keys.stored(key)["groups"] == plan == {"g": ["a", "b"]}
-
-
-async def test_object_of_unknown_origin_is_refused_while_its_key_changes_it() -> None:
-    shared = ["a"]
-    async with keys_of(Cart) as keys:
-        await keys.do("self.state.lines = shared", shared=shared)
-
-        async def change(self: Any) -> None:
-            self.state.lines.append("secret")
-            await keys.refusal("self.state.lines = shared", "bob", shared=shared)
-
-        with pytest.raises(limpet.CallError) as caught:
-            await keys.run(change)
-        assert caught.value.code == "limpet.bad_state"
-
-
-async def test_ended_blame_does_not_fail_the_next_call_that_waits() -> None:
-    async with keys_of(Cart, OFFERS=["tea"]) as keys:
-        for key in "ann", "bob":
-            await change_while_the_call_waits(keys, lambda: keys.cls.OFFERS.append("jam"), key)
-            await keys.reload(key)
-        assert keys.stored("bob")["lines"] == ["tea", "jam", "jam"]
-
-
-async def test_change_of_one_object_leaves_the_references_to_others_valid() -> None:
-    offers, lines = ["tea"], []
-    async with keys_of(Cart) as keys:
-        await keys.do("self.state.groups['g'] = offers; self.state.lines = lines", offers=offers, lines=lines)
-        offers.append("jam")
-        await keys.do("lines.append('a')", lines=lines)
-        assert (keys.stored(), offers) == ({"lines": ["a"], "groups": {"g": ["tea"]}}, ["tea", "jam"])
-
-
-async def test_object_that_the_program_changes_back_is_not_blamed_on_its_first_key() -> None:
-    offers, take = ["tea"], "self.state.lines = offers"
-    async with keys_of(Cart) as keys:
-        await keys.do(take, offers=offers)
-        offers.append("sale")
-        await keys.do(take, "bob", offers=offers)
-        offers.pop()
-        await keys.do("pass")
-        await keys.do(take, "cat", offers=offers)
-        assert keys.stored("cat")["lines"] == ["tea"]
-
-
-async def test_change_that_was_rolled_back_leaves_no_blame() -> None:
-    offers, take = ["tea"], "self.state.lines = offers"
-    async with keys_of(Cart) as keys:
-        await keys.do(take, offers=offers)
-        await keys.refusal("self.state.lines.append(float('nan'))")
-        offers.append("jam")
-        await keys.do(take, "bob", offers=offers)
-        assert keys.stored("bob")["lines"] == ["tea", "jam"]
-
-
-async def test_items_of_an_adopted_list_get_no_records() -> None:
-    async with keys_of(dict[str, list[Cart]]) as keys:
-        await keys.do("self.carts = self.state['c'] = []")
-        await keys.do("self.carts.extend(Cart() for _ in range(9))", Cart=Cart)
-        assert await keys.run(lambda self: _adopted.keys().isdisjoint(map(id, self.carts)))
-
-
-@pytest.mark.parametrize("holder", ["self", "module"])
-async def test_own_container_stays_in_the_state_when_its_item_changes(holder: str) -> None:
-    names = {"offers": ["tea"], "module": SimpleNamespace()}
-    async with keys_of(Cart) as keys:
-        await keys.do(f"{holder}.groups = self.state.groups = {{}}", **names)
-        await keys.do("self.state.groups['g'] = offers", **names)
-        names["offers"].append("jam")
-        await keys.do(f"{holder}.groups['h'] = []", **names)
-        assert (keys.stored()["groups"], names["offers"]) == ({"g": ["tea"], "h": []}, ["tea", "jam"])
-
-
-def test_rollback_of_a_commit_that_has_not_counted_keeps_the_change_of_the_program() -> None:
-    state, offers = KeyState(StateType("Cart", Cart), "Cart 'ann'", "", {}), ["tea"]
-    state.begin_call()
-    state.value.lines = offers
-    state.adopt(state.end_call(None).version)
-    state.begin_call()
-    state.value.groups["g"] = []
-    state.end_call(None)
-    offers.append("jam")
-    state.roll_back()
-    assert (state.value, offers) == (Cart(lines=["tea"]), ["tea", "jam"])
+@pytest.mark.parametrize("kept", [10, 3000])
+def test_record_has_a_bounded_size_and_cost(kept: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The program keeps the latest lists, each of which contains itself."""
+    record, recent, visits, search = Owners(), deque[Any](maxlen=kept), [], _owners.find_garbage
+    monkeypatch.setattr(_owners, "find_garbage", lambda found: visits.append(len(found)) or search(found))
+    for _ in range(10_000):
+        recent.append(value := [])
+        value.append(value)
+        record.record([id(value)], (0, "ann"))
+        record.release([value])
+        record.forget_unreachable()
+        assert len(record.by_id) < 4 * len(recent) + 100
+    assert record.by_id.keys() >= set(map(id, recent)) and sum(visits) < 5 * 10_000

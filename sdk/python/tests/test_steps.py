@@ -645,7 +645,7 @@ async def test_method_that_swallows_a_kill_runs_no_further_step() -> None:
 async def test_method_that_swallows_the_cancellation_of_a_step_has_no_result() -> None:
     app, attempts = limpet.App(), []
 
-    @app.stateful(fenced=True)
+    @app.stateful(fenced=True, saves="on_leave")
     class Shop(limpet.Stateful):
         async def order(self) -> str:
             attempts.append(asyncio.current_task())

@@ -12,9 +12,12 @@ from uuid import UUID
 
 import limpet
 import pytest
-from limpet._base._values import load_quickly
+from limpet._base._values import Codec, load_quickly
+from limpet._call import declaration_of
+from limpet._state._step_type import StepType
 from limpet.testing import FakeCluster
-from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, PlainSerializer, SecretStr
+from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, PlainSerializer, SecretStr, ValidationError
+from scripted import keys_of
 
 
 class Deposit(BaseModel):
@@ -223,11 +226,130 @@ async def test_value_that_would_arrive_wrong_is_refused(annotation, value, probl
 async def test_infinity_fails_in_a_field_that_cannot_be_none(value):
     app, echo, received = echo_class(type(value), value)
     async with FakeCluster(app):
-        with pytest.raises(limpet.CallError, match=r"input\.x is None"):
+        with pytest.raises(ValueError, match=r"input\.x is not a finite number"):
             await echo.key("k").take(value)
         with pytest.raises(limpet.CallError, match=r"output\.x is not a finite number"):
             await echo.key("k").give()
     assert received == []
+
+
+class Level(enum.IntEnum):
+    LOW = 1
+
+
+class Strict(BaseModel, strict=True):
+    counts: dict[int, float] = {}
+    price: Decimal = Decimal(0)
+    level: Level = Level.LOW
+
+
+class Unlimited(BaseModel, ser_json_inf_nan="strings"):
+    x: float
+
+
+class Transfer(BaseModel):
+    amount: int
+
+    def __init__(self, **fields: Any) -> None:
+        super().__init__(**fields)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "data"),
+    [
+        *((kind, data) for kind in (int, float, Decimal, Level) for data in (True, "001", "+1", " 1", "NaN", None)),
+        *((float, data) for data in ("Infinity", "-inf", "1e999", math.inf, 2**53 + 1, "0.10000000000000000001")),
+        *((int, data) for data in (2.5, "2.5", "1_000", 2.0**53)),
+        (Literal[1, 2], True),
+        (int | float, True),
+        (int | None, False),
+        (list[Deposit], [{"amount": True}]),
+        (Deposit | Tagged, {"amount": "00501"}),
+        (Point, {"x": True}),
+        (Transfer, {"amount": True}),
+        (dict[int, str], {"01": ""}),
+        (dict[int, str], {"1": "", "1.0": ""}),
+        (tuple[Unlimited, float], [{"x": 1}, "NaN"]),
+    ],
+    ids=repr,
+)
+def test_json_that_is_no_exact_number_is_refused(annotation, data):
+    for hints in {}, {"plain": True}:
+        with pytest.raises(ValidationError):
+            Codec(annotation, "input").decode(data, hints)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "data", "want"),
+    [
+        (int, "-5", -5),
+        (int, 5.0, 5),
+        (float, "1.50", 1.5),
+        (float, 1152921504606847000, 2.0**60),  # as JavaScript writes this float
+        (Decimal, "1E+3", Decimal("1E+3")),
+        (int | bool, True, True),
+        (int | str, "00501", "00501"),
+        (int | float, 1.0, 1.0),
+        (float | int, 1, 1),
+        (float | Decimal, "1.5", Decimal("1.5")),
+        (Literal[1, True], True, True),
+        (dict[float, int], {"1.5": 1}, {1.5: 1}),
+        (Strict, {"counts": {"1": 2}, "price": "1.5", "level": 1}, Strict(counts={1: 2.0}, price=Decimal("1.5"))),
+        (Unlimited, {"x": "Infinity"}, Unlimited(x=math.inf)),
+        (Transfer, {"amount": "5"}, Transfer(amount=5)),
+        (Annotated[int, BeforeValidator(int)], "00501", 501),
+    ],
+    ids=repr,
+)
+def test_conversion_that_loses_nothing_or_is_requested_stays(annotation, data, want):
+    assert repr(Codec(annotation, "input").decode(data, {})) == repr(want)
+
+
+async def test_error_names_the_field_and_no_internal_check():
+    app, echo, received = echo_class(dict[str, int | list[float]])
+    async with FakeCluster(app):
+        with pytest.raises(limpet.CallError, match=r"input\.zip\.int is '00501'.*input\.zip\.list\[float\] is"):
+            await echo.key("k").take({"zip": "00501"})
+    assert received == []
+
+
+@pytest.mark.parametrize("code", ["self.state.x = True", "self.state.ids.add(True)", "self.items.append(True)"])
+async def test_bool_is_not_stored_as_a_number(code):
+    class Numbers(Scaled):
+        ids: set[int] = set()
+
+    async with keys_of(Numbers, items=limpet.StoredList(int)) as keys:
+        await keys.refusal(code)
+
+
+async def test_bool_that_an_earlier_release_has_stored_in_a_step_or_a_timer_is_read():
+    assert StepType(Level).decode("true") is Level.LOW
+    _, echo, received = echo_class(Level)
+    await declaration_of(echo).cls.methods["take"].decode_argument({"input": True}, is_stored=True)(echo())
+    assert received == [Level.LOW]
+
+
+async def test_ticket_passes_an_argument_only_to_an_annotated_parameter(caplog):
+    app, received = limpet.App(), []
+
+    @app.stateful()
+    class Approval(limpet.Stored):
+        async def decide(self, approved=False):
+            received.append(approved)
+
+        async def note(self, value: Any):
+            self.timer("later").decide(value)
+
+    async with FakeCluster(app) as cluster:
+        await Approval.key("k").decide("trusted")
+        with cluster.as_user("ann"):
+            with pytest.raises(limpet.CallError) as failure:
+                await Approval.key("k").decide("no")
+            await Approval.key("k").decide()
+            await Approval.key("k").note("from a timer")
+        await cluster.advance("1s")
+    assert (failure.value.code, received) == ("limpet.bad_argument", ["trusted", False, "from a timer"])
+    assert "async def decide(self, approved: str)" in caplog.text
 
 
 async def test_secret_in_an_argument_is_refused():

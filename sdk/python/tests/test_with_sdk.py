@@ -30,7 +30,7 @@ class Message(BaseModel):
     text: str
 
 
-@app.stateful(name="sdk-chat", max_keys=5, idle="1h", age=timedelta(days=1))
+@app.stateful(name="sdk-chat", max_keys=5, idle="1h", age=timedelta(days=1), saves="on_leave")
 class Chat(limpet.Stateful):
     async def load(self) -> None:
         hooks.append("load")

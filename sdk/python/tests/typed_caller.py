@@ -15,7 +15,7 @@ class Message(BaseModel):
     text: str
 
 
-@app.stateful(max_keys=100, idle="30m")
+@app.stateful(max_keys=100, idle="30m", saves="on_leave")
 class Chat(limpet.Stateful):
     @limpet.method(retries=2, save=True)
     async def say(self, message: Message) -> list[str]:

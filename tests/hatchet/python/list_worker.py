@@ -162,7 +162,10 @@ class StoredValues(limpet.Stored[dict[str, list[int]]]):
         return result | {"phases": [first_phase, self.phase]} | await self._read_items()
 
 
-app.stateful(name="python", idle="10s", fenced=KIND != "stored")(StoredValues if KIND == "stored" else List)
+if KIND == "stored":
+    app.stateful(name="python", idle="10s")(StoredValues)
+else:
+    app.stateful(name="python", idle="10s", fenced=True, saves="on_leave")(List)
 
 if __name__ == "__main__":
     app.worker(NAME, drain_timeout="10s").start()

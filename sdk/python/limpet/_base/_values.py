@@ -4,8 +4,8 @@ The sender decodes its own JSON, and compares the outcome with the value. There 
 
     equivalent   A date arrives as its JSON, or a dict as a model. These always pass.
     requested    The annotation converts the value, for example with a serializer, or to a base class.
-    unrequested  The value changes in another way, for example from NaN to None. The sender gets a warning.
-    wrong        The receiver would be misled, for example by another class of a union. The sender gets an error.
+    unrequested  The value changes in another way, for example from NaN to None. The sender gets an error.
+    wrong        The receiver would be misled, for example by another class of a union, even if that is requested.
 
 Values that the cluster stores must be equivalent: state, events and the arguments of timers. Messages name fields and
 types but no values, because a serializer may have to hide a value from the caller and from logs.
@@ -36,18 +36,21 @@ from typing import Any, NamedTuple
 from pydantic import BaseModel, TypeAdapter, ValidationError
 from pydantic_core import from_json, to_jsonable_python
 
-from limpet._base._iterables import build_validator, is_lazy
+from limpet._base._iterables import is_lazy
+from limpet._base._numbers import NumberRules, is_exact_float, without_checks
 from limpet._base._schema import Route, SchemaFacts
 from limpet._base._set_order import in_fixed_order
+from limpet._base._validator import build_validator
 
 Hints = dict[str, Any]
-Warn = Callable[[str], object]
 
 BYTES_MEMBER = "$limpet.bytes"
 _SCALARS = frozenset([str, int, bool, type(None)])
 _FLAT = _SCALARS | {float}
 _SEQUENCES = (list, tuple, deque)
 _CONTAINERS = (Mapping, *_SEQUENCES, set, frozenset)
+_EXACT = NumberRules()
+_NOT_FINITE = "is not a finite number, and would arrive as null: send value if math.isfinite(value) else None"
 _UNKNOWN: Any = object()  # stands for the arrival of a value that only the receiver can judge
 
 # With options, json.dumps and json.loads would build these objects for each call.
@@ -76,29 +79,31 @@ class Codec:
     def __init__(self, annotation: Any, root: str) -> None:
         self._adapter = TypeAdapter[Any](annotation)
         self.annotation = annotation
+        self.rules = _EXACT
         self._root = root
+        self._validators: dict[NumberRules, Any] = {}
 
     @functools.cached_property
     def facts(self) -> SchemaFacts:
         len(self._adapter.core_schema)  # builds a deferred schema
         return SchemaFacts(self._adapter.core_schema)
 
-    @functools.cached_property
-    def validator(self) -> Any:
-        return build_validator(self._adapter, self.facts, builds_lists=self._root == "state")
+    def get_validator(self, rules: NumberRules | None = None) -> Any:
+        if (rules := rules or self.rules) not in self._validators:
+            self._validators[rules] = build_validator(self._adapter, self.facts, rules, is_state=self._root == "state")
+        return self._validators[rules]
 
-    def encode(self, value: Any, *, must_be_valid: bool, warn: Warn | None = None) -> Encoded:
+    def encode(self, value: Any, *, must_be_valid: bool, may_convert: bool = False) -> Encoded:
         """Raises `ChangedValueError`, or `ValidationError` if the value must be valid and isn't.
 
-        With `warn`, the value may be converted, and `warn` gets the first change that the annotation hasn't requested.
+        With `may_convert`, the changes that the annotation requests pass.
         """
         if self._is_own_json(value):
             return Encoded(value, {})
         encoded, changes = self._choose_form(value, must_be_valid)
-        if changes and warn is None:
-            raise ChangedValueError(changes[0].text)
-        if warn and (text := next((change.text for change in changes if not change.is_requested), None)):
-            warn(text)
+        for change in changes:
+            if not (may_convert and change.is_requested):
+                raise ChangedValueError(change.text)
         return encoded
 
     def _choose_form(self, value: Any, must_be_valid: bool) -> tuple[Encoded, list[_Change]]:
@@ -118,30 +123,25 @@ class Codec:
                 if not checked[1]:
                     return checked
         if usable:
-            return min(usable, key=lambda checked: len(checked[1]))
+            return min(usable, key=lambda checked: (not all(one.is_requested for one in checked[1]), len(checked[1])))
         if isinstance(errors[0], ChangedValueError):
             raise errors[0]
         unchecked = self._check(value, usual, _UNKNOWN)
-        # A parameter with a default would take a null that doesn't fit its type for a missing argument.
-        if must_be_valid or usual.json is None:
-            for change in unchecked[1]:
-                if change.is_not_finite:
-                    raise ChangedValueError(change.text)
-        if must_be_valid:
+        if must_be_valid and not any(change.is_not_finite for change in unchecked[1]):
             raise errors[0]
         return unchecked
 
-    def decode(self, data: Any, hints: Hints) -> Any:
+    def decode(self, data: Any, hints: Hints, rules: NumberRules | None = None) -> Any:
         if not hints and self._is_own_json(data):
             return data
-        text = json.dumps(data)
+        text, validator = json.dumps(data), self.get_validator(rules)
         # pydantic's JSON can't express arbitrary bytes.
         if f'"{BYTES_MEMBER}"' in text and (with_bytes := json.loads(text, object_hook=_read_bytes)) != data:
-            value = self.validator.validate_python(with_bytes, strict=False)
+            value = validator.validate_python(with_bytes, strict=False)
         elif hints.get("plain"):
-            value = self.validator.validate_python(json.loads(text), strict=False)
+            value = validator.validate_python(json.loads(text), strict=False)
         else:
-            value = self.validator.validate_json(text)
+            value = validator.validate_json(text)
         if paths := hints.get("base64"):
             decoded = {text.encode(): base64.b64decode(text) for text in (_find(data, path) for path in paths)}
             value = _map_bytes(value, lambda found: decoded.get(bytes(found), found))
@@ -220,9 +220,9 @@ def _streamed() -> Codec:
     return Codec(Any, "value")
 
 
-def encode_streamed(value: Any, warn: Warn) -> tuple[str, bool]:
+def encode_streamed(value: Any) -> tuple[str, bool]:
     """Returns the text of a chunk, and whether it is JSON. A value whose JSON is a string, such as a date, is text."""
-    data = value if isinstance(value, str) else _streamed().encode(value, must_be_valid=True, warn=warn).json
+    data = value if isinstance(value, str) else _streamed().encode(value, must_be_valid=True, may_convert=True).json
     if data is None:
         raise TypeError(f"can't stream {value!r:.100}: must be a text, or a JSON value other than None")
     is_json = not isinstance(data, str)
@@ -296,7 +296,7 @@ def is_plain_json(value: Any) -> bool:
 def explain(root: str, error: ValidationError) -> str:
     problems = []
     for problem in error.errors()[:5]:
-        path = ".".join([root, *map(str, problem["loc"])])
+        path = without_checks(".".join([root, *map(str, problem["loc"])]))
         value = "missing" if problem["type"] == "missing" else quote_briefly(problem["input"])
         problems.append(f"{path} is {value}: {problem['msg']}")
     return "; ".join(problems)
@@ -357,7 +357,9 @@ class _Comparison:
         kind: Any = type(sent)
         is_finite_float = kind is float and math.isfinite(sent)
         if kind in _SCALARS or is_finite_float:
-            if must_match and got != sent:
+            if type(got) is not kind and (problem := _describe_wrong_number(sent, got)):
+                self.note(route, problem, is_requested=self._has_serializer(route, sent))
+            elif must_match and got != sent:
                 self._note_difference(route, sent, got)
         elif _is_ordinary_model(kind) and type(got) is kind:  # skips the slow checks below
             self._compare_fields(sent, _fields(sent) or {}, got, route)
@@ -365,13 +367,15 @@ class _Comparison:
             pass
         elif isinstance(sent, float) and not math.isfinite(sent):
             if str(got) != str(float(sent)):
-                self.note(route, "is not a finite number, and would arrive as null", is_not_finite=True)
+                self.note(route, _NOT_FINITE, is_not_finite=True)
         elif isinstance(sent, Mapping) and BYTES_MEMBER in sent:
             raise self._wrong(route, f"has the key {BYTES_MEMBER}, and would arrive as bytes")
         elif hasattr(type(sent), "get_secret_value"):
             self._compare_secret(sent, got, route)
         elif _has_named_class(sent) and _has_named_class(got) and _class_name(got) != _class_name(sent):
             self._note_other_class(sent, got, route)
+        elif isinstance(got, set | frozenset) and (problem := _describe_wrong_item(sent, got)):
+            self.note(route, problem, is_requested=self._has_serializer(route, sent))
         elif must_match and not _has_same_shape(sent, got):
             self._note_difference(route, sent, got)
         elif (fields := _fields(sent)) is not None:
@@ -385,11 +389,9 @@ class _Comparison:
         is_secret = hasattr(got, "get_secret_value")
         if is_secret and got.get_secret_value() == sent.get_secret_value():
             return
-        problem = "is a secret, and would arrive as asterisks: send a str, which runs will show"
-        # A result with a secret is a usual way to mask it. But a method would take the asterisks for the secret.
-        if is_secret and self._root == "input" and not self._has_serializer(route, sent):
-            raise self._wrong(route, problem)
-        self.note(route, problem)
+        advice = "send get_secret_value(), which runs will show, or leave it out with Field(exclude=True)"
+        problem = f"is a secret, and would arrive as asterisks: {advice}"
+        self.note(route, problem, is_requested=self._has_serializer(route, sent))
 
     def _note_other_class(self, sent: Any, got: Any, route: Route) -> None:
         problem = _describe_change(sent, got)
@@ -434,7 +436,7 @@ class _Comparison:
         elif isinstance(sent, _SEQUENCES) and isinstance(got, _SEQUENCES) and len(got) == len(parts):
             arrived = list(enumerate(got))
         for (_, item), (name, other) in zip(parts, arrived, strict=True):
-            if type(item) not in _SCALARS or is_validated:
+            if type(item) not in _SCALARS or is_validated or type(item) is not type(other):
                 self.compare(item, other, (*route, (sent, name)), is_validated=is_validated)
 
     def _note_difference(self, route: Route, sent: Any, got: Any) -> None:
@@ -500,7 +502,33 @@ def _is_ordinary_model(kind: Any) -> bool:
 def _have_equal_scalars(sent: Any, got: Any) -> bool:
     """Reports whether a list or a dict contains only scalars, and has arrived unchanged."""
     items = sent.values() if type(sent) is dict and BYTES_MEMBER not in sent else sent if type(sent) is list else None
-    return items is not None and _SCALARS.issuperset(map(type, items)) and sent == got
+    return items is not None and _SCALARS.issuperset(map(type, items)) and sent == got and _have_same_types(sent, got)
+
+
+def _have_same_types(sent: Any, got: Any) -> bool:
+    ours, theirs = (one.values() if type(one) is dict else one for one in (sent, got))
+    return list(map(type, ours)) == list(map(type, theirs))
+
+
+def _describe_wrong_number(sent: Any, got: Any) -> str | None:
+    """Finds the changes that pydantic's serializer makes, so that the receiver can't notice them."""
+    if type(sent) is bool and isinstance(got, int | float) and not isinstance(got, bool):
+        return "is a bool, but would arrive as a number: send int(value), or declare it as bool"
+    if type(sent) is int and type(got) is float and not is_exact_float(sent):
+        return "would be rounded as a float: send float(value), or declare it as int"
+    return None
+
+
+def _describe_wrong_item(sent: Any, got: set[Any] | frozenset[Any]) -> str | None:
+    """Like `_describe_wrong_number` for the items of a set, which have no order."""
+    items = sent if isinstance(sent, (*_SEQUENCES, set, frozenset)) else ()
+    arrived = {item: item for item in got}
+    for item in items:
+        if type(item) in (bool, int):
+            other = arrived.get(item, arrived.get(float(item)) if item.bit_length() < 1000 else None)
+            if problem := _describe_wrong_number(item, other):
+                return f"has an item that {problem}"
+    return None
 
 
 def _has_named_class(value: Any) -> bool:

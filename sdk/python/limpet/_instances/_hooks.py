@@ -116,7 +116,7 @@ class Hooks:
                 instance._limpet_ports = ports
             if state:
                 instance._limpet_state, state.shared_calls = state, entry.shared.attempts
-                state.ownership.begin_call(instance)
+                state.ownership.begin_call()
             instance.__init__()
             entry.instance, entry.state, entry.folder, entry.ports, entry.calls = instance, state, folder, ports, 0
             entry.amount = amount
@@ -129,7 +129,7 @@ class Hooks:
                 with task.times.load:
                     await self.run_hook("load", create, task.key, task)
                     if state:
-                        state.end_load(entry.instance)
+                        state.end_load()
                     if folder:
                         await self._confirm_folder(task, folder)
                     if ports:
@@ -137,6 +137,8 @@ class Hooks:
                 entry.needs_rescue = task.times.has_loaded = True
                 entry.shared.open(fence)
             except BaseException:
+                if state:
+                    state.ownership.abandon()
                 await self.close(entry, task)
                 raise
             finally:
@@ -282,7 +284,7 @@ class Hooks:
             if instance is None:  # a release has given up the instance meanwhile
                 return
             if state:
-                state.close()
+                state.is_closed = True
             try:
                 with self._time_hook("close", task), UserCode(self._class, instance.key, task, is_hook=True):
                     await instance.close()

@@ -135,7 +135,9 @@ class Instances:
         # Nodes refuse such a call, unless it was queued before the deploy, or an older worker has registered the class.
         if method.options.timer_only and not task.is_timer:
             raise NonRetryableError(method.describe_timer_only())
-        invoke = method.decode_argument(run_input)
+        if task.user is not None and not task.is_timer:
+            method.check_ticket_call(run_input)
+        invoke = method.decode_argument(run_input, is_stored=task.is_timer)
         if self._class.state_type and task.stored_version is None:
             raise NonRetryableError(f"{method.title} is stored, but the task has no version of its state")
         self._cancel_outdated_work(task)
@@ -150,11 +152,13 @@ class Instances:
             if entry.has_lost_ports:
                 await self._close_after_lost_ports(entry, task)
             await self._save_earlier_changes(entry, method, task)
-            state = await self._stored.follow_version(entry, task)
+            state = await self._stored.prepare(entry, task)
             if entry.instance is None:
                 await self._load(entry, task, state)
+                self._stored.discard_change_between_calls(entry, task)
             elif entry.ports and not entry.ports.is_ready:  # the key has stayed after an unfinished free run
                 await self._hooks.admit_connections(task.key, entry.ports)
+                self._stored.discard_change_between_calls(entry, task)
             raise_if_cancelled(task)
             entry.instance._limpet_task = task
             if entry.state:
@@ -292,8 +296,12 @@ class Instances:
                 entry.folder.keep_for(runner)
             if task.has_children:
                 await load_earlier_calls(task)
-            with UserCode(self._class, task.key, task, is_hook=False, is_shared=True, view=view):
-                return method.encode_result(await invoke(instance))
+            try:
+                with UserCode(self._class, task.key, task, is_hook=False, is_shared=True, view=view):
+                    return method.encode_result(await invoke(instance))
+            finally:
+                if view:
+                    view.end_shared_call()
 
         entry = self._entries.enter(task.key)
         try:
@@ -306,7 +314,7 @@ class Instances:
                         if entry.has_lost_ports and self._check_attempt(entry, task) == entry.instance.fence:
                             await self._close_after_lost_ports(entry, task)
                         await self._drop_outdated(entry, task)
-                        await self._load(entry, task, await self._stored.follow_version(entry, task))
+                        await self._load(entry, task, await self._stored.prepare(entry, task))
                 view = await view_committed(entry.state, task) if entry.state else None
                 with task.times.method:
                     output = await run_or_abandon(run(entry.instance, view), f"{method.title} of the key {task.key!r}")

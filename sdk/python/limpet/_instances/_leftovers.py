@@ -20,6 +20,7 @@ from limpet._instances import _failure
 from limpet._instances._entries import Entries
 from limpet._instances._fences import Fences
 from limpet._instances._hooks import Hooks
+from limpet._state._owners import owners
 from limpet._task import Task
 
 FREE_RETRIES = 3
@@ -49,6 +50,7 @@ class Leftovers:
     async def sweep_idle(self) -> None:
         """Closes the instances that are unused for longer than `idle`, if their keys have left this worker."""
         await self.sweep(self._class.idle.total_seconds() if self._class.idle else _DEFAULT_IDLE_SECONDS)
+        owners.forget_unreachable()  # otherwise, only the next call would free the states of keys that have left
         fences = {key: fence for key, fence in self._fences.by_key().items() if key not in self._entries}
         for key in await self._ask_for_stale(fences):
             if key not in self._entries:

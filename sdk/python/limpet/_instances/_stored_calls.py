@@ -3,7 +3,6 @@
 `_key_state` explains the versions. Except for `view_committed`, the caller must hold the lock of the key.
 """
 
-import functools
 from collections.abc import Callable
 from typing import Any
 
@@ -12,7 +11,6 @@ from limpet._base._times import Stopwatch
 from limpet._declare import Class, Method
 from limpet._instances._entries import Entry
 from limpet._instances._hooks import Hooks, Invoke, raise_if_cancelled
-from limpet._state._guesses._ownership import Constants
 from limpet._state._key_state import KeyState, StateView
 from limpet._state._lists import NO_LISTS
 from limpet._stored import Stored
@@ -30,14 +28,17 @@ class StoredCalls:
         self._class = cls
         self._hooks = hooks
 
-    @functools.cached_property
-    def _constants(self) -> Constants:
-        """Searches at the first load, when the program has defined all its names."""
-        state_type = self._class.state_type
-        return Constants(self._class.type, state_type.code if state_type else ())
+    async def prepare(self, entry: Entry, task: Task) -> KeyState | None:
+        """Gives an instance exactly the stored state, or closes it. Returns the state for a new instance, if needed."""
+        state = await self._follow_version(entry, task)
+        if entry.state is None:
+            return state
+        self.discard_change_between_calls(entry, task)
+        if entry.state.has_replaced_objects:
+            await self._roll_back(entry, entry.state, task, has_call=False)
+        return await self._follow_version(entry, task) if entry.instance is None else None
 
-    async def follow_version(self, entry: Entry, task: Task) -> KeyState | None:
-        """Brings an instance to the stored version, or closes it. Returns the state for a new instance, if needed."""
+    async def _follow_version(self, entry: Entry, task: Task) -> KeyState | None:
         if (state_type := self._class.state_type) is None:
             return None
         state, version = entry.state, task.stored_version or ""
@@ -63,7 +64,7 @@ class StoredCalls:
         await self._hooks.drop_for_reload(entry, task, "its stored state was replaced or deleted")
         task.times.load.microseconds += reading.microseconds
         with task.times.load:
-            return KeyState(state_type, self._hooks.title(task.key), version, fields, self._constants, lists)
+            return KeyState(state_type, self._hooks.title(task.key), version, fields, lists)
 
     async def call_and_commit(
         self,
@@ -74,19 +75,20 @@ class StoredCalls:
         invoke: Invoke,
         is_reload_due: IsReloadDue | None,
     ) -> dict[str, Any]:
-        with task.times.save:
-            self._discard_stray_change(entry, "a hook or a background task")
         entry.calls += 1
         if is_reload_due and is_reload_due(entry.instance, entry.calls):
             assert self._class.state_type
             _, fields, _ = await task.load_state()
             state.ownership.restore(self._class.state_type.decode(fields), {})
-        state.begin_call(entry.instance, bool(self._class.list_types))
+        state.begin_call(bool(self._class.list_types))
         try:
             output = await self._hooks.run_method(entry, task, method, invoke)
             raise_if_cancelled(task)
             with task.times.save:
                 commit = state.end_call(self._class.keep, entry.instance)
+                if commit.changes and state.ownership.is_exposed:
+                    await state.check_running_calls()
+                    raise_if_cancelled(task)
                 if task.is_last_call and not self._has_hooks(entry.instance):
                     commit = commit._replace(has_dropped_instance=True)
                 state.wait_for_report = task.attach_commit(commit)
@@ -104,18 +106,27 @@ class StoredCalls:
         functions = ((getattr(getattr(instance, name), "__func__", None), name) for name in _HOOKS)
         return any(function is not getattr(Stored, name) for function, name in functions)
 
-    async def _roll_back(self, entry: Entry, state: KeyState, task: Task) -> None:
-        """Returns to the committed state, and lets the instance follow. If that fails, it closes the instance."""
+    async def _roll_back(self, entry: Entry, state: KeyState, task: Task, *, has_call: bool = True) -> None:
+        """Undoes the latest call with `has_call`, and lets the instance follow. A failure closes the instance."""
         if (instance := entry.instance) is None:  # a release has given up a method that didn't return
+            state.ownership.abandon()
             return
         try:
-            state.roll_back()
+            if has_call:
+                state.roll_back()
             if type(instance).rollback is not Stored.rollback:
                 instance._limpet_task = task
                 await finish(self._hooks.run_hook("rollback", instance.rollback, task.key, task))
                 self._discard_stray_change(entry, "rollback")
+            state.has_replaced_objects = False
         except Exception:
             await self._hooks.drop_for_reload(entry, task, "rollback has failed")
+
+    def discard_change_between_calls(self, entry: Entry, task: Task) -> None:
+        """Must follow the last wait before a method, or the method's commit would include the change."""
+        if entry.state:
+            with task.times.save:
+                self._discard_stray_change(entry, "a hook or a background task")
 
     def _discard_stray_change(self, entry: Entry, culprit: str) -> None:
         if entry.state and (problem := entry.state.discard_stray_change(culprit)):

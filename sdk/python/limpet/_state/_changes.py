@@ -4,15 +4,13 @@ import contextlib
 from typing import NamedTuple
 
 from limpet._errors import StateError
-from limpet._state._guesses._container_options import OPTIONS_FIELD
-from limpet._state._guesses._links import Links
-from limpet._state._guesses._ownership import Ownership
-from limpet._state._guesses._renamed_fields import remove_consumed
-from limpet._state._guesses._unknown_members import Merger
+from limpet._state._container_options import OPTIONS_FIELD
 from limpet._state._lists import NO_LISTS, Lists
-from limpet._state._objects import Places
-from limpet._state._read_back import MayLink, ReadBack
+from limpet._state._ownership import Ownership
+from limpet._state._read_back import ReadBack
+from limpet._state._renamed_fields import remove_consumed
 from limpet._state._state_type import Fields, StateType
+from limpet._state._unknown_members import Merger
 
 SET, APPEND, REMOVE = 1, 2, 3
 
@@ -39,7 +37,6 @@ class Snapshot(NamedTuple):
     stored: Fields  # as the cluster has them, including fields that this code doesn't know
     seen: Fields  # as this code encodes the state that it has read from them
     is_own: bool = False  # true if this instance has written them, and so has already removed renamed fields
-    links: Links = ()  # for a rollback
     lists: Lists = NO_LISTS
 
 
@@ -52,17 +49,14 @@ class Plan(NamedTuple):
 class Planner:
     """Tries several forms of the changes, until another worker would read the same state from the result."""
 
-    def __init__(
-        self, state_type: StateType, base: Snapshot, ownership: Ownership, earlier: Places, may_link: MayLink
-    ) -> None:
+    def __init__(self, state_type: StateType, base: Snapshot, ownership: Ownership) -> None:
         self._type = state_type
         if OPTIONS_FIELD in base.stored:  # the plan omits this field, so that `ReadBack` finds the declared options
             base = base._replace(stored={name: text for name, text in base.stored.items() if name != OPTIONS_FIELD})
         self._base = base
         self._state = ownership.value
-        self._earlier = earlier
-        self._may_link = may_link
-        self._unreferenced_sets = ownership.find_unreferenced_sets(earlier)
+        self._earlier = ownership.earlier
+        self._unreferenced_sets = ownership.find_unreferenced_sets() if state_type.has_sets else set()
         self.seen = state_type.encode(self._state)
 
     def plan(self) -> Plan:
@@ -123,9 +117,7 @@ class Planner:
     def _check(self, changes: list[Change]) -> Plan:
         stored = apply_changes(self._base.stored, changes)
         read = self._type.decode(stored)
-        return Plan(
-            changes, stored, ReadBack(self._state, read, self._earlier, self._unreferenced_sets, self._may_link)
-        )
+        return Plan(changes, stored, ReadBack(self._state, read, self._earlier, self._unreferenced_sets))
 
 
 def _has_only_grown(stored: bytes, seen: bytes, value: bytes) -> bool:

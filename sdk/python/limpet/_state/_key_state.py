@@ -10,9 +10,8 @@ Methods and hooks run one at a time, and share one object. All other code gets a
 change the state in the middle of a method. The object, the copy and the copy before it are checked for stray changes.
 Each call of a shared method gets a `StateView` of its own, and never touches these objects.
 
-After a method, `_ownership` separates the state from other keys, `_changes` finds the changes for the commit, and
+After a method, `_ownership` refuses the objects of other keys, `_changes` finds the changes for the commit, and
 `_read_back` makes the object like the state that a reload would return. `_lists` has the changes of the stored lists.
-The folder `_guesses` has the rules that can be wrong, such as `_ownership`.
 """
 
 import contextlib
@@ -30,20 +29,11 @@ from pydantic_core import to_json
 from limpet._base import _log
 from limpet._errors import STATE_LIMIT, StateError
 from limpet._state._changes import REMOVE, SET, Change, Planner, Snapshot, apply_changes
-from limpet._state._guesses._container_options import (
-    OPTIONS_FIELD,
-    Containers,
-    describe_lost_option,
-    find_options,
-    set_options,
-    settle_options,
-)
-from limpet._state._guesses._links import Links, field_of, find_links, may_be_linked_by_load, restore_link
-from limpet._state._guesses._ownership import Constants, Lookout, Ownership
-from limpet._state._guesses._renamed_fields import describe_unreadable, find_changing_default
-from limpet._state._guesses._unknown_members import describe_lost_text
+from limpet._state._container_options import OPTIONS_FIELD, Containers, find_options, set_options, settle_options
 from limpet._state._lists import NO_LISTS, CallLists, ListChange, Lists, apply_list_changes
-from limpet._state._objects import Path, Place, Places, name_of, path_of
+from limpet._state._objects import Places, name_of, path_of
+from limpet._state._ownership import Ownership
+from limpet._state._renamed_fields import describe_unreadable, find_changing_default
 from limpet._state._state_type import Fields, StateType
 
 MAX_FIELDS = 1000
@@ -113,26 +103,64 @@ def _timer_message(name: str, timer: Timer) -> dict[str, Any]:
     return message | {"after_ms": math.ceil(timer.when / _MILLISECOND)}
 
 
+class _Copy:
+    """A state for code that may only read it."""
+
+    def __init__(self, state_type: StateType, title: str, value: Any, content: Fields) -> None:
+        self.ownership = Ownership((state_type.number, title), value)
+        self._type = state_type
+        self._content = content
+
+    def find_change(self) -> str | None:
+        """Returns the name of a changed field. The objects that such a change has added then count as this key's."""
+        name = _find_change(self._type, self.ownership.value, self._content)
+        if name and not self._type.can_convert:  # the JSON may come from another object, whose sets have another order
+            with contextlib.suppress(StateError):
+                name = _find_change(
+                    self._type, self.ownership.value, self._type.encode(self._type.decode(self._content))
+                )
+        if name:
+            self.ownership.abandon()
+        return name
+
+
 class StateView:
     """The private copy of the committed state that one call of a shared method reads, or a step's copy."""
 
     def __init__(
-        self, state_type: StateType, title: str, fields: Fields, seen: Fields | None, lookout: Lookout, lists: Lists
+        self,
+        state_type: StateType,
+        title: str,
+        fields: Fields,
+        seen: Fields | None,
+        lists: Lists,
+        *,
+        is_for_step: bool = False,
     ) -> None:
         self.lists = lists
         self._type = state_type
         self._title = title
         self._fields = fields
         self._seen = seen
-        self._lookout = lookout
-        self._copy: tuple[Any, Fields] | None = None  # with its first content, once the method has read the state
+        self._is_for_step = is_for_step
+        self._copy: _Copy | None = None  # set once the method has read the state
+        self._problem = ""
 
     @property
     def value(self) -> Any:
-        if self._copy is None:
-            self._copy = _decode_again(self._type, self._fields, self._seen, self._warn_of_default)
-        self._lookout.protect_constants(self._copy[0])
-        return self._copy[0]
+        if (copy := self._copy) is None:
+            decoded = _decode_again(self._type, self._fields, self._seen, self._warn_of_default)
+            copy = self._copy = _Copy(self._type, self._title, *decoded)
+            if self._is_for_step:
+                copy.ownership.claim_decoded()
+            else:
+                copy.ownership.begin_call()
+        return copy.ownership.value
+
+    def end_shared_call(self) -> None:
+        """Must follow each call of a shared method, also a failed one."""
+        if self._copy:
+            self._problem = self._copy.ownership.end_shared_call()
 
     def _warn_of_default(self, first: Fields, second: Fields) -> None:
         may_warn = self._fields and "default" not in self._type.warned
@@ -144,7 +172,7 @@ class StateView:
             )
 
     def find_change(self) -> str | None:
-        return _find_change(self._type, *self._copy) if self._copy else None
+        return self._copy.find_change() if self._copy else None
 
     def check_unchanged(self, method: str) -> None:
         if name := self.find_change():
@@ -152,40 +180,32 @@ class StateView:
                 f"the shared method {method} has changed {name} of {self._title}; nothing is stored, "
                 "because a shared method can only read the state"
             )
+        if self._problem:
+            raise StateError(f"the state of {self._title} in the shared method {method} is refused: {self._problem}")
 
 
 class KeyState:
     def __init__(
-        self,
-        state_type: StateType,
-        title: str,
-        version: str,
-        fields: Fields,
-        constants: Constants | None = None,
-        lists: Lists = NO_LISTS,
+        self, state_type: StateType, title: str, version: str, fields: Fields, lists: Lists = NO_LISTS
     ) -> None:
         self._type = state_type
         self._title = title
-        self._constants = constants or Constants(object)
         # No other instance makes the same versions. os.urandom releases the GIL, which is too slow for each commit.
         self._version_prefix, self._version_numbers = os.urandom(12).hex(), itertools.count()
         try:
-            self.ownership = Ownership(title, state_type.decode(fields), self._constants)
+            self.ownership = Ownership((state_type.number, title), state_type.decode(fields))
+            self.ownership.claim_decoded()
             self._committed = self._snapshot(version, fields, lists)
         except StateError as error:
             reason = describe_unreadable(state_type, fields, error)
             raise StateError(f"the stored state of {title} doesn't fit its type: {reason}") from error.__cause__
         self._pending: Snapshot | None = None
         self._cleared: Snapshot | None = None  # set from a call of destroy until its outcome is known
-        self._copy: tuple[Any, Fields] | None = None  # for code outside of methods and hooks, with its first content
-        self._old_copy: tuple[Any, Fields] | None = None  # a background task may have kept it during a commit
-        self._earlier = self.ownership.places  # before the latest call
-        self._earlier_options: dict[Path, Any] = {}  # only if `load` can have set options that a decoded state lacks
-        self.is_in_call = False
-        self._is_used = self._is_used_by_load = False
-        self._linked_fields: set[Path] = set()  # by `load`
-        self._loaded_fields: set[Path] = set()  # that had an object after `load`
-        self._draft: tuple[Any, Fields] | None = None  # like `_copy`, but with the changes of the running method
+        self._copy: _Copy | None = None  # for code outside of methods and hooks
+        self._old_copy: _Copy | None = None  # a background task may have kept it during a commit
+        self.is_in_call = self.is_closed = False
+        self.has_replaced_objects = False  # true if `discard_stray_change` has, until the hook `rollback` runs
+        self._draft: _Copy | None = None  # like `_copy`, but with the changes of the running method
         self._draft_source: Fields = {}
         self._followed_bytes = 0
         self._warned: set[str] = set()
@@ -196,31 +216,21 @@ class KeyState:
         self._call_lists: CallLists | None = None  # set while a call runs, if the class has lists
         self.method_context: Context | None = None  # of the running method, for adapters that only know the instance
         self.wait_for_report: Callable[[], Awaitable[object]] | None = None
-        if problem := describe_lost_text(fields, self._committed.seen):
-            self.warn_once("text", problem)
 
     @property
     def value(self) -> Any:
         return self.ownership.value
 
-    @property
-    def is_closed(self) -> bool:
-        return self.ownership.has_left
-
-    def close(self) -> None:
-        self.ownership.has_left = True
-
-    def value_for_method(self, instance: Any) -> Any:
-        self._followed_bytes, self._is_used = 0, True
-        self.ownership.copy_constants_early(instance)
+    def value_for_method(self) -> Any:
+        self._followed_bytes = 0
         return self.ownership.value
 
     def copy(self) -> Any:
         """Returns the state after the latest method that has returned."""
         if (found := self._copy) is None:
             latest = self._pending or self._committed
-            found = self._copy = _decode_again(self._type, latest.stored, latest.seen)
-        return found[0]
+            found = self._copy = self._new_copy(latest.stored, latest.seen)
+        return found.ownership.value
 
     def copy_with_changes(self) -> Any:
         """Like `copy`, but with the changes of a running method, for the threads and listeners that work for it."""
@@ -228,34 +238,40 @@ class KeyState:
             return self.copy()
         found = self._draft
         if found and self._followed_bytes > _FOLLOWED_BYTES:
-            return found[0]
+            return found.ownership.value
         try:
             fields = self._type.encode(self.value)
             self._followed_bytes += _size_of(fields)
             # A changed draft stays, so that it fails the call.
-            is_outdated = found and fields != self._draft_source and not _find_change(self._type, *found)
+            is_outdated = found and fields != self._draft_source and not found.find_change()
             if found is None or is_outdated:
-                found = _decode_again(self._type, _with_options(fields, self._committed.stored), None)
+                found = self._new_copy(_with_options(fields, self._committed.stored), None)
                 self._draft, self._draft_source = found, fields
         except StateError as error:
-            self.warn_once("draft", f"a thread or listener gets the state from before the running call: {error}")
-            return self.copy()
-        return found[0]
+            raise StateError(
+                f"a thread or listener can't get a copy of the state of {self._title}, because the running method has "
+                f"left it invalid: {error}. Pass the values that it needs as arguments"
+            ) from None
+        return found.ownership.value
+
+    def _new_copy(self, stored: Fields, seen: Fields | None) -> _Copy:
+        copy = _Copy(self._type, self._title, *_decode_again(self._type, stored, seen))
+        copy.ownership.claim_decoded()
+        return copy
 
     def view(self, version: str, fields: Fields | None = None, lists: Lists = NO_LISTS) -> StateView | None:
         """Returns a view of a version that the cluster has named, or None if its fields are unknown."""
         for snapshot in self._committed, self._pending:
             if snapshot and snapshot.version == version:
-                lookout = Lookout(self._constants)
-                return StateView(self._type, self._title, snapshot.stored, snapshot.seen, lookout, snapshot.lists)
+                return StateView(self._type, self._title, snapshot.stored, snapshot.seen, snapshot.lists)
         if version and fields is None:
             return None
-        return StateView(self._type, self._title, fields or {}, None, Lookout(self._constants), lists)
+        return StateView(self._type, self._title, fields or {}, None, lists)
 
     def view_for_step(self) -> StateView:
         """Returns a view of the state with the changes of the running method."""
         fields = _with_options(self._type.encode(self.value), self._committed.stored)
-        return StateView(self._type, self._title, fields, None, Lookout(self._constants), NO_LISTS)
+        return StateView(self._type, self._title, fields, None, NO_LISTS, is_for_step=True)
 
     def lists_of_call(self) -> CallLists:
         """Returns the lists for the running method and its steps."""
@@ -276,7 +292,7 @@ class KeyState:
     def find_change_since(self, before: Fields) -> str | None:
         return _find_change(self._type, self.value, before)
 
-    def warn_once(self, kind: str, problem: str) -> None:
+    def _warn_once(self, kind: str, problem: str) -> None:
         if kind not in self._warned:
             self._warned.add(kind)
             _log.warning(f"{self._title}: {problem}")
@@ -296,55 +312,54 @@ class KeyState:
 
     def roll_back(self) -> None:
         self._end_draft()
-        self._committed = self._restore(self._committed, self._earlier, is_stray=self._pending is not None)
-        set_options(self.value, self._earlier_options)
+        self._committed = self._restore(self._committed, self.ownership.earlier)[0]
         self._pending = self._cleared = self._call_lists = None
         self._retire_copy()
 
     def discard_stray_change(self, culprit: str) -> str | None:
-        """Undoes a change that no method has made, and describes it."""
+        """Undoes a change that no method has made, and describes it. It replaces the objects that others have taken."""
         name = self._find_change_in_copy()
-        if not name and self._old_copy and (name := _find_change(self._type, *self._old_copy)):
+        if not name and self._old_copy and (name := self._old_copy.find_change()):
             self._old_copy = None
-        latest = self._pending or self._committed
-        if own := _find_change(self._type, self.value, latest.seen):
-            fresh = self._restore(latest, self.ownership.places, is_stray=True)
+        latest, taken = self._pending or self._committed, self.ownership.find_taken()
+        if (own := _find_change(self._type, self.value, latest.seen)) or taken:
+            fresh, has_replaced = self._restore(latest, self.ownership.places)
+            self.has_replaced_objects |= has_replaced
             if self._pending:
                 self._pending = fresh
             else:
                 self._committed = fresh
+        if taken:
+            return f"another key has taken {name_of(path_of(taken))} of {self._title}, which continues with a new copy"
         if own or name:
             return f"{culprit} has changed {own or name} of {self._title}; this is discarded, as only methods can"
         return None
 
-    def begin_call(self, instance: Any = None, has_lists: bool = False) -> None:
+    def begin_call(self, has_lists: bool = False) -> None:
         if has_lists:
             self._call_lists = CallLists(self._title, self._committed.lists)
         self.timers, self.events, self._event_bytes = {}, [], 0
-        self._earlier, self.is_in_call, self._draft = self.ownership.places, True, None
-        if self._type.has_options and self._is_used_by_load:
-            self._earlier_options = find_options(self.value)
-        self.ownership.begin_call(instance)
+        self.is_in_call, self._draft = True, None
+        self.ownership.begin_call()
 
-    def end_load(self, instance: Any) -> None:
-        """Raises `StateError` if `load` has changed the state. It can also have assigned an equal constant."""
+    def end_load(self) -> None:
+        """Raises `StateError` if `load` has changed the state, or has assigned an equal object of another key."""
+        try:
+            self.ownership.end_call(None)
+        except StateError as error:
+            raise self._describe_refusal(error) from None
         if problem := self.discard_stray_change("load"):
             raise StateError(problem)
-        self.ownership.end_call(instance)
-        self._earlier, self._is_used_by_load = self.ownership.places, self._is_used
-        if self._is_used_by_load:
-            self._committed = self._committed._replace(links=find_links(self._earlier))
-            self._linked_fields = {field_of(place) for link in self._committed.links for place in link}
-            self._loaded_fields = set(map(field_of, self._earlier.values()))
 
-    def _may_link(self, *places: Place) -> bool:
-        if not self._is_used_by_load or not may_be_linked_by_load(self._linked_fields, self._loaded_fields, *places):
-            return False
-        if "link" not in self._type.warned and not self._linked_fields.issuperset(map(field_of, places)):
-            self._type.warned.add("link")
-            names = " and ".join(name_of(path_of(place)) for place in places)
-            self.warn_once("link", f"{names} are one object until the next load: unless load links them, assign a copy")
-        return True
+    async def check_running_calls(self) -> None:
+        """Raises `StateError` if the running call of another key may have written a part of the pending commit."""
+        try:
+            await self.ownership.check_running_calls()
+        except StateError as error:
+            raise self._describe_refusal(error) from None
+
+    def _describe_refusal(self, error: StateError) -> StateError:
+        return StateError(f"the state of {self._title} can't be stored exactly: {error}")
 
     def publish(self, event: str) -> None:
         size = self._event_bytes + len(event.encode())
@@ -359,7 +374,8 @@ class KeyState:
         self._event_bytes = size
 
     def destroy(self) -> None:
-        self.ownership.value, self.timers = self._type.decode({}), {}
+        self.ownership.replace(self._type.decode({}))
+        self.timers = {}
         self._cleared = self._snapshot("", {}, NO_LISTS)
         self._call_lists = CallLists(self._title, NO_LISTS)
 
@@ -377,61 +393,41 @@ class KeyState:
         list_changes, self._call_lists = self._call_lists.find_changes() if self._call_lists else (), None
         try:
             self.ownership.end_call(instance)
-            changes, stored, seen, links = self._find_changes(base, bool(list_changes))
+            changes, stored, seen = self._find_changes(base, bool(list_changes))
         except StateError as error:
-            raise StateError(f"the state of {self._title} can't be stored exactly: {error}") from error.__cause__
+            raise self._describe_refusal(error) from error.__cause__
         self._check_size(stored, seen)
         version = f"{self._version_prefix}{next(self._version_numbers)}" if changes or list_changes else ""
         if version or self._cleared:
             lists = apply_list_changes(base.lists, list_changes, version) if list_changes else base.lists
             is_own = base.is_own or bool(changes)
-            self._pending = Snapshot(version, stored, _share(seen, stored), is_own, links, lists)
+            self._pending = Snapshot(version, stored, _share(seen, stored), is_own, lists)
             self._retire_copy()
-        elif seen != base.seen or links or base.links:
-            self._committed = base._replace(seen=seen, links=links)
+        elif seen != base.seen:
+            self._committed = base._replace(seen=seen)
         events, self.events = self.events, []  # an idle instance must not keep them in memory
         destroys = self._cleared is not None
         return Commit(self._committed.version, version, destroys, changes, self.timers, keep, events, list_changes)
 
-    def _find_changes(self, base: Snapshot, changes_lists: bool) -> tuple[list[Change], Fields, Fields, Links]:
-        """Returns the changes, and the stored fields, the seen fields and the links after them."""
-        planner = Planner(self._type, base, self.ownership, self._earlier, self._may_link)
+    def _find_changes(self, base: Snapshot, changes_lists: bool) -> tuple[list[Change], Fields, Fields]:
+        """Returns the changes, and the stored fields and the seen fields after them."""
+        planner = Planner(self._type, base, self.ownership)
         if base is self._cleared and not changes_lists and planner.seen == base.seen:
-            return [], {}, planner.seen, ()
+            return [], {}, planner.seen
         changes, stored, read_back = planner.plan()
-        if read_back.separated:
-            names = " and ".join(name_of(path_of(place)) for place in read_back.separated)
-            advice = 'assign a copy, or link them in a model_validator(mode="after") of the state'
-            self.warn_once("twice", f"{names} are one object, and now become two: {advice}")
         self.ownership.value = read_back.apply()
         if read_back.containers or OPTIONS_FIELD in base.stored:
-            changes += self._settle_options(read_back.containers, stored, base, has_changes=bool(changes))
+            changes += self._settle_options(read_back.containers, base.stored.get(OPTIONS_FIELD, b""))
             stored = apply_changes(base.stored, changes)
         if not read_back.changes_form:
-            return changes, stored, planner.seen, ()
-        self.ownership.claim()
-        links = find_links(self.ownership.places) if read_back.has_links else ()
-        return changes, stored, self._type.encode(self.value), links
+            return changes, stored, planner.seen
+        self.ownership.claim_decoded()
+        return changes, stored, self._type.encode(self.value)
 
-    def _settle_options(
-        self, containers: Containers, stored: Fields, base: Snapshot, *, has_changes: bool
-    ) -> list[Change]:
-        """If `load` uses the state, options that can't be stored stay in memory, because `load` may set them again."""
-        may_reset = not self._is_used_by_load
+    def _settle_options(self, containers: Containers, stored: bytes) -> list[Change]:
         find_fixed = functools.cache(lambda: self._type.find_fixed_options(self.value))
-        settle = functools.partial(settle_options, self.value, containers, find_fixed, may_reset=may_reset)
-        field, lost = settle(can_store=self._type.can_store_options)
-        if field and OPTIONS_FIELD not in base.stored and _size_of(stored | {OPTIONS_FIELD: field}) > MAX_KEY_BYTES:
-            field, lost = settle(can_store=False)  # a key that was stored without options may have no room
-        for place in lost:
-            if may_reset or id(place[0]) not in self._earlier:
-                when = "after this call" if may_reset else "at the next load, unless load sets it again"
-                self.warn_once(type(place[0]).__name__, describe_lost_option(place, when))
-        if field == base.stored.get(OPTIONS_FIELD, b""):
-            return []
-        if not has_changes and not may_reset and all(id(place[0]) in self._earlier for place, _ in containers.values()):
-            return []  # options from `load` must not turn a read into a write
-        return [Change(OPTIONS_FIELD, SET if field else REMOVE, field)]
+        field = settle_options(self.value, containers, find_fixed, stored)
+        return [] if field == stored else [Change(OPTIONS_FIELD, SET if field else REMOVE, field)]
 
     def _check_size(self, stored: Fields, seen: Fields) -> None:
         advice = "keep a growing list in a limpet.StoredList, and other large data in a store of your own"
@@ -442,12 +438,12 @@ class KeyState:
             if _NEARLY_FULL * limit <= count <= limit:
                 largest = max(stored, key=lambda name: len(stored[name]))
                 problem = f"the state has {count} {unit}, and the limit is {limit}"
-                self.warn_once("full", f"{problem}; its largest field is state.{largest}; {advice}")
+                self._warn_once("full", f"{problem}; its largest field is state.{largest}; {advice}")
 
     def _end_draft(self) -> str | None:
         """Returns the name of a field that a thread or listener has changed."""
         draft, self._draft, self._draft_source, self.is_in_call = self._draft, None, {}, False
-        if draft and (name := _find_change(self._type, *draft)):
+        if draft and (name := draft.find_change()):
             return name
         self._old_copy = draft or self._old_copy
         return None
@@ -459,26 +455,23 @@ class KeyState:
         self._old_copy, self._copy = self._copy or self._old_copy, None
 
     def _find_change_in_copy(self) -> str | None:
-        if self._copy and (name := _find_change(self._type, *self._copy)):
+        if self._copy and (name := self._copy.find_change()):
             self._copy = None
             return name
         return None
 
-    def _restore(self, snapshot: Snapshot, places: Places, *, is_stray: bool = False) -> Snapshot:
+    def _restore(self, snapshot: Snapshot, places: Places) -> tuple[Snapshot, bool]:
+        """Also reports whether it has replaced an object that a method has assigned, or that another key has taken."""
         if snapshot.seen is snapshot.stored:  # no default is needed
             fresh = self._type.decode(snapshot.stored)
         else:
             fresh = _decode_again(self._type, snapshot.stored, snapshot.seen)[0]
-        options = find_options(fresh) if self._type.has_options and not self._is_used_by_load else {}
-        self.ownership.restore(fresh, places, is_stray=is_stray)
+        options = find_options(fresh) if self._type.has_options else {}
+        has_replaced = self.ownership.restore(fresh, places)
         set_options(self.value, options)
-        if snapshot.links:
-            for link in snapshot.links:
-                self.ownership.value = restore_link(self.value, *link)
-            self.ownership.claim()
         if snapshot is self._committed:
-            self._earlier = self.ownership.places
-        return snapshot._replace(seen=_share(self._type.encode(self.value), snapshot.stored))
+            self.ownership.earlier = self.ownership.places
+        return snapshot._replace(seen=_share(self._type.encode(self.value), snapshot.stored)), has_replaced
 
 
 def _decode_again(
@@ -489,6 +482,8 @@ def _decode_again(
 ) -> tuple[Any, Fields]:
     """Returns a new state and its JSON. Defaults that differ each time, such as random IDs, come from `seen`."""
     value = state_type.decode(stored)
+    if seen is stored and not state_type.can_convert:  # no default was needed
+        return value, seen
     content = state_type.encode(value)
     if seen is not None and content != seen:
         if on_difference:

@@ -3,6 +3,7 @@
 import copy
 import dataclasses
 import functools
+import types
 from collections import deque
 from collections.abc import Callable, Container, Iterable
 from typing import Any
@@ -43,6 +44,19 @@ def shape_of(value: Any) -> Shape | None:
     return _shape_of_class(cls)
 
 
+@functools.lru_cache(maxsize=1000)
+def _is_mutable_leaf(cls: Any) -> bool:
+    """Judges a class without a shape, such as a custom type of pydantic. An immutable value has a hash of its own."""
+    if issubclass(cls, type | types.FunctionType | types.ModuleType):
+        return False
+    return cls.__hash__ is None or (cls.__hash__ is object.__hash__ and bool(cls.__dictoffset__))
+
+
+def can_be_changed(cls: Any) -> bool:
+    """Reports whether an instance is mutable, or can have a mutable part."""
+    return _shape_of_class(cls) is not None or _is_mutable_leaf(cls)
+
+
 def parts_of(value: Any, shape: Shape) -> dict[Any, Any]:
     """Returns the items or the stored fields of an object, but no items of a set. The caller must not change them."""
     parts: dict[Any, Any]
@@ -79,7 +93,10 @@ def find_places(root: Any, earlier: Places | None = None) -> Places:
     queue = [place_of_root(root, earlier or {})]
     for place in queue:
         value = place[0]
-        if (shape := shape_of(value)) is None:
+        cls: Any = type(value)
+        if (shape := _shape_of_class(cls)) is None:
+            if _is_mutable_leaf(cls):
+                places.setdefault(id(value), place)
             continue
         if (places if shape.is_mutable else immutable).setdefault(id(value), place) is not place:
             continue
@@ -112,6 +129,14 @@ def pattern_of(place: Place) -> Path:
 
 def name_of(path: Iterable[Any]) -> str:
     return ".".join(["state", *map(str, path)])
+
+
+def code_of(place: Place) -> str:
+    """Returns the expression with which a method reaches a place, such as self.state.lines[0]."""
+    if (parent := place[1]) is None:
+        return "self.state"
+    is_item = isinstance(parent[0], dict | list | tuple | deque)
+    return f"{code_of(parent)}[{place[2]!r}]" if is_item else f"{code_of(parent)}.{place[2]}"
 
 
 def with_member(value: Any, shape: Shape, name: Any, member: Any) -> Any:

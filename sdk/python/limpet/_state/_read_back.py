@@ -1,8 +1,8 @@
 """Compares a state with the state that a reload would return, and removes the harmless differences.
 
 `==` isn't enough: it ignores time zones, subclasses such as `defaultdict`, undeclared attributes, and key order.
-A difference that loses data is an error. In the other cases, the state in memory becomes like the reloaded one: 1 in a
-float field becomes 1.0, and one object in two places becomes two objects. The objects keep their identity.
+A difference that loses data is an error, and so is one object in two places that the type doesn't link. In the other
+cases, the state in memory becomes like the reloaded one: 1 in a float field becomes 1.0. Objects keep their identity.
 """
 
 import copy
@@ -15,12 +15,13 @@ from typing import Any
 
 from limpet._base._values import is_equal, is_plain_json, quote_briefly
 from limpet._errors import StateError
-from limpet._state._guesses._container_options import Containers
+from limpet._state._container_options import Containers
 from limpet._state._objects import (
     PLAIN_TYPES,
     Place,
     Places,
     Shape,
+    code_of,
     edit,
     members_of,
     name_of,
@@ -33,7 +34,7 @@ _TYPE_ADVICE = "give the field this value's type"
 _JSON_ADVICE = ", or store its JSON form"
 DICT_ADVICE = "use dict as the type"
 
-MayLink = Callable[[Place, Place], bool]  # reports whether an object may stay in two places
+_WITH_OPTIONS = (deque, defaultdict)
 _TIMES = (datetime, time)
 _MAX_NAMED_KEYS = 10
 
@@ -42,18 +43,17 @@ class ReadBack:
     """The constructor changes nothing. It raises `StateError` with the name of a field that would lose data.
 
     `earlier` has the places of the objects before the call. `unreferenced_sets` has the IDs of replaceable sets.
+    `is_copy` means that the program continues with `read`, so that an object can be in two places of `state`.
     """
 
     def __init__(
-        self, state: Any, read: Any, earlier: Places, unreferenced_sets: Container[int], may_link: MayLink
+        self, state: Any, read: Any, earlier: Places, unreferenced_sets: Container[int], *, is_copy: bool = False
     ) -> None:
-        self.separated: tuple[Place, Place] | None = None  # the first object that becomes two
-        self.has_links = False
         self.changes_form = False  # true if `apply` can change the JSON of the state, or replace an object
         self.containers: Containers = {}  # their options aren't compared
         self._state, self._read = state, read
         self._earlier = earlier
-        self._may_link = may_link
+        self._is_copy = is_copy
         self._unreferenced_sets = unreferenced_sets
         self._places: Places = {}
         self._partners: dict[int, Any] = {}  # the object in memory for the ID of each object that was read
@@ -73,7 +73,7 @@ class ReadBack:
     def _compare(self, place: Place, read: Any) -> None:
         kept = place[0]
         if type(kept) is not type(read) and _generic_origin(kept) is not _generic_origin(read):
-            if not isinstance(kept, str | int | float) or kept != read:
+            if not isinstance(kept, str | int | float) or isinstance(kept, bool) or kept != read:
                 raise _describe_loss(place, read)
             self._replace(place, read)
         elif (shape := shape_of(kept)) is None:
@@ -86,20 +86,16 @@ class ReadBack:
             if partner is not kept:  # a validator links the two places
                 self._check_and_replace(place, read, partner)
         elif shape.is_mutable and (first := self._places.setdefault(id(kept), place)) is not place:
-            if self._may_link(first, place):
-                self.has_links = True
-                self._check_and_replace(place, read, kept)
-                return
-            self.separated = self.separated or (first, place)
+            if not self._is_copy:
+                raise _describe_repeat(first, place)
             self._check_and_replace(place, read, read)
-            self._compare((read, *place[1:]), read)
         else:
             self._partners[id(read)] = kept
             self._compare_members(place, read, shape)
 
     def _compare_members(self, place: Place, read: Any, shape: Shape) -> None:
         kept = place[0]
-        if isinstance(kept, deque | defaultdict):
+        if issubclass(type(kept), _WITH_OPTIONS):
             self.containers.setdefault(path_of(place), (place, read))
         if shape.kind == "set":
             self._compare_leaf(place, read)
@@ -162,7 +158,7 @@ class ReadBack:
             is_same = kept == read
         else:
             is_same = is_equal(kept, read)
-        if not is_same:
+        if not is_same or (is_set and _has_booleans(kept) and not _has_booleans(read)):
             raise _describe_loss(place, read)
         # The order of a set depends on its history.
         if isinstance(kept, frozenset) or id(kept) in self._unreferenced_sets:
@@ -221,6 +217,10 @@ def _have_same_plain_types(ours: Iterable[Any], theirs: Iterable[Any]) -> bool:
     return PLAIN_TYPES.issuperset(kinds) and kinds == list(map(type, theirs))
 
 
+def _has_booleans(values: Iterable[Any]) -> bool:
+    return bool in map(type, values)
+
+
 def _check_zones(place: Place, values: Iterable[Any]) -> None:
     for value in values:
         if isinstance(value, _TIMES) and (zone := value.tzinfo) and zone.utcoffset(None) is None:
@@ -234,6 +234,14 @@ def _generic_origin(value: Any) -> Any:
 
 def _error(place: Place, problem: str) -> StateError:
     return StateError(f"{name_of(path_of(place))} {problem}")
+
+
+def _describe_repeat(first: Place, second: Place) -> StateError:
+    return _error(
+        second,
+        f"is the same object as {name_of(path_of(first))}, but would be read as another one: assign a copy, as in "
+        f'{code_of(second)} = copy.deepcopy(value), or link the two in a model_validator(mode="after") of the state',
+    )
 
 
 def _describe_lost_keys(place: Place, keys: list[str]) -> StateError:

@@ -1,7 +1,7 @@
 """Turns the state of a stored class into the JSON of its top-level fields, and back."""
 
 import contextlib
-import functools
+import itertools
 import json
 import re
 from collections.abc import Hashable
@@ -11,36 +11,58 @@ from pydantic import PydanticUserError, TypeAdapter, ValidationError
 from pydantic_core import to_json
 
 from limpet._base._iterables import has_iterables, read_lazy_parts
+from limpet._base._numbers import NumberRules
 from limpet._base._values import BYTES_MEMBER, Codec, explain
 from limpet._errors import StateError
-from limpet._state._guesses._container_options import (
+from limpet._state._container_options import (
     OPTIONS_FIELD,
     apply_stored_options,
     find_chosen_options,
     restore_options,
 )
-from limpet._state._guesses._references import is_referenced_elsewhere
-from limpet._state._guesses._strict_types import find_forbidden
-from limpet._state._objects import Path, find_places, replace_with_copies
+from limpet._state._objects import Path, find_places, name_of, path_of, replace_with_copies
+from limpet._state._owners import owners
+from limpet._state._references import is_referenced_elsewhere
+from limpet._state._strict_types import find_forbidden
 
 Fields = dict[str, bytes]
+
+_numbers = itertools.count()
+
+
+class _SharedDefaultError(StateError):
+    pass
 
 
 class StateType:
     """Its methods raise `StateError` with the name of the field."""
 
-    def __init__(self, title: str, annotation: Any) -> None:
+    def __init__(
+        self, title: str, annotation: Any, *, copies_defaults: bool = False, allows_booleans: bool = False
+    ) -> None:
+        """A default that all values share is an error. With `copies_defaults`, each value gets a copy instead.
+
+        With `allows_booleans`, it reads true as 1.
+        """
+        self.number = next(_numbers)  # tells classes with one name apart
+        self._copies_defaults = copies_defaults
         self.warned: set[str] = set()  # the kinds of warnings that are logged once for all keys
         try:
             self._adapter = TypeAdapter[Any](annotation)
             self._codec = Codec(annotation, "state")  # slower, but it knows arbitrary bytes, and names fields in errors
+            self._codec.rules = NumberRules(allows_infinity=True, allows_booleans=allows_booleans)
             self._read_schema()
             self.encode(self.decode({}))
+        except _SharedDefaultError as error:
+            raise TypeError(f"the state of {title} would be shared by its keys: {error}") from None
         except (PydanticUserError, StateError) as error:
             raise TypeError(
                 f"the state of {title} must be a pydantic model, a dataclass or a dict, "
                 f"with a default for each field: {error}"
             ) from error
+        if not copies_defaults:
+            with owners.lock:
+                owners.record_defaults(node["default"] for node in self._codec.facts.nodes if "default" in node)
 
     def _read_schema(self) -> None:
         """Finds out which of the slower steps this type needs."""
@@ -50,19 +72,13 @@ class StateType:
         nodes = self._codec.facts.nodes
         runs_code = any(map(_runs_code, nodes))
         self.can_convert = runs_code or any("validation_alias" in node for node in nodes)
-        self.code = [node[name] for node in nodes for name in ("cls", "default_factory") if name in node]
         self.field_names = {name for node in nodes for name in _field_names_of(node)}
         self._can_share = runs_code or any(map(_can_share_default, nodes))
+        self.has_sets = runs_code or any(node["type"] == "set" for node in nodes)
         self.has_options = bool(re.search("deque|default.?dict", repr(self._adapter.core_schema)))
         # JSON has no infinity, and other languages refuse it. But a type must be able to store its own defaults.
         self._spells_infinity = any(map(_has_infinity, [defaults, *(n["default"] for n in nodes if "default" in n)]))
-
-    @functools.cached_property
-    def can_store_options(self) -> bool:
-        """True if the type ignores `OPTIONS_FIELD`, so that the stored JSON fits it. A dict or strict model doesn't."""
-        with contextlib.suppress(Exception):  # the user's validators can raise anything
-            return OPTIONS_FIELD not in repr(self.encode(self._adapter.validate_json(to_json({OPTIONS_FIELD: [[]]}))))
-        return False
+        self._codec.rules = self._codec.rules._replace(allows_infinity=self._spells_infinity)
 
     def decode(self, fields: Fields) -> Any:
         """Returns a new state, which shares no mutable object with other code. Missing fields get their defaults."""
@@ -72,6 +88,8 @@ class StateType:
             places = find_places(state)
             if any(map(is_referenced_elsewhere, places.values())):  # the reference can also be inside the state
                 shared = places.keys() & find_places(self._validate(text)).keys()
+                if shared and not self._copies_defaults:
+                    raise _describe_shared(next(path_of(place) for key, place in places.items() if key in shared))
                 state = replace_with_copies(state, shared, {}) if shared else state
         if self.has_options:
             restore_options(state, [], set())
@@ -92,7 +110,7 @@ class StateType:
                 try:
                     if BYTES_MEMBER.encode() in text:
                         return self._codec.decode(json.loads(text), {})
-                    return self._codec.validator.validate_json(text)
+                    return self._codec.get_validator().validate_json(text)
                 except ValidationError as error:
                     text = _without_forbidden(text, error)
         except ValidationError as error:
@@ -121,6 +139,13 @@ class StateType:
         if self._spells_infinity:
             return {name: _spell_infinity(to_json(value)) for name, value in plain.items()}
         return {name: to_json(value, inf_nan_mode="null") for name, value in plain.items()}
+
+
+def _describe_shared(path: Path) -> StateError:
+    return _SharedDefaultError(
+        f"{name_of(path)} gets the same mutable object from its default or its validator each time: return a copy, "
+        "as in default_factory=lambda: copy.deepcopy(value)"
+    )
 
 
 def _join(fields: Fields) -> bytes:

@@ -10,7 +10,7 @@ from pydantic_core import to_json
 
 from limpet._base._values import is_plain_json
 from limpet._errors import StateError
-from limpet._state._guesses._container_options import describe_lost_option, settle_options
+from limpet._state._container_options import settle_options
 from limpet._state._read_back import ReadBack
 from limpet._state._state_type import StateType
 
@@ -21,13 +21,13 @@ _SCALARS = (str, int, bool, type(None))
 class StepType:
     """Handles a value as a state with the single field "value". Its methods raise `StateError`."""
 
-    def __init__(self, annotation: Any, *, checks_options: bool = False) -> None:
-        """With `checks_options`, it refuses a deque or a defaultdict that would lose its maxlen or factory."""
-        self._checks_options = checks_options
+    def __init__(self, annotation: Any, *, is_item: bool = False) -> None:
+        """For the item of a list, it refuses a deque or a defaultdict that would lose its maxlen or factory."""
+        self._checks_options = is_item
         self.is_any = annotation is Any
         self._exact_scalars = tuple(kind for kind in _SCALARS if self.is_any or annotation is kind)
         try:
-            self._type = StateType("a step", dict[str, annotation])
+            self._type = StateType("a step", dict[str, annotation], copies_defaults=True, allows_booleans=not is_item)
         except TypeError as error:
             raise TypeError(f"pydantic doesn't support {annotation!r}: {error.__cause__ or error}") from None
         self.can_convert = self._type.can_convert
@@ -41,11 +41,10 @@ class StepType:
         try:
             fields = self._type.encode(state)
             read = self._type.decode(fields)
-            containers = ReadBack(state, read, {}, (), lambda *_: False).containers
+            containers = ReadBack(state, read, {}, (), is_copy=True).containers
             if containers and self._checks_options:
                 find_fixed = functools.cache(lambda: self._type.find_fixed_options(state))
-                if lost := settle_options(read, containers, find_fixed, can_store=False, may_reset=True)[1]:
-                    raise StateError(describe_lost_option(lost[0], "in a list"))
+                settle_options(read, containers, find_fixed)
         except StateError as error:
             raise _rename_field(error) from None
         return fields["value"].decode(), read["value"]

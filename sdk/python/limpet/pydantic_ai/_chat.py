@@ -6,7 +6,7 @@ import json
 import traceback
 from collections import deque
 from collections.abc import AsyncIterator, Mapping
-from typing import Any, TypeVar
+from typing import Any, ClassVar, TypeVar
 
 from pydantic_ai import AgentRunResultEvent, DeferredToolRequests, DeferredToolResults, ToolDenied
 from pydantic_ai.agent import AbstractAgent
@@ -37,7 +37,7 @@ _ERROR_TEXT = "The answer has failed."
 class Chat(Stored[S]):
     """A stored class that serves a page with `useChat`: `class Conversation(Chat[Memory])`, with `agent = agent`."""
 
-    agent: AbstractAgent[Any, Any]
+    agent: ClassVar[AbstractAgent[Any, Any]]
     history = History()
 
     @property

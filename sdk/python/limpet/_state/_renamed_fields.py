@@ -11,7 +11,6 @@ from typing import Any
 from pydantic import ValidationError
 
 from limpet._errors import StateError
-from limpet._state._guesses._unknown_members import find_number_keys
 from limpet._state._json_parts import dump_json, load_json, pair_parts
 from limpet._state._objects import Path, name_of
 from limpet._state._state_type import Fields, StateType
@@ -35,7 +34,7 @@ def remove_consumed(state_type: StateType, stored: Fields, seen: Fields) -> tupl
     for path, parent, known in pair_parts(document, _load(seen), ()):
         if isinstance(parent, dict) and isinstance(known, dict):
             pattern = tuple(step if step in state_type.field_names else None for step in path)
-            for name in sorted(parent.keys() - known.keys() - set(find_number_keys(parent, known).values())):
+            for name in sorted(parent.keys() - known.keys()):
                 groups[pattern, name, tuple(state_type.field_names & known.keys())].append((path, parent))
     consumed = [
         (name, alike)

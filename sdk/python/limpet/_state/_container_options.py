@@ -1,26 +1,26 @@
 """Keeps the options that JSON lacks: `maxlen` of a deque, and the factory of a defaultdict.
 
 An option comes from a validator, or else from the field `OPTIONS_FIELD`, or else from the declared default.
-That field has pairs of a path and a recipe.
-In a path, null stands for all items. A recipe is a `maxlen`, or describes the product of a factory:
+Earlier releases have written that field for the options that methods had set. It stays as long as a container has one
+of its options, but gets no new option. It has pairs of a path and a recipe. In a path, null stands for all items. A
+recipe is a `maxlen`, or describes the product of a factory:
 
     [[["recent", null], 3], [["credit"], ["value", 100]], [["queues"], ["deque", 5]]]
 """
 
-import collections
 import contextlib
-import dis
 import functools
-import inspect
 import json
-import math
+import types
 import weakref
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Container
+from dataclasses import dataclass
 from typing import Any
 
 from pydantic_core import to_json
 
+from limpet._errors import StateError
 from limpet._state._objects import (
     PLAIN_TYPES,
     Path,
@@ -41,39 +41,56 @@ _CONTAINER_TYPES: dict[str, Any] = {cls.__name__: cls for cls in (list, dict, se
 _exceeded_limits: dict[int, int] = {}  # by the ID of a deque that has had more items than its limit
 
 
-def settle_options(
-    state: Any, containers: Containers, find_fixed: Callable[[], Container[Path]], *, can_store: bool, may_reset: bool
-) -> tuple[bytes, list[Place]]:
-    """Returns the value for `OPTIONS_FIELD`, and the places whose options can't be stored.
+@dataclass(frozen=True, eq=False)
+class _StoredFactory:
+    """The factory that a recipe describes."""
 
-    `find_fixed` returns the paths whose options a validator sets.
-    With `may_reset`, the containers get the options that they would have after a reload.
+    kind: str
+    argument: Any
+
+    def __call__(self) -> Any:
+        if self.kind == "value":
+            return self.argument
+        _set_option(product := _CONTAINER_TYPES[self.kind](), _option_from(self.argument))
+        return product
+
+
+def settle_options(
+    state: Any, containers: Containers, find_fixed: Callable[[], Container[Path]], stored: bytes = b""
+) -> bytes:
+    """Gives the containers the options that they would have after a reload, and returns the new `OPTIONS_FIELD`.
+
+    `stored` is the old field, and `find_fixed` returns the paths whose options a validator sets. It raises `StateError`
+    for an option that a reload would lose.
     """
+    known = _find_recipes(stored)
     recipes: dict[Path, dict[Path, Any]] = defaultdict(dict)
-    options, lost = {}, []
+    options = {}
     for path, (place, read) in containers.items():
         option, declared, recipe = _option_of(place[0]), _option_of(read), None
-        if option is None:
-            option = declared if may_reset or isinstance(read, deque) else None
-        elif not _are_alike(option, declared):
-            recipe = _recipe_of(option)
-            is_declared = recipe is not None and repr(recipe) == repr(_recipe_of(declared))  # == takes 0.0 for 0
-            if is_declared or path in find_fixed():
-                recipe = None
-            elif not can_store or not _fits(recipe, read):
-                recipe = None
-                lost.append(place)
-            if may_reset:
-                option = declared if recipe is None else _option_from(recipe)
+        if option is None or _are_alike(option, declared) or path in find_fixed():
+            options[path] = declared
+        elif (recipe := _recipe_of(option)) not in known or not _fits(recipe, read):
+            raise StateError(_describe_lost_option(place))
         recipes[pattern_of(place)][path] = recipe
-        options[path] = option
     set_options(state, options)
     entries: dict[Path, Any] = {}
     for pattern, by_path in recipes.items():
         is_uniform = len(set(map(repr, by_path.values()))) == 1
         entries |= {pattern: by_path.popitem()[1]} if is_uniform else by_path
     texts = sorted(_dump(entry) for entry in entries.items() if entry[1] is not None)
-    return b"[%b]" % b",".join(texts) if texts else b"", lost
+    return b"[%b]" % b",".join(texts) if texts else b""
+
+
+def _find_recipes(field: bytes) -> list[Any]:
+    """Returns the recipes in a stored field, and the recipes for the products of its factories."""
+    recipes = []
+    with contextlib.suppress(ValueError, TypeError):  # an import can have any value
+        recipes = [recipe for _, recipe in json.loads(field or b"[]")]
+    for recipe in recipes:
+        if isinstance(recipe, list) and recipe[:1] != ["value"]:
+            recipes += recipe[1:]
+    return [recipe for recipe in recipes if recipe is not None]
 
 
 def find_options(state: Any) -> dict[Path, Any]:
@@ -89,20 +106,21 @@ def set_options(state: Any, options: dict[Path, Any]) -> None:
     for path, option in options.items():
         current = _option_of(value := find_part(state, path))
         # A factory such as `lambda: self.start` must not give way to its twin, which reads another copy of the state.
-        is_twin = callable(option) and _code_of(current) == _code_of(option)
-        if not is_twin or (current is not option and _recipe_of(option)):
+        if not callable(option) or not _are_alike(current, option):
             _set_option(value, option)
 
 
-def _code_of(factory: Any) -> Any:
-    return getattr(factory, "__code__", factory.__qualname__ if hasattr(factory, "__self__") else factory)
-
-
-def describe_lost_option(place: Place, when: str) -> str:
+def _describe_lost_option(place: Place) -> str:
     is_deque = isinstance(place[0], deque)
-    option, code = ("maxlen", "deque(d, maxlen=N)") if is_deque else ("factory", "defaultdict(FACTORY, d)")
-    advice = f"declare it in the field's default, or for items with Annotated[..., AfterValidator(lambda d: {code})]"
-    return f"{name_of(path_of(place))} loses its {option} {when}: {advice}"
+    option, new, converted = (
+        ("maxlen", f"deque(maxlen={_option_of(place[0])})", f"deque(d, maxlen={_option_of(place[0])})")
+        if is_deque
+        else ("factory", "defaultdict(FACTORY)", "defaultdict(FACTORY, d)")
+    )
+    return (
+        f"{name_of(path_of(place))} has a {option} that its type doesn't declare, and would lose it: give the field "
+        f"default_factory=lambda: {new}, or give an item the type Annotated[..., AfterValidator(lambda d: {converted})]"
+    )
 
 
 def apply_stored_options(state: Any, field: bytes, fixed: Container[Path]) -> None:
@@ -119,8 +137,10 @@ def _fits(recipe: Any, read: Any) -> bool:
     """Compares a recipe with a decoded container, because new code can declare another type of items."""
     if isinstance(read, deque):
         return isinstance(recipe, int)
-    declared = _recipe_of(read.default_factory) if read.default_factory else recipe
-    return isinstance(recipe, list) and declared is not None and declared[0] == recipe[0]
+    if not isinstance(recipe, list) or read.default_factory is None:
+        return isinstance(recipe, list)
+    kind = type(_product_of(read.default_factory))
+    return bool(recipe[0] == ("value" if kind in PLAIN_TYPES else kind.__name__))
 
 
 def _dump(value: Any) -> bytes:
@@ -150,51 +170,27 @@ def _set_option(value: Any, option: Any) -> None:
 
 def _are_alike(ours: Any, theirs: Any) -> bool:
     """Compares options. A default or a validator can create its factory anew for each state."""
-    names = ("__code__", "__closure__", "__defaults__") if hasattr(ours, "__code__") else ("func", "args", "keywords")
-    return bool(ours == theirs) or all(getattr(ours, name, ours) == getattr(theirs, name, theirs) for name in names)
+    if ours is theirs or type(ours) is not type(theirs):
+        return ours is theirs
+    if isinstance(ours, functools.partial):
+        return _are_alike(ours.func, theirs.func) and (ours.args, ours.keywords) == (theirs.args, theirs.keywords)
+    if isinstance(ours, types.FunctionType):  # two closures of one definition, with equal variables
+        variables = [(one.__closure__, one.__defaults__, one.__kwdefaults__) for one in (ours, theirs)]
+        return ours.__code__ is theirs.__code__ and variables[0] == variables[1]
+    if hasattr(ours, "__self__"):
+        return bool((ours.__qualname__, ours.__self__) == (theirs.__qualname__, theirs.__self__))
+    return bool(ours == theirs)
 
 
 def _recipe_of(option: Any) -> Any:
-    """Returns None for a factory, unless it always returns the same scalar or an empty container."""
-    if option is None or isinstance(option, int):
-        return option
-    with contextlib.suppress(Exception):  # the user's factories can raise anything, or refer to themselves
-        if _is_constant(option):
-            kind = type(product := option())
-            is_finite_float = kind is float and math.isfinite(product)
-            if kind in (str, int, bool, type(None)) or is_finite_float:
-                return ["value", product]
-            inner = _recipe_of(_option_of(product))
-            loses_option = inner is None and _option_of(product) is not None
-            if kind in _CONTAINER_TYPES.values() and not product and not loses_option:
-                return [kind.__name__, inner]
-    return None
-
-
-def _is_constant(code: Any) -> bool:
-    """Reports whether code uses only scalars and the classes of containers, and so no clock or counter."""
-    if isinstance(code, functools.partial):
-        return code.func is _produce or all(map(_is_constant, [code.func, *code.args, *code.keywords.values()]))
-    if inspect.isfunction(code):
-        if any(step.opname.startswith(("STORE", "IMPORT")) for step in dis.get_instructions(code)):
-            return False
-        if any(inspect.iscode(inner) and inner.co_name != "<lambda>" for inner in code.__code__.co_consts):
-            return False  # getclosurevars misses the names in a generator
-        used = inspect.getclosurevars(code)
-        values = [*used.nonlocals.values(), *used.globals.values(), *used.builtins.values(), *(code.__defaults__ or ())]
-        return not code.__kwdefaults__ and code not in values and all(map(_is_constant, values))
-    return type(code) in PLAIN_TYPES or code in (collections, *PLAIN_TYPES, *_CONTAINER_TYPES.values())
+    """Returns None for a factory of the program."""
+    if isinstance(option, _StoredFactory):
+        return [option.kind, option.argument]
+    return option if isinstance(option, int) else None
 
 
 def _option_from(recipe: Any) -> Any:
-    return functools.partial(_produce, *recipe) if isinstance(recipe, list) else recipe
-
-
-def _produce(kind: str, argument: Any) -> Any:
-    if kind == "value":
-        return argument
-    _set_option(product := _CONTAINER_TYPES[kind](), _option_from(argument))
-    return product
+    return _StoredFactory(*recipe) if isinstance(recipe, list) else recipe
 
 
 def restore_options(value: Any, defaults: list[Any], visited: set[int]) -> None:

@@ -1,0 +1,129 @@
+"""Finds out from reference counts whether code outside of a state can reach one of its objects.
+
+An answer that no code can is exact. A reference that this module doesn't expect only causes more work.
+"""
+
+import asyncio
+import gc
+import itertools
+import sys
+import types
+from collections import Counter
+from typing import Any
+
+from limpet._state._objects import PLAIN_TYPES, Place, Places, can_be_changed, parts_of, shape_of
+
+# These objects live as long as the program, and lead to most of its memory.
+_PERMANENT = (type, types.ModuleType, asyncio.AbstractEventLoop)
+
+
+def _count_references(place: Place) -> int:
+    return sys.getrefcount(place[0])
+
+
+_USUAL_REFERENCES = _count_references(([], None, None)) + 1
+_USUAL_REFERENCES_IN_LIST = max(map(sys.getrefcount, [[]])) + 1
+
+
+def count_other_references(place: Place) -> int:
+    """Counts the references to an object, except from this place and from one parent."""
+    return sys.getrefcount(place[0]) - _USUAL_REFERENCES
+
+
+def is_referenced_elsewhere(place: Place) -> bool:
+    """Reports whether other code can reach an object, directly or through the immutable objects around it."""
+    while not count_other_references(place):
+        place = place[1]
+        if place is None or (shape := shape_of(place[0])) is None or shape.is_mutable:
+            return False
+    return True
+
+
+def has_only_private_parts(root: Any) -> bool:
+    """Reports whether only its parent refers to each object inside a value. It is much quicker than `find_places`."""
+    level = [root]
+    while level:
+        level = gc.get_referents(*level)
+        kinds = list(map(type, level))
+        wanted = set(filter(can_be_changed, set(kinds)))
+        level = list(itertools.compress(level, map(wanted.__contains__, kinds)))
+        if max(map(sys.getrefcount, level), default=0) > _USUAL_REFERENCES_IN_LIST:
+            return False
+    return True
+
+
+def can_others_reach(places: Places, earlier: Places, attributes: dict[str, Any]) -> bool:
+    """Reports whether another state can have one of the objects in `places`.
+
+    References from the instance's `attributes`, and from objects that have left the state since `earlier`, don't count.
+    """
+    unexplained = _count_unusual_references(places, earlier)
+    if not unexplained:
+        return False
+    explained = Counter(map(id, attributes.values()))
+    holders = {key: place for key, place in earlier.items() if key not in places}
+    queue = [*holders.values(), *_add_holders(attributes, places, holders)]
+    for place in queue:
+        if (shape := shape_of(place[0])) and count_other_references(place) < explained[id(place[0])]:
+            explained.update(map(id, parts_of(place[0], shape).values()))
+            queue += _add_holders(parts_of(place[0], shape), places, holders)
+    return any(count > explained[key] for key, count in unexplained.items())
+
+
+def _count_unusual_references(places: Places, earlier: Places) -> dict[int, int]:
+    """Counts by ID, also for the immutable objects around mutable ones. It ignores the references from places."""
+    counts = {}
+    for key, place in places.items():
+        old = earlier.get(key)
+        while True:
+            if count := sys.getrefcount(place[0]) - _USUAL_REFERENCES:
+                has_old_place = old is not None and old is not place and old[0] is place[0]
+                if count > has_old_place:
+                    counts[id(place[0])] = count - has_old_place
+            if (place := place[1]) is None or id(place[0]) in places:
+                break
+            old = old and old[1]
+    return counts
+
+
+def _add_holders(parts: dict[Any, Any], places: Places, holders: Places) -> list[Place]:
+    """Adds the parts that are outside of the state to `holders`, and returns the new places."""
+    new: Places = {
+        id(part): (part, None, None)
+        for part in list(parts.values())
+        if type(part) not in PLAIN_TYPES and id(part) not in places and id(part) not in holders
+    }
+    holders.update(new)
+    return list(new.values())
+
+
+def find_garbage(candidates: dict[int, Any]) -> tuple[list[int], int]:
+    """Returns the IDs of the candidates that only `candidates` keeps alive, and how many reachable objects it has met.
+
+    Like Python's collector, it subtracts the references among the objects from their counts, so it finds cycles too.
+    """
+    objects = _find_connected(candidates)
+    objects.append([])  # shows the count of an object that only `objects` refers to
+    # One call of native code reads the references and the counts, so that no thread changes them in between.
+    references = map(map, itertools.repeat(id), map(gc.get_referents, objects))
+    facts: list[Any] = list(itertools.chain(map(tuple, references), map(sys.getrefcount, objects)))
+    parts = dict(zip(map(id, objects), facts, strict=False))
+    inner = Counter(itertools.chain(candidates, *parts.values()))
+    counts = facts[len(objects) :]
+    reachable = [key for key, count in zip(parts, counts, strict=True) if count - inner[key] > counts[-1]]
+    for key in reachable:
+        reachable += parts.pop(key, ())
+    return [key for key in candidates if key in parts], len(objects) - len(parts)
+
+
+def _find_connected(roots: dict[int, Any]) -> list[Any]:
+    """Returns the roots, and the objects through which they could refer to each other."""
+    queue, seen = list(roots.values()), {*roots, id(roots)}
+    for value in queue:
+        if type(value) is types.FunctionType:
+            seen.update([id(value.__globals__), id(value.__builtins__)])
+        for part in gc.get_referents(value):
+            if gc.is_tracked(part) and id(part) not in seen and not issubclass(type(part), _PERMANENT):
+                seen.add(id(part))
+                queue.append(part)
+    return queue
