@@ -23,9 +23,6 @@ SAVES_STALLED_KEY = ("typescript",)
 # The worker can't hold whole numbers above 2^53 in a value of any type, so it refuses them. Go's typed fields can.
 REFUSES_LARGE_NUMBERS = ("typescript", "go")
 
-# The language's own JSON has always refused NaN. In the others, NaN arrives as null, with a warning.
-REFUSES_NAN = ("go",)
-
 # A method has no such numbers to publish, and a watcher refuses an event with one. Go passes on the JSON of an event.
 LACKS_LARGE_EVENT_NUMBERS = ("typescript",)
 

@@ -703,6 +703,8 @@ def declare(name):
     if "sized" in name:
         options |= {"max_keys": 10} if base is Probe else {}
         base = add_resource(base, read_amount if base is Probe else 14)
+    if base.save is not limpet.Stateful.save:
+        options |= {"saves": "on_leave"}
     return app.stateful(name=name, **options)(type(name, (base,), {}))
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import copy
 import json
 import os
 import sys
@@ -25,53 +26,40 @@ class Plan(BaseModel):
     features: list[str] = []
 
 
-class Product(BaseModel):
-    price: int = 0
+class FrozenPlan(BaseModel, frozen=True):
+    features: tuple[str, ...] = ()
+
+
+class Cart(BaseModel):
+    items: list[str] = []
+
+
+class Note(BaseModel):
+    text: str = ""
 
 
 class State(BaseModel):
     access: dict[str, str] = {"everyone": "read"}
     views: int = 0
+    cart: Cart | None = None
     plan: Plan = Plan()
-    products: list[Product] = []
+    frozen_plan: FrozenPlan = FrozenPlan()
     rates: dict[str, int] = {}
-    lines: list[str] = []
+    notes: list[Note] = []
+    current: Note | None = None
 
 
-PLANS = {"pro": Plan(name="pro", features=["f0"])}
-CATALOGUE = {}
-QUOTE_RATES = {"usd": 1}
-OFFER_RATES = {"usd": 1}
-CURRENCIES = {"c0": 1}
-LISTS = {}
-EMPTY = []
-ALSO_EMPTY = []
+CARTS = {"starter": Cart(), "basket": Cart()}
+PLANS = {name: Plan(name="pro", features=["f0"]) for name in ("account", "shallow", "copier")}
+FROZEN_PLAN = FrozenPlan(features=("f0",))
+RATES = {"usd": 1}
 
 
 def update(name):
-    if name == "account":
-        features = PLANS["pro"].features
-        features.append(f"f{len(features)}")
-    elif name == "exchange":
-        CURRENCIES[f"c{len(CURRENCIES)}"] = 1
-    elif name == "cart":
-        CATALOGUE.setdefault("lamp", Product()).price += 1
+    if name == "copier":
+        PLANS[name].features.append("f1")
     else:
-        {"quote": QUOTE_RATES, "offer": OFFER_RATES}[name]["usd"] += 1
-
-
-requests = asyncio.Queue()
-
-
-async def refresh():
-    while True:
-        update(await requests.get())
-        requests.task_done()
-
-
-async def wait_for_refresher(name):
-    requests.put_nowait(name)
-    await requests.join()
+        RATES["usd"] += 1
 
 
 @row
@@ -84,91 +72,94 @@ class Document(limpet.Stored[State]):
         del self.state.access["everyone"]
 
 
+class Shopper(limpet.Stored[State]):
+    async def add(self) -> list[str]:
+        self.state.cart = self.state.cart or CARTS[type(self).__name__.lower()]
+        self.state.cart.items.append(self.key)
+        return self.state.cart.items
+
+    async def view(self) -> list[str]:
+        return self.state.cart.items if self.state.cart else []
+
+
+@row
+class Starter(Shopper):
+    pass
+
+
+@row
+class Basket(Shopper):
+    async def fail(self) -> None:
+        await self.add()
+        raise limpet.AppError("declined", "the card was declined")
+
+
 @row
 class Account(limpet.Stored[State]):
     async def upgrade(self) -> list[str]:
-        self.state.plan = PLANS["pro"].model_copy()
+        self.state.plan = self._find_plan()
+        return await self.view()
+
+    async def view(self) -> list[str]:
         return self.state.plan.features
 
-
-@row
-class Cart(limpet.Stored[State]):
-    async def load(self) -> None:
-        pass
-
-    async def add(self) -> list[int]:
-        self.state.products.append(CATALOGUE["lamp"])
-        return await self.look()
-
-    async def look(self) -> list[int]:
-        return [product.price for product in self.state.products]
+    def _find_plan(self):
+        return PLANS["account"]
 
 
 @row
-class Exchange(limpet.Stored[State]):
-    async def take(self) -> int:
-        self.state.rates = CURRENCIES
-        return len(self.state.rates)
+class Shallow(Account):
+    def _find_plan(self):
+        return PLANS["shallow"].model_copy()
+
+
+@row
+class Copier(Account):
+    def _find_plan(self):
+        return copy.deepcopy(PLANS["copier"])
+
+
+@row
+class Frozen(limpet.Stored[State]):
+    async def upgrade(self) -> list[str]:
+        self.state.frozen_plan = FROZEN_PLAN
+        return await self.view()
+
+    async def view(self) -> list[str]:
+        return list(self.state.frozen_plan.features)
 
 
 @row
 class Quote(limpet.Stored[State]):
-    async def wait(self) -> int:
-        self.state.rates = QUOTE_RATES
-        await wait_for_refresher("quote")
-        return self.state.rates["usd"]
-
     async def take(self) -> int:
-        self.state.rates = QUOTE_RATES
+        self.state.rates = RATES
+        return await self.view()
+
+    async def view(self) -> int:
         return self.state.rates["usd"]
 
-
-@row
-class Offer(limpet.Stored[State]):
-    async def wait(self) -> int:
-        self.state.rates = OFFER_RATES
-        await wait_for_refresher("offer")
-        return self.state.rates["usd"]
-
-    async def take(self) -> int:
-        self.state.rates = OFFER_RATES
-        return self.state.rates["usd"]
+    async def peek(self) -> int:
+        return RATES["usd"]
 
 
 @row
 class Notes(limpet.Stored[State]):
-    async def close(self) -> None:
-        """With a hook, the fake doesn't decode the state again between calls."""
+    async def begin(self) -> None:
+        self.note = Note()
+        self.state.notes.append(self.note)
 
-    async def clear(self) -> None:
-        self.state.lines = []
-        LISTS[self.key] = self.state.lines
+    async def write(self) -> None:
+        self.note.text += "x"
 
-    async def write(self) -> list[str]:
-        self.state.lines.append("x")
-        LISTS[self.key].insert(0, "y")
-        return self.state.lines
+    async def view(self) -> list[str]:
+        return [note.text for note in self.state.notes]
 
 
 @row
-class Basket(limpet.Stored[State]):
-    async def clear(self) -> None:
-        self.state.lines = EMPTY
-
-    async def add(self) -> list[str]:
-        self.state.lines.append(self.key)
-        return self.state.lines
-
-
-@row
-class Commented(limpet.Stored[State]):
-    async def clear(self) -> None:
-        # audit(self, "clear")
-        self.state.lines = ALSO_EMPTY
-
-    async def add(self) -> list[str]:
-        self.state.lines.append(self.key)
-        return self.state.lines
+class Linked(Notes):
+    async def link(self) -> None:
+        self.state.notes.append(note := Note())
+        self.state.current = note
 
 
 @row
@@ -200,12 +191,10 @@ async def answer(fake, operation, name, key=None, detail=None):
 
 
 async def main():
-    refresher = asyncio.create_task(refresh())
     async with FakeCluster(app) if sys.argv[1] == "fake" else app.worker("state") as fake:
         with contextlib.suppress(EOFError):
             while request := json.loads(await asyncio.to_thread(input)):
                 print("answer", json.dumps(await answer(fake, *request)), flush=True)
-    refresher.cancel()
 
 
 asyncio.run(main())

@@ -81,7 +81,8 @@ TABLE = {
         "ann.upgrade, bob.upgrade, ann.view",
         results={"python": [["f0"]] * 3, "typescript": [["f0"]] * 3},
     ),
-    # `take` assigns global rates, whose only rate the program raises from 1. `view` reads the state, and `peek` the global.
+    # `take` assigns global rates, whose only rate the program raises from 1. `view` reads the state, and `peek` reads
+    # the global object.
     "a change between calls is discarded, and the global object keeps it": Row(
         "quote",
         "ann.take, update, ann.view, ann.peek",

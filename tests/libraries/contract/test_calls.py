@@ -16,7 +16,6 @@ from differences import (
     FAKE_RELEASES_UNKNOWN_KEYS,
     FAKE_SERVES_ALL_CLASSES,
     REFUSES_LARGE_NUMBERS,
-    REFUSES_NAN,
     SAVES_STALLED_KEY,
     STREAM_THROWS,
 )
@@ -375,16 +374,10 @@ def test_binary_data_arrives_equal(caller, key, data):
     assert caller.ask("reverse", key.request("reverse") | {"argument": data.hex()}) == data[::-1].hex()
 
 
-def test_nan_arrives_as_null_unless_the_sender_refuses_it(language, other, caller, key):
-    if other in REFUSES_NAN:
-        assert "ratio" in caller.failure("nan", key.request("echo")).reason
-        assert key.events() == []
-    else:
-        assert caller.ask("nan", key.request("echo")) == {"ratio": None}
-    if language in REFUSES_NAN:
-        assert "ratio" in caller.failure("call", key.request("run", step("nan"))).reason
-    else:
-        assert caller.ask("call", key.request("run", step("nan"))).get("ratio") is None
+def test_sender_refuses_nan(caller, key):
+    assert "ratio" in caller.failure("nan", key.request("echo")).reason
+    assert key.events() == []
+    assert "ratio" in caller.failure("call", key.request("run", step("nan"))).reason
 
 
 @pytest.mark.needs_nodes
@@ -441,6 +434,12 @@ def test_error_without_a_message_has_no_stack(one_caller, key):
 def test_bad_argument_fails_without_load(caller, key):
     assert caller.failure("call", key.request("number") | {"argument": "seven"}).code == "limpet.bad_argument"
     assert key.events() == []
+
+
+@pytest.mark.needs_nodes
+@pytest.mark.parametrize("argument", ["true", '"NaN"', '"00501"', "2.5"])
+def test_value_that_is_not_exactly_a_number_is_a_bad_argument(bed, key, argument):
+    assert bed.post(key, "number", argument)[1]["code"] == "limpet.bad_argument"
 
 
 def test_next_call_waits_for_a_method_that_has_timed_out(one_caller, key):

@@ -26,35 +26,25 @@ def logged_lines(worker, *words):
     return wait_until(find, f"the worker logged {words}")
 
 
-def test_keys_that_take_one_constant_stay_apart(bed, one_caller, key):
-    ann, bob, eve = key, bed.key_of(key.cls), bed.key_of(key.cls)
-    for one in ann, bob:
-        one_caller.lines(one, "run", step("constant"))
-    one_caller.lines(ann, "run", add("a1"))
-    run = one_caller.ask("start", ann.request("run", add("a2"), *hold()))
-    ann.wait_for("in")
-    one_caller.lines(bob, "run", add("b"))
-    one_caller.failure("call", bob.request("run", step("edit", "x"), step("fail", "no")))
-    ann.file("go").touch()
-    one_caller.ask("result", run=run)
-    one_caller.lines(eve, "run", step("constant"))
-    stored = [stored_lines(one_caller, one) for one in (ann, bob, eve)]
-    assert stored == [["start", "a1", "a2"], ["start", "b"], ["start"]]
+def test_second_key_that_takes_an_object_is_refused_and_harms_no_key(bed, one_caller, key):
+    ann, bob = key, bed.key_of(key.cls)
+    one_caller.lines(ann, "run", step("constant"), add("a1"))
+    one_caller.lines(bob, "run", add("b1"))
+    error = one_caller.failure("call", bob.request("run", step("constant"), step("edit", "b2")))
+    assert error.code == "limpet.bad_state" and "state.lines" in error.reason and ann.key not in error.reason
+    assert one_caller.lines(ann, "run", add("a2")) == ["start", "a1", "a2"]
+    assert [stored_lines(one_caller, one) for one in (ann, bob)] == [["start", "a1", "a2"], ["b1"]]
 
 
 @slow
 @pytest.mark.needs_nodes
-def test_object_in_two_fields_is_separated_as_by_a_reload(bed, language, one_caller):
+def test_object_in_two_fields_is_refused(bed, language, one_caller):
     cls = unique_class("storedtwice")
-    with bed.worker(language, cls) as worker:
-        for reloads in False, True:
-            key = bed.key_of(cls)
-            one_caller.lines(key, "run", add("old"), step("twice"), release=reloads)
-            one_caller.lines(key, "run", step("edit", "new"))
-            state = bed.http("GET", f"state/{cls}/{key.key}")[1]["state"]
-            assert (state["lines"], state["other"]) == (["new"], ["old"])
-            if not reloads:
-                assert len(logged_lines(worker, "state.lines", "state.other")) == 1
+    with bed.worker(language, cls):
+        key = bed.key_of(cls)
+        error = one_caller.failure("call", key.request("run", add("old"), step("twice")))
+        assert error.code == "limpet.bad_state" and "state.lines" in error.reason and "state.other" in error.reason
+        assert one_caller.lines(key, "run", add("new")) == ["new"]
 
 
 def test_unreadable_key_is_deleted_with_permission_and_in_its_namespace(bed, language, key):

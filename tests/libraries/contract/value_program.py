@@ -41,7 +41,7 @@ T = TypeVar("T")
 
 ERROR = "an error"
 SAME: Any = object()
-HIDDEN = "4111111111111111"  # no outcome, error or warning may contain it
+HIDDEN = "4111111111111111"  # no outcome, error or log line may contain it
 
 
 class User(BaseModel):
@@ -256,8 +256,6 @@ class Value(NamedTuple):
     annotation: Any
     value: Any
     want: Any = SAME
-    warns: bool = False
-    want_as_argument: Any = SAME
 
     def make(self) -> Any:
         return self.value() if callable(self.value) else self.value
@@ -274,7 +272,20 @@ VALUES = [
     Value("text", str, "é😀\n"),
     Value("empty text", str, ""),
     Value("int as float", float, 1, 1.0),
-    Value("large int as float", float, 2**60 + 1, float(2**60)),
+    Value("large int as float", float, 2**60 + 1, ERROR),
+    Value("large ints as floats", list[float], [2**60 + 1], ERROR),
+    Value("large int that a float holds", float, 2**60, float(2**60)),
+    Value("bool as int", int, True, ERROR),
+    Value("bool as float", float, False, ERROR),
+    Value("bool in a list of ints", list[int], [1, True], ERROR),
+    Value("bool in a set of ints", set[int], {True}, ERROR),
+    Value("bool in a TypedDict", Point, {"x": True}, ERROR),
+    Value("bool in a model", Square, after(Square(side=2), side=True), ERROR),
+    Value("bool in a union with int", list[int | bool], [True, 1]),
+    Value("digits with leading zeros as int", int, "00501", ERROR),
+    Value("text NaN as float", float, "NaN", ERROR),
+    Value("fraction as int", int, 2.5, ERROR),
+    Value("None as int", int, None, ERROR),
     Value("whole float as int", int, 2.0, 2),
     Value("digits as int", int, "5", 5),
     Value("text as int", int, "five", ERROR),
@@ -296,7 +307,7 @@ VALUES = [
     Value("enum in Any", Any, Colour.RED, "red"),
     Value("StrEnum as str", str, Size.BIG, "big"),
     Value("IntEnum as int", int, Level.HIGH, 3),
-    Value("enum as another enum", Colour, Light.RED, Colour.RED, warns=True),
+    Value("enum as another enum", Colour, Light.RED, ERROR),
     Value("second enum of a union", Colour | Light, Light.RED, ERROR),
     Value("UTF-8 bytes", bytes, b"text"),
     Value("other bytes", bytes, b"\x00\xff"),
@@ -318,17 +329,16 @@ VALUES = [
         "keys that a validator makes equal",
         dict[Annotated[str, AfterValidator(str.lower)], int],
         {"A": 1, "a": 2},
-        {"a": 2},
-        warns=True,
+        ERROR,
     ),
-    Value("keys that are equal as numbers", dict[int, int], {1: 1, "01": 2}, {1: 2}, warns=True),
+    Value("keys that are equal as numbers", dict[int, int], {1: 1, "01": 2}, ERROR),
     Value("defaultdict", dict[str, int], defaultdict(int, a=1), {"a": 1}),
     Value("Counter in Any", Any, Counter("aa"), {"a": 2}),
     Value("OrderedDict", Mapping[str, int], OrderedDict(b=1, a=2), {"b": 1, "a": 2}),
-    Value("NaN in Any", Any, {"mean": math.nan}, {"mean": None}, warns=True),
-    Value("infinity in a list", list[Any], [math.inf, -math.inf], [None, None], warns=True),
-    Value("NaN as optional float", float | None, math.nan, None, warns=True),
-    Value("NaN in an optional field", Score, Score(mean=math.nan), Score(mean=None), warns=True),
+    Value("NaN in Any", Any, {"mean": math.nan}, ERROR),
+    Value("infinity in a list", list[Any], [math.inf, -math.inf], ERROR),
+    Value("NaN as optional float", float | None, math.nan, ERROR),
+    Value("NaN in an optional field", Score, Score(mean=math.nan), ERROR),
     Value("NaN as float", float, math.nan, ERROR),
     Value("TypedDict", Point, {"x": 1}),
     Value("TypedDict with an extra key", Point, {"x": 1, HIDDEN: HIDDEN}, {"x": 1}),
@@ -345,7 +355,7 @@ VALUES = [
     Value("subclass in a union", User | Click, Account(name="ann"), ANN),
     Value("subclass that refers back", Team, team_with_back_references, Team(members=[ANN])),
     Value("SerializeAsAny", SerializeAsAny[Cat], Kitten(name="tom"), Cat(name="tom")),
-    Value("unrelated model", User, Row(name="ann"), ANN, warns=True),
+    Value("unrelated model", User, Row(name="ann"), ERROR),
     Value("first class of a union", Cat | Dog, Cat(name="tom")),
     Value("second class of a union", Cat | Dog, Dog(name="rex"), ERROR),
     Value("subclass of the second class", list[Cat | Dog], [Puppy(name="rex")], ERROR),
@@ -369,20 +379,13 @@ VALUES = [
     Value("serializer that sorts", Annotated[list[int], PlainSerializer(lambda ns: sorted(ns))], [2, 1], [1, 2]),
     Value("serializer of a model", Summary, Summary(title="a", notes=HIDDEN), Summary(title="a")),
     Value("validator", Annotated[str, AfterValidator(str.strip)], " a ", "a"),
-    Value("validator that runs again", Greeting, Greeting(text="hi"), Greeting(text="hi!"), warns=True),
-    Value("secret", Login, Login(password=HIDDEN), Login(password="*" * 10), warns=True, want_as_argument=ERROR),
-    Value("secret in Any", Any, {"key": SecretStr(HIDDEN)}, {"key": "*" * 10}, warns=True),
+    Value("validator that runs again", Greeting, Greeting(text="hi"), ERROR),
+    Value("secret", Login, Login(password=HIDDEN), ERROR),
+    Value("secret in Any", Any, {"key": SecretStr(HIDDEN)}, ERROR),
     Value("alias path beside a serializer", DatedSize, DatedSize(sizes=[5]), ERROR),
     Value("validation alias with a serializer", Rounded, Rounded(theSize=5), ERROR),
-    Value("validator beside a serializer", DatedCents, DatedCents(cents=1), DatedCents(cents=100), warns=True),
-    Value(
-        "secret beside a serializer",
-        DatedLogin,
-        DatedLogin(password=HIDDEN),
-        DatedLogin(password="*" * 10),
-        warns=True,
-        want_as_argument=ERROR,
-    ),
+    Value("validator beside a serializer", DatedCents, DatedCents(cents=1), ERROR),
+    Value("secret beside a serializer", DatedLogin, DatedLogin(password=HIDDEN), ERROR),
     Value("dataclass", Item, Item("a")),
     Value("subclass of a dataclass", Item, StockItem("a"), Item("a")),
     Value("excluded field of a dataclass", Cached, Cached("a", [1]), Cached("a")),
@@ -487,7 +490,6 @@ class Case(NamedTuple):
     name: str
     run: Callable[[], Awaitable[str]]
     want: str
-    warns: bool = False
 
 
 def cases() -> Iterable[Case]:
@@ -500,10 +502,9 @@ def cases() -> Iterable[Case]:
     for number, row in enumerate(VALUES):
         key, want = Values.key(str(number % 4)), row.value if row.want is SAME else row.want
         take, give = getattr(key, f"take{number}"), getattr(key, f"give{number}")
-        taken = want if row.want_as_argument is SAME else row.want_as_argument
         send = lambda take=take, row=row: take(row.make())  # noqa: E731
-        yield Case(f"{row.name}: argument", send, expect(taken), row.warns and taken is not ERROR)
-        yield Case(f"{row.name}: result", lambda give=give: shown(give()), expect(want), row.warns)
+        yield Case(f"{row.name}: argument", send, expect(want))
+        yield Case(f"{row.name}: result", lambda give=give: shown(give()), expect(want))
     for name, habit, want in [
         ("reader that load starts", reader_of_load, ["a", "b", "default"]),
         ("reader that a method starts", reader_of_a_method, ""),
