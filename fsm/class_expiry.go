@@ -23,10 +23,18 @@ func setExpiry(s state.View, k *state.StoredKey, at state.Instant) {
 	}
 }
 
-// setImportedExpiry lets an imported key, which the caller owns, expire at a date. Only a later change of keep moves this date.
+// setImportedExpiry lets an imported key, which the caller owns, expire at a date. A longer keep or a restore can move this date.
 func setImportedExpiry(s state.View, k *state.StoredKey, unixMillis int64) {
 	k.ExpiresAt = max(1, s.Now().Add(max(0, time.Duration(unixMillis)*time.Millisecond-time.Duration(s.Wall()))))
 	k.Keep = s.ClassKeep(k.ID.Tenant(), k.ID.Space())
+}
+
+// keepLaterExpiry gives an imported key, which the caller owns, the expiry of the key that it replaces, if that is later. A use that
+// changes nothing can have renewed the key since its export.
+func keepLaterExpiry(s state.View, imported, replaced *state.StoredKey) {
+	if at := s.ExpiryOf(replaced); at == 0 || at > imported.ExpiresAt {
+		imported.ExpiresAt, imported.Keep = replaced.ExpiresAt, s.OwnKeep(replaced)
+	}
 }
 
 // postponeExpiry is called when the ExpiresAt of a key has come. It returns false if the key has really expired.

@@ -133,6 +133,9 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 		}
 		if at := x.GetExpiresUnixMs(); at != 0 && next != nil {
 			setImportedExpiry(s.View, next, at)
+			if checksRevisions && old != nil {
+				keepLaterExpiry(s.View, next, old)
+			}
 		}
 		if next != nil {
 			next.LastEvent = state.PositionAfterImport(s.Seq(), i)
@@ -204,10 +207,13 @@ func (m *Machine) deleteStoredKeys(c *limpetv1.DeleteStoredKeys) (res Result, _ 
 			m.releaseIfBound(id)
 		}
 	}
-	if len(res.IDs) > 0 {
-		a := &state.Audit{Tenant: tenant, Actor: c.GetActor(), Action: "key delete", Operation: c.GetOperation()}
-		m.addToOperation(a, c.GetSpace()+"/"+res.IDs[0], len(res.IDs))
+	affected := res.IDs
+	if isRecorded {
+		affected = c.GetKeys()
 	}
-	res.Ignored = len(res.IDs) == 0 && (!isRecorded || len(keys) == 0)
+	if res.Ignored = len(affected) == 0; !res.Ignored {
+		a := &state.Audit{Tenant: tenant, Actor: c.GetActor(), Action: "key delete", Operation: c.GetOperation()}
+		m.addToOperation(a, c.GetSpace()+"/"+affected[0], len(affected))
+	}
 	return res, nil
 }

@@ -293,7 +293,7 @@ func (k *keyImport) check(ctx context.Context) error {
 		return &exitError{code: exitConflict, err: fmt.Errorf("nothing was imported: %d key(s) have expired in the file, so --replace would delete them; "+
 			"export them again, or remove \"expires\", or delete them with `limpet key import --replace --force`", expired)}
 	case expired > 0:
-		k.warn(fmt.Sprintf(`%d key(s) have expired, so the cluster deletes them at once; to keep them, remove "expires"`, expired))
+		k.warn(fmt.Sprintf(`%d key(s) have expired, so the cluster deletes them; to keep them, remove "expires"`, expired))
 	}
 	return nil
 }

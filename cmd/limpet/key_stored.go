@@ -205,8 +205,8 @@ func newDeleteKeys(c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "delete CLASS/KEY...", Short: "Delete the state, the lists, the timers and the folders of keys of stored classes",
 		Long: `Delete the state, the lists and the timers of keys of stored classes. The keys leave their workers, and their next calls find the
-default state. A call that is running starts again. If a key has a folder, a worker of its disk deletes the files, also for HARD.
-Earlier folders of the key stay: SOFT ones for three days, and HARD ones until you remove them.
+default state. A program's running call starts again. A key's tickets and URLs end, and their calls are cancelled. The workers of
+each disk delete all folders of the key, also HARD and earlier ones. Both also happen for a key that has no stored data.
 
 With --all, the command counts the keys first, and deletes only those. Backups and the history of calls still contain the
 data. A running node erases it from its other files within the setting erase-within.`,
@@ -223,7 +223,7 @@ data. A running node erases it from its other files within the setting erase-wit
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keys, what, err := c.selectStoredKeys(cmd.Context(), args, className, prefix)
 			if err == nil && len(keys) > 0 {
-				err = c.confirm(yes, "delete the state, the lists, the timers and any current folder of "+input.Line(what))
+				err = c.confirm(yes, "delete the state, the lists, the timers, the tickets and all folders of "+input.Line(what))
 			}
 			if err != nil {
 				return err
@@ -235,7 +235,7 @@ data. A running node erases it from its other files within the setting erase-wit
 			if err := c.printResult(map[string]any{"deleted": deleted}, "deleted %d key(s)", deleted); err != nil || len(args) == 0 || len(missing) == 0 {
 				return err
 			}
-			return &exitError{code: exitNotFound, err: fmt.Errorf("nothing is stored for %s; `limpet key list --stored CLASS` shows the exact names", input.Line(nameKeys(missing)))}
+			return &exitError{code: exitNotFound, err: fmt.Errorf("nothing is stored for %s, so only tickets and earlier folders have ended; `limpet key list --stored CLASS` shows the exact names", input.Line(nameKeys(missing)))}
 		},
 	}
 	cmd.Flags().StringVar(&className, "all", "", "delete all stored keys of CLASS")

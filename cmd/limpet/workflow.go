@@ -300,7 +300,7 @@ func (c *client) showClassOfWorkflow(w *limpetv1.WorkflowInfo) {
 		c.printField("method", strings.TrimPrefix(w.GetName(), w.GetClassName()+"."))
 		c.printField("on lost", "the key moves to another worker, unless `limpet agent` runs the worker with --state disk")
 	}
-	if w.GetOnLost() != definition.OnLostWait.String() || w.GetCancelled() != "empty" || w.GetCleanup() != "" {
+	if w.GetOnLost() != definition.OnLostWait.String() || w.GetCancelled() != "default" || w.GetCleanup() != "" {
 		c.printField("settings", formatWorkflowSettings(w))
 	}
 }

@@ -41,3 +41,15 @@ func TestImportReplacesOnlyUnchangedKeys(t *testing.T) {
 		})
 	}
 }
+
+func TestImportOfAnUnchangedKeyKeepsItsRenewal(t *testing.T) {
+	p := newStoredPlayer(t, settingCall+"commit r.a n=1 keep=10s")
+	exported, _ := p.m.Peek().StoredKey(testKeyID("c/1"))
+	key := p.importedKey("c/1", "n=9")
+	key.Revision, key.ExpiresUnixMs = fsm.Revision(p.m.Peek(), exported), 11_000
+	p.playText("sleep 5s\ntrigger s c.a sticky=c/1\ncommit s.a keep=10s")
+	command := importKeys(false, key)
+	command.GetImportStoredKeys().ReplaceUnchanged = true
+	p.applyAll(command)
+	p.playText("sleep 9s\n? state c/1 => n=9\nsleep 1s\n? state c/1 => none")
+}

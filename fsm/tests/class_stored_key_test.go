@@ -82,7 +82,7 @@ func TestOperatorsChangeStoredKeys(t *testing.T) {
 			? frees => c/1:...:released:QUEUED
 			delete-key c/1
 			? result => ... false
-			? audit => ops key delete c/1 ->`},
+			? audit => ops key delete c/1 ->...`},
 	})
 }
 
@@ -99,7 +99,7 @@ func TestCommandsOfOneOperationShareAnAuditRecord(t *testing.T) {
 		}
 		p.applyAll(c)
 	}
-	p.playText("? audit => ...ops key import c/a b and 3 more ->...\n? audit => ...ops key delete c/2 and 2 more ->...")
+	p.playText("? audit => ...ops key import c/a b and 3 more ->...\n? audit => ...ops key delete c/unknown and 3 more ->...")
 	if n := len(p.m.Peek().Audits(testTenant, 0)); n != 2 {
 		t.Errorf("the audit log has %d records, want 2", n)
 	}

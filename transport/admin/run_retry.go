@@ -107,6 +107,9 @@ func (s *Service) RetryRuns(ctx context.Context, r *limpetv1.RetryRunsRequest) (
 	} else {
 		part, err = s.selectByIDs(ctx, tenant, r.GetIds(), cursor, limit)
 	}
+	if err == nil {
+		err = replay.FindOutdatedCalls(ctx, part.ids)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -86,10 +86,11 @@ func TestCallsOfOneRetryDontOutdateEachOther(t *testing.T) {
 		request := &limpetv1.RetryRunsRequest{Ids: []string{second, first}, Rate: 1}
 		res, err := c.admin.RetryRuns(c.ctx, request)
 		must(t)(res, err)
-		c.cluster.Advance(time.Second)
-		c.end(w, "", "")
-		if runs, _ := c.retryCalls(&limpetv1.RetryRunsRequest{Ids: []string{first}, Preview: true}); len(runs) > 0 {
-			t.Errorf("another retry would start %q after the later call has completed", runs)
+		for _, advance := range []func(){func() { c.cluster.Advance(time.Second) }, func() { c.end(w, "", "") }} {
+			advance()
+			if runs, _ := c.retryCalls(&limpetv1.RetryRunsRequest{Ids: []string{first}, Preview: true}); len(runs) > 0 {
+				t.Errorf("another retry would start %q after the later call", runs)
+			}
 		}
 		request.Cursor = res.GetNext()
 		if runs, codes := c.retryCalls(request); !slices.Equal(runs, []string{first}) {

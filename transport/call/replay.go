@@ -74,7 +74,7 @@ type Replay struct {
 	childByKey    map[string]state.RunID
 	// began is the cluster time from which retries count as part of this one.
 	began state.Instant
-	// outdated contains the reasons against the calls in the current Apply.
+	// outdated is the result of FindOutdatedCalls, or nil before it was called.
 	outdated map[state.RunID]cause.Reason
 }
 
@@ -123,8 +123,9 @@ type replayBatch struct {
 // Apply starts the runs and task runs with the given ids again. It returns how many of the ids it has handled, which are
 // all unless there is an error.
 func (r *Replay) Apply(ctx context.Context, ids []string) (done int, err error) {
-	if !r.IsForced {
-		if r.outdated, err = r.findOutdatedCalls(ctx, ids); err != nil {
+	if r.outdated == nil {
+		defer func() { r.outdated = nil }()
+		if err := r.FindOutdatedCalls(ctx, ids); err != nil {
 			return 0, err
 		}
 	}

@@ -32,21 +32,20 @@ type laterCallSearch struct {
 	outdated map[state.RunID]cause.Reason
 }
 
-// findOutdatedCalls returns the reasons against the outdated calls among the runs and task runs with the given ids.
-func (r *Replay) findOutdatedCalls(ctx context.Context, ids []string) (map[state.RunID]cause.Reason, error) {
+// FindOutdatedCalls checks the runs and task runs with the given ids for later calls of [Replay.Apply]. Without it, each Apply searches
+// the history again.
+func (r *Replay) FindOutdatedCalls(ctx context.Context, ids []string) error {
 	view, tenant := r.cluster.Backend.View(), state.TenantID(r.Options.GetTenantId())
-	if len(view.Classes(tenant)) == 0 {
-		return nil, nil
+	if r.outdated = map[state.RunID]cause.Reason{}; r.IsForced || len(view.Classes(tenant)) == 0 {
+		return nil
 	}
-	s := &laterCallSearch{
-		began: cmp.Or(state.Instant(r.Options.GetEndedBy()), r.began), open: map[state.KeyID][]*state.Run{}, outdated: map[state.RunID]cause.Reason{},
-	}
+	s := &laterCallSearch{began: cmp.Or(state.Instant(r.Options.GetEndedBy()), r.began), open: map[state.KeyID][]*state.Run{}, outdated: r.outdated}
 	f, past := runfilter.New(tenant), &pastCollector{cluster: r.cluster, view: view, tenant: tenant}
 	f.Statuses, f.Since, f.KeyHashes = []state.Status{state.Completed}, math.MaxInt64, map[runindex.KeyHash]bool{}
 	for _, id := range ids {
 		a, err := past.findInStateOrHistory(ctx, id)
 		if err != nil {
-			return nil, err
+			return err
 		}
 		if a == nil || (a.Run.Status != state.Failed && a.Run.Status != state.Cancelled) || !isOrdinaryCall(view, a.Run) {
 			continue
@@ -60,9 +59,9 @@ func (r *Replay) findOutdatedCalls(ctx context.Context, ids []string) (map[state
 		f.Since = min(f.Since, a.Run.CreatedWall-int64(ClockTolerance))
 	}
 	if err := s.searchState(ctx, view); err != nil || len(s.open) == 0 {
-		return s.outdated, err
+		return err
 	}
-	return s.outdated, s.searchHistory(ctx, r.cluster, view, f)
+	return s.searchHistory(ctx, r.cluster, view, f)
 }
 
 // isOrdinaryCall reports whether a run is a call that can change its key.
@@ -120,7 +119,7 @@ func (s *laterCallSearch) compare(view state.View, later *state.Run) (hasClosedK
 	if later.Sticky == nil || len(s.open[later.Sticky.ID]) == 0 || !isOrdinaryCall(view, later) {
 		return false
 	}
-	if isOfThisRetry := later.ReplayedWall != 0 && (!later.Status.Final() || later.FinishedAt > s.began); isOfThisRetry {
+	if s.isOfThisRetry(view, later) {
 		return false
 	}
 	key := later.Sticky.ID
@@ -135,4 +134,11 @@ func (s *laterCallSearch) compare(view state.View, later *state.Run) (hasClosedK
 		return true
 	}
 	return false
+}
+
+func (s *laterCallSearch) isOfThisRetry(view state.View, run *state.Run) bool {
+	if run.Status.Final() {
+		return run.ReplayedWall != 0 && run.FinishedAt > s.began
+	}
+	return run.ReplayedWall != 0 && view.MustTaskRun(run.Tasks[0]).QueuedAt > s.began
 }

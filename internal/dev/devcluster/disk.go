@@ -38,7 +38,8 @@ func (d *Cluster) DiskPath() string { return cmp.Or(d.Disk, d.Path("disk")) }
 // A shell keeps such a path in LIMPET_DISK after it has read the file env.
 func IsClusterDisk(path string) bool {
 	dir := filepath.Dir(path)
-	if strings.HasPrefix(filepath.Base(dir), disksDirName) && (exists(filepath.Join(path, ownerFileName)) || !exists(path)) {
+	isPlace := slices.Contains([]string{disksDirName, disksDirName + "-" + strconv.Itoa(os.Geteuid())}, filepath.Base(dir))
+	if isPlace && (exists(filepath.Join(path, ownerFileName)) || !exists(path)) {
 		return true
 	}
 	return filepath.Base(path) == "disk" && (exists(filepath.Join(dir, "dev.json")) || filepath.Base(dir) == DefaultDir)
@@ -186,14 +187,15 @@ func (d *Cluster) ReleaseUnusedDisk() error {
 	return d.saveDescription()
 }
 
-// removeDisk removes the disks of d, unless they belong to another cluster or are no disks of Limpet.
+// removeDisk removes the disks of d. It leaves a disk that names another owner, even one that seems to be gone, because d may be a
+// copy of a project that was moved or unmounted.
 func (d *Cluster) removeDisk() error {
 	if exists(d.Path("disk", diskIDName)) {
 		if err := workerdisk.RemoveTree(d.Path("disk")); err != nil {
 			return fmt.Errorf("remove the folders: %w", err)
 		}
 	}
-	if d.Disk == "" || !IsClusterDisk(d.Disk) || ownerOf(d.Disk) == "" || d.otherOwner() != "" {
+	if d.Disk == "" || !IsClusterDisk(d.Disk) || !isSameFile(ownerOf(d.Disk), d.Dir) {
 		return nil
 	}
 	if err := workerdisk.RemoveTree(d.Disk); err != nil {

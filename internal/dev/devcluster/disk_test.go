@@ -114,11 +114,16 @@ func TestDisksAvoidProjectsCheckoutsAndHiddenDirectories(t *testing.T) {
 
 func TestClearDeletesOnlyTheFilesOfTheCluster(t *testing.T) {
 	d, elsewhere := &Cluster{Dir: t.TempDir(), Nodes: 1}, t.TempDir()
-	own := []string{"cluster.key", "token", "node-1/log", "node-1/raft.db", "gpu-2/log", "agent-17/lock", "runs.jsonl"}
-	foreign := []string{"env/bin/python", "tls/site.key", "disk/image", "agent-2/notes", "node-2/index.js", "main.py"}
+	own := []string{"cluster.key", "token", "node-1/log", "node-1/raft.db", "gpu-2/log", "dev-agent-17/lock", "runs.jsonl"}
+	foreign := []string{"env/bin/python", "tls/site.key", "disk/image", "agent-2/lock", "node-2/index.js", "main.py"}
 	createFiles(t, d.Dir, append(own, foreign...)...)
 	if must(t, d.Clear()); !exists(d.Path("token")) {
 		t.Error("a file was deleted from a directory without a cluster")
+	}
+	stranger := &Cluster{Dir: t.TempDir()}
+	createFiles(t, stranger.Dir, "dev.json", "token")
+	if stranger.Clear() == nil || !exists(stranger.Path("token")) || !exists(stranger.Path("dev.json")) {
+		t.Error("the user's own dev.json was taken for a cluster")
 	}
 	createFiles(t, elsewhere, diskIDName)
 	d.Disk = elsewhere

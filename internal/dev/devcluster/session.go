@@ -24,7 +24,7 @@ type ownEntry struct{ pattern, mark string }
 
 // sessionEntries returns the entries that mean nothing after their session.
 func sessionEntries() []ownEntry {
-	return []ownEntry{{"token", ""}, {"env", ""}, {"addr", ""}, {"agent-[0-9]*", "lock"}}
+	return []ownEntry{{"token", ""}, {"env", ""}, {"addr", ""}, {"dev-agent-[0-9]*", "lock"}}
 }
 
 // dataEntries returns the other entries, including those of the demo, apart from the disk, the lock and dev.json.
@@ -34,6 +34,7 @@ func dataEntries() []ownEntry {
 		{"dev-key.json", ""},
 		{"tls", "node-1.key"},
 		{"node-[1-5]", "log"},
+		{"node-[1-5]", "raft.db"},
 		{"gpu-[1-4]", "log"},
 		{"chat-[12]", "log"},
 		{"node-[1-5].pid", ""},
@@ -72,7 +73,10 @@ func (d *Cluster) Clear() error {
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
-	if err != nil { // the description is damaged
+	if err != nil || old.Nodes == 0 { // the description is damaged, or is a file of the user
+		if !exists(d.Path("node-1", "raft.db")) {
+			return newErrorf(Conflict, "%s describes no development cluster, so nothing was deleted; use another --data-dir", d.Path("dev.json"))
+		}
 		old = &Cluster{Dir: d.Dir, Nodes: maxNodes}
 	}
 	if old.Running() {

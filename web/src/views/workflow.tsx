@@ -20,7 +20,7 @@ const versionColumns: Column<WorkflowVersion>[] = [
   { title: 'Age', right: true, cell: (v) => <Ago ms={num(v.createdMs)} /> },
 ];
 
-const lostWorkerOfClass = <>The key moves to another worker, and its calls continue there. Under <code>limpet agent</code> without <code>--state memory</code>, the key stays, and its calls wait for the restart.</>;
+const lostWorkerOfClass = <>The key moves to another worker, and its calls continue there. Under <code>limpet agent --state disk</code>, the key stays, and its calls wait for the restart.</>;
 
 /** The page of a workflow: its failure rate and charts, its graph, its latest runs and its versions. */
 export function Workflow({ name }: { name: string }) {

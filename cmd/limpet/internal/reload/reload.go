@@ -145,7 +145,7 @@ func (r *reloader) start(ctx context.Context, number int) *version {
 
 // runAgent runs an agent with a new data directory. So it has a new identity, and never waits for the lease of an earlier one.
 func runAgent(ctx context.Context, cfg agent.Config) (code int, err error) {
-	if cfg.DataDir, err = os.MkdirTemp(cfg.DataDir, "agent-"); err != nil {
+	if cfg.DataDir, err = os.MkdirTemp(cfg.DataDir, "dev-agent-"); err != nil {
 		return 0, fmt.Errorf("create the directory of the agent: %w", err)
 	}
 	defer func() { _ = os.RemoveAll(cfg.DataDir) }()
