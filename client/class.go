@@ -43,7 +43,7 @@ type Instance struct {
 	// Fence grows whenever another process gets the key. A store can reject the writes of earlier processes by comparing
 	// fences.
 	Fence int64 `json:"-"`
-	// LastCall identifies the latest call of a method with [WithSave], and contains its result. Save must store it together
+	// LastCall identifies the latest call that has saved (see [WithSave]), and contains its result. Save must store it together
 	// with the state, and Load must restore it.
 	LastCall string `json:"-"`
 }
@@ -65,7 +65,7 @@ type Loader interface {
 // Saver is an instance that stores its state.
 type Saver interface {
 	// Save is called before the key leaves the worker. After an error, it is called up to three more times, and then the
-	// key moves anyway. A killed worker can't call it, so use [WithSave] for calls that must not be lost.
+	// key moves anyway. A killed worker can't call it, so [ClassOptions.Saves] must say whether it also follows each call.
 	Save(ctx Context) error
 }
 
@@ -80,6 +80,9 @@ type ClassOptions struct {
 	// Fenced declares that the store refuses a Save after a Load with a higher [Instance.Fence]. A stopping worker then saves
 	// its instances even if it can't reach the cluster. The [Context] of such a Save belongs to no run.
 	Fenced bool
+	// Saves says when the worker calls Save. A class with that hook needs it, unless all its methods have [WithSave] or
+	// [WithShared].
+	Saves Saves
 	// Keep is for a class that embeds [Stored]. A key is deleted this long after its latest completed call, unless it has
 	// calls or timers. It is from one second to 3650 days. By default, keys are kept for ever.
 	Keep time.Duration
@@ -93,6 +96,19 @@ type ClassOptions struct {
 	// version is live and isn't draining.
 	Version int
 }
+
+// Saves says when a worker calls the Save method of a [Saver].
+type Saves string
+
+// Values of [Saves].
+const (
+	// AfterEachCall gives [WithSave] to each method that isn't shared, so that no confirmed call is lost. A class that embeds
+	// [Stored] can't have it.
+	AfterEachCall Saves = "after_each_call"
+	// OnLeave saves an instance when its key leaves the worker, and after methods with [WithSave]. A crash loses the confirmed
+	// calls since the last Save.
+	OnLeave Saves = "on_leave"
+)
 
 // OnStop decides when the keys of a class leave a stopping worker.
 type OnStop string
@@ -184,6 +200,27 @@ func (c *class) checkStorage() error {
 	return keystate.CheckType(c.stateType)
 }
 
+// checkSaves checks the option Saves. It needs all methods of the class.
+func (c *class) checkSaves() error {
+	isStored := c.stateType != nil
+	hasUnsavedMethod := slices.ContainsFunc(c.methods, func(m *methodSettings) bool { return !m.save && !m.isShared && !m.isOfLibrary })
+	switch saves := c.options.Saves; {
+	case saves != "" && saves != AfterEachCall && saves != OnLeave:
+		return fmt.Errorf("the option Saves is %q: must be AfterEachCall or OnLeave", saves)
+	case saves != "" && !c.hasSave:
+		return errors.New("the option Saves needs a method Save(limpet.Context) error: add the method, or remove the option")
+	case !c.hasSave, saves == OnLeave, saves == "" && !hasUnsavedMethod:
+		return nil
+	case isStored:
+		return errors.New("the cluster stores State with each call, and Save runs only when a key leaves its worker: write `Saves: limpet.OnLeave` " +
+			"in its ClassOptions, and keep in State whatever a crash must not lose")
+	case saves == "":
+		return errors.New("the class has the hook Save, but doesn't say when it saves: write `Saves: limpet.AfterEachCall` in its ClassOptions, " +
+			"or `Saves: limpet.OnLeave` to save only when a key leaves its worker, so that a crash loses confirmed calls")
+	}
+	return nil
+}
+
 // workerOptions returns the options that the worker declares when it registers, or nil if the class has none.
 func (c *class) workerOptions(resource *limpetv1.ResourceOptions) *limpetv1.WorkerClass {
 	o := c.options
@@ -270,6 +307,8 @@ type methodSettings struct {
 	task                                      *compatv1.CreateTaskOpts
 	save, isShared, isAtMostOnce, isTimerOnly bool
 	needsResource                             bool
+	// isOfLibrary is true for the method that loads a key for its ports.
+	isOfLibrary bool
 	// checkArgument returns an error if the argument of a call doesn't fit the method.
 	checkArgument func(callInput) error
 }
@@ -342,13 +381,12 @@ func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Con
 func declareMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Context, In) (Out, error), opts ...MethodOption) {
 	m := &methodSettings{workflow: newWorkflow(c.client, c.name+"."+name), needsResource: c.resource != nil}
 	WithStickyKey(c.name, "input.key").applyToWorkflow(m.workflow)
-	warn := c.client.changeWarning(m.workflow.request.GetName())
 	m.task = addTask(m.workflow, name, func(ctx Context, call callInput) (callOutput, error) {
 		// The call may have been queued before the method got the option, or an older worker has registered the class again.
 		if m.isTimerOnly && timerCallID(ctx) == "" {
 			return callOutput{}, NonRetryable(fmt.Errorf("%s.%s has WithTimerOnly: only the timers of its key can call this method", c.name, name))
 		}
-		in, err := decodeArgument[In](call, warn)
+		in, err := decodeArgument[In](call, timerCallID(ctx) != "")
 		if err != nil {
 			return callOutput{}, badArgumentError{fmt.Errorf("invalid argument of %s.%s: %w", c.name, name, err)}
 		}
@@ -359,7 +397,7 @@ func declareMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T,
 				return callOutput{}, err
 			}
 			// The result can point into the state, so it is encoded before the key's next call starts.
-			return w.encodeResult(c.name+"."+name, out, warn)
+			return w.encodeResult(c.name+"."+name, out)
 		}
 		if m.isShared {
 			return w.instances[c.name].callShared(ctx, method)
@@ -370,10 +408,13 @@ func declareMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T,
 	for _, o := range opts {
 		o.applyToMethod(m)
 	}
+	if c.options.Saves == AfterEachCall && c.hasSave && c.stateType == nil && !m.isShared && !m.isOfLibrary {
+		m.save = true
+	}
 	m.workflow.request.Tasks = append(m.workflow.request.Tasks, m.task)
 	c.addMethod(name, m)
 	m.checkArgument = func(call callInput) error {
-		_, err := decodeArgument[In](call, nil)
+		_, err := decodeArgument[In](call, false)
 		return err
 	}
 }
@@ -420,8 +461,8 @@ func (c *class) checkMethodOptions(m *methodSettings) error {
 }
 
 // encodeResult encodes the result of a method. It fails now for a result that the cluster would refuse after Save.
-func (w *Worker) encodeResult(method string, result any, warn warnFunc) (out callOutput, err error) {
-	if out.Output, out.Hints, err = encodeValue("output", result, warn); err != nil {
+func (w *Worker) encodeResult(method string, result any) (out callOutput, err error) {
+	if out.Output, out.Hints, err = encodeValue("output", result); err != nil {
 		return out, NonRetryable(fmt.Errorf("could not encode the result of %s as JSON: %w", method, err))
 	}
 	size := int64(len(out.Output) + len(`{"output":}`))
@@ -483,7 +524,7 @@ func (w *Worker) declareClasses(ctx context.Context, r *compat.WorkerRegisterReq
 // addClasses checks the classes of the worker, and adds a key space and a set of instances for each.
 func (w *Worker) addClasses() error {
 	for _, c := range w.classes {
-		err := errors.Join(errors.Join(c.problems...), c.checkAmountIsSet())
+		err := errors.Join(errors.Join(c.problems...), c.checkAmountIsSet(), c.checkSaves())
 		if len(c.methods) == 0 && err == nil {
 			err = errors.New("the class has no methods: add one with NewMethod, or declare a Port")
 		}

@@ -167,7 +167,7 @@ func (c *Client) ListCalls(ctx context.Context, class, key string) ([]Unfinished
 // runs of the earlier attempt. A method or hook can start a call of its own key, which runs after the key's waiting calls. If
 // it waits for that call, it gets [ErrOwnKey].
 func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...RunOption) (*Call[Out], error) {
-	argument, hints, err := encodeValue("input", in, m.workflow.client.changeWarning(m.workflow.request.GetName()))
+	argument, hints, err := encodeValue("input", in)
 	if err := errors.Join(m.problem, cmp.Or(checkKey(key), err)); err != nil {
 		return nil, fmt.Errorf("limpet: call %s: %w", m.workflow.request.GetName(), err)
 	}
@@ -255,10 +255,10 @@ func (c *Call[Out]) Result(ctx context.Context) (out Out, err error) {
 	}
 	for task := range res.Outputs { // the run has one task, whose name depends on the language
 		var result callOutput
-		if err := res.Into(task, &result); err != nil || len(result.Output) == 0 {
+		if err := res.Into(task, &result); err != nil {
 			return out, err
 		}
-		if out, err = decodeResult[Out](result, c.run.client.changeWarning(c.workflow)); err != nil {
+		if out, err = decodeResult[Out](result); err != nil {
 			return out, fmt.Errorf("limpet: could not decode the result of run %s as %T: %w", c.run.id, out, err)
 		}
 		return out, nil

@@ -6,9 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"reflect"
 	"slices"
 	"time"
+	"weak"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -18,7 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
-	"github.com/limpet-dev/limpet/client/internal/keystate/guesses"
+	"github.com/limpet-dev/limpet/client/internal/keystate/objects"
 	"github.com/limpet-dev/limpet/client/internal/statejson"
 	"github.com/limpet-dev/limpet/internal/text/input"
 )
@@ -29,7 +29,9 @@ import (
 // followStoredState brings an instance to the stored version, or closes it. If there is no instance afterwards, it returns the
 // state for a new one. It updates key if it reads the state from a node.
 func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, key *assignedKey) (_ *keystate.State, err error) {
-	s.discardStrayChange(e, "a hook or a goroutine")
+	if s.discardStrayChange(e, "a hook or a goroutine") {
+		s.followRollback(task, e, nil)
+	}
 	if e.state != nil && e.reported == task.reported { // an interceptor repeats the method
 		s.rollBack(task, e)
 	}
@@ -130,16 +132,15 @@ func (s *instanceSet) attachState(e *instanceEntry) error {
 	case state == nil:
 		return NonRetryable(fmt.Errorf("a %T embeds Stored, but newInstance is declared with an interface: must return the type itself", instance))
 	}
-	warn := func(topic, text string) {
-		if _, hasWarned := s.stateWarnings.LoadOrStore(topic, true); !hasWarned {
-			s.log.Warn("limpet: "+text, "key", e.key)
-		}
-	}
 	e.hasWarnedSize, e.calls = false, 0
-	kind := guesses.Instance{Type: reflect.TypeOf(instance), HasHooks: hasHooks(instance), IsOfLibrary: isOwnStruct}
-	owner := guesses.Owner{Name: s.title(e), MayKeepReferences: kind.MayKeepReferences(), HasFieldOfType: kind.HasFieldOfType, Warn: warn}
 	s.bindLists(e)
-	return stored.attach(state, owner)
+	return stored.attach(state, objects.Owner{ID: keyID{weak.Make(s.class.client), s.class.name, e.key}, MayKeepReferences: mayKeepReferences(instance)})
+}
+
+// keyID identifies a key in the process. The client counts, because two clients can belong to different tenants or clusters.
+type keyID struct {
+	client     weak.Pointer[Client]
+	class, key string
 }
 
 // warnIfAlmostFull logs a state that is near a limit of its key, once for each instance.
@@ -156,13 +157,18 @@ func (s *instanceSet) warnIfAlmostFull(e *instanceEntry) {
 		"bytes", fields.Size(), "max_bytes", limpetv1.MaxStoredKeyBytes, "fields", len(fields), "max_fields", limpetv1.MaxStoredFields, "largest_field", largest)
 }
 
-// checkStateAfterLoad returns an error if Load has changed the state.
+// checkStateAfterLoad returns an error if Load has changed the state, or has assigned an object that it can't have.
 func (s *instanceSet) checkStateAfterLoad(e *instanceEntry) error {
-	path, err := e.state.DiscardStrayChange()
-	if path != "" {
-		return &StateError{CodeBadState, fmt.Sprintf("Load has changed %s of %s: only methods can change the state", path, s.title(e))}
+	if _, isLoader := e.instance.(Loader); isLoader {
+		if path := e.state.FindChange(); path != "" {
+			_, _ = e.state.DiscardStrayChange() // the instance is closed anyway
+			return &StateError{CodeBadState, fmt.Sprintf("Load has changed %s of %s: only methods can change the state", path, s.title(e))}
+		}
+		if err := e.state.ClaimAfterLoad(); err != nil {
+			return &StateError{CodeBadState, fmt.Sprintf("after Load of %s, %v", s.title(e), err)}
+		}
 	}
-	return cmp.Or(err, s.undoListAssignments(e))
+	return s.undoListAssignments(e)
 }
 
 // callAndCommit calls a method of a stored class, and returns its result together with its commit.
@@ -175,7 +181,6 @@ func (s *instanceSet) callAndCommit(task *taskContext, e *instanceEntry, cursor 
 		}
 		e.state.Value().Set(decoded)
 	}
-	e.state.BeginCall()
 	call := &storedCall{class: s.class, state: e.state, cursor: cursor, lists: e.state.BeginListChanges()}
 	out, err := s.runMethod(task, e, call, method)
 	call.end()
@@ -205,7 +210,12 @@ func (s *instanceSet) callAndCommit(task *taskContext, e *instanceEntry, cursor 
 
 // rollBack returns to the committed state, and lets the instance follow. If that fails, it closes the instance.
 func (s *instanceSet) rollBack(task *taskContext, e *instanceEntry) {
-	err := e.state.RollBack()
+	s.followRollback(task, e, e.state.RollBack())
+}
+
+// followRollback calls the hook Rollback, unless the rollback of the state has failed with err. After any error, it closes the
+// instance.
+func (s *instanceSet) followRollback(task *taskContext, e *instanceEntry, err error) {
 	if handler, ok := e.instance.(RollbackHandler); ok && err == nil {
 		// The call may have failed because its context has ended.
 		ctx, cancel := context.WithCancel(context.WithoutCancel(task))
@@ -219,30 +229,32 @@ func (s *instanceSet) rollBack(task *taskContext, e *instanceEntry) {
 	s.discardStrayChange(e, "Rollback")
 }
 
-// discardStrayChange logs and undoes a change of the state that no method has made. If that fails, it closes the instance.
-func (s *instanceSet) discardStrayChange(e *instanceEntry, culprit string) {
+// discardStrayChange logs and undoes a change of the state that no method has made. If that fails, it closes the instance. It
+// reports whether the instance must follow as after a rollback.
+func (s *instanceSet) discardStrayChange(e *instanceEntry, culprit string) (isRollback bool) {
 	if e.state == nil {
-		return
+		return false
 	}
 	began := time.Now()
-	isUsable := s.logStrayChange(e.key, e.state, culprit)
+	isRollback, isUsable := s.logStrayChange(e.key, e.state, culprit)
 	e.times.addSince(savePart, began)
 	if !isUsable {
 		e.state = nil
 		s.drop(e, "its state can't be restored")
 	}
+	return isRollback && isUsable
 }
 
-// logStrayChange undoes a change of the state that no method has made. It returns false if the state is unusable.
-func (s *instanceSet) logStrayChange(key string, state *keystate.State, culprit string) bool {
-	path, err := state.DiscardStrayChange()
-	if path != "" {
-		s.log.Error("limpet: "+culprit+" has changed the state; this is discarded, because only methods can change it", "key", key, "field", path)
+// logStrayChange undoes a change of the state that no method has made.
+func (s *instanceSet) logStrayChange(key string, state *keystate.State, culprit string) (isRollback, isUsable bool) {
+	change, err := state.DiscardStrayChange()
+	if change.Path != "" {
+		s.log.Error("limpet: "+culprit+" has changed the state; this is discarded, because only methods can change it", "key", key, "field", change.Path)
 	}
 	if err != nil {
 		s.log.Error("limpet: failed to restore the state, so the instance is closed", "key", key, "error", err)
 	}
-	return err == nil
+	return change.IsRollback, err == nil
 }
 
 // commit reports the completion of a call of a stored class, and repeats the report until a node accepts or rejects it.

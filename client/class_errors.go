@@ -76,7 +76,8 @@ type StateError struct {
 func (e *StateError) Error() string { return e.Message }
 
 func newUnfitStateError(class, key string, err error) error {
-	return &StateError{CodeBadState, fmt.Sprintf("the stored state of %s %q doesn't fit its type: %v", class, key, err)}
+	return &StateError{CodeBadState, fmt.Sprintf("the stored state of %s %q doesn't fit its type: %v. Nothing stored is lost: "+
+		"declare the former type again, or convert the old form in a method UnmarshalJSON of the field's type", class, key, err)}
 }
 
 // badArgumentError wraps the error of an argument that doesn't fit its method.

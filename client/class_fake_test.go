@@ -285,7 +285,7 @@ func TestFakeRefusesAResultBeyondMaxMessageBeforeTheSave(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		s := newCounterService(t)
 		cluster := limpettest.New(t, s.logOption())
-		class := limpet.NewClass(cluster.Client(), "counter", func() *counter { return &counter{service: s} }, limpet.ClassOptions{})
+		class := limpet.NewClass(cluster.Client(), "counter", func() *counter { return &counter{service: s} }, limpet.ClassOptions{Saves: limpet.OnLeave})
 		large := limpet.NewMethod(class, "large", func(_ *counter, _ limpet.Context, bytes int) (string, error) { return strings.Repeat("x", bytes), nil }, limpet.WithSave())
 		cluster.StartWorker(limpet.WithClasses(class))
 		_, err := large.Call(t.Context(), "k", 4<<20)

@@ -82,7 +82,7 @@ func testWorkspaces(t *testing.T, limit time.Duration, test func(*testing.T, *wo
 	testkit.Within(t, limit, func(t *testing.T) {
 		s := &workspaceService{counterService: newCounterService(t)}
 		s.cluster = limpettest.New(t, s.logOption(), limpet.WithDialOptions(grpc.WithChainUnaryInterceptor(s.interceptCall)))
-		class := limpet.NewClass(s.cluster.Client(), "workspace", func() *workspace { return &workspace{service: s} }, limpet.ClassOptions{Keep: time.Hour})
+		class := limpet.NewClass(s.cluster.Client(), "workspace", func() *workspace { return &workspace{service: s} }, limpet.ClassOptions{Keep: time.Hour, Saves: limpet.OnLeave})
 		s.edit = limpet.NewMethod(class, "edit", func(c *workspace, ctx limpet.Context, file string) (string, error) { return c.list(ctx, "edit", file) },
 			limpet.WithExecutionTimeout(30*time.Second))
 		s.peek = limpet.NewMethod(class, "peek", func(c *workspace, ctx limpet.Context, file string) (string, error) { return c.list(ctx, "peek", file) },
@@ -338,7 +338,11 @@ func declareClass[T any, P interface {
 	*T
 	limpet.Stateful
 }](c *limpet.Client) limpet.WorkerOption {
-	class := limpet.NewClass(c, "c", func() P { return new(T) }, limpet.ClassOptions{Keep: time.Hour})
+	options := limpet.ClassOptions{Keep: time.Hour}
+	if _, hasSave := any(new(T)).(limpet.Saver); hasSave {
+		options.Saves = limpet.OnLeave
+	}
+	class := limpet.NewClass(c, "c", func() P { return new(T) }, options)
 	limpet.NewMethod(class, "m", func(P, limpet.Context, struct{}) (none struct{}, _ error) { return none, nil })
 	return limpet.WithClasses(class)
 }

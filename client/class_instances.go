@@ -69,8 +69,6 @@ type instanceSet struct {
 	rescueSlots chan struct{}
 	renewals    fenceRenewals
 	pool        *resourcePool // nil unless the class has a resource
-	// stateWarnings contains the topics of the logged warnings about states.
-	stateWarnings sync.Map
 	// unsaved counts the instances that were dropped with changes, and unsavedInStop only the drops during the stop. An agent
 	// drains the worker before it passes a signal on, so the time while isDrained is true counts as a part of the stop.
 	unsaved, unsavedInStop atomic.Int64
@@ -273,7 +271,7 @@ func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method fu
 	defer func() { // also after a panic
 		if !matchesStore {
 			// The caller learns of the failure, and earlier changes are saved. So the stop fails only after an interruption.
-			s.reportUnsaved(e, s.log.Warn, "a call with WithSave has failed; earlier calls are saved", task.Err() != nil)
+			s.reportUnsaved(e, s.log.Warn, "a call that saves has failed; earlier calls are saved", task.Err() != nil)
 			s.close(e)
 		}
 	}()

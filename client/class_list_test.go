@@ -83,7 +83,7 @@ func startDiary(t *testing.T) *diaryService {
 }
 
 func (s *diaryService) declareDiary(c *limpet.Client) limpet.WorkerOption {
-	class := limpet.NewClass(c, "diary", func() *diary { s.diary = &diary{service: s}; return s.diary }, limpet.ClassOptions{})
+	class := limpet.NewClass(c, "diary", func() *diary { s.diary = &diary{service: s}; return s.diary }, limpet.ClassOptions{Saves: limpet.OnLeave})
 	method := func(_ *diary, ctx limpet.Context, none struct{}) (struct{}, error) {
 		return none, s.step(ctx, ctx.TaskName(), "")
 	}

@@ -154,7 +154,8 @@ func (c *class) portOptions() *limpetv1.PortOptions {
 
 // addLoadMethod adds the method with which a node loads an instance for a request.
 func addLoadMethod[T Stateful](c *Class[T]) {
-	declareMethod(c, limpetv1.LoadMethod, func(T, Context, *struct{}) (*struct{}, error) { return nil, nil }) //nolint:nilnil // its result is null in all languages
+	load := func(T, Context, *struct{}) (*struct{}, error) { return nil, nil } //nolint:nilnil // its result is null in all languages
+	declareMethod(c, limpetv1.LoadMethod, load, methodOption(func(m *methodSettings) { m.isOfLibrary = true }))
 }
 
 // keepTunnels lets the nodes reach the ports of the worker's instances, until ctx ends.

@@ -73,7 +73,7 @@ func startPreviews(t *testing.T, opts ...limpet.Option) *previewService {
 	}
 	s := &previewService{counterService: newCounterService(t)}
 	s.cluster = limpettest.New(t, append(opts, s.logOption(), limpet.WithDialOptions(grpc.WithChainStreamInterceptor(divert)))...)
-	class := limpet.NewClass(s.cluster.Client(), "preview", func() *preview { return &preview{service: s} }, limpet.ClassOptions{Keep: time.Hour})
+	class := limpet.NewClass(s.cluster.Client(), "preview", func() *preview { return &preview{service: s} }, limpet.ClassOptions{Keep: time.Hour, Saves: limpet.OnLeave})
 	s.work = limpet.NewMethod(class, "work", func(p *preview, ctx limpet.Context, in struct{}) (struct{}, error) {
 		return in, s.step(ctx, "work", p.Key)
 	}, limpet.WithExecutionTimeout(time.Second))

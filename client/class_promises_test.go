@@ -112,13 +112,13 @@ type (
 
 func TestStateGetsACopyUnlessTheInstanceCanReferToIt(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster, initial := limpettest.New(t), stock{map[string]int{}}
+		cluster, initial := limpettest.New(t), map[string]stock{"ann": {map[string]int{}}, "bob": {map[string]int{}}}
 		plain := limpet.NewClass(cluster.Client(), "plain", func() *plainStock { return &plainStock{} }, limpet.ClassOptions{})
 		counting := limpet.NewClass(cluster.Client(), "counting", func() *countingStock { return &countingStock{} }, limpet.ClassOptions{})
 		methods := []*limpet.Method[string, stock]{
 			limpet.NewMethod(plain, "add", func(s *plainStock, _ limpet.Context, item string) (stock, error) {
 				if s.State.Counts[item]++; item == "reset" {
-					s.State = initial
+					s.State = initial[s.Key]
 				}
 				return s.State, nil
 			}),

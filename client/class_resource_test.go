@@ -290,7 +290,7 @@ func testOwnTotal(t *testing.T, limit, timeout time.Duration, test func(_ *model
 		client := limpettest.New(t, limpet.WithLogger(slog.New(slog.NewTextHandler(s, nil))), limpet.WithDialOptions(grpc.WithChainUnaryInterceptor(s.interceptCall))).Client()
 		options := []limpet.WorkerOption{limpet.WithResources(map[string]float64{"gpu": 24}), limpet.WithoutGossip(), limpet.WithDrainTimeout(0)}
 		declare := func(name string) *limpet.Method[amount, int] {
-			class := limpet.NewClass(client, name, func() *sizedCounter { return &sizedCounter{counter: counter{service: s.counterService}} }, limpet.ClassOptions{})
+			class := limpet.NewClass(client, name, func() *sizedCounter { return &sizedCounter{counter: counter{service: s.counterService}} }, limpet.ClassOptions{Saves: limpet.OnLeave})
 			class.SetAmount(func(_ limpet.Context, key string) (float64, error) {
 				return strconv.ParseFloat(strings.Split(key, "-")[0], 64)
 			})

@@ -263,10 +263,16 @@ func (c *sharedCall) readState() (reflect.Value, error) {
 		if err != nil {
 			return reflect.Value{}, err
 		}
-		if c.copied, err = keystate.Load(committed.class.stateType, "", committed.fields, nil); err != nil {
-			return reflect.Value{}, newUnfitStateError(committed.class.name, committed.key.Key, err)
+		class, key := committed.class, committed.key
+		copied, err := keystate.Load(class.stateType, "", committed.fields, nil)
+		if err != nil {
+			return reflect.Value{}, newUnfitStateError(class.name, key.Key, err)
 		}
-		c.cursor = committed.key.cursor
+		if name := copied.FindVaryingDefault(); name != "" && key.version != "" {
+			return reflect.Value{}, &StateError{CodeBadState, fmt.Sprintf("state.%s of %s %q has a default that differs after each load, and a shared method "+
+				"can't store it; call an ordinary method of the key once, or give the field a constant default in SetDefaults", name, class.name, key.Key)}
+		}
+		c.copied, c.cursor = copied, key.cursor
 	}
 	return c.copied.Value(), nil
 }

@@ -147,8 +147,9 @@ func (s *methodSteps) runFunction(ctx context.Context, run *runningStep, fn step
 	}()
 	result, err = fn(task)
 	hasResult = err == nil && result.unstorable == nil
-	if !task.scope.hasEnded.Load() {
-		_ = task.endText() // the chunk is recorded anyway, and its loss must not discard the result
+	// A problem of the text must not discard the result, so readers are told that a part of the text is missing.
+	if !task.scope.hasEnded.Load() && errors.Is(task.endText(), errStreamNotUTF8) {
+		task.dropText()
 	}
 	return result, err
 }

@@ -491,7 +491,7 @@ func TestContextOfTheMethodBelongsToTheStepInItsFunction(t *testing.T) {
 				wantText(t, fmt.Sprint(s.Publish(ctx, 1)), `the step "a" can't publish`)
 				id, err = limpet.StepID(ctx)
 				_, callErr := b.method.Call(ctx, "other", struct{}{})
-				return errors.Join(err, callErr, ctx.Stream([]byte("<\xc3")), ctx.Stream([]byte("\xa9")), limpet.StreamValue(ctx, 1), ctx.Stream([]byte("\xc3")))
+				return errors.Join(err, callErr, ctx.Stream([]byte("<\xc3")), ctx.Stream([]byte("\xa9")), limpet.StreamValue(ctx, 1), ctx.Stream([]byte("?")))
 			})
 			_, callErr := b.method.Call(ctx, "other", struct{}{})
 			return errors.Join(err, callErr, ctx.Stream([]byte("!")), s.Publish(ctx, 1), failFirstAttempt(ctx))
@@ -508,6 +508,25 @@ func TestContextOfTheMethodBelongsToTheStepInItsFunction(t *testing.T) {
 		if len(triggers) != 3 || !strings.HasPrefix(triggers[0].GetChildKey(), id+"-0-") || triggers[0].GetChildIndex() != int32(1<<30+start%(1<<29)) ||
 			triggers[1].GetChildIndex() != 0 || triggers[1].GetChildKey() != triggers[2].GetChildKey() {
 			t.Errorf("got the triggers %v, want one of the step %s, and twice the first child of the method", triggers, id)
+		}
+	})
+}
+
+func TestStepWhoseTextEndsInsideACharacterKeepsItsResult(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := limpettest.New(t)
+		class := limpet.NewClass(cluster.Client(), "payer", func() *stepper { return &stepper{} }, limpet.ClassOptions{})
+		pay := limpet.NewMethod(class, "pay", func(_ *stepper, ctx limpet.Context, _ struct{}) (int, error) {
+			return limpet.Step(ctx, "card", func(context.Context) (int, error) { return 5, ctx.Stream([]byte("a\xc3")) })
+		})
+		cluster.StartWorker(limpet.WithClasses(class))
+		call, err := pay.Start(t.Context(), "k", struct{}{})
+		wantNoError(t, err)
+		if got, want := readChunks(t, call), []limpet.Chunk{{Text: "a"}, {Dropped: true}}; !slices.Equal(got, want) {
+			t.Errorf("got the chunks %+v, want %+v", got, want)
+		}
+		if got, err := call.Result(t.Context()); got != 5 {
+			t.Errorf("got %d and the error %v", got, err)
 		}
 	})
 }

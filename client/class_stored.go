@@ -12,14 +12,13 @@ import (
 	"slices"
 	"sync"
 	"time"
-	"unicode/utf8"
 
 	"google.golang.org/grpc"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/jsontype"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
-	"github.com/limpet-dev/limpet/client/internal/keystate/guesses"
+	"github.com/limpet-dev/limpet/client/internal/keystate/objects"
 	"github.com/limpet-dev/limpet/client/internal/statejson"
 	"github.com/limpet-dev/limpet/internal/text/input"
 )
@@ -44,11 +43,12 @@ const (
 //   - Stored fields that S lacks are kept, also in nested structs, except in a changed item of a list that has no ID.
 //   - To rename a field of a nested struct, let its UnmarshalJSON read the old name. A name in another case is read by
 //     itself. The next change removes the old name.
-//   - After a call, State is as a load would make it: a map, slice or pointer that is in two places becomes two values.
-//     Don't assign a package variable to State. If two keys take it and it changes, a call can fail with [CodeBadState].
+//   - A call fails with [CodeBadState] if State has a map, a slice's array or a pointer's target that another key or
+//     SetDefaults has had, or has one of them in two places. So assign copies of package variables, as with [maps.Clone].
+//   - After a call, State is as a load would make it: its nil slices and maps are empty.
 //   - A call fails with [CodeBadState] if the stored state doesn't fit S, or if another worker would read a different value.
-//     Examples are NaN, a string that isn't UTF-8, a changed field that is unexported, and an int or a struct in an any.
-//     A [time.Time] keeps only the offset of its location. A type with its own MarshalJSON answers for its unexported fields.
+//     Examples are NaN, a string that isn't UTF-8, a changed field that is unexported, an int or a struct in an any, and a
+//     [time.Time] in a named zone, such as Europe/Berlin. A type with its own MarshalJSON answers for its unexported fields.
 type Stored[S any] struct {
 	Instance
 
@@ -65,18 +65,21 @@ type Stored[S any] struct {
 type storedInstance interface {
 	// stateType can be called with a nil receiver.
 	stateType() reflect.Type
-	attach(state *keystate.State, owner guesses.Owner) error
+	attach(state *keystate.State, owner objects.Owner) error
 }
 
 func (*Stored[S]) stateType() reflect.Type { return reflect.TypeFor[S]() }
 
-func (s *Stored[S]) attach(state *keystate.State, owner guesses.Owner) error {
+func (s *Stored[S]) attach(state *keystate.State, owner objects.Owner) error {
 	variable := reflect.ValueOf(&s.State).Elem()
 	if !variable.IsZero() {
 		return NonRetryable(fmt.Errorf("newInstance has set State, which the stored state replaces: add a method SetDefaults() to *%v instead", variable.Type()))
 	}
 	s.state = state
-	return state.MoveTo(variable, owner)
+	if err := state.MoveTo(variable, owner); err != nil {
+		return &StateError{CodeBadState, err.Error()}
+	}
+	return nil
 }
 
 // stateTypeOf returns the type of the state for instances of the type t, or nil if they don't embed [Stored].
@@ -105,10 +108,27 @@ func isOwnStruct(t reflect.Type) bool {
 	return t.Kind() == reflect.Struct && t.PkgPath() == reflect.TypeFor[Instance]().PkgPath()
 }
 
+// mayKeepReferences reports whether an instance can refer to a part of its state between calls. A hook can do so with a variable
+// outside of the instance.
+func mayKeepReferences(instance Stateful) bool {
+	return hasHooks(instance) || hasReferences(jsontype.WithoutPointers(reflect.TypeOf(instance)))
+}
+
+// hasReferences reports whether a value of the type t can refer to a state. The library's own structs never do.
+func hasReferences(t reflect.Type) bool {
+	switch {
+	case isOwnStruct(t), t == reflect.TypeFor[time.Time]():
+		return false
+	case t.Kind() == reflect.Struct:
+		return slices.ContainsFunc(slices.Collect(t.Fields()), func(f reflect.StructField) bool { return hasReferences(f.Type) })
+	}
+	return !statejson.IsScalar(t.Kind())
+}
+
 // RollbackHandler is an instance of a stored class that has data in memory which depends on its state.
 type RollbackHandler interface {
-	// Rollback is called after State has lost the changes of a call that hasn't completed. Slices and nested values of State
-	// may have been replaced. After an error, the instance is closed, and the next call loads a new one.
+	// Rollback is called after State has lost the changes of a call that hasn't completed, or an object that another key has
+	// taken. Any map, slice or pointer of State may have been replaced. After an error, the instance is closed, and the next call loads a new one.
 	Rollback(ctx Context) error
 }
 
@@ -180,7 +200,7 @@ func (m *Method[In, Out]) SetTimerAt(ctx context.Context, name string, at time.T
 }
 
 func (m *Method[In, Out]) setTimer(ctx context.Context, timer *limpetv1.TimerSetting, in In) error {
-	argument, hints, err := encodeValue("input", in, nil)
+	argument, hints, err := encodeValue("input", in)
 	return changeCall(ctx, "set a timer", func(call *storedCall) error {
 		if err := cmp.Or(m.problem, checkTimerName(timer.GetName()), err); err != nil {
 			return err
@@ -192,9 +212,6 @@ func (m *Method[In, Out]) setTimer(ctx context.Context, timer *limpetv1.TimerSet
 		}
 		if method.isAtMostOnce {
 			return fmt.Errorf("the method %s.%s has WithAtMostOnce: use another method, because a timer repeats its call until it completes", m.class, m.name)
-		}
-		if !utf8.Valid(argument) {
-			return fmt.Errorf("input is %.100q: must be UTF-8 text", argument)
 		}
 		if err := method.checkArgument(callInput{Input: argument, Hints: hints}); err != nil {
 			return fmt.Errorf("invalid argument of %s.%s: %w", m.class, m.name, err)

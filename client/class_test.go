@@ -1,6 +1,7 @@
 package limpet_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -101,6 +102,7 @@ func (s *counterService) logOption() limpet.Option {
 }
 
 func (s *counterService) declare(c *limpet.Client, options limpet.ClassOptions, opts ...limpet.MethodOption) limpet.WorkerOption {
+	options.Saves = cmp.Or(options.Saves, limpet.OnLeave)
 	s.class = limpet.NewClass(c, "counter", func() *counter { return &counter{service: s} }, options)
 	s.add = limpet.NewMethod(s.class, "add", (*counter).Add, opts...)
 	s.addOnce = limpet.NewMethod(s.class, "add_once", (*counter).Add, append(opts, limpet.WithSave())...)

@@ -1,10 +1,8 @@
 package limpet_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
-	"log/slog"
 	"slices"
 	"strconv"
 	"strings"
@@ -21,31 +19,29 @@ import (
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
-func TestCutTextIsReplacedWithOneWarningForEachMethod(t *testing.T) {
+func TestTextThatIsNotUTF8FailsTheCall(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		var log bytes.Buffer
-		cluster := limpettest.New(t, limpet.WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+		cluster := limpettest.New(t)
 		class := limpet.NewClass(cluster.Client(), "echo", func() *echo { return &echo{} }, limpet.ClassOptions{})
 		cut := limpet.NewMethod(class, "cut", func(_ *echo, _ limpet.Context, in string) (string, error) { return in[:2], nil })
-		say := limpet.NewMethod(class, "say", func(_ *echo, ctx limpet.Context, _ amount) (int, error) {
-			return 0, errors.Join(ctx.Stream([]byte("caf\xe9 \xc3")), limpet.StreamValue(ctx, 1), ctx.Stream([]byte("a\xc3")))
-		})
+		say := limpet.NewMethod(class, "say", func(_ *echo, ctx limpet.Context, chunk []byte) (int, error) { return 0, ctx.Stream(chunk) })
 		cluster.StartWorker(limpet.WithClasses(class))
-		for range 2 {
-			if got, err := cut.Call(t.Context(), "k", "aé"); got != "a\ufffd" || err != nil {
-				t.Errorf("got %q and the error %v", got, err)
-			}
-			call, err := say.Start(t.Context(), "k", amount{})
+		_, err := cut.Call(t.Context(), "k", "aé")
+		wantCode(t, err, limpet.CodeCrash, "output is", "strings.ToValidUTF8")
+		for chunk, want := range map[string][]limpet.Chunk{"caf\xe9 au lait": nil, "a\xc3": {{Text: "a"}}} {
+			call, err := say.Start(t.Context(), "k", []byte(chunk))
 			wantNoError(t, err)
-			want := []limpet.Chunk{{Text: "caf? "}, {Text: "?"}, {JSON: "1"}, {Text: "a"}, {Text: "?"}}
-			if got := readChunks(t, call); !slices.Equal(got, want) {
-				t.Errorf("got the chunks %+v, want %+v", got, want)
-			}
 			_, err = call.Result(t.Context())
-			wantNoError(t, err)
-		}
-		if text := log.String(); strings.Count(text, "method=echo.cut") != 1 || strings.Count(text, "method=echo.say") != 1 {
-			t.Errorf("got the log %s, want one warning for each method", text)
+			wantCode(t, err, limpet.CodeCrash, "bytes.ToValidUTF8")
+			var got []limpet.Chunk
+			for chunk, err := range call.Stream(t.Context()) {
+				if err == nil {
+					got = append(got, chunk)
+				}
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("%q: got the chunks %+v, want %+v", chunk, got, want)
+			}
 		}
 	})
 }

@@ -1,27 +1,21 @@
 package limpet
 
 import (
-	"bytes"
 	"cmp"
 	"encoding"
-	"encoding/base64"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"reflect"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"unicode/utf8"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/jsontype"
+	"github.com/limpet-dev/limpet/client/internal/statejson"
 )
 
-// This file encodes the arguments and results of methods. Text that isn't UTF-8 gets replacement characters, as
-// encoding/json makes them, and its method warns once. Events and the arguments of timers are stored, so for them such text
-// is an error. Any other change of a value is an error that names the field.
+// This file encodes the arguments and results of methods. A value that encoding/json would change is an error that names the field.
 //
 // Each language has its own JSON for bytes. Go's is a Base64 string, and Python's is a plain string if the bytes are UTF-8.
 // Hints beside the value have the paths of such strings. All other bytes are an object with the member jsontype.BytesMember.
@@ -61,29 +55,20 @@ func (p valuePath) name(root string) string {
 	return strings.Join(parts, ".")
 }
 
-// warnFunc reports a change of a value. Functions that accept nil for it return an error instead.
-type warnFunc func(problem string)
-
-// changeWarning returns a function that logs the first change of a value of the method with this workflow.
-func (c *Client) changeWarning(workflow string) warnFunc {
-	return func(problem string) {
-		if _, hasWarned := c.changedMethods.LoadOrStore(workflow, true); !hasWarned {
-			c.cfg.warningLogger().Warn("limpet: a value changes on its way: "+problem, "method", workflow)
-		}
-	}
-}
-
 // encodeValue encodes an argument or a result. It returns nil for struct{}, which stands for no value. root begins the names
-// of fields in errors. warn can be nil.
-func encodeValue(root string, v any, warn warnFunc) (json.RawMessage, *valueHints, error) {
+// of fields in errors.
+func encodeValue(root string, v any) (json.RawMessage, *valueHints, error) {
 	if _, isEmpty := v.(struct{}); isEmpty {
 		return nil, nil, nil
 	}
-	check := &sentValue{root: root, warn: warn}
+	check := &sentValue{root: root}
 	if err := check.walk(reflect.ValueOf(v), nil); err != nil {
 		return nil, nil, err
 	}
 	raw, err := json.Marshal(v)
+	if !utf8.Valid(raw) { // from a method MarshalJSON
+		return nil, nil, fmt.Errorf("%s is %.100q: must be UTF-8 text", root, raw)
+	}
 	if err != nil || len(check.bytes) == 0 {
 		return raw, nil, err
 	}
@@ -114,7 +99,6 @@ func hasString(decoded any, path valuePath) bool {
 // sentValue searches a value for the parts that JSON would change, and collects the paths of its bytes.
 type sentValue struct {
 	root  string
-	warn  warnFunc
 	bytes []valuePath
 }
 
@@ -126,12 +110,14 @@ func (s *sentValue) walk(v reflect.Value, path valuePath) error {
 		v = v.Elem()
 	}
 	switch kind := v.Kind(); {
-	case !v.IsValid() || jsontype.Implements[json.Marshaler](v.Type()) || jsontype.Implements[encoding.TextMarshaler](v.Type()):
-	case kind == reflect.String && !utf8.ValidString(v.String()):
-		if s.warn == nil {
-			return fmt.Errorf("%s is %.100q: must be UTF-8 text, or else a []byte", path.name(s.root), v.String())
+	case !v.IsValid() || jsontype.Implements[json.Marshaler](v.Type()):
+	case jsontype.Implements[encoding.TextMarshaler](v.Type()):
+		if marshaler, ok := reflect.TypeAssert[encoding.TextMarshaler](statejson.ShallowCopy(v).Addr()); ok {
+			text, _ := marshaler.MarshalText() // json.Marshal reports the error
+			return s.walk(reflect.ValueOf(string(text)), path)
 		}
-		s.warn(path.name(s.root) + " isn't UTF-8, so its invalid bytes arrive as U+FFFD")
+	case kind == reflect.String && !utf8.ValidString(v.String()):
+		return fmt.Errorf(`%s is %.100q: must be UTF-8 text; use a []byte, or strings.ToValidUTF8(text, "?")`, path.name(s.root), v.String())
 	case jsontype.IsNonFinite(v):
 		return fmt.Errorf("%s is %v: must be a finite number", path.name(s.root), v.Float())
 	case jsontype.IsBytes(v.Type()):
@@ -165,143 +151,4 @@ func (s *sentValue) walkParts(v reflect.Value, path valuePath) (err error) {
 		}
 	}
 	return err
-}
-
-// mayChange matches JSON that encoding/json may decode wrongly.
-var mayChange = regexp.MustCompile(`\$limpet\.bytes|\d{16}`)
-
-// adaptValue returns JSON that encoding/json decodes correctly into a value of the type t.
-func adaptValue(root string, raw json.RawMessage, hints *valueHints, t reflect.Type, warn warnFunc) (json.RawMessage, error) {
-	if jsontype.Implements[json.Unmarshaler](jsontype.WithoutPointers(t)) {
-		return raw, nil
-	}
-	if escape := jsontype.FindHalfCharacter(string(raw)); escape != "" {
-		problem := fmt.Sprintf("%s contains %s, which is half of a character", root, escape)
-		if warn == nil {
-			return nil, errors.New(problem)
-		}
-		warn(problem + ", and arrives as U+FFFD")
-	}
-	r := &receivedValue{root: root, utf8: map[string]bool{}}
-	for _, path := range cmp.Or(hints, &valueHints{}).UTF8 {
-		r.utf8[fmt.Sprintf("%q", path.parts())] = true
-	}
-	if len(r.utf8) == 0 && !mayChange.Match(raw) {
-		return raw, nil
-	}
-	var decoded any
-	in := json.NewDecoder(bytes.NewReader(raw))
-	in.UseNumber()
-	if err := in.Decode(&decoded); err != nil {
-		return nil, err
-	}
-	if decoded = r.adapt(decoded, t, nil); r.err != nil || !r.hasChanged {
-		return raw, r.err
-	}
-	return json.Marshal(decoded)
-}
-
-// parts returns the path as texts. An index that was decoded from JSON is a float64.
-func (p valuePath) parts() (texts []string) {
-	for _, part := range p {
-		if index, ok := part.(float64); ok {
-			part = int(index)
-		}
-		texts = append(texts, fmt.Sprint(part))
-	}
-	return texts
-}
-
-// receivedValue converts the bytes of other languages to Base64, and finds numbers that would lose digits although
-// no float type asks for that.
-type receivedValue struct {
-	root       string
-	utf8       map[string]bool // by quoted path
-	hasChanged bool
-	err        error
-}
-
-func (r *receivedValue) adapt(value any, t reflect.Type, path valuePath) any {
-	if t = jsontype.WithoutPointers(t); jsontype.Implements[json.Unmarshaler](t) {
-		return value
-	}
-	switch v := value.(type) {
-	case json.Number:
-		if f, _ := v.Float64(); t.Kind() == reflect.Interface && !strings.ContainsAny(v.String(), ".eE") && strconv.FormatFloat(f, 'f', -1, 64) != v.String() {
-			r.err = cmp.Or(r.err, fmt.Errorf("%s is %s: must be between -2^53 and 2^53 for the type any; send it as a string, or use an int64", path.name(r.root), v))
-		}
-	case string:
-		if jsontype.IsBytes(t) && r.utf8[fmt.Sprintf("%q", path.parts())] {
-			r.hasChanged = true
-			return base64.StdEncoding.EncodeToString([]byte(v))
-		}
-	case []any:
-		for i := range v {
-			v[i] = r.adapt(v[i], partType(t, ""), append(path, i))
-		}
-	case map[string]any:
-		if text, ok := v[jsontype.BytesMember]; ok && jsontype.IsBytes(t) {
-			r.hasChanged = true
-			if text == true { // a Buffer of Node.js, with a list of numbers
-				return v["data"]
-			}
-			return text
-		}
-		for name := range v {
-			v[name] = r.adapt(v[name], partType(t, name), append(path, name))
-		}
-	}
-	return value
-}
-
-// partType returns the type of a member or an item. If t has none, it returns a type that adapt leaves alone.
-func partType(t reflect.Type, member string) reflect.Type {
-	switch t.Kind() {
-	case reflect.Interface:
-		return t
-	case reflect.Slice, reflect.Array, reflect.Map:
-		return t.Elem()
-	case reflect.Struct:
-		for _, f := range jsontype.Fields(t) {
-			if strings.EqualFold(f.Name, member) {
-				return f.Type
-			}
-		}
-	}
-	return reflect.TypeFor[json.RawMessage]()
-}
-
-// decodeArgument decodes the argument of a call. It is stricter than [json.Unmarshal], which would turn a missing argument
-// or a misspelled field into a zero value.
-func decodeArgument[In any](call callInput, warn warnFunc) (in In, err error) {
-	t := reflect.TypeFor[In]()
-	if len(call.Input) == 0 || string(call.Input) == "null" {
-		switch t.Kind() {
-		case reflect.Pointer, reflect.Interface, reflect.Slice, reflect.Map:
-		default:
-			if t != reflect.TypeFor[struct{}]() {
-				err = fmt.Errorf("the argument is missing: must be a %v", t)
-			}
-		}
-		return in, err
-	}
-	raw, err := adaptValue("input", call.Input, call.Hints, t, warn)
-	if err != nil {
-		return in, err
-	}
-	decoder := json.NewDecoder(bytes.NewReader(raw))
-	decoder.DisallowUnknownFields()
-	if err := decoder.Decode(&in); err != nil {
-		return in, errors.New(strings.TrimPrefix(err.Error(), "json: "))
-	}
-	return in, nil
-}
-
-// decodeResult decodes the result of a call.
-func decodeResult[Out any](result callOutput, warn warnFunc) (out Out, err error) {
-	raw, err := adaptValue("output", result.Output, result.Hints, reflect.TypeFor[Out](), warn)
-	if err == nil && len(raw) > 0 {
-		err = json.Unmarshal(raw, &out)
-	}
-	return out, err
 }

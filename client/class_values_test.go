@@ -31,11 +31,23 @@ func sendAs[In any](t *testing.T, value any) (arrived any, err error) {
 	return arrived, err
 }
 
+type code string
+
+func (c code) MarshalText() ([]byte, error) { return []byte(c), nil }
+
 func TestValueArrivesOrIsRefused(t *testing.T) {
 	type file struct {
 		Data []byte `json:"data"`
 	}
+	type order struct {
+		Cents int       `json:"cents"`
+		Zip   int       `json:"zip,string"`
+		Rate  float64   `json:"rate,string"`
+		At    time.Time `json:"at"`
+		Note  *string   `json:"note"`
+	}
 	type members = map[string]any
+	type raw = json.RawMessage
 	for _, c := range []struct {
 		send        func(*testing.T, any) (any, error)
 		value, want any
@@ -47,11 +59,32 @@ func TestValueArrivesOrIsRefused(t *testing.T) {
 		{send: sendAs[[]int64], value: []int64{1<<53 + 1}, want: []int64{1<<53 + 1}},
 		{send: sendAs[any], value: []int64{1 << 53}, want: []any{float64(1 << 53)}},
 		{send: sendAs[any], value: []int64{1<<53 + 1}, problem: "input.0 is 9007199254740993"},
-		{send: sendAs[float64], value: 1<<53 + 1, want: float64(1 << 53)},
+		{send: sendAs[float64], value: 1<<53 + 1, problem: "input is 9007199254740993"},
+		{send: sendAs[float64], value: raw(`1180591620717411303424`), want: float64(1 << 70)},
+		{send: sendAs[float64], value: raw(`1e-400`), problem: "input is 1e-400"},
+		{send: sendAs[float64], value: "NaN", problem: "float64"},
+		{send: sendAs[[]float32], value: []float64{0.1, float64(float32(0.1)), 5}, want: []float32{0.1, 0.1, 5}},
+		{send: sendAs[[]float32], value: []float64{1234567.89}, problem: "input.0 is 1234567.89"},
+		{send: sendAs[int], value: true, problem: "int"},
+		{send: sendAs[int], value: "00501", problem: "int"},
+		{send: sendAs[int], value: 1.5, problem: "int"},
+		{send: sendAs[order], value: members{"cents": nil}, problem: "input.cents is null"},
+		{send: sendAs[order], value: members{"at": nil}, problem: "input.at is null"},
+		{send: sendAs[order], value: members{"zip": "00501"}, problem: `input.zip is "00501"`},
+		{send: sendAs[order], value: members{"rate": "-Inf"}, problem: `input.rate is "-Inf"`},
+		{send: sendAs[order], value: members{"cents": 1, "CENTS": 2}, problem: `"CENTS" and "cents"`},
+		{send: sendAs[order], value: members{"Cents": 1, "zip": "501", "note": nil}, want: order{Cents: 1, Zip: 501}},
+		{send: sendAs[[]string], value: []any{"a", nil}, problem: "input.1 is null"},
+		{send: sendAs[[2]int], value: []int{1, 2, 3}, problem: "input has 3 items"},
+		{send: sendAs[[2]int], value: []int{1}, problem: "input has 1 items"},
+		{send: sendAs[map[int]bool], value: members{"00501": true}, problem: `the key "00501"`},
+		{send: sendAs[map[int]bool], value: members{"0": true, "-5": true}, want: map[int]bool{0: true, -5: true}},
 		{send: sendAs[any], value: members{"x": math.Inf(1)}, problem: "input.x is +Inf"},
-		{send: sendAs[any], value: []string{"\xff"}, want: []any{"\ufffd"}},
-		{send: sendAs[map[string]int], value: map[string]int{"\xff": 1}, want: map[string]int{"\ufffd": 1}},
-		{send: sendAs[string], value: json.RawMessage(`"a\ud83d"`), want: "a\ufffd"},
+		{send: sendAs[any], value: []string{"\xff"}, problem: `input.0 is "\xff"`},
+		{send: sendAs[any], value: []code{"\xff"}, problem: `input.0 is "\xff"`},
+		{send: sendAs[any], value: raw("\"\xff\""), problem: "must be UTF-8 text"},
+		{send: sendAs[map[string]int], value: map[string]int{"\xff": 1}, problem: `input is "\xff"`},
+		{send: sendAs[string], value: raw(`"a\ud83d"`), problem: "half of a character"},
 	} {
 		testkit.AtOnce(t, func(t *testing.T) {
 			got, err := c.send(t, c.value)
@@ -62,6 +95,21 @@ func TestValueArrivesOrIsRefused(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestResultThatWouldChangeIsRefused(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := limpettest.New(t)
+		class := limpet.NewClass(cluster.Client(), "echo", func() *echo { return &echo{} }, limpet.ClassOptions{})
+		limpet.NewMethod(class, "echo", func(_ *echo, _ limpet.Context, in any) (any, error) { return in, nil })
+		cluster.StartWorker(limpet.WithClasses(class))
+		_, err := limpet.NewCaller[any, int](cluster.Client(), "echo", "echo").Call(t.Context(), "k", nil)
+		wantText(t, fmt.Sprint(err), "output is null", "*int")
+		_, err = limpet.NewCaller[any, [1]int](cluster.Client(), "echo", "echo").Call(t.Context(), "k", []int{1, 2})
+		wantText(t, fmt.Sprint(err), "output has 2 items")
+		_, err = limpet.NewCaller[any, struct{}](cluster.Client(), "echo", "echo").Call(t.Context(), "k", nil)
+		wantNoError(t, err)
+	})
 }
 
 func TestErrorOfAMethodHasACode(t *testing.T) {

@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -31,8 +30,6 @@ const maxMessageBytes = 64 << 20
 // [Client.Close] when it is no longer needed.
 type Client struct {
 	warnings loggedWarnings
-	// changedMethods contains the names of the methods for which the client has logged a changed value.
-	changedMethods sync.Map
 
 	cfg     config
 	nodes   *nodes.Set

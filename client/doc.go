@@ -7,7 +7,7 @@
 // # Stateful classes
 //
 // A [Class] has one instance for each key, in the memory of a worker. All calls of a key go to this instance, one at a time.
-// The worker loads it when the key arrives, and saves it before the key leaves:
+// The worker loads it when the key arrives, and saves it after each call, or only before the key leaves:
 //
 //	type Chat struct {
 //		limpet.Instance
@@ -19,7 +19,7 @@
 //	func (c *Chat) Say(ctx limpet.Context, m Message) (Answer, error) { ... }
 //
 //	c, err := limpet.New()
-//	chats := limpet.NewClass(c, "chat", func() *Chat { return new(Chat) }, limpet.ClassOptions{MaxKeys: 100})
+//	chats := limpet.NewClass(c, "chat", func() *Chat { return new(Chat) }, limpet.ClassOptions{Saves: limpet.AfterEachCall})
 //	say := limpet.NewMethod(chats, "say", (*Chat).Say)
 //	w, err := limpet.NewWorker(c, "chat-1", limpet.WithClasses(chats))
 //	go w.Run(ctx)

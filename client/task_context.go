@@ -1,7 +1,6 @@
 package limpet
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -260,14 +259,15 @@ func (c *taskContext) text() *streamedText {
 // endText sends the beginning of a character that no later chunk will complete.
 func (c *taskContext) endText() error { return c.putText(c.text().takeTail()) }
 
-// putText sends a chunk of a class unless it is empty. Like a node, it replaces invalid bytes with a question mark.
+var errStreamNotUTF8 = errors.New(`must be UTF-8 text; stream bytes.ToValidUTF8(chunk, []byte("?")), or a []byte with StreamValue`)
+
+// putText sends a chunk of a class unless it is empty.
 func (c *taskContext) putText(text []byte) error {
 	if len(text) == 0 {
 		return nil
 	}
 	if !utf8.Valid(text) {
-		c.worker.client.changeWarning(c.workflow)("the streamed text isn't UTF-8, so its invalid bytes arrive as ?")
-		text = bytes.ToValidUTF8(text, []byte("?"))
+		return NonRetryable(fmt.Errorf("limpet: the streamed text has %.100q: %w", text, errStreamNotUTF8))
 	}
 	return c.sendChunk(string(text), false)
 }
@@ -298,14 +298,12 @@ func StreamValue(ctx context.Context, value any) error {
 }
 
 func (c *taskContext) streamValue(value any) error {
-	raw, _, err := encodeValue("value", value, c.worker.client.changeWarning(c.workflow))
+	raw, _, err := encodeValue("value", value)
 	switch {
 	case err != nil:
 		return err
 	case raw == nil || string(raw) == "null":
 		return errors.New("value is null: must be another JSON value")
-	case !utf8.Valid(raw):
-		return fmt.Errorf("value is %.100q: must be UTF-8 text", raw)
 	case raw[0] == '"':
 		var text string
 		_ = json.Unmarshal(raw, &text) // it was encoded just now

@@ -60,7 +60,7 @@ func runReloadedWorker(version string) error {
 	if err != nil {
 		return err
 	}
-	class := limpet.NewClass(c, "counter", func() *savedCounter { return &savedCounter{} }, limpet.ClassOptions{})
+	class := limpet.NewClass(c, "counter", func() *savedCounter { return &savedCounter{} }, limpet.ClassOptions{Saves: limpet.OnLeave})
 	limpet.NewMethod(class, "count", func(x *savedCounter, ctx limpet.Context, _ struct{}) (string, error) {
 		for readLine("hold") != "" && ctx.Stream([]byte(".")) == nil {
 			time.Sleep(20 * time.Millisecond)

@@ -132,7 +132,7 @@ func (c *listClass) follow(ctx limpet.Context, in listArgument) (listResult, err
 func declareList(c *limpet.Client, cfg *WorkerConfig, appends *limpet.Method[listArgument, listResult], steps *stepRecorder) limpet.AnyClass {
 	store := &http.Client{Transport: &http.Transport{}, Timeout: storeTimeout}
 	newList := func() *listClass { return &listClass{cfg: cfg, store: store, appends: appends, list: new([]int)} }
-	class := limpet.NewClass(c, goClassName, newList, limpet.ClassOptions{Idle: listIdle, Fenced: true})
+	class := limpet.NewClass(c, goClassName, newList, limpet.ClassOptions{Idle: listIdle, Fenced: true, Saves: limpet.OnLeave})
 	timeout, retries := limpet.WithExecutionTimeout(methodTimeout), limpet.WithRetries(methodRetries)
 	limpet.NewMethod(class, methodRead, (*listClass).read, timeout, retries)
 	limpet.NewMethod(class, methodAppend, (*listClass).append, timeout, retries, limpet.WithSave())

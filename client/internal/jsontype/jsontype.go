@@ -4,12 +4,16 @@ package jsontype
 import (
 	"cmp"
 	"encoding"
+	"encoding/json"
 	"fmt"
 	"math"
+	"math/big"
 	"reflect"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 )
 
 // BytesMember is the member that marks a JSON object as bytes, in all languages.
@@ -87,4 +91,64 @@ func IsNonFinite(v reflect.Value) bool {
 		return false
 	}
 	return math.IsNaN(v.Float()) || math.IsInf(v.Float(), 0)
+}
+
+// CanBeNil reports whether nil is a value of the type t.
+func CanBeNil(t reflect.Type) bool {
+	kind := t.Kind()
+	return kind == reflect.Pointer || kind == reflect.Interface || kind == reflect.Slice || kind == reflect.Map
+}
+
+// AcceptsNull reports whether null has a meaning for the type t. A type's own UnmarshalJSON decides that, except in the types of
+// the standard library that ignore null.
+func AcceptsNull(t reflect.Type) bool {
+	ignoresNull := t == reflect.TypeFor[time.Time]() || t == reflect.TypeFor[big.Int]()
+	return CanBeNil(t) || !ignoresNull && Implements[json.Unmarshaler](t)
+}
+
+// IsQuoted reports whether the option "string" makes encoding/json write a field inside of a string.
+func IsQuoted(f reflect.StructField) bool {
+	kind := WithoutPointers(f.Type).Kind()
+	return (kind <= reflect.Float64 || kind == reflect.String) && slices.Contains(strings.Split(f.Tag.Get("json"), ",")[1:], "string")
+}
+
+// IsRounded reports whether a JSON number would become another number in the float type t. A fraction stands for the nearest
+// float64, as in all languages.
+func IsRounded(text string, t reflect.Type) bool {
+	const float64Bits = 64
+	value, err := strconv.ParseFloat(text, t.Bits())
+	if err != nil { // encoding/json reports a number that is too large
+		return false
+	}
+	if !strings.ContainsAny(text, ".eE") {
+		return strconv.FormatFloat(value, 'f', -1, t.Bits()) != text && strconv.FormatFloat(value, 'f', 0, float64Bits) != text
+	}
+	if value == 0 {
+		digits, _, _ := strings.Cut(strings.ToLower(text), "e")
+		return strings.ContainsAny(digits, "123456789")
+	}
+	if t.Bits() == float64Bits {
+		return false
+	}
+	meant, _ := strconv.ParseFloat(text, float64Bits)
+	written, _ := strconv.ParseFloat(strconv.FormatFloat(value, 'g', -1, t.Bits()), float64Bits)
+	return value != meant && written != meant
+}
+
+// ExplainRounding returns the end of an error about a number for which IsRounded returns true.
+func ExplainRounding(t reflect.Type) string {
+	if t.Kind() == reflect.Float32 {
+		return fmt.Sprintf("a %v would lose digits of it, so use a float64", t)
+	}
+	return fmt.Sprintf("a %v would lose digits of it, so use an int64 or a string", t)
+}
+
+// IsChangedKey reports whether encoding/json would read a name such as "00501" as a whole number that it writes differently.
+func IsChangedKey(name string, t reflect.Type) bool {
+	if t.Kind() < reflect.Int || t.Kind() > reflect.Uintptr {
+		return false
+	}
+	digits := strings.TrimPrefix(name, "-")
+	hasPrefix := strings.HasPrefix(name, "+") || strings.HasPrefix(digits, "0") && name != "0"
+	return hasPrefix && !Implements[encoding.TextUnmarshaler](t)
 }

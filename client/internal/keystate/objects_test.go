@@ -4,15 +4,22 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
+	"math"
 	"math/big"
+	"net/netip"
+	"reflect"
 	"runtime"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+	"weak"
 
 	"pgregory.net/rapid"
 
+	"github.com/limpet-dev/limpet/client/internal/keystate"
+	"github.com/limpet-dev/limpet/client/internal/keystate/objects"
 	"github.com/limpet-dev/limpet/client/internal/statejson"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
@@ -21,10 +28,12 @@ var errMethod = errors.New("the method has failed")
 
 // begin prepares a call as a worker does, and returns the key.
 func (k *key[S]) begin() *key[S] {
-	if _, err := k.DiscardStrayChange(); err != nil {
+	change, err := k.DiscardStrayChange()
+	if err != nil {
 		k.reload()
+	} else if change.IsRollback {
+		k.rollbacks++
 	}
-	k.BeginCall()
 	return k
 }
 
@@ -78,16 +87,25 @@ type shop struct {
 	Items           []*item
 	ByName          map[string]item
 	Loose           any
+	Ratio           float64
 	At              time.Time
 	Raw             json.RawMessage
 	Big, Bigger     *big.Int
 }
 
-func wantRefusal(t *testing.T, err error) {
+// wantRefusal expects an error that begins with a path, and contains some texts.
+func wantRefusal(t *testing.T, err error, path string, texts ...string) {
 	t.Helper()
-	if err == nil || !strings.HasPrefix(err.Error(), "state.Counts ") {
-		t.Errorf("got the error %v, want one about the field", err)
+	if err == nil || !strings.HasPrefix(err.Error(), path) || slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(err.Error(), text) }) {
+		t.Errorf("got the error %v, want one about %q with %q", err, path, texts)
 	}
+}
+
+// forBothKinds runs a test for instances that get copies of assigned objects, and for instances that keep these objects.
+func forBothKinds(t *testing.T, test func(t *testing.T, mayKeepReferences bool)) {
+	t.Helper()
+	t.Run("copies", func(t *testing.T) { test(t, false) })
+	t.Run("keeps references", func(t *testing.T) { test(t, true) })
 }
 
 func count(name string) func(*shop) { return func(s *shop) { s.Counts[name]++ } }
@@ -97,175 +115,256 @@ func TestKeysThatTakeOneMap(t *testing.T) {
 		*testing.T
 
 		ann, bob *key[shop]
-		constant map[string]int
+		starter  map[string]int
 		take     func(*shop)
 	}
-	// A key whose instance may keep references can't get a copy until the second key arrives.
-	rightOrRefused := func(k keys, one *key[shop], err error, want string) {
-		if one.mayKeepReferences {
-			wantRefusal(k.T, err)
-		} else {
-			one.wantField("Counts", want)
+	refuseBob := func(k keys) {
+		err := k.bob.call(func(s *shop) { k.take(s); s.Counts["b"]++ })
+		if wantRefusal(k.T, err, "state.Counts ", "another key", "maps.Clone(value)"); err != nil && strings.Contains(err.Error(), k.ann.name) {
+			k.Errorf("the error names the other key: %v", err)
 		}
 	}
 	for name, test := range map[string]func(keys){
-		"both take it, and change it in overlapping calls": func(k keys) {
+		"nobody changes it": func(k keys) {
 			k.ann.mustCall(k.take)
-			k.bob.mustCall(k.take)
-			k.ann.begin().value.Counts["a"]++
-			k.bob.begin().value.Counts["x"]++
-			_ = k.bob.end(errMethod)
-			k.bob.mustCall(count("b"))
-			_ = k.ann.end(nil)
-			k.ann.wantField("Counts", `{"a":1,"c":1}`)
-			k.bob.wantField("Counts", `{"b":1,"c":1}`)
-			if len(k.constant) != 1 {
-				k.Errorf("the constant is %v", k.constant)
+			wantRefusal(k.T, k.bob.call(k.take), "state.Counts ")
+		},
+		"it equals the former value": func(k keys) {
+			clear(k.starter)
+			k.ann.mustCall(k.take)
+			wantRefusal(k.T, k.bob.call(k.take), "state.Counts ")
+		},
+		"the first key goes on after the second key's change": func(k keys) {
+			k.ann.mustCall(k.take)
+			refuseBob(k)
+			k.ann.mustCall(count("a"))
+			if k.ann.wantField("Counts", `{"a":1,"c":1}`); (k.ann.rollbacks == 1) != k.ann.mayKeepReferences {
+				k.Errorf("got %d rollbacks", k.ann.rollbacks)
 			}
 		},
-		"one changes it and leaves before the other takes it": func(k keys) {
+		"the first key takes it again": func(k keys) {
 			k.ann.mustCall(k.take)
-			k.ann.mustCall(count("a"))
 			k.ann.reload()
-			rightOrRefused(k, k.bob, k.bob.call(k.take), `{"c":1}`)
+			k.ann.mustCall(k.take)
+			refuseBob(k)
+			wantRefusal(k.T, k.ann.call(k.take), "state.Counts ")
 		},
-		"both change it in the call that takes it": func(k keys) {
-			k.ann.mustCall(func(s *shop) { k.take(s); s.Counts["a"]++ })
-			wantRefusal(k.T, k.bob.call(func(s *shop) { k.take(s); s.Counts["b"]++ }))
-			k.ann.mustCall(count("a"))
-			k.ann.wantField("Counts", `{"a":2,"c":1}`)
+		"the first key has left": func(k keys) {
+			k.ann.mustCall(k.take)
+			k.ann.reload()
+			runtime.GC()
+			refuseBob(k)
 		},
-		"a failed call has changed it": func(k keys) {
+		"the first key's call has failed": func(k keys) {
 			k.take(&k.ann.begin().value)
-			k.ann.value.Counts["a"]++
-			_ = k.ann.end(errMethod)
-			wantRefusal(k.T, k.bob.call(func(s *shop) { k.take(s); s.Counts["b"]++ }))
+			k.ann.value.Ratio = math.NaN()
+			wantRefusal(k.T, k.ann.end(nil), "state.Ratio ")
+			refuseBob(k)
 		},
-		"a rollback removes the change of the other key": func(k keys) {
+		"the first key was destroyed": func(k keys) {
+			k.ann.mustCall(func(s *shop) { k.take(s); _ = k.ann.Destroy() })
+			refuseBob(k)
+		},
+		"the second key is destroyed": func(k keys) {
+			k.ann.mustCall(k.take)
+			wantRefusal(k.T, k.bob.call(func(s *shop) { k.take(s); _ = k.bob.Destroy() }), "state.Counts ")
+			k.bob.mustCall(count("b"))
+		},
+		"the first key's stray change has taken it": func(k keys) {
+			k.take(&k.ann.value)
+			k.ann.mustCall(count("a"))
+			k.ann.wantField("Counts", `{"a":1}`)
+			refuseBob(k)
+		},
+		"Load takes it": func(k keys) {
+			clear(k.starter)
+			k.ann.mustCall(k.take)
+			k.take(&k.bob.value)
+			wantRefusal(k.T, k.bob.ClaimAfterLoad(), "state.Counts ")
+		},
+		"the second key takes it during a call that copies it": func(k keys) {
+			k.ann.mustCall(k.take)
+			if err := k.ann.call(func(s *shop) { refuseBob(k); s.Counts = maps.Clone(s.Counts) }); k.ann.mayKeepReferences {
+				wantRefusal(k.T, err, "state ", "another key")
+			}
+			k.ann.mustCall(count("a"))
+			k.ann.wantField("Counts", `{"a":1,"c":1}`)
+		},
+		"two running calls take it": func(k keys) {
+			k.take(&k.bob.begin().value)
+			k.ann.mustCall(k.take)
+			wantRefusal(k.T, k.bob.end(nil), "state.Counts ")
+		},
+		"a rollback doesn't write into it": func(k keys) {
 			k.ann.mustCall(k.take)
 			k.ann.begin()
-			wantRefusal(k.T, k.bob.call(func(s *shop) { k.take(s); s.Counts["b"]++; _ = k.ann.end(errMethod) }))
-		},
-		"the other key changes it during a call": func(k keys) {
-			k.ann.mustCall(k.take)
-			err := k.ann.call(func(*shop) { _ = k.bob.call(func(s *shop) { k.take(s); s.Counts["b"]++ }) })
-			rightOrRefused(k, k.ann, err, `{"c":1}`)
+			k.starter["p"] = 1
+			_ = k.ann.end(errMethod)
+			k.ann.mustCall(count("a"))
+			if k.ann.wantField("Counts", `{"a":1,"c":1}`); fmt.Sprint(k.starter) != "map[c:1 p:1]" {
+				k.Errorf("the map is %v", k.starter)
+			}
 		},
 		"the program changes it between calls": func(k keys) {
 			k.ann.mustCall(k.take)
-			k.constant["p"] = 1
+			k.starter["p"] = 1
 			k.ann.mustCall(count("a"))
-			k.ann.wantField("Counts", `{"a":1,"c":1}`)
-			if fmt.Sprint(k.constant) != "map[c:1 p:1]" {
-				k.Errorf("the constant is %v", k.constant)
+			if k.ann.wantField("Counts", `{"a":1,"c":1}`); fmt.Sprint(k.starter) != "map[c:1 p:1]" {
+				k.Errorf("the map is %v", k.starter)
 			}
-		},
-		"an instance still refers to it": func(k keys) {
-			k.ann.mustCall(k.take)
-			k.bob.mustCall(k.take)
-			rightOrRefused(k, k.bob, k.bob.call(func(*shop) { k.constant["b"]++ }), `{"c":1}`)
 		},
 	} {
-		for _, mayKeepReferences := range []bool{false, true} {
-			t.Run(fmt.Sprint(name, " ", mayKeepReferences), func(t *testing.T) {
-				constant := map[string]int{"c": 1}
-				test(keys{t, loadFor[shop](t, nil, mayKeepReferences), loadFor[shop](t, nil, mayKeepReferences), constant, func(s *shop) { s.Counts = constant }})
+		t.Run(name, func(t *testing.T) {
+			forBothKinds(t, func(t *testing.T, mayKeepReferences bool) {
+				starter := map[string]int{"c": 1}
+				test(keys{t, loadFor[shop](t, nil, mayKeepReferences), loadFor[shop](t, nil, mayKeepReferences), starter, func(s *shop) { s.Counts = starter }})
 			})
-		}
+		})
 	}
 }
 
-func TestAnAssignedMapIsNotWritten(t *testing.T) {
-	for _, hasMapField := range []bool{false, true} {
-		tags := []int{1}
-		constant := map[string]item{"a": {Tags: tags}, "b": {Tags: tags}}
-		for range 2 {
-			k := load[shop](t, nil)
-			k.hasMapField = hasMapField
-			k.mustCall(func(s *shop) { s.ByName = constant })
-			k.mustCall(func(s *shop) { delete(s.ByName, "b") })
-			k.wantField("ByName", `{"a":{"N":0,"Marks":{},"Tags":[1]}}`)
-		}
-		for _, name := range []string{"a", "b"} {
-			if entry := constant[name]; entry.Marks != nil || &entry.Tags[0] != &tags[0] {
-				t.Errorf("with a field %v: the entry %s of the constant was replaced", hasMapField, name)
-			}
-		}
+// staticItems isn't on the heap. Each run of the test takes other items, because their records last as long as the process.
+var (
+	staticItems     [1000]item
+	staticItemsLeft = staticItems[:]
+)
+
+func TestObjectsThatTwoKeysCannotHave(t *testing.T) {
+	type globals struct {
+		numbers, empty []int
+		values         []item
+		static         *item
+		marks          map[string]int
+		loose          map[string]any
+		big            *big.Int
+	}
+	for name, test := range map[string]struct {
+		first, second func(*shop, *globals)
+		path, cure    string
+	}{
+		"spare capacity":         {first: func(s *shop, g *globals) { s.Numbers = append(g.empty, 1) }, path: "Numbers", cure: "slices.Clone(value)"},
+		"only spare capacity":    {first: func(s *shop, g *globals) { s.Numbers = g.empty }, path: "Numbers"},
+		"a variable in no heap":  {first: func(s *shop, g *globals) { s.Current = g.static }, path: "Current", cure: "new(*value), with copies"},
+		"a map in a new item":    {first: func(s *shop, g *globals) { s.Items = []*item{{}, {Marks: g.marks}} }, path: "Items.1.Marks"},
+		"a slice in a new map":   {first: func(s *shop, g *globals) { s.ByName["a"] = item{Tags: g.numbers} }, path: "ByName.a.Tags"},
+		"a shallow copy":         {first: func(s *shop, g *globals) { s.Loose = maps.Clone(g.loose) }, path: "Loose.list"},
+		"the digits of a number": {first: func(s *shop, g *globals) { s.Big = new(*g.big) }, path: "Big", cure: "unexported"},
+		"overlapping parts": {
+			func(s *shop, g *globals) { s.Numbers = g.numbers[:2:2] }, func(s *shop, g *globals) { s.Recent = g.numbers[1:] }, "Recent", "",
+		},
+		"a pointer into an array": {
+			func(s *shop, g *globals) { s.Values = g.values }, func(s *shop, g *globals) { s.Current = &g.values[1] }, "Current", "",
+		},
+		"an array around a pointer": {
+			func(s *shop, g *globals) { s.Current = &g.values[1] }, func(s *shop, g *globals) { s.Values = g.values }, "Values", "",
+		},
+		"a decoded map": {
+			func(s *shop, g *globals) { g.marks = s.Counts }, func(s *shop, g *globals) { s.Backup = g.marks }, "Backup", "",
+		},
+		"a pointer into the first key's state": {
+			func(s *shop, g *globals) { g.static = &s.Inline }, func(s *shop, g *globals) { s.Current = g.static }, "Current", "",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			forBothKinds(t, func(t *testing.T, mayKeepReferences bool) {
+				g := &globals{
+					numbers: []int{1, 2, 3}, empty: make([]int, 0, 4), values: make([]item, 2), static: &staticItemsLeft[0], marks: map[string]int{},
+					loose: map[string]any{"list": []any{true}}, big: new(big.Int).Lsh(big.NewInt(1), 80),
+				}
+				staticItemsLeft = staticItemsLeft[1:]
+				ann, bob, second := loadFor[shop](t, nil, mayKeepReferences), loadFor[shop](t, nil, mayKeepReferences), test.second
+				if second == nil {
+					second = test.first
+				}
+				ann.mustCall(func(s *shop) { test.first(s, g) })
+				wantRefusal(t, bob.call(func(s *shop) { second(s, g) }), "state."+test.path+" ", test.cure)
+				bob.mustCall(count("b"))
+			})
+		})
 	}
 }
 
-func TestAChangeThroughAReferenceToAnAssignedMap(t *testing.T) {
-	assignAndChange := func(hasMapField bool) (*key[shop], error) {
-		k, byName := load[shop](t, nil), map[string]item{"a": {}}
-		k.hasMapField = hasMapField
-		k.mustCall(func(s *shop) { s.ByName = byName })
-		return k, k.call(func(*shop) { byName["a"] = item{N: 1} })
+func TestValuesThatKeysCanShare(t *testing.T) {
+	type state struct {
+		Text          string
+		Empty, Other  []int
+		Part          []int
+		Unit, Again   *struct{}
+		At            time.Time
+		Address, Peer netip.Addr
 	}
-	k, _ := assignAndChange(true)
-	k.wantField("ByName", `{"a":{"N":1,"Marks":{},"Tags":[]}}`)
-	if len(k.warnings) != 1 || !strings.HasPrefix(k.warnings[0], "state.ByName.a.Marks ") {
-		t.Errorf("got the warnings %q, want one about the nil map", k.warnings)
-	}
-	if _, err := assignAndChange(false); err == nil || !strings.HasPrefix(err.Error(), "state.ByName ") {
-		t.Errorf("got the error %v, want one about the field", err)
-	}
-}
-
-func TestAFieldKeepsItsMapWhenAnEntryIsShared(t *testing.T) {
-	tags := []int{1}
-	for range 2 {
-		k, byName := load[shop](t, nil), map[string]item{"a": {Tags: tags}}
-		k.hasMapField = true
-		k.mustCall(func(s *shop) { s.ByName = byName })
-		k.mustCall(func(*shop) { clear(byName) })
-		k.wantField("ByName", `{}`)
+	numbers, empty, unit, at, address := []int{1, 2}, []int{}, &struct{}{}, time.Unix(0, 0).In(time.FixedZone("", 60)), netip.MustParseAddr("fe80::1%eth0")
+	for i := range numbers {
+		k := load[state](t, nil)
+		k.mustCall(func(s *state) {
+			*s = state{"a", empty, empty, numbers[i : i+1 : i+1], unit, unit, at, address, address}
+		})
+		k.wantField("Part", fmt.Sprint(numbers[i:i+1]))
 	}
 }
 
-func TestASharedEntryOfAKeptMapCannotBeChanged(t *testing.T) {
-	tags := []int{1}
-	ann, bob := load[shop](t, nil), load[shop](t, nil)
-	for _, k := range []*key[shop]{ann, bob} {
-		k.hasMapField = true
-		k.mustCall(func(s *shop) { s.ByName = map[string]item{"a": {Tags: tags}} })
-	}
-	if err := bob.call(func(s *shop) { s.ByName["a"].Tags[0]++ }); err == nil || !strings.HasPrefix(err.Error(), "state.ByName.a.Tags ") {
-		t.Errorf("got the error %v, want one about the field", err)
-	}
-	for _, k := range []*key[shop]{ann, bob} {
-		k.mustCall(func(s *shop) { s.ByName["a"].Tags[0] *= 10 })
-		k.wantField("ByName", `{"a":{"N":0,"Marks":{},"Tags":[10]}}`)
-	}
-}
-
-var staticNumbers = []int{1, 0, 0, 0}[:1]
-
-func TestKeysAppendToOneSlice(t *testing.T) {
-	keys := []*key[shop]{load[shop](t, nil), load[shop](t, nil), load[shop](t, nil)}
-	for i, k := range keys {
-		k.mustCall(func(s *shop) { s.Numbers = append(staticNumbers, i) })
-	}
-	for i, k := range keys {
-		k.mustCall(func(s *shop) { s.Numbers = append(s.Numbers, 9) })
-		k.wantField("Numbers", fmt.Sprintf("[1,%d,9]", i))
+func TestTwoPlacesCannotHaveOneObject(t *testing.T) {
+	for _, test := range []struct {
+		change      func(*shop)
+		path, other string
+	}{
+		{func(s *shop) { s.Backup = s.Counts }, "Counts", "state.Backup"},
+		{func(s *shop) { s.Recent = s.Numbers[1:] }, "Recent", "state.Numbers"},
+		{func(s *shop) { s.Recent = []int{1, 2}; s.Numbers = s.Recent[:1] }, "Numbers", "state.Recent"},
+		{func(s *shop) { s.Current = &s.Values[1] }, "Current", "state.Values"},
+		{func(s *shop) { s.Current = &s.Inline }, "Current", "with state,"},
+		{func(s *shop) { s.Current = &item{}; s.Items = append(s.Items, s.Current) }, "Items.0", "state.Current"},
+		{func(s *shop) { s.Values = append(s.Values, s.Inline) }, "Values.2.Marks", "state.Inline.Marks"},
+	} {
+		forBothKinds(t, func(t *testing.T, mayKeepReferences bool) {
+			k := loadFor[shop](t, statejson.Fields{"Numbers": "[1,2,3]", "Values": "[{},{}]"}, mayKeepReferences)
+			wantRefusal(t, k.call(test.change), "state."+test.path+" ", test.other)
+			k.mustCall(func(s *shop) { s.Recent, s.Numbers = s.Numbers[:1], s.Numbers[1:] }) // the parts have no item in common
+			k.mustCall(func(s *shop) { s.Recent = append(s.Recent, 9) })
+			k.wantField("Numbers", "[2,3]")
+		})
 	}
 }
 
-func TestReferencesOfAnInstanceStayAtTheirFirstPlace(t *testing.T) {
+func TestReferencesToNewObjectsKeepReachingTheState(t *testing.T) {
 	k := load[shop](t, nil)
-	counts, added := map[string]int{}, &item{}
-	k.mustCall(func(s *shop) { s.Counts, s.Items = counts, append(s.Items, added) })
+	byName, added := map[string]item{"a": {}}, &item{}
+	k.mustCall(func(s *shop) { s.ByName, s.Items = byName, append(s.Items, added) })
 	k.begin().value.Counts["x"]++
 	_ = k.end(errMethod)
-	k.mustCall(func(s *shop) { s.Backup, s.Current = s.Counts, added })
-	k.mustCall(func(*shop) { counts["a"]++; added.Marks["b"]++ })
-	k.wantField("Counts", `{"a":1}`)
-	k.wantField("Backup", `{}`)
+	k.mustCall(func(*shop) { byName["a"].Marks["a"]++; added.Marks["b"]++ })
+	k.wantField("ByName", `{"a":{"N":0,"Marks":{"a":1},"Tags":[]}}`)
 	k.wantField("Items", `[{"N":0,"Marks":{"b":1},"Tags":[]}]`)
-	k.wantField("Current", `{"N":0,"Marks":{},"Tags":[]}`)
-	if slices.Sort(k.warnings); len(k.warnings) != 2 || !strings.HasPrefix(k.warnings[1], "state.Current ") || !strings.Contains(k.warnings[1], "state.Items.0") {
-		t.Errorf("got the warnings %q, want two with both paths", k.warnings)
+}
+
+func TestRollbackRemovesAnEqualObjectThatTheCallHasAssigned(t *testing.T) {
+	k, starter := load[shop](t, statejson.Fields{"Items": "[{}]"}), &item{}
+	k.begin().value.Items[0] = starter
+	_ = k.end(errMethod)
+	if k.mustCall(func(s *shop) { s.Items[0].N++ }); starter.N != 0 || starter.Marks != nil {
+		t.Errorf("the item of the failed call has become %v", starter)
 	}
+}
+
+var starterLimits map[string]int
+
+type limits struct{ ByName map[string]int }
+
+func (l *limits) SetDefaults() { l.ByName = starterLimits }
+
+func TestMethodCannotTakeAnObjectOfTheDefaults(t *testing.T) {
+	type state struct{ Limits []limits }
+	starterLimits = map[string]int{"a": 1}
+	ann := load[state](t, nil)
+	add := func(s *state) { s.Limits = append(s.Limits, limits{starterLimits}) }
+	wantRefusal(t, ann.call(add), "state.Limits.0.ByName ", "defaults", "maps.Clone(value)")
+	if bob := load[limits](t, nil); fmt.Sprint(bob.value.ByName) != "map[a:1]" {
+		t.Errorf("got the default %v", bob.value.ByName)
+	}
+	wantRefusal(t, ann.call(func(s *state) { add(s); s.Limits[0].ByName["ann"]++ }), "state.Limits.0.ByName ")
+	fresh, _ := keystate.Load(reflect.TypeFor[limits](), "", nil, nil)
+	wantRefusal(t, fresh.MoveTo(reflect.ValueOf(new(limits)).Elem(), objects.Owner{ID: "cat"}), "the default of keystate_test.limits.ByName ")
+	load[limits](t, statejson.Fields{"ByName": `{}`}).mustCall(func(s *limits) { s.ByName["a"]++ }) // this key needs no default
 }
 
 // shopSteps are the parts of generated methods. Many of them panic in some states, which fails the call.
@@ -295,7 +394,7 @@ var shopSteps = []func(s *shop, n int){
 	func(s *shop, n int) { s.ByName[fmt.Sprint(n)].Marks["n"]++ },
 	func(s *shop, _ int) { inner := map[string]any{"nil": []any(nil)}; s.Loose = []any{inner, inner} },
 	func(s *shop, n int) { s.Loose.([]any)[n].(map[string]any)["n"] = float64(n) }, //nolint:forcetypeassert // a panic fails the call
-	func(s *shop, n int) { s.At = time.Unix(int64(n), 0).In(time.FixedZone("CET", 3600)) },
+	func(s *shop, n int) { s.At = time.Unix(int64(n), 0).In(time.FixedZone("", 3600)) },
 	func(s *shop, n int) { s.Raw = fmt.Appendf(nil, "[ %d ]", n) },
 	func(s *shop, n int) { s.Big = big.NewInt(int64(n + 5)); s.Bigger = s.Big },
 	func(s *shop, _ int) { s.Big.Add(s.Big, big.NewInt(1)) },
@@ -311,7 +410,7 @@ func runSteps(k *key[shop], steps []int, n int, failure error) (seen string) {
 		failure = k.end(failure)
 		shared, _ := k.Copy()
 		text, _ := json.Marshal(shared.Interface())
-		seen = fmt.Sprintln(seen, failure, string(text), k.fields)
+		seen = fmt.Sprintln(seen, failure != nil, string(text), k.fields)
 	}()
 	for _, step := range steps {
 		shopSteps[step](&k.value, n)
@@ -330,10 +429,10 @@ func TestKeysBehaveTheSameWithAndWithoutReloads(t *testing.T) {
 		for range rapid.IntRange(20, 60).Draw(r, "calls") {
 			i, n := rapid.IntRange(0, 1).Draw(r, "key"), rapid.IntRange(0, 2).Draw(r, "n")
 			if rapid.IntRange(0, 15).Draw(r, "reset") == 7 {
-				for _, keys := range [][2]*key[shop]{kept, reloaded} {
-					constant := shop{Counts: map[string]int{"c": n}, Numbers: make([]int, n, 8), Items: []*item{{}, {Tags: []int{1}}}}
-					keys[i].mustCall(func(s *shop) { *s = constant })
-					keys[1-i].mustCall(func(s *shop) { *s = constant })
+				for _, k := range []*key[shop]{kept[i], reloaded[i]} {
+					k.mustCall(func(s *shop) {
+						*s = shop{Counts: map[string]int{"c": n}, Numbers: make([]int, n, 8), Items: []*item{{}, {Tags: []int{1}}}}
+					})
 				}
 			}
 			steps := rapid.SliceOfN(rapid.IntRange(0, len(shopSteps)-1), 0, 3).Draw(r, "steps")
@@ -344,22 +443,6 @@ func TestKeysBehaveTheSameWithAndWithoutReloads(t *testing.T) {
 			}
 		}
 	})
-}
-
-// tally has its data in an unexported field.
-type tally struct{ counts map[string]int }
-
-func (t *tally) MarshalJSON() ([]byte, error)    { return json.Marshal(t.counts) }
-func (t *tally) UnmarshalJSON(text []byte) error { return json.Unmarshal(text, &t.counts) }
-
-func TestHiddenDataOfAConstantIsCopied(t *testing.T) {
-	type state struct{ Tally tally }
-	k, constant := loadFor[state](t, nil, false), tally{map[string]int{}}
-	k.mustCall(func(s *state) { s.Tally = constant })
-	k.mustCall(func(s *state) { s.Tally.counts["a"]++ })
-	if k.wantField("Tally", `{"a":1}`); len(constant.counts) > 0 {
-		t.Errorf("the constant is %v", constant)
-	}
 }
 
 func liveBytes() int {
@@ -383,66 +466,37 @@ func TestNewItemsDoNotKeepOldVersionsOfTheirField(t *testing.T) {
 	runtime.KeepAlive(k)
 }
 
-func TestKeysTakeATableThatTheProgramReplaces(t *testing.T) {
+func TestNewObjectIsNotTakenForAFreedObjectAtItsAddress(t *testing.T) {
 	keys := []*key[shop]{loadFor[shop](t, nil, true), loadFor[shop](t, nil, false)}
-	for price := range 20 {
-		prices := map[string]int{"tea": price}
-		for _, k := range keys {
-			k.mustCall(func(s *shop) { s.Counts = prices })
-			k.wantField("Counts", fmt.Sprintf(`{"tea":%d}`, price))
-		}
-		runtime.GC() // the next table can get the address of an earlier table
-	}
-}
-
-func TestAPriceChangesBetweenCalls(t *testing.T) {
-	for name, between := range map[string]func(*key[shop]){
-		"nothing": func(*key[shop]) {},
-		"a call":  func(k *key[shop]) { k.mustCall(func(*shop) {}) },
-		"a load":  func(k *key[shop]) { k.reload() },
-	} {
-		for _, mayKeepReferences := range []bool{false, true} {
-			t.Run(fmt.Sprint(name, " ", mayKeepReferences), func(t *testing.T) {
-				ann, bob := loadFor[shop](t, nil, mayKeepReferences), loadFor[shop](t, nil, mayKeepReferences)
-				product := &item{Marks: map[string]int{}, Tags: []int{}}
-				for price, k := range []*key[shop]{ann, ann, bob, ann, bob} {
-					product.N = price
-					between(ann)
-					k.mustCall(func(s *shop) { s.Current = product })
-					k.mustCall(func(*shop) {})
-					k.wantField("Current", fmt.Sprintf(`{"N":%d,"Marks":{},"Tags":[]}`, price))
+	lastOwners, reuses := map[uintptr]int{}, 0
+	for round := range 40 {
+		owner := round % 3 % 2
+		for range 20 {
+			keys[owner].mustCall(func(s *shop) {
+				s.Counts, s.Numbers, s.Current = map[string]int{"tea": round}, make([]int, 1+round%3), &item{}
+				address := reflect.ValueOf(s.Current).Pointer()
+				if last, isKnown := lastOwners[address]; isKnown && last != owner {
+					reuses++
 				}
+				lastOwners[address] = owner
 			})
 		}
+		runtime.GC()
+	}
+	if reuses == 0 {
+		t.Error("no address was used again")
 	}
 }
 
-func TestAKeyIsBlamedForTheValuesThatItChanges(t *testing.T) {
-	for name, test := range map[string]struct {
-		change    func(ann *key[shop])
-		isRefused bool
-	}{
-		"a completed call": {func(ann *key[shop]) { ann.mustCall(count("c")) }, true},
-		"a running call":   {func(ann *key[shop]) { ann.begin().value.Counts["c"]++ }, true},
-		"a failed call": {func(ann *key[shop]) {
-			ann.begin().value.Counts["c"]++
-			_ = ann.end(errMethod)
-			ann.value.Counts["c"] = 5 // the program's change
-		}, false},
-	} {
-		t.Run(name, func(t *testing.T) {
-			ann, bob, constant := load[shop](t, nil), load[shop](t, nil), map[string]int{"c": 1}
-			take := func(s *shop) { s.Counts = constant }
-			ann.mustCall(take)
-			test.change(ann)
-			for range 2 {
-				if test.isRefused {
-					wantRefusal(t, bob.call(take))
-				} else {
-					bob.mustCall(take)
-					bob.wantField("Counts", `{"c":5}`)
-				}
-			}
-		})
-	}
+func TestRecordsKeepNoObjectAlive(t *testing.T) {
+	forBothKinds(t, func(t *testing.T, mayKeepReferences bool) {
+		k := loadFor[shop](t, nil, mayKeepReferences)
+		var assigned weak.Pointer[item]
+		k.mustCall(func(s *shop) { s.Current = &item{}; assigned = weak.Make(s.Current) })
+		k.mustCall(func(s *shop) { s.Current = nil })
+		if runtime.GC(); assigned.Value() != nil {
+			t.Error("an object that has left the state is alive")
+		}
+		runtime.KeepAlive(k)
+	})
 }

@@ -67,8 +67,66 @@ func TestLinksThatUnmarshalJSONRestoresStay(t *testing.T) {
 		k := loadFor[state](t, statejson.Fields{"Team": `[{"ID":1,"Score":0}]`}, mayKeepReferences)
 		k.mustCall(func(s *state) { s.Team.add(&player{ID: 2}) })
 		k.mustCall(func(s *state) { s.Team.ByID[1].Score++; s.Team.ByID[2].Score += 2 })
-		if k.wantField("Team", `[{"ID":1,"Score":1},{"ID":2,"Score":2}]`); len(k.warnings) > 0 {
-			t.Errorf("got the warnings %q", k.warnings)
+		k.wantField("Team", `[{"ID":1,"Score":1},{"ID":2,"Score":2}]`)
+	}
+}
+
+// squad has the fields of a team, but reads them as two separate values.
+type squad team
+
+func (s *squad) UnmarshalJSON(text []byte) error {
+	type plain squad
+	return json.Unmarshal(text, (*plain)(s))
+}
+
+func TestLinksThatUnmarshalJSONLosesAreRefused(t *testing.T) {
+	type state struct{ Squad squad }
+	k := load[state](t, nil)
+	wantRefusal(t, k.call(func(s *state) { s.Squad.ByID = map[int]*player{}; (*team)(&s.Squad).add(&player{ID: 1}) }), "state.Squad.ByID.1 ", "state.Squad.Players.0")
+}
+
+// tally has its data in an unexported field.
+type tally struct{ counts map[string]int }
+
+func (t *tally) MarshalJSON() ([]byte, error)    { return json.Marshal(t.counts) }
+func (t *tally) UnmarshalJSON(text []byte) error { return json.Unmarshal(text, &t.counts) }
+
+func TestHiddenDataBelongsToOneKeyAndOnePlace(t *testing.T) {
+	type state struct{ Tally, Other tally }
+	forBothKinds(t, func(t *testing.T, mayKeepReferences bool) {
+		ann, bob, starter := loadFor[state](t, nil, mayKeepReferences), loadFor[state](t, nil, mayKeepReferences), tally{map[string]int{}}
+		ann.mustCall(func(s *state) { s.Tally = starter; s.Tally.counts["ann"]++ })
+		wantRefusal(t, bob.call(func(s *state) { s.Tally = starter; s.Tally.counts["bob"]++ }), "state.Tally ", "unexported")
+		ann.mustCall(func(s *state) { s.Tally.counts["ann"]++ })
+		wantRefusal(t, ann.call(func(s *state) { s.Other = s.Tally }), "state.Other ", "state.Tally")
+		ann.wantField("Tally", `{"ann":2}`)
+	})
+}
+
+type currency struct{ code string }
+
+// Each case has its own currency, because the process remembers the constants that it has found.
+var currencies = map[string]*currency{"EUR": {"EUR"}, "USD": {"USD"}}
+
+// price refers to an entry of a table.
+type price struct{ currency *currency }
+
+func (p *price) MarshalText() ([]byte, error)    { return []byte(p.currency.code), nil }
+func (p *price) UnmarshalText(text []byte) error { p.currency = currencies[string(text)]; return nil }
+
+func TestKeysShareTheConstantsOfAType(t *testing.T) {
+	type state struct{ Prices []price }
+	for code, failure := range map[string]error{"EUR": nil, "USD": errMethod} {
+		ann, bob := load[state](t, nil), loadFor[state](t, nil, false)
+		add := func(s *state) { s.Prices = append(s.Prices, price{currencies[code]}) }
+		add(&ann.begin().value)
+		_ = ann.end(failure)
+		for _, k := range []*key[state]{bob, ann, bob, ann} {
+			k.mustCall(add)
+		}
+		bob.reload()
+		if bob.wantField("Prices", `["`+code+`","`+code+`"]`); ann.rollbacks > 0 || bob.value.Prices[0].currency != currencies[code] {
+			t.Errorf("%s: got %d rollbacks, and the prices %v", code, ann.rollbacks, bob.value.Prices)
 		}
 	}
 }

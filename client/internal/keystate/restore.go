@@ -1,35 +1,21 @@
 package keystate
 
 import (
+	"cmp"
 	"reflect"
 
-	"github.com/limpet-dev/limpet/client/internal/keystate/guesses"
+	"github.com/limpet-dev/limpet/client/internal/keystate/objects"
 	"github.com/limpet-dev/limpet/client/internal/statejson"
 )
 
 // RollBack returns to the committed state. After an error, the instance must be closed.
 func (s *State) RollBack() (err error) {
 	defer statejson.CatchPanic(&err)
-	defer s.objects.SetInCall(false)
-	s.claimObjectsOfFailedCall()
-	s.pending, s.cleared = nil, nil
+	_ = s.objects.ClaimAssigned() // the call has failed anyway, but other keys must not get its objects
+	s.pending, s.cleared, s.destroyedProblem = nil, nil, nil
 	s.shared.Store(s.committed)
-	return s.restore(s.committed, s.objects.PermitRollback)
-}
-
-// claimObjectsOfFailedCall lets other keys notice a package variable that the failed call has taken and changed.
-func (s *State) claimObjectsOfFailedCall() {
-	read := s.latest().value
-	if !statejson.IsEqual(s.value, read) {
-		next := &snapshot{value: statejson.ShallowCopy(read)}
-		var err error
-		defer statejson.CatchPanic(&err) // the call may have failed because its state can't be stored
-		if _, err = s.findChanges(s.latest(), next, nil); err != nil {
-			return
-		}
-		read = next.value
-	}
-	_ = s.objects.Settle(s.value, read, guesses.AfterFailure) // only a call that has returned can be refused
+	_, err = s.restore(s.committed)
+	return err
 }
 
 // FindChange returns the path of a field that has changed since the latest call or the load, or "".
@@ -42,73 +28,97 @@ func (s *State) FindChange() (path string) {
 	return statejson.PathOfDifference(s.value, s.latest().value)
 }
 
-// DiscardStrayChange prepares the state for a call, and undoes a change that no method has made. It returns the path of the
-// changed field, or "" if nothing has changed. After an error, the instance must be closed.
-func (s *State) DiscardStrayChange() (path string, err error) {
-	defer statejson.CatchPanic(&err)
-	if s.objects == nil { // the instance has refused the state
-		return "", nil
-	}
-	s.objects.ForgetConflicts()
-	switch path = s.FindChange(); {
-	case s.objects.HasChangedOriginal():
-		err = guesses.ErrForeignChange
-	case path != "":
-		err = s.restore(s.latest(), guesses.IsUnclaimed) // the change of a foreign object may belong to another key's call
-	case s.objects.HasSharedObject():
-		err = s.settle(s.latest(), guesses.AfterDecoding)
-	}
-	return path, err
+// StrayChange describes the work of DiscardStrayChange.
+type StrayChange struct {
+	// Path is the path of a field that no method has changed, or "".
+	Path string
+	// IsRollback is true if the state has lost an assigned or shared object, to which the instance may still refer.
+	IsRollback bool
 }
 
-// restore copies a snapshot into the instance's variable. It fails if it must write into an object that mayWrite refuses.
-func (s *State) restore(to *snapshot, mayWrite func(object reflect.Value) bool) error {
-	s.value.Set(to.references) // the method may have replaced a map with an equal one, or with nil
-	if statejson.IsEqual(s.value, to.value) {
-		return s.settle(to, guesses.AfterDecoding)
+// DiscardStrayChange prepares the state for a call. It undoes a change that no method has made, and replaces the objects that
+// another key has taken. After an error, the instance must be closed.
+func (s *State) DiscardStrayChange() (change StrayChange, err error) {
+	defer statejson.CatchPanic(&err)
+	switch {
+	case s.objects == nil: // the instance has refused the state
+	case s.objects.HasSharedObject(): // no comparison, because the other key may be changing the object
+		_ = s.objects.ClaimAssigned() // the key has also had the objects that are inside the shared object by now
+		change.IsRollback, err = true, s.replaceAll(s.latest())
+	default:
+		if change.Path = s.FindChange(); change.Path != "" {
+			_ = s.objects.ClaimAssigned() // the change is discarded anyway, but other keys must not get its objects
+			change.IsRollback, err = s.restore(s.latest())
+		}
 	}
+	return change, err
+}
+
+// restore gives the instance's variable the content of a snapshot. It writes only into objects that the library has decoded, and
+// reports whether it has replaced a map or a pointer's target instead.
+func (s *State) restore(to *snapshot) (hasReplaced bool, _ error) {
+	s.value.Set(to.references) // the method may have replaced a map with an equal one, or with nil
+	if s.objects.ClaimAssigned() != nil {
+		return true, s.replaceAll(to)
+	}
+	if !statejson.IsEqual(s.value, to.value) {
+		fresh, err := statejson.DeepCopy(to.value)
+		if err != nil {
+			return false, err
+		}
+		hasReplaced = refill(s.value, statejson.ShallowCopy(fresh))
+		if err := cmp.Or(statejson.CheckExact(s.value, to.value), s.objects.ClaimDecoded()); err != nil {
+			return false, err
+		}
+	}
+	if s.objects.HasRejectedObject() {
+		return true, s.replaceAll(to)
+	}
+	s.settle(to)
+	return hasReplaced, nil
+}
+
+// replaceAll assigns a new copy of a snapshot to the instance's variable.
+func (s *State) replaceAll(to *snapshot) error {
 	fresh, err := statejson.DeepCopy(to.value)
 	if err != nil {
 		return err
 	}
-	if !refill(s.value, statejson.ShallowCopy(fresh), mayWrite) {
-		s.value.Set(fresh)
-		return guesses.ErrForeignChange
-	}
-	if err := statejson.CheckExact(s.value, to.value); err != nil {
+	s.value.Set(fresh)
+	if err := cmp.Or(statejson.CheckExact(s.value, to.value), s.objects.ClaimDecoded()); err != nil {
 		return err
 	}
-	return s.settle(to, guesses.AfterDecoding)
+	s.settle(to)
+	return nil
 }
 
-// refill copies the content of fresh into old. It reuses the maps and pointers in the fields of old, because the instance may
-// refer to them. It returns false if mayWrite refuses one of these objects.
-func refill(old, fresh reflect.Value, mayWrite func(object reflect.Value) bool) bool {
+// refill copies the content of fresh into old. It reuses the decoded maps and pointers in the fields of old, because the instance
+// may refer to them. It reports whether it has replaced an assigned map or pointer.
+func refill(old, fresh reflect.Value) (hasReplaced bool) {
 	kind := old.Kind()
 	reusesMap := kind == reflect.Map && !old.IsNil()
 	reusesPointer := kind == reflect.Pointer && !old.IsNil() && !fresh.IsNil()
 	isReused := reusesMap || reusesPointer
 	switch {
 	case statejson.IsEqual(old, fresh):
-	case isReused && !mayWrite(old):
-		return false
-	case isReused && kind == reflect.Map:
+	case isReused && !objects.IsDecoded(old):
+		old.Set(fresh)
+		return true
+	case reusesMap:
 		old.Clear()
 		for key, value := range fresh.Seq2() {
 			old.SetMapIndex(key, value)
 		}
-	case isReused:
+	case reusesPointer:
 		old.Elem().Set(fresh.Elem())
 	case kind == reflect.Struct && !statejson.InfoOf(old.Type()).HasOwnJSON:
 		for _, f := range statejson.InfoOf(old.Type()).Fields {
-			if !refill(old.FieldByIndex(f.Index), fresh.FieldByIndex(f.Index), mayWrite) {
-				return false
-			}
+			hasReplaced = refill(old.FieldByIndex(f.Index), fresh.FieldByIndex(f.Index)) || hasReplaced
 			fresh.FieldByIndex(f.Index).Set(old.FieldByIndex(f.Index))
 		}
 		old.Set(fresh)
 	default:
 		old.Set(fresh)
 	}
-	return true
+	return hasReplaced
 }

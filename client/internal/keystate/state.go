@@ -8,8 +8,8 @@
 //
 // A snapshot has the JSON of each top-level field, and the Go value that another worker would read from this JSON. A
 // comparison with that value finds the changes of a method, so only these are encoded. The same comparison with the next
-// snapshot proves that the changes can be stored exactly. Then the state is settled, so that the next method finds it as after a
-// load; package guesses does that.
+// snapshot proves that the changes can be stored exactly. Package objects refuses a state that shares an object, and settles an
+// accepted state, so that the next method finds it as after a load.
 package keystate
 
 import (
@@ -23,7 +23,7 @@ import (
 	"sync/atomic"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/client/internal/keystate/guesses"
+	"github.com/limpet-dev/limpet/client/internal/keystate/objects"
 	"github.com/limpet-dev/limpet/client/internal/statejson"
 	"github.com/limpet-dev/limpet/internal/text/input"
 )
@@ -66,7 +66,9 @@ type State struct {
 	// shared is the latest snapshot, and sharedCommitted the committed one, for other goroutines.
 	shared, sharedCommitted atomic.Pointer[snapshot]
 	// objects is nil until an instance has the state.
-	objects *guesses.ObjectSet
+	objects *objects.Set
+	// destroyedProblem is the reason to refuse the state that the running method has destroyed, or nil.
+	destroyedProblem error
 }
 
 type snapshot struct {
@@ -156,21 +158,45 @@ func readSnapshot(t reflect.Type, version string, stored statejson.Fields) (valu
 }
 
 // MoveTo moves the state into the variable of an instance.
-func (s *State) MoveTo(variable reflect.Value, owner guesses.Owner) (err error) {
+func (s *State) MoveTo(variable reflect.Value, owner objects.Owner) (err error) {
 	defer statejson.CatchPanic(&err)
-	variable.Set(s.value)
-	s.value = variable
 	s.committed.findOutdatedFields()
-	s.objects = guesses.NewObjectSet(owner, variable)
-	return s.settle(s.committed, guesses.AfterDecoding)
-}
-
-// settle makes the instance's variable behave as if it was loaded from a snapshot, which must have the same content.
-func (s *State) settle(to *snapshot, when guesses.Occasion) error {
-	if err := s.objects.Settle(s.value, to.value, when); err != nil {
+	mayHaveDefaults := len(s.committed.outdated) > 0
+	if err := objects.ClaimDefaults(s.stateType); err != nil && mayHaveDefaults {
 		return err
 	}
+	variable.Set(s.value)
+	s.value, s.objects = variable, objects.NewSet(owner, variable)
+	if err := s.objects.ClaimDecoded(); err != nil {
+		return err
+	}
+	s.settle(s.committed)
+	return nil
+}
+
+// ClaimAfterLoad returns an error if the hook Load has assigned an object that the state can't have. The content of the state must
+// be unchanged.
+func (s *State) ClaimAfterLoad() (err error) {
+	defer statejson.CatchPanic(&err)
+	if err = s.objects.ClaimAssigned(); err == nil {
+		s.settle(s.committed)
+	}
+	return err
+}
+
+// settle makes the instance's variable behave as if it was loaded from a snapshot. The variable must have the same content, and
+// its objects must be claimed.
+func (s *State) settle(to *snapshot) {
+	s.objects.Settle(to.value)
 	to.references = statejson.ShallowCopy(s.value)
+}
+
+// settleAfterCall is like settle, but refuses the state if another key has taken an object while the state was being encoded.
+func (s *State) settleAfterCall(to *snapshot) error {
+	if s.objects.HasSharedObject() {
+		return s.objects.ClaimAfterCall()
+	}
+	s.settle(to)
 	return nil
 }
 
@@ -186,21 +212,25 @@ func (s *State) Copy() (reflect.Value, error) {
 // The caller must not change them.
 func (s *State) ContentOf(version string) (_ statejson.Fields, _ Lists, isKnown bool) {
 	for _, known := range []*snapshot{s.shared.Load(), s.sharedCommitted.Load()} {
-		if known.version == version {
-			s.warnOfVaryingDefaults(known)
-			return known.visibleFields(), known.lists, true
+		if known.version != version {
+			continue
 		}
+		if version != "" && len(known.varying) > 0 { // the caller must find these defaults, because they can still be lost
+			return known.stored, known.lists, true
+		}
+		return known.visibleFields(), known.lists, true
 	}
 	return nil, nil, false
 }
 
-func (s *State) warnOfVaryingDefaults(known *snapshot) {
-	for name, varies := range known.varying {
-		if varies && known.version != "" && s.objects != nil {
-			s.objects.Warn("varying", "state."+name+" has a default that differs after each load, and a shared method can't store it; "+
-				"call an ordinary method of the key once")
+// FindVaryingDefault returns the name of a field that isn't stored, and whose default differs after each load, or "".
+func (s *State) FindVaryingDefault() string {
+	for _, name := range slices.Sorted(maps.Keys(s.committed.varying)) {
+		if s.committed.varying[name] {
+			return name
 		}
 	}
+	return ""
 }
 
 // Value returns the variable that contains the state.
@@ -231,27 +261,31 @@ func (s *State) CanReturnTo(version string) bool {
 // Destroy sets the state to its defaults, and makes the next commit remove all stored data first.
 func (s *State) Destroy() (err error) {
 	defer statejson.CatchPanic(&err)
+	s.destroyedProblem = cmp.Or(s.destroyedProblem, s.objects.ClaimAfterCall(), objects.ClaimDefaults(s.stateType))
 	value, cleared, err := readSnapshot(s.stateType, "", nil)
-	if err == nil {
-		s.value.Set(value)
-		s.cleared, s.clearedVarying, cleared.varying = cleared, cleared.varying, nil
+	if err != nil {
+		return err
 	}
-	return err
+	s.value.Set(value)
+	s.cleared, s.clearedVarying, cleared.varying = cleared, cleared.varying, nil
+	s.destroyedProblem = cmp.Or(s.destroyedProblem, s.objects.ClaimDecoded())
+	return nil
 }
-
-// BeginCall must be called before a method runs. It must be followed by EndCall or RollBack.
-func (s *State) BeginCall() { s.objects.SetInCall(true) }
 
 // EndCall returns the commit for a method that has returned, without timers and lists. After an error, the caller must roll back.
 func (s *State) EndCall() (_ *limpetv1.Commit, err error) {
 	defer statejson.CatchPanic(&err)
+	// The claim comes first, so that a refused call doesn't encode a map that another key may be changing.
+	if err := cmp.Or(s.objects.ClaimAfterCall(), s.destroyedProblem); err != nil {
+		return nil, err
+	}
 	commit := &limpetv1.Commit{BaseVersion: s.committed.version, Destroy: s.cleared != nil}
 	base := s.committed
 	if s.cleared != nil {
 		base = s.cleared
 	}
 	if len(base.varying) == 0 && statejson.IsEqual(s.value, base.value) {
-		if err := s.settle(base, guesses.AfterCall); err != nil {
+		if err := s.settleAfterCall(base); err != nil {
 			return nil, err
 		}
 		s.pending = s.cleared
@@ -265,7 +299,7 @@ func (s *State) EndCall() (_ *limpetv1.Commit, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := s.settle(next, guesses.AfterCall); err != nil {
+	if err := s.settleAfterCall(next); err != nil {
 		return nil, err
 	}
 	commit.Changes = changes
@@ -308,7 +342,7 @@ func (s *State) findChanges(base, next *snapshot, outdated statejson.Fields) (ch
 	for _, name := range statejson.MemberNames(s.value) {
 		value, old, stored := statejson.Member(s.value, name), statejson.Member(base.value, name), current[name]
 		if seen := outdated[name]; seen != "" {
-			stored = guesses.UpdateShape(value.Type(), stored, seen)
+			stored = updateShape(value.Type(), stored, seen)
 		}
 		isKnown := stored != "" && stored == base.stored[name] && !base.varying[name]
 		if isKnown && statejson.IsEqual(value, old) {
@@ -367,7 +401,7 @@ func encodeNewItems(value, old reflect.Value) (text string, read reflect.Value) 
 	if p != nil || statejson.DecodeInto(text, items) != nil || !statejson.IsEqual(added, items) {
 		return "", read
 	}
-	return text, reflect.AppendSlice(old.Slice3(0, old.Len(), old.Len()), items) // a claim may refer to the spare capacity of old
+	return text, reflect.AppendSlice(old, items) // only a discarded snapshot can have used the spare capacity of old
 }
 
 // encodeField returns the new JSON of a top-level field, and the value that other workers would read from it.
@@ -378,7 +412,7 @@ func (s *State) encodeField(base *snapshot, name, stored string) (text string, r
 	if strings.Contains(stored, "{") {
 		if seen, p := statejson.EncodeMember(base.value, name); p == nil && seen != stored {
 			// With the members of an old shape, a type's own UnmarshalJSON may read another value.
-			merged := guesses.KeepUnknownMembers(statejson.PartType(s.stateType, name), stored, seen, text)
+			merged := keepUnknownMembers(statejson.PartType(s.stateType, name), stored, seen, text)
 			if read, p := statejson.DecodeMember(s.stateType, name, merged); p == nil && statejson.IsEqual(statejson.Member(s.value, name), read) {
 				return merged, read, nil
 			}

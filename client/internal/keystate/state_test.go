@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/client/internal/keystate"
-	"github.com/limpet-dev/limpet/client/internal/keystate/guesses"
+	"github.com/limpet-dev/limpet/client/internal/keystate/objects"
 	"github.com/limpet-dev/limpet/client/internal/statejson"
 )
 
@@ -78,10 +78,10 @@ type key[S any] struct {
 	tb                testing.TB
 	value             S
 	fields            statejson.Fields
-	warnings          []string
 	name              string
 	mayKeepReferences bool
-	hasMapField       bool
+	// rollbacks counts the calls before which the hook Rollback would run.
+	rollbacks int
 }
 
 func load[S any](tb testing.TB, fields statejson.Fields) *key[S] {
@@ -104,8 +104,7 @@ func (k *key[S]) reload() {
 	if k.State, err = keystate.Load(reflect.TypeFor[S](), "v1", maps.Clone(k.fields), nil); err != nil {
 		k.tb.Fatal(err)
 	}
-	owner := guesses.Owner{Name: k.name, MayKeepReferences: k.mayKeepReferences, Warn: func(_, text string) { k.warnings = append(k.warnings, text) }}
-	owner.HasFieldOfType = func(reflect.Type) bool { return k.hasMapField }
+	owner := objects.Owner{ID: k.name, MayKeepReferences: k.mayKeepReferences}
 	if err := k.MoveTo(reflect.ValueOf(&k.value).Elem(), owner); err != nil {
 		k.tb.Fatal(err)
 	}
@@ -149,15 +148,16 @@ func TestValueThatWouldChangeIsRefusedWithItsPath(t *testing.T) {
 		{"secret", func(m *memory) { m.Secret = "a" }},
 		{"stamp.Note", func(m *memory) { m.Stamp.Note = "a" }},
 		{"at", func(m *memory) { m.At = time.Date(10_000, 1, 1, 0, 0, 0, 0, time.UTC) }},
+		{"at", func(m *memory) { m.At = time.Unix(0, 0).In(time.FixedZone("CET", 3600)) }},
 		{"raw", func(m *memory) { m.Raw = []byte("{") }},
 		{"raw", func(m *memory) { m.Raw = []byte("\"\xff\"") }},
 		{"reason", func(m *memory) { m.Reason = errors.ErrUnsupported }},
-		{"chain.Next.Next", func(m *memory) { m.Chain = &node{}; m.Chain.Next = m.Chain }},
+		{"chain.Next", func(m *memory) { m.Chain = &node{}; m.Chain.Next = m.Chain }},
 	} {
 		k := load[memory](t, statejson.Fields{"lines": `[{"text":"a"}]`})
 		c.change(&k.value)
 		_, err := k.EndCall()
-		if err == nil || !strings.HasPrefix(err.Error(), "state."+c.path+" ") && !strings.HasPrefix(err.Error(), "state."+c.path+".Next") {
+		if err == nil || !strings.HasPrefix(err.Error(), "state."+c.path+" ") {
 			t.Errorf("state.%s: got the error %.300v", c.path, err)
 		}
 		if err := k.RollBack(); err != nil || k.commit() != "" {
@@ -213,6 +213,14 @@ func TestUnfitStateIsRefusedWithItsPath(t *testing.T) {
 		{"pair", `[1,200]`, "pair.1"},
 		{"id", `5`, "id"},
 		{"at", `"today"`, "at"},
+		{"at", `null`, "at"},
+		{"address", `null`, "address"},
+		{"ratio", `"00501"`, "ratio"},
+		{"ratio", `"NaN"`, "ratio"},
+		{"ratio", `true`, "ratio"},
+		{"ratio", `1e-400`, "ratio"},
+		{"id", `"00501"`, "id"},
+		{"counts", `{"00501":1}`, "counts"},
 		{"data", `{"a":1}`, "data"},
 		{"data", `"\ud800"`, "data"},
 	} {

@@ -46,6 +46,11 @@ func CheckExact(state, read reflect.Value) error {
 	if start := startOfExcerpt(d.a, d.b); start > 0 {
 		d.text = fmt.Sprintf("has %.100q from byte %d on, but would be read with %.100q", d.a.String()[start:], start, d.b.String()[start:])
 	}
+	if d.a.IsValid() && d.a.Type() == reflect.TypeFor[time.Time]() && d.a.CanInterface() {
+		if t, _ := reflect.TypeAssert[time.Time](d.a); zoneName(t) != "" {
+			d.text = fmt.Sprintf("has the time zone %s, but JSON has only its offset; assign value.UTC(), and keep the name of the zone in a string", zoneName(t))
+		}
+	}
 	if d.isOmitted {
 		d.text = `would be lost, because the field is unexported or has the tag json:"-"; keep such data in the instance instead`
 	}
@@ -84,7 +89,7 @@ func describe(v reflect.Value) string {
 }
 
 // findDifference returns nil if a and b are equal. Unlike in [reflect.DeepEqual], a nil slice or map equals an empty one, and
-// times need only the same instant and offset. If a type has its own JSON, this JSON stands for its unexported data.
+// times need only the same instant, offset and named zone. If a type has its own JSON, this JSON stands for its unexported data.
 func findDifference(a, b reflect.Value, depth int) *difference {
 	switch {
 	case !a.IsValid() && !b.IsValid():
@@ -168,7 +173,7 @@ func findDifferenceInStruct(a, b reflect.Value, depth int) *difference {
 		x, _ := reflect.TypeAssert[time.Time](a)
 		y, _ := reflect.TypeAssert[time.Time](b)
 		_, xOffset := x.Zone()
-		if _, yOffset := y.Zone(); x.Equal(y) && xOffset == yOffset {
+		if _, yOffset := y.Zone(); x.Equal(y) && xOffset == yOffset && zoneName(x) == zoneName(y) {
 			return nil
 		}
 		return &difference{a: a, b: b}
@@ -195,6 +200,14 @@ func findDifferenceInStruct(a, b reflect.Value, depth int) *difference {
 		return d.at(cmp.Or(name, f.Name))
 	}
 	return nil
+}
+
+// zoneName returns the name of a time's location, or "" for the locations that decoding can return.
+func zoneName(t time.Time) string {
+	if zone := t.Location(); zone != time.Local && zone != time.UTC {
+		return zone.String()
+	}
+	return ""
 }
 
 func hasSameJSON(a, b reflect.Value) bool {

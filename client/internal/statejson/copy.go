@@ -3,7 +3,6 @@ package statejson
 import (
 	"fmt"
 	"reflect"
-	"strings"
 )
 
 // CopyObject makes the variable v refer to a shallow copy of its object.
@@ -54,40 +53,6 @@ func copyObjects(v reflect.Value, followsPointers bool, depth int) {
 		}
 		for i := range v.Len() {
 			copyObjects(v.Index(i), followsPointers, depth+1)
-		}
-	}
-}
-
-// CloneStrings gives the variable v, which DecodeInto has filled, its own strings. It copies the objects that contain them.
-func CloneStrings(v reflect.Value) {
-	cloneOf := func(value reflect.Value) reflect.Value {
-		variable := ShallowCopy(value)
-		CloneStrings(variable)
-		return variable
-	}
-	switch kind := v.Kind(); {
-	case kind == reflect.String:
-		v.SetString(strings.Clone(v.String()))
-	case IsScalar(kind), v.IsZero():
-	case InfoOf(v.Type()).HasOwnJSON, kind == reflect.Slice && HasBytes(v, v): // these share no memory with their JSON
-	case kind == reflect.Struct:
-		for _, f := range InfoOf(v.Type()).Fields {
-			CloneStrings(v.FieldByIndex(f.Index))
-		}
-	case kind == reflect.Interface:
-		v.Set(cloneOf(v.Elem()))
-	case kind == reflect.Pointer && !InfoOf(v.Type().Elem()).HasOwnJSON:
-		v.Set(cloneOf(v.Elem()).Addr())
-	case kind == reflect.Map:
-		cloned := reflect.MakeMapWithSize(v.Type(), v.Len())
-		for key, value := range v.Seq2() {
-			cloned.SetMapIndex(cloneOf(key), cloneOf(value))
-		}
-		v.Set(cloned)
-	case kind == reflect.Slice || kind == reflect.Array:
-		CopyObject(v)
-		for i := range v.Len() {
-			CloneStrings(v.Index(i))
 		}
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/limpet-dev/limpet/client/internal/jsontype"
@@ -19,7 +18,7 @@ import (
 // Decode returns a new state of the type t. Missing fields get their defaults. An error has the path of the unfit field.
 func Decode(t reflect.Type, stored Fields) (_ reflect.Value, err error) {
 	defer CatchPanic(&err)
-	state := newValue(t)
+	state := NewValue(t)
 	if p := decodeMembers(stored, state); p != nil {
 		return state, p
 	}
@@ -29,10 +28,10 @@ func Decode(t reflect.Type, stored Fields) (_ reflect.Value, err error) {
 // DecodeMember returns the value of a top-level field in a state of the type t.
 func DecodeMember(t reflect.Type, name, text string) (reflect.Value, *Problem) {
 	if t.Kind() == reflect.Map {
-		v := newValue(t.Elem())
+		v := NewValue(t.Elem())
 		return v, DecodeInto(text, v)
 	}
-	v := Member(newValue(t), name)
+	v := Member(NewValue(t), name)
 	return v, decodeField(text, v, InfoOf(t).byName[name])
 }
 
@@ -55,10 +54,12 @@ func DecodeInto(text string, v reflect.Value) *Problem {
 		v.SetZero()
 		return nil
 	case kind == reflect.Pointer:
-		v.Set(newValue(t.Elem()).Addr())
+		v.Set(NewValue(t.Elem()).Addr())
 		return DecodeInto(text, v.Elem())
 	case kind == reflect.Interface:
 		return decodeAny(text, v)
+	case isNull && !jsontype.AcceptsNull(t):
+		return doesNotFit(text, v)
 	case InfoOf(t).HasOwnJSON:
 		return decodeOwnJSON(text, v)
 	case jsontype.IsBytes(t):
@@ -77,14 +78,12 @@ func DecodeInto(text string, v reflect.Value) *Problem {
 		}
 		v.SetString(unquote(text))
 		return nil
-	case isNull:
-		return doesNotFit(text, v)
 	case v.CanInt() || v.CanUint():
 		return unmarshal(strings.TrimSuffix(text, ".0"), v) // Python writes a whole float like this
 	}
 	p := unmarshal(text, v)
-	if p == nil && v.CanFloat() && !strings.ContainsAny(text, ".eE") && strconv.FormatFloat(v.Float(), 'f', -1, t.Bits()) != text {
-		return NewProblem("is %.100s: a %v would lose digits of it, so use an int64 or a string", text, t)
+	if p == nil && v.CanFloat() && jsontype.IsRounded(text, t) {
+		return NewProblem("is %.100s: %s", text, jsontype.ExplainRounding(t))
 	}
 	return p
 }
@@ -216,7 +215,7 @@ func decodeMap(members Fields, v reflect.Value) *Problem {
 		if !ok {
 			return NewProblem("has the key %.100q, which can't be read as a %v", name, t.Key())
 		}
-		value := newValue(t.Elem())
+		value := NewValue(t.Elem())
 		if p := DecodeInto(text, value); p != nil {
 			return p.In(name)
 		}
@@ -230,7 +229,7 @@ func decodeKey(name string, t reflect.Type) (key reflect.Value, ok bool) {
 		return reflect.ValueOf(name).Convert(t), true
 	}
 	set := reflect.New(reflect.MapOf(t, reflect.TypeFor[bool]()))
-	if json.Unmarshal(append(appendName([]byte("{"), 0, name), "true}"...), set.Interface()) != nil {
+	if jsontype.IsChangedKey(name, t) || json.Unmarshal(append(appendName([]byte("{"), 0, name), "true}"...), set.Interface()) != nil {
 		return key, false
 	}
 	return set.Elem().MapKeys()[0], true
@@ -253,7 +252,7 @@ func WithCurrentNames(t reflect.Type, stored Fields) Fields {
 				old = max(old, name)
 			}
 		}
-		if old != "" && decodeField(stored[old], newValue(PartType(t, f.Name)), f) == nil {
+		if old != "" && decodeField(stored[old], NewValue(PartType(t, f.Name)), f) == nil {
 			stored = maps.Clone(stored)
 			stored[f.Name] = stored[old]
 			delete(stored, old)

@@ -126,7 +126,7 @@ func (info *TypeInfo) addFields(t reflect.Type) {
 		if _, exists := info.byName[f.Name]; exists {
 			info.unfit = fmt.Sprintf("is a %v, which has two fields with the name %q", t, f.Name)
 		}
-		one := Field{f.Name, f.Index, IsScalar(jsontype.WithoutPointers(f.Type).Kind()) && slices.Contains(strings.Split(f.Tag.Get("json"), ",")[1:], "string")}
+		one := Field{f.Name, f.Index, jsontype.IsQuoted(f)}
 		info.Fields, info.names, info.byName[f.Name] = append(info.Fields, one), append(info.names, f.Name), one
 		if !InfoOf(f.Type).IsFlat {
 			info.DeepFields = append(info.DeepFields, one)
@@ -134,16 +134,47 @@ func (info *TypeInfo) addFields(t reflect.Type) {
 	}
 }
 
-// newValue returns a variable with the defaults of its type.
-func newValue(t reflect.Type) reflect.Value {
+// NewValue returns a variable with the defaults of its type.
+func NewValue(t reflect.Type) reflect.Value {
 	v := reflect.New(t).Elem()
 	setDefaults(v)
 	return v
 }
 
-// NewPrivateValue is like newValue, for encoding/json, which would write into the package variables that SetDefaults has used.
+var typesWithDefaults sync.Map //nolint:gochecknoglobals // a cache from reflect.Type to []reflect.Type
+
+// TypesWithDefaults returns the structs with a method SetDefaults that a value of the type t can contain.
+func TypesWithDefaults(t reflect.Type) (found []reflect.Type) {
+	if known, ok := typesWithDefaults.Load(t); ok {
+		return known.([]reflect.Type) //nolint:forcetypeassert // the map has no other values
+	}
+	seen := map[reflect.Type]bool{}
+	var search func(t reflect.Type)
+	search = func(t reflect.Type) {
+		if seen[t] {
+			return
+		}
+		seen[t] = true
+		switch t.Kind() {
+		case reflect.Map, reflect.Slice, reflect.Array, reflect.Pointer:
+			search(t.Elem())
+		case reflect.Struct:
+			if InfoOf(t).hasSetDefaults {
+				found = append(found, t)
+			}
+			for _, f := range InfoOf(t).Fields {
+				search(t.FieldByIndex(f.Index).Type)
+			}
+		}
+	}
+	search(t)
+	typesWithDefaults.Store(t, found)
+	return found
+}
+
+// NewPrivateValue is like NewValue, for encoding/json, which would write into the package variables that SetDefaults has used.
 func NewPrivateValue(t reflect.Type) reflect.Value {
-	v := newValue(t)
+	v := NewValue(t)
 	copyObjects(v, true, 0)
 	return v
 }

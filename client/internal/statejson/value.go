@@ -24,7 +24,7 @@ func encodeExactly(v reflect.Value) (string, error) {
 	if p != nil {
 		return "", p
 	}
-	text, read := string(encoded), newValue(v.Type())
+	text, read := string(encoded), NewValue(v.Type())
 	if p := DecodeInto(text, read); p != nil {
 		return "", p
 	}
@@ -42,7 +42,7 @@ func DecodeValue(text string, v reflect.Value) (err error) {
 	if err := json.Compact(&compact, []byte(text)); err != nil {
 		return NewProblem("is %.100q: must be JSON", text)
 	}
-	v.Set(newValue(v.Type()))
+	v.Set(NewValue(v.Type()))
 	if p := DecodeInto(compact.String(), v); p != nil {
 		return p
 	}

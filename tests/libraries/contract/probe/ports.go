@@ -40,7 +40,7 @@ func declarePorts(c *limpet.Client, name string) limpet.AnyClass {
 		limpet.NewMethod(class, "run", (*folderPortProbe).run)
 		return class
 	}
-	options := limpet.ClassOptions{MaxKeys: 3}
+	options := limpet.ClassOptions{MaxKeys: 3, Saves: limpet.OnLeave}
 	if strings.Contains(name, "idle") {
 		options.Idle = 2 * time.Second
 	}

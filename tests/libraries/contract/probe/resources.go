@@ -37,7 +37,7 @@ func declareSized(c *limpet.Client, name string) limpet.AnyClass {
 		p := new(sizedProbe)
 		p.client, p.amount = c, func() float64 { return p.GPU.Amount() }
 		return p
-	}, limpet.ClassOptions{MaxKeys: 10})
+	}, limpet.ClassOptions{MaxKeys: 10, Saves: limpet.OnLeave})
 	class.SetAmount(readAmount)
 	limpet.NewMethod(class, "run", (*sizedProbe).run)
 	limpet.NewMethod(class, "retried", (*sizedProbe).run, limpet.WithRetries(1))

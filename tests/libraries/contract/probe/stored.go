@@ -265,7 +265,7 @@ func declareStored(c *limpet.Client, name string) limpet.AnyClass {
 		return class
 	}
 	if strings.Contains(name, "closing") {
-		class := limpet.NewClass(c, qualify(name), func() *closingProbe { return &closingProbe{storedProbe{client: c}} }, limpet.ClassOptions{})
+		class := limpet.NewClass(c, qualify(name), func() *closingProbe { return &closingProbe{storedProbe{client: c}} }, limpet.ClassOptions{Saves: limpet.OnLeave})
 		limpet.NewMethod(class, "run", (*closingProbe).run)
 		return class
 	}

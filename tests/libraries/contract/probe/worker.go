@@ -362,7 +362,7 @@ func declare(c *limpet.Client, name string) limpet.AnyClass {
 	if strings.HasPrefix(name, "stored") && os.Getenv("NOT_STORED") == "" {
 		return declareStored(c, name)
 	}
-	options, version := liveOptions(name, limpet.ClassOptions{MaxKeys: 3, Fenced: strings.HasPrefix(name, "fenced")})
+	options, version := liveOptions(name, limpet.ClassOptions{MaxKeys: 3, Saves: limpet.OnLeave, Fenced: strings.HasPrefix(name, "fenced")})
 	class := limpet.NewClass(c, qualify(name), func() *probe { return &probe{client: c, isFenced: options.Fenced, version: version} }, options)
 	addLiveMethods(class, (*probe).run, (*probe).run)
 	limpet.NewMethod(class, "run", (*probe).run)

@@ -28,117 +28,124 @@ type plan struct {
 	Features []string `json:"features"`
 }
 
-type product struct {
-	Price int `json:"price"`
+type cart struct {
+	Items []string `json:"items"`
+}
+
+type note struct {
+	Text string `json:"text"`
 }
 
 type state struct {
-	Access   map[string]string `json:"access"`
-	Views    int               `json:"views"`
-	Plan     plan              `json:"plan"`
-	Products []*product        `json:"products"`
-	Rates    map[string]int    `json:"rates"`
-	Lines    []string          `json:"lines"`
+	Access map[string]string `json:"access"`
+	Views  int               `json:"views"`
+	Cart   *cart             `json:"cart"`
+	Plan   *plan             `json:"plan"`
+	Rates  map[string]int    `json:"rates"`
+	Notes  []*note           `json:"notes"`
+	Latest *note             `json:"latest"`
 }
 
 func (s *state) SetDefaults() { s.Access = map[string]string{"everyone": "read"} }
 
+// plain can keep no reference into its state, so it gets copies of the objects that its methods assign.
 type plain struct{ limpet.Stored[state] }
 
 func (p *plain) state() *state { return &p.State }
 
-// withHook may keep references into its state, and the fake doesn't decode its state again between calls.
-type withHook struct{ plain }
+// withNote keeps the objects that its methods assign.
+type withNote struct {
+	plain
 
-func (*withHook) Load(limpet.Context) error { return nil }
+	note *note
+}
 
 type instance interface {
 	limpet.Stateful
 	state() *state
 }
 
-// methods contains the methods of a class by name.
-type methods map[string]func(s *state, key string) any
+// methods contains the methods of a class by name. A method fails by returning an error.
+type methods[T instance] map[string]func(self T, key string) any
 
 // program has the objects that would be package variables in a user's program.
 type program struct {
-	pro       plan
-	catalogue map[string]*product
-	rates     map[string]map[string]int
-	lists     map[string]*[]string
+	copied *plan
+	rates  map[string]int
 
 	client *limpet.Client
 	fake   *limpettest.Cluster
 }
 
 func (p *program) update(class string) {
-	switch class {
-	case "account":
-		p.pro.Features = append(p.pro.Features, fmt.Sprint("f", len(p.pro.Features)))
-	case "exchange":
-		p.rates[class][fmt.Sprint("c", len(p.rates[class]))] = 1
-	case "cart":
-		p.catalogue["lamp"] = cmp.Or(p.catalogue["lamp"], new(product))
-		p.catalogue["lamp"].Price++
-	default:
-		p.rates[class]["usd"]++
+	if class == "copier" {
+		p.copied.Features = append(p.copied.Features, "f1")
+	} else {
+		p.rates["usd"]++
 	}
 }
 
 func (p *program) classes() []limpet.WorkerOption {
+	pro, basic := &plan{[]string{"f0"}}, &plan{[]string{"f0"}}
 	return []limpet.WorkerOption{
-		declare[plain](p, "document", methods{
-			"view": func(s *state, _ string) any { s.Views++; return namesOf(s.Access) },
-			"hide": func(s *state, _ string) any { delete(s.Access, "everyone"); return nil },
+		declare(p, "document", methods[*plain]{
+			"view": func(c *plain, _ string) any { c.State.Views++; return namesOf(c.State.Access) },
+			"hide": func(c *plain, _ string) any { delete(c.State.Access, "everyone"); return nil },
 		}),
-		declare[plain](p, "account", methods{
-			"upgrade": func(s *state, _ string) any { s.Plan = p.pro; return s.Plan.Features },
+		declare(p, "starter", shopping[*withNote]()),
+		declare(p, "basket", shopping[*plain]()),
+		declare(p, "account", upgrading(func() *plan { return pro })),
+		declare(p, "shallow", upgrading(func() *plan { return new(*basic) })),
+		declare(p, "copier", upgrading(func() *plan { return &plan{slices.Clone(p.copied.Features)} })),
+		declare(p, "quote", methods[*withNote]{
+			"take": func(c *withNote, _ string) any { c.State.Rates = p.rates; return c.State.Rates["usd"] },
+			"view": func(c *withNote, _ string) any { return c.State.Rates["usd"] },
+			"peek": func(*withNote, string) any { return p.rates["usd"] },
 		}),
-		declare[withHook](p, "cart", methods{
-			"add":  func(s *state, _ string) any { s.Products = append(s.Products, p.catalogue["lamp"]); return pricesOf(s) },
-			"look": func(s *state, _ string) any { return pricesOf(s) },
-		}),
-		declare[plain](p, "exchange", methods{
-			"take": func(s *state, _ string) any { s.Rates = p.rates["exchange"]; return len(s.Rates) },
-		}),
-		declare[plain](p, "quote", p.quoting("quote")),
-		declare[plain](p, "offer", p.quoting("offer")),
-		declare[withHook](p, "notes", methods{
-			"clear": func(s *state, key string) any { s.Lines, p.lists[key] = []string{}, &s.Lines; return nil },
-			"write": func(s *state, key string) any {
-				s.Lines = append(s.Lines, "x")
-				*p.lists[key] = slices.Insert(*p.lists[key], 0, "y")
-				return s.Lines
+		declare(p, "notes", methods[*withNote]{
+			"begin": func(c *withNote, _ string) any {
+				c.note = new(note)
+				c.State.Notes = append(c.State.Notes, c.note)
+				return nil
 			},
+			"write": func(c *withNote, _ string) any { c.note.Text += "x"; return nil },
+			"view":  func(c *withNote, _ string) any { return textsOf(c.State.Notes) },
 		}),
-		declare[plain](p, "basket", resetting()),
-		declare[plain](p, "commented", resetting()), // a compiled program has no comments
-		declare[plain](p, "parent", methods{"reap": reap}),
+		declare(p, "linked", methods[*plain]{
+			"link": func(c *plain, _ string) any {
+				c.State.Latest = new(note)
+				c.State.Notes = append(c.State.Notes, c.State.Latest)
+				return nil
+			},
+			"view": func(c *plain, _ string) any { return textsOf(c.State.Notes) },
+		}),
+		declare(p, "parent", methods[*plain]{"reap": reap}),
 	}
 }
 
-func (p *program) quoting(class string) methods {
-	return methods{
-		"take": func(s *state, _ string) any { s.Rates = p.rates[class]; return s.Rates["usd"] },
-		"wait": func(s *state, _ string) any {
-			s.Rates = p.rates[class]
-			refreshed := make(chan struct{})
-			go func() { p.update(class); close(refreshed) }()
-			<-refreshed
-			return s.Rates["usd"]
-		},
+func shopping[T instance]() methods[T] {
+	starter := &cart{Items: []string{}}
+	add := func(self T, key string) any {
+		s := self.state()
+		s.Cart = cmp.Or(s.Cart, starter)
+		s.Cart.Items = append(s.Cart.Items, key)
+		return s.Cart.Items
+	}
+	return methods[T]{
+		"add":  add,
+		"fail": func(self T, key string) any { add(self, key); return &limpet.AppError{Code: "declined"} },
+		"view": func(self T, _ string) any { return cmp.Or(self.state().Cart, &cart{Items: []string{}}).Items },
 	}
 }
 
-func resetting() methods {
-	empty := []string{}
-	return methods{
-		"clear": func(s *state, _ string) any { s.Lines = empty; return nil },
-		"add":   func(s *state, key string) any { s.Lines = append(s.Lines, key); return s.Lines },
+func upgrading(planOf func() *plan) methods[*plain] {
+	return methods[*plain]{
+		"upgrade": func(c *plain, _ string) any { c.State.Plan = planOf(); return c.State.Plan.Features },
+		"view":    func(c *plain, _ string) any { return cmp.Or(c.State.Plan, &plan{Features: []string{}}).Features },
 	}
 }
 
-func reap(*state, string) any {
+func reap(*plain, string) any {
 	if err := exec.CommandContext(context.Background(), "true").Run(); err != nil {
 		return err.Error()
 	}
@@ -152,12 +159,12 @@ func namesOf[V any](members map[string]V) []string {
 	return append([]string{}, slices.Sorted(maps.Keys(members))...)
 }
 
-func pricesOf(s *state) []int {
-	prices := []int{}
-	for _, one := range s.Products {
-		prices = append(prices, one.Price)
+func textsOf(notes []*note) []string {
+	texts := []string{}
+	for _, one := range notes {
+		texts = append(texts, one.Text)
 	}
-	return prices
+	return texts
 }
 
 func nameOf(class string) string { return class + os.Getenv("CLASS_SUFFIX") }
@@ -165,10 +172,16 @@ func nameOf(class string) string { return class + os.Getenv("CLASS_SUFFIX") }
 func declare[S any, T interface {
 	*S
 	instance
-}](p *program, name string, all methods) limpet.WorkerOption {
+}](p *program, name string, all methods[T]) limpet.WorkerOption {
 	class := limpet.NewClass(p.client, nameOf(name), func() T { return new(S) }, limpet.ClassOptions{})
 	for method, run := range all {
-		limpet.NewMethod(class, method, func(self T, _ limpet.Context, key string) (any, error) { return run(self.state(), key), nil })
+		limpet.NewMethod(class, method, func(self T, _ limpet.Context, key string) (any, error) {
+			result := run(self, key)
+			if err, hasFailed := result.(error); hasFailed {
+				return nil, err
+			}
+			return result, nil
+		})
 	}
 	return limpet.WithClasses(class)
 }
@@ -223,11 +236,7 @@ func (p *program) startWorker(ctx context.Context, mode string) (err error) {
 }
 
 func run(ctx context.Context) error {
-	p := &program{
-		pro: plan{Features: []string{"f0"}}, catalogue: map[string]*product{},
-		rates: map[string]map[string]int{"quote": {"usd": 1}, "offer": {"usd": 1}, "exchange": {"c0": 1}},
-		lists: map[string]*[]string{},
-	}
+	p := &program{copied: &plan{[]string{"f0"}}, rates: map[string]int{"usd": 1}}
 	if err := p.startWorker(ctx, os.Args[1]); err != nil {
 		return err
 	}

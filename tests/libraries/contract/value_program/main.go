@@ -106,18 +106,22 @@ func chunks(texts ...string) func(*shell, limpet.Context) error {
 
 func (t *table) addRows() {
 	addValue[string](t, "text", "é😀", `"é😀"`)
-	addValue[string](t, "text that is cut inside a character", "aé"[:2], "\"a\ufffd\"")
-	addValue[map[string]int](t, "key that isn't UTF-8", map[string]int{"\xff": 1}, "map[string]int{\"\ufffd\":1}")
-	addValue[string](t, "half of a character from JavaScript", json.RawMessage(`"a\ud83d"`), "\"a\ufffd\"")
+	addValue[string](t, "text that is cut inside a character", "aé"[:2], anError)
+	addValue[map[string]int](t, "key that isn't UTF-8", map[string]int{"\xff": 1}, anError)
+	addValue[string](t, "half of a character from JavaScript", json.RawMessage(`"a\ud83d"`), anError)
 	addValue[[]byte](t, "bytes", []byte{0, 255}, "[]byte{0x0, 0xff}")
 	addValue[string](t, "time", time.Unix(0, 0).UTC(), `"1970-01-01T00:00:00Z"`)
 	addValue[int64](t, "large number", int64(1<<53+1), "9007199254740993")
-	addValue[float64](t, "large number as float64", int64(1<<53+1), "9.007199254740992e+15")
+	addValue[float64](t, "large number as float64", int64(1<<53+1), anError)
 	addValue[any](t, "large number in any", int64(1<<53+1), anError)
 	addValue[any](t, "NaN", math.NaN(), anError)
+	addValue[float32](t, "price as float32", 1234567.89, anError)
+	addValue[[]int](t, "null for a number", []any{nil}, anError)
+	addValue[[2]int](t, "list that is longer than its array", []int{1, 2, 3}, anError)
+	addValue[map[int]int](t, "key with leading zeros", map[string]int{"00501": 1}, anError)
 	t.addStream("character in two chunks", "aé", chunks("a\xc3", "\xa9"))
-	t.addStream("stream that ends inside a character", "a?", chunks("a\xc3"))
-	t.addStream("stream that isn't UTF-8", "caf? au lait", chunks("caf\xe9 au", " lait"))
+	t.addStream("stream that ends inside a character", anError, chunks("a\xc3"))
+	t.addStream("stream that isn't UTF-8", anError, chunks("caf\xe9 au", " lait"))
 	t.addStream("reader that Load starts", "a", func(s *shell, _ limpet.Context) error {
 		s.output <- "a"
 		return <-s.sent

@@ -1,4 +1,4 @@
-package guesses
+package keystate
 
 import (
 	"cmp"
@@ -13,13 +13,19 @@ import (
 	"github.com/limpet-dev/limpet/internal/text/jsontext"
 )
 
-// KeepUnknownMembers returns the JSON changed with the stored members that the type t doesn't know. seen is stored as t reads it.
-func KeepUnknownMembers(t reflect.Type, stored, seen, changed string) string {
+// This file protects the data that other versions of the code have stored. No exact rule tells an unknown member from an old name:
+//
+//   - An item of a changed list is an old item if it is equal, or has the same "id". It then keeps its unknown members. A changed
+//     item without an ID loses them, and a new item with an old ID gets them.
+//   - A stored member is the old name of a field if UnmarshalJSON reads another value without it. It is then removed.
+
+// keepUnknownMembers returns the JSON changed with the stored members that the type t doesn't know. seen is stored as t reads it.
+func keepUnknownMembers(t reflect.Type, stored, seen, changed string) string {
 	return merger{}.merge(t, stored, seen, changed)
 }
 
-// UpdateShape returns stored JSON with the new defaults and names in seen, and with the members that the type t doesn't know.
-func UpdateShape(t reflect.Type, stored, seen string) string {
+// updateShape returns stored JSON with the new defaults and names in seen, and with the members that the type t doesn't know.
+func updateShape(t reflect.Type, stored, seen string) string {
 	return merger{isOutdated: true}.merge(t, stored, seen, seen)
 }
 

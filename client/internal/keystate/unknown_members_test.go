@@ -77,11 +77,11 @@ func TestRandomDefaultOfAnItemIsTheSameInAllCalls(t *testing.T) {
 	k := load[state](t, statejson.Fields{"Items": `[{"new":1}]`})
 	fields, _, _ := k.ContentOf("v1")
 	copied, _ := k.Copy()
-	if shared := load[state](t, fields).value; !reflect.DeepEqual(shared, k.value) || !reflect.DeepEqual(copied.Interface(), k.value) {
-		t.Errorf("got the copies %v and %v of %v", shared, copied, k.value)
+	if !reflect.DeepEqual(copied.Interface(), k.value) {
+		t.Errorf("got the copy %v of %v", copied, k.value)
 	}
-	if len(k.warnings) != 1 || !strings.HasPrefix(k.warnings[0], "state.Items ") {
-		t.Errorf("got the warnings %q, want one about the field", k.warnings)
+	if name := load[state](t, fields).FindVaryingDefault(); name != "Items" {
+		t.Errorf("a shared call finds the varying default %q", name)
 	}
 	k.commit()
 	k.wantField("Items", `[{"ID":"`+k.value.Items[0].ID+`","new":1}]`)
