@@ -80,7 +80,7 @@ type ClassOptions struct {
 	// Fenced declares that the store refuses a Save after a Load with a higher [Instance.Fence]. A stopping worker then saves
 	// its instances even if it can't reach the cluster. The [Context] of such a Save belongs to no run.
 	Fenced bool
-	// Saves says when the worker calls Save. A class with that hook needs it, unless all its methods have [WithSave] or
+	// Saves decides when the worker calls Save. A class with that hook needs it, unless all its methods have [WithSave] or
 	// [WithShared].
 	Saves Saves
 	// Keep is for a class that embeds [Stored]. A key is deleted this long after its latest completed call, unless it has
@@ -97,12 +97,12 @@ type ClassOptions struct {
 	Version int
 }
 
-// Saves says when a worker calls the Save method of a [Saver].
+// Saves decides when a worker calls the Save method of a [Saver].
 type Saves string
 
 // Values of [Saves].
 const (
-	// AfterEachCall gives [WithSave] to each method that isn't shared, so that no confirmed call is lost. A class that embeds
+	// AfterEachCall adds [WithSave] to each method that isn't shared, so that no confirmed call is lost. A class that embeds
 	// [Stored] can't have it.
 	AfterEachCall Saves = "after_each_call"
 	// OnLeave saves an instance when its key leaves the worker, and after methods with [WithSave]. A crash loses the confirmed

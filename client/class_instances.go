@@ -329,6 +329,9 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
+		if s.class.hasSave && e.fence == key.Fence && s.discardStrayChange(e, "a hook or a goroutine") { // Save must not get another key's change
+			s.followRollback(task, e, nil) //nolint:contextcheck // task wraps ctx
+		}
 		reason := reasonHigherFence
 		if e.instance != nil && e.fence == key.Fence {
 			reason, err = "Save has failed", s.save(task, e) // a saved instance has no changes to report

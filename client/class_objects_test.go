@@ -65,6 +65,34 @@ func TestSecondKeyIsRefusedAndTheFirstKeyGoesOn(t *testing.T) {
 	})
 }
 
+// exportingStock copies its state into another store when its key leaves.
+type exportingStock struct {
+	starterStock
+
+	exported *string
+}
+
+func (s *exportingStock) Save(limpet.Context) error {
+	*s.exported = fmt.Sprint(s.State.Counts)
+	return nil
+}
+
+func TestSaveDoesNotGetTheChangeOfARefusedKey(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster, instance := limpettest.New(t), exportingStock{starterStock{starter: map[string]int{}}, new("")}
+		class := limpet.NewClass(cluster.Client(), "cart", func() *exportingStock { return new(instance) }, limpet.ClassOptions{Saves: limpet.OnLeave})
+		add := limpet.NewMethod(class, "add", (*exportingStock).add)
+		cluster.StartWorker(limpet.WithClasses(class))
+		_, err := add.Call(t.Context(), "ann", "a")
+		wantNoError(t, err)
+		_, err = add.Call(t.Context(), "bob", "b")
+		wantCode(t, err, limpet.CodeBadState)
+		if wantNoError(t, cluster.Release("cart", "ann")); *instance.exported != "map[a:1]" {
+			t.Errorf("Save has got %s", *instance.exported)
+		}
+	})
+}
+
 func TestLoadCannotTakeAnotherKeysObject(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		cluster, instance := limpettest.New(t), starterStock{starter: map[string]int{}, takesInLoad: true}

@@ -94,7 +94,7 @@ var changes = []action{
 
 func drawMethod(r *rapid.T, onlyCopies bool) (method []action) {
 	for _, ways := range assignments {
-		if a := rapid.SampledFrom(ways).Draw(r, "assignment"); rapid.IntRange(0, 3).Draw(r, "assigns") == 0 && !(a.takes && onlyCopies) {
+		if a := rapid.SampledFrom(ways).Draw(r, "assignment"); rapid.IntRange(0, 3).Draw(r, "assigns") == 0 && (!a.takes || !onlyCopies) {
 			method = append(method, a)
 		}
 	}

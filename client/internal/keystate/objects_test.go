@@ -216,6 +216,7 @@ func TestKeysThatTakeOneMap(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			forBothKinds(t, func(t *testing.T, mayKeepReferences bool) {
+				t.Helper()
 				starter := map[string]int{"c": 1}
 				test(keys{t, loadFor[shop](t, nil, mayKeepReferences), loadFor[shop](t, nil, mayKeepReferences), starter, func(s *shop) { s.Counts = starter }})
 			})
@@ -267,6 +268,7 @@ func TestObjectsThatTwoKeysCannotHave(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			forBothKinds(t, func(t *testing.T, mayKeepReferences bool) {
+				t.Helper()
 				g := &globals{
 					numbers: []int{1, 2, 3}, empty: make([]int, 0, 4), values: make([]item, 2), static: &staticItemsLeft[0], marks: map[string]int{},
 					loose: map[string]any{"list": []any{true}}, big: new(big.Int).Lsh(big.NewInt(1), 80),
@@ -317,6 +319,7 @@ func TestTwoPlacesCannotHaveOneObject(t *testing.T) {
 		{func(s *shop) { s.Values = append(s.Values, s.Inline) }, "Values.2.Marks", "state.Inline.Marks"},
 	} {
 		forBothKinds(t, func(t *testing.T, mayKeepReferences bool) {
+			t.Helper()
 			k := loadFor[shop](t, statejson.Fields{"Numbers": "[1,2,3]", "Values": "[{},{}]"}, mayKeepReferences)
 			wantRefusal(t, k.call(test.change), "state."+test.path+" ", test.other)
 			k.mustCall(func(s *shop) { s.Recent, s.Numbers = s.Numbers[:1], s.Numbers[1:] }) // the parts have no item in common
@@ -490,6 +493,7 @@ func TestNewObjectIsNotTakenForAFreedObjectAtItsAddress(t *testing.T) {
 
 func TestRecordsKeepNoObjectAlive(t *testing.T) {
 	forBothKinds(t, func(t *testing.T, mayKeepReferences bool) {
+		t.Helper()
 		k := loadFor[shop](t, nil, mayKeepReferences)
 		var assigned weak.Pointer[item]
 		k.mustCall(func(s *shop) { s.Current = &item{}; assigned = weak.Make(s.Current) })

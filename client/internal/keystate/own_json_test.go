@@ -94,6 +94,7 @@ func (t *tally) UnmarshalJSON(text []byte) error { return json.Unmarshal(text, &
 func TestHiddenDataBelongsToOneKeyAndOnePlace(t *testing.T) {
 	type state struct{ Tally, Other tally }
 	forBothKinds(t, func(t *testing.T, mayKeepReferences bool) {
+		t.Helper()
 		ann, bob, starter := loadFor[state](t, nil, mayKeepReferences), loadFor[state](t, nil, mayKeepReferences), tally{map[string]int{}}
 		ann.mustCall(func(s *state) { s.Tally = starter; s.Tally.counts["ann"]++ })
 		wantRefusal(t, bob.call(func(s *state) { s.Tally = starter; s.Tally.counts["bob"]++ }), "state.Tally ", "unexported")

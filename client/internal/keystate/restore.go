@@ -54,7 +54,7 @@ func (s *State) DiscardStrayChange() (change StrayChange, err error) {
 	return change, err
 }
 
-// restore gives the instance's variable the content of a snapshot. It writes only into objects that the library has decoded, and
+// restore copies a snapshot into the instance's variable. It writes only into objects that the library has decoded, and
 // reports whether it has replaced a map or a pointer's target instead.
 func (s *State) restore(to *snapshot) (hasReplaced bool, _ error) {
 	s.value.Set(to.references) // the method may have replaced a map with an equal one, or with nil

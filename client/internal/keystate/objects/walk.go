@@ -108,11 +108,11 @@ func (w *walk) visitOwnValue(v reflect.Value, l *layout) bool {
 
 func (w *walk) visitStruct(v reflect.Value, l *layout) (isUnsettled bool) {
 	if l.isTime {
-		if w.own != nil {
+		if w.isHidden || w.inOpaque {
 			return false
 		}
 		t, _ := reflect.TypeAssert[time.Time](v)
-		return t != t.UTC() //nolint:staticcheck // the location and the monotonic clock count
+		return t != t.UTC() // the location and the monotonic clock count
 	}
 	wasHidden, wasInOpaque, last := w.isHidden, w.inOpaque, len(w.path)
 	w.path, w.inOpaque = append(w.path, step{}), wasInOpaque || l.isOpaque
