@@ -6,6 +6,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -90,6 +91,11 @@ func PlanReplay(s state.View, a *state.Archived, chosen []int, c *limpetv1.Repla
 	// The replay of a call keeps its steps, so it continues its calls as a retry does.
 	continuesCall := own.KeepsCalls(p.Record.Tasks[0]) && (r.Status == state.Failed || r.Status == state.Cancelled)
 	p.countTasksAndFindChildren(own, continuesCall || isRetry && !p.Restarts)
+	if !isRetry && p.Kept > 0 && needsItsState(own, p.Record.Run) && s.Has(feature.ReplaysNeedState) {
+		if gone := whyStateIsGone(own, s, p.Record.Run); gone != nil {
+			return reject(cause.Reason{Code: cause.ReplayWithoutState, Args: []string{string(r.ID)}, Causes: []cause.Reason{*gone}})
+		}
+	}
 	return p, nil
 }
 
@@ -114,13 +120,12 @@ func IsReplacedInRetry(child *state.Archived) bool {
 func (p *ReplayPlan) chooseFailedTasks(own, s state.View, ifStateGone limpetv1.IfStateGone) *cause.Reason {
 	r, v := p.Record.Run, own.MustVersion(p.Record.Run.Version)
 	p.StateGone = whyStateIsGone(own, s, r)
-	needsState := own.StrategyOf(r) == definition.StrategyHard && own.OnLost(r) != definition.OnLostRepin
 	switch {
 	case p.StateGone == nil:
 	case ifStateGone == limpetv1.IfStateGone_IF_STATE_GONE_RESTART:
 		p.chosen, p.Restarts = allTaskIndexes(r), true
 		return nil
-	case ifStateGone != limpetv1.IfStateGone_IF_STATE_GONE_CONTINUE && needsState:
+	case ifStateGone != limpetv1.IfStateGone_IF_STATE_GONE_CONTINUE && needsItsState(own, r):
 		return p.StateGone
 	}
 	p.chosen = nil
@@ -143,11 +148,17 @@ func (p *ReplayPlan) chooseFailedTasks(own, s state.View, ifStateGone limpetv1.I
 	return nil
 }
 
-// whyStateIsGone returns why the worker of a finished run lacks the state that its finished work has left there, or nil.
+// needsItsState reports whether the tasks of a run must find the state that its earlier tasks have left on their worker.
+func needsItsState(s state.View, r *state.Run) bool {
+	return s.StrategyOf(r) == definition.StrategyHard && s.OnLost(r) != definition.OnLostRepin
+}
+
+// whyStateIsGone returns why the worker of a replayed run would lack the state that its finished work has left there, or nil.
 // own contains the run, and s all runs in the state.
 func whyStateIsGone(own, s state.View, r *state.Run) *cause.Reason {
 	pin, isPinned := own.Pin(r.ID)
-	if !isPinned || !hasFinishedWork(own, r) {
+	keepsKey := r.UsesKey() && !r.Status.Final() // a replay changes neither its key nor its pin
+	if !isPinned || keepsKey || !hasFinishedWork(own, r) {
 		return nil
 	}
 	if r.UsesKey() {
@@ -164,7 +175,7 @@ func whyStateIsGone(own, s state.View, r *state.Run) *cause.Reason {
 		}
 		return new(cause.Because(cause.StateOnLostWorker, name))
 	}
-	if r.CleanupRun == "" {
+	if r.CleanupRun == "" || !r.Status.Final() {
 		return nil
 	}
 	// A replay cancels a cleanup run that no worker has got yet.

@@ -512,6 +512,7 @@ const (
 	LatestLacksFailedTask   Code = "LATEST_UNFIT/TASKS"
 	ChildNotStored          Code = "CHILD_NOT_STORED"
 	ChildNotRetried         Code = "CHILD_NOT_RETRIED"
+	ReplayWithoutState      Code = "REPLAY_WITHOUT_STATE"
 	RecordTooLarge          Code = "TOO_LARGE/RECORD"
 	RecordUnfit             Code = "RECORD_UNFIT"
 	RecordOld               Code = "RECORD_OLD"

@@ -337,6 +337,8 @@ var (
 	DefaultCancelled = Feature{11, "the setting cancelled=default"}
 	// UnchangedImports lets an import replace a key only if it hasn't changed since its export.
 	UnchangedImports = Feature{11, "imports that replace only unchanged keys"}
+	// ReplaysNeedState refuses a replay that keeps completed tasks of a HARD run whose state is gone.
+	ReplaysNeedState = Feature{11, "replays that check the state of their run"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -486,6 +486,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.LatestLacksFailedTask:   {"the latest version of the workflow {1q} has only tasks that the run has completed", "keep the version of the run"},
 	cause.ChildNotStored:          {"its child run {1} is no longer in the history", "replay the whole run, which starts new child runs"},
 	cause.ChildNotRetried:         {text: "its failed child run {1} can't continue: {*}"},
+	cause.ReplayWithoutState:      {"the replay would keep completed tasks, but {*}", "repeat all tasks by replaying the run's own ID, as in `limpet run replay {1}`; if the failed tasks load the state themselves, use `limpet run retry {1} --if-state-gone continue`"},
 	cause.RecordTooLarge:          {"the run has {1} bytes in the history, including the child runs that it needs, but only {2} can return from there", "start a new run with the same input"},
 	cause.RecordUnfit:             {"the record of the run in the history is damaged", "send the request to another node"},
 	cause.RecordOld:               {"the run was read from the history too long ago", "try again"},

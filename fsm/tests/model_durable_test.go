@@ -504,6 +504,8 @@ func (m *model) branchRandomTask() {
 		switch {
 		case m.run(t.run.id) != t.run, node > len(t.log.path):
 			return refusedAnswer(fsm.CodeNotFound)
+		case t.run.lacksStateInReplay([]*modelTask{t}):
+			return refusedAnswer(fsm.CodeConflict)
 		case t.run.ended && !m.isWithinTenantLimits(1):
 			return refusedAnswer(fsm.CodeExhausted)
 		}

@@ -334,6 +334,9 @@ func (m *model) replay(ids []string, names string) {
 			}
 			chosen[r] = append(chosen[r], tasks...)
 		}
+		if slices.ContainsFunc(runs, func(r *modelRun) bool { return r.lacksStateInReplay(chosen[r]) }) {
+			return refusedAnswer(fsm.CodeConflict)
+		}
 		ended := len(slices.DeleteFunc(slices.Clone(runs), func(r *modelRun) bool { return !r.ended }))
 		if ended > 0 && !m.isWithinTenantLimits(ended) {
 			return refusedAnswer(fsm.CodeExhausted)
@@ -344,6 +347,24 @@ func (m *model) replay(ids []string, names string) {
 		}
 		return acceptedAnswer(again...)
 	}, "replay%s", names)
+}
+
+// lacksStateInReplay reports whether a replay of the chosen task runs would keep a completed task run of a HARD run whose
+// worker is lost.
+func (r *modelRun) lacksStateInReplay(chosen []*modelTask) bool {
+	if !r.isHard() || r.pin.worker.lease != state.LeaseLost || r.effectiveOnLost() == definition.OnLostRepin {
+		return false
+	}
+	chosen = slices.Clone(chosen)
+	for _, t := range r.tasks {
+		switch {
+		case slices.ContainsFunc(t.awaitedTasks(), func(p *modelTask) bool { return slices.Contains(chosen, p) }):
+			chosen = append(chosen, t)
+		case t.status == state.Completed && !t.def.onFailure && !slices.Contains(chosen, t):
+			return true
+		}
+	}
+	return false
 }
 
 // replayRun restarts task runs, all task runs that depend on them, and the on-failure task. The pin stays, unless its

@@ -277,6 +277,26 @@ func TestRetryOfARunWhoseStateIsGone(t *testing.T) {
 	}
 }
 
+func TestReplayOfOneTaskNeedsTheStateOfTheOthers(t *testing.T) {
+	const lost, refused = "\nworker two 9 w\nlose one\nAGE\n", "\n? refusal => ...REPLAY_WITHOUT_STATE..."
+	const withKey = "workflow w NONE a b<a\nworker one 9 w\ntrigger r w sticky=c/1\ncomplete r.a\n"
+	for name, script := range map[string]string{
+		"the worker is lost": failedInC + lost + "replay r.c" + refused + "STATE_GONE/WORKER...",
+		"the whole run":      failedInC + lost + "replay r\n? r.a => ASSIGNED attempt=1 on two...",
+		"the first task":     failedInC + lost + "replay r.a\n? r.a => ASSIGNED attempt=1 on two...",
+		"the state is there": failedInC + "AGE\nreplay r.c\n? r.c => ASSIGNED attempt=1 on one...",
+		"SOFT":               strings.Replace(failedInC, "HARD", "SOFT", 1) + lost + "replay r.c\n? replayed => r.c r.d",
+		"repin":              failedInC + "on-lost w repin" + lost + "replay r.c\n? replayed => r.c r.d",
+		"an unfinished run":  "workflow w HARD a b<a\nworker one 9 w\ntrigger r w\ncomplete r.a\nlose one\nreplay r.b" + refused,
+		"the key was freed":  withKey + "fail r.b\nrelease-key c/1\nAGE\nreplay r.b" + refused + "STATE_GONE/KEY...",
+		"the key is in use":  "sleep 1s\n" + withKey + "replay r.b\n? replayed => r.b",
+		"a cleanup run has run": "workflow w HARD a b<a\nworkflow free HARD f\ncleanup w free\nworker one 9 w free\ntrigger r w\ncomplete r.a\nfail r.b\n" +
+			"freed r\nAGE\nreplay r.b" + refused + "STATE_GONE/CLEANUP...",
+	} {
+		t.Run(name, func(t *testing.T) { playAtBothAges(t, script) })
+	}
+}
+
 func TestRetryWithTheLatestVersion(t *testing.T) {
 	deploy := func(tasks string) string {
 		return failedInC + "workflow w HARD " + tasks + "\nworker one 9 w\nAGE\n"

@@ -188,6 +188,26 @@ func TestRetryStopsWhereItsPreviewHasStopped(t *testing.T) {
 	})
 }
 
+// Hatchet's SDKs show no warnings, so the refusal must be an error. It must also consider all tasks that a request names.
+func TestSDKReplaysNoTaskWithoutItsState(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newBilling(t, newTestCluster(t))
+		id := state.RunID(b.fail("a")[0])
+		run := b.cluster.View().MustRun(id)
+		b.cluster.LoseLease(t, b.worker, "silent")
+		sdk := b.cluster.Nodes[0].Client(t).Admin
+		first, second := string(run.Tasks[0]), string(run.Tasks[1])
+		_, err := sdk.ReplayTasks(t.Context(), &compatv1.ReplayTasksRequest{ExternalIds: []string{second}})
+		if want := "limpet run retry " + string(run.ID) + " --if-state-gone continue"; err == nil || !strings.Contains(err.Error(), want) {
+			t.Fatalf("got %v, want an error with %q", err, want)
+		}
+		res, err := sdk.ReplayTasks(t.Context(), &compatv1.ReplayTasksRequest{ExternalIds: []string{second, first}})
+		if err != nil || len(res.GetReplayedTasks()) != 2 {
+			t.Errorf("got %v, %v, want both tasks replayed", res, err)
+		}
+	})
+}
+
 func TestRetryNamesWhatItNeeds(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newBilling(t, newTestCluster(t))

@@ -117,7 +117,18 @@ type replayBatch struct {
 	plans         []*fsm.ReplayPlan
 	childTasks    int // number of all tasks of the children
 	isChild       map[state.RunID]bool
-	refusals      []*fsm.Refusal // of the runs that are left out, whose IDs are in Got
+	refusals      []*fsm.Refusal  // of the runs that are left out, whose IDs are in Got
+	isChosen      map[string]bool // the caller's ids that the batch can cover
+}
+
+// chosenTasks returns the indexes of all tasks of a run that the caller has chosen, by any of its ids.
+func (b *replayBatch) chosenTasks(r *state.Run) (indexes []int) {
+	for i, id := range r.Tasks {
+		if b.isChosen[string(r.ID)] || b.isChosen[string(id)] {
+			indexes = append(indexes, i)
+		}
+	}
+	return indexes
 }
 
 // Apply starts the runs and task runs with the given ids again. It returns how many of the ids it has handled, which are
@@ -148,9 +159,13 @@ func (r *Replay) Apply(ctx context.Context, ids []string) (done int, err error) 
 
 // nextBatch plans as many of the ids as fit into one command. The caller has named the first named of them.
 func (r *Replay) nextBatch(ctx context.Context, past *pastCollector, ids []string, named int) (*replayBatch, error) {
-	b := &replayBatch{view: past.view, isChild: map[state.RunID]bool{}}
+	b := &replayBatch{view: past.view, isChild: map[state.RunID]bool{}, isChosen: map[string]bool{}}
+	ids = ids[:min(len(ids), maxIDsPerCommand)]
+	for _, id := range ids {
+		b.isChosen[id] = true
+	}
 	tasks, isCounted := 0, map[state.RunID]bool{}
-	for i, id := range ids[:min(len(ids), maxIDsPerCommand)] {
+	for i, id := range ids {
 		if past.bytes >= batchRecordBytes && i > 0 {
 			break
 		}
@@ -161,8 +176,7 @@ func (r *Replay) nextBatch(ctx context.Context, past *pastCollector, ids []strin
 		case a == nil && i < named && r.IsPreview:
 			return nil, refusal.New(fsm.CodeNotFound, "external_ids["+strconv.Itoa(i)+"]", id, cause.Because(cause.ReplayedUnknown))
 		case a == nil && i < named:
-			b.size = min(len(ids), maxIDsPerCommand)
-			b.ids = append(b.ids, ids[i:b.size]...)
+			b.size, b.ids = len(ids), append(b.ids, ids[i:]...)
 			return b, nil // the state machine refuses the command, and names the id
 		case a == nil: // the history has deleted the run since the search
 			b.size, past.hasUnknown = i+1, false
@@ -191,7 +205,7 @@ func (r *Replay) addToBatch(ctx context.Context, past *pastCollector, b *replayB
 	if r.counted[a.Run.ID] && r.Options.GetEndedBy() != 0 {
 		return nil // it was continued with its parent
 	}
-	plan, no := fsm.PlanReplay(past.view, a, fsm.TaskIndexesOf(a.Run, id), r.Options, "external_ids")
+	plan, no := fsm.PlanReplay(past.view, a, b.chosenTasks(a.Run), r.Options, "external_ids")
 	if no != nil {
 		return no
 	}
