@@ -126,22 +126,15 @@ func wrapInObject(body []byte) []byte {
 	return fmt.Appendf(nil, `{"%s":%s}`, member, text)
 }
 
-// mergePayload adds the webhook's own members to the payload, and replaces members with the same name. It removes the
-// members "tenant" and "v1-webhook", because clients of Hatchet's API use these names for parameters of the path.
+// mergePayload adds the webhook's own members to the payload, and replaces members with the same name.
 func mergePayload(payload, own []byte) ([]byte, error) {
-	if len(own) == 0 && !bytes.Contains(payload, []byte("tenant")) && !bytes.Contains(payload, []byte("v1-webhook")) && !bytes.Contains(payload, []byte(`\`)) {
+	var all, over map[string]json.RawMessage
+	_ = json.Unmarshal(own, &over) // empty or valid: it was checked when the webhook was created
+	if len(over) == 0 {
 		return payload, nil // unchanged, byte for byte
 	}
-	var all, over map[string]json.RawMessage
 	if err := json.Unmarshal(payload, &all); err != nil {
 		return nil, input.Invalid("body", string(payload), "must be a JSON object", "")
-	}
-	_ = json.Unmarshal(own, &over) // valid: it was checked when the webhook was created
-	had := len(all)
-	delete(all, "tenant")
-	delete(all, "v1-webhook")
-	if len(over) == 0 && len(all) == had {
-		return payload, nil
 	}
 	maps.Copy(all, over)
 	out, err := encodeJSON(all)
