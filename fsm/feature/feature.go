@@ -339,6 +339,8 @@ var (
 	UnchangedImports = Feature{11, "imports that replace only unchanged keys"}
 	// ReplaysNeedState refuses a replay that keeps completed tasks of a HARD run whose state is gone.
 	ReplaysNeedState = Feature{11, "replays that check the state of their run"}
+	// RunsInRequestIDs makes the request ID of a trigger depend on its runs, because all nodes compute it that way.
+	RunsInRequestIDs = Feature{11, "request IDs that depend on their runs"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -78,7 +78,11 @@ func (d *Cluster) Propose(ctx context.Context, what string, cmd fsm.Command) (fs
 	// Reports of workers need no request id, because the state machine ignores a report about an attempt that has
 	// ended. Storing the ids of all reports would cost more than applying a few reports twice.
 	if fsm.TraitsOf(cmd).Report == fsm.NoReport {
-		request.SetID(ctx, cmd)
+		runs := cmd.GetTriggerRuns().GetRuns()
+		if len(runs) > 0 && !d.Backend.View().Has(feature.RunsInRequestIDs) {
+			runs = nil
+		}
+		request.SetID(ctx, cmd, runs...)
 	}
 	return d.ProposeFor(ctx, what, LeaderTimeout, cmd)
 }

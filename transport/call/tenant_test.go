@@ -130,7 +130,7 @@ func TestTenantInfoReportsUsage(t *testing.T) {
 }
 
 func TestTriggerReportsKeyCollisions(t *testing.T) {
-	n := &laggingNode{result: fsm.Result{IDs: []string{"a", "held", "c"}, Taken: []int{1}}}
+	n := &laggingNode{applied: fsm.NewMachine(), result: fsm.Result{IDs: []string{"a", "held", "c"}, Taken: []int{1}}}
 	d := &call.Cluster{Backend: n}
 	specs := []*limpetv1.RunSpec{{RunId: "a", Workflow: "u"}, {RunId: "b", Workflow: "v"}, {RunId: "c", Workflow: "w"}}
 	_, err := d.TriggerAll(context.Background(), tenant, specs)

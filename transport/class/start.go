@@ -147,13 +147,18 @@ func checkRepeatedCall(ctx context.Context, d *call.Cluster, t state.TenantID, k
 	if err != nil {
 		return err
 	}
-	if view.MustTaskRun(run.Tasks[0]).LacksContents() {
-		in = callinput.Digest(string(run.ID), in)
-	}
-	if !callinput.Equal(run.Input, in, key.StickyKey != "") {
+	if !HasInput(view, run, in, key.StickyKey != "") {
 		return conflict("an earlier call with this key had another input, and has started run "+string(holder), "use a new key for each new call")
 	}
 	return nil
+}
+
+// HasInput reports whether a run was started with the input in, also if only a digest of its input is stored.
+func HasInput(view state.View, run *state.Run, in []byte, isMethod bool) bool {
+	if view.MustTaskRun(run.Tasks[0]).LacksContents() {
+		in = callinput.Digest(string(run.ID), in)
+	}
+	return callinput.Equal(run.Input, in, isMethod)
 }
 
 // findReplacedCall returns the call that an earlier attempt of the parent has made at the position of spec, if spec has a new

@@ -15,6 +15,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/expr/keymeta"
 	"github.com/limpet-dev/limpet/internal/text/input"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
@@ -60,15 +61,24 @@ func WithPart(ctx context.Context, part []string) context.Context {
 }
 
 // SetID sets the request id of a command, if the client has sent a request id with its call. The command's id is
-// derived from the client's id.
-func SetID(ctx context.Context, cmd *limpetv1.Command) {
+// derived from the client's id, and from the workflow, input, sticky key and named worker of each of the given runs. So a
+// client that uses one id for different runs starts all of them.
+func SetID(ctx context.Context, cmd *limpetv1.Command, runs ...*limpetv1.RunSpec) {
 	ids, ok := ctx.Value(requestKey{}).(*requestIDGenerator)
 	if !ok {
 		return
 	}
 	const size = 16
-	var buffer [192]byte // usual ids fit, and need no allocation
+	var buffer [320]byte // usual ids fit, and need no allocation
 	text := append(append(buffer[:0], ids.prefix...), 0)
+	for _, r := range runs {
+		asked, _ := keymeta.Read("", r.GetMetadata()) // callers have checked the metadata
+		for _, part := range [...]string{r.GetWorkflow(), asked.Space, asked.Key, asked.Worker} {
+			text = append(append(text, part...), 0)
+		}
+		digest := sha256.Sum256(r.GetInput())
+		text = append(text, digest[:]...)
+	}
 	sum := sha256.Sum256(strconv.AppendInt(text, ids.next.Add(1), 10))
 	cmd.RequestId, cmd.Remember = sum[:size], true
 }

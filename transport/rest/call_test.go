@@ -529,14 +529,32 @@ func TestStreamOfDeletedWorkflowContinuesOnlyAtTheAddressOfItsRun(t *testing.T) 
 	})
 }
 
+// The path of a workflow doesn't name the user, so only the body shows that a request belongs to another run.
+func TestStreamContinuesOnlyWithItsOwnBody(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newCallCluster(t)
+		for _, path := range []string{sayPath, "/api/v1/call/w"} {
+			path += "?wait=0s"
+			header := "Last-Event-ID: " + wantCall(t, b.post(path, `{"user":"ann","n":1}`), http.StatusAccepted, "QUEUED", "null").Run
+			for _, body := range []string{`{"user":"bob","n":1}`, ""} {
+				wantError(t, b.post(path, body, wantEvents, header), invalid("Last-Event-ID"))
+			}
+			if res, err := transporttest.ServeHTTP(t, b.handler).Do(b.request(http.MethodPost, path, `{"n": 1, "user": "ann"}`, wantEvents, header)); err != nil ||
+				res.StatusCode != http.StatusOK || res.Body.Close() != nil {
+				t.Errorf("%s: got %+v, %v, want the stream", path, res, err)
+			}
+		}
+	})
+}
+
 // Many clients send the whole body before they read the answer.
 func TestStreamContinuesAfterARepeatedLargeBody(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newCallCluster(t)
-		events := b.open(http.MethodPost, sayPath)
-		events.want("run")
-		body := strings.NewReader(`"` + strings.Repeat("a", 1<<20) + `"`)
-		r := b.request(http.MethodPost, sayPath, "", wantEvents, "Last-Event-ID: "+events.lastID)
+		text := `"` + strings.Repeat("a", 1<<20) + `"`
+		run := wantCall(t, b.post(sayPath+"?wait=0s", text), http.StatusAccepted, "QUEUED", "null").Run
+		body := strings.NewReader(text)
+		r := b.request(http.MethodPost, sayPath, "", wantEvents, "Last-Event-ID: "+run)
 		r.Body, r.ContentLength = io.NopCloser(body), body.Size()
 		res, err := transporttest.ServeHTTP(t, b.handler).Do(r)
 		if err != nil {

@@ -70,16 +70,16 @@ func (s *server) waitFor(r *http.Request, tenant state.TenantID, start func() (s
 	if !hasResult {
 		err = c.reservePlace()
 	}
+	var body []byte
 	switch {
 	case err != nil:
 	case c.run == "":
 		c.run, err = start()
 	default:
-		// The repeated body isn't needed, but many clients read the answer only after they have sent all of it.
-		_, err = s.readOptionalBody(r, s.maxPayloadSize())
+		body, err = s.readOptionalBody(r, s.maxPayloadSize())
 	}
 	if err == nil {
-		err = c.checkRun(r, tenant)
+		err = c.checkRun(r, tenant, body)
 	}
 	if err != nil || hasResult { // no answer and no error means status 204
 		c.leavePlace()
@@ -88,9 +88,9 @@ func (s *server) waitFor(r *http.Request, tenant state.TenantID, start func() (s
 	return c, nil
 }
 
-// checkRun returns an error if the run doesn't exist for the caller, or if Last-Event-ID names a run that doesn't match the path of a POST.
-// Backends choose the path for their user, but pass this header on. Without the check, a user could read other keys.
-func (c *waitingCall) checkRun(r *http.Request, tenant state.TenantID) error {
+// checkRun returns an error if the run doesn't exist for the caller, or if Last-Event-ID names a run that doesn't match the path and the
+// body of a POST. Backends choose both for their user, but pass this header on. Without the check, a user could read other users' runs.
+func (c *waitingCall) checkRun(r *http.Request, tenant state.TenantID, body []byte) error {
 	view, run, err := c.findCall(r.Context(), tenant, c.run)
 	if err == nil && c.events != nil { // each event would repeat the cursors of tasks that don't exist
 		maps.DeleteFunc(c.events.cursors, func(task int, _ call.OutputCursor) bool { return task >= len(run.Tasks) })
@@ -99,14 +99,25 @@ func (c *waitingCall) checkRun(r *http.Request, tenant state.TenantID) error {
 	if err != nil || id == "" || r.Method != http.MethodPost {
 		return err
 	}
-	workflow, hasSameKey := r.PathValue("workflow"), true
-	if workflow == "" {
+	workflow, key := r.PathValue("workflow"), r.PathValue("key")
+	isMethod := workflow == ""
+	var in []byte
+	if isMethod {
 		workflow = r.PathValue("class") + "." + r.PathValue("method")
-		hasSameKey = run.UsesKey() && run.Sticky.ID.Key() == r.PathValue("key")
+		in, err = class.MethodInput("body", key, body)
+	} else {
+		in, err = input.Payload("body", body)
 	}
-	if !hasSameKey || !c.Backend.View().IsSameWorkflow(tenant, workflow, runfilter.WorkflowName(view, run.Workflow, run.Version)) {
-		return input.Invalid(lastEventHeader, id, "must belong to the workflow, method and key in the path, and this workflow must still exist",
-			"to read this run, use GET "+callsPath+"RUN")
+	if err != nil {
+		return err
+	}
+	const hint = "send the first request again; to read this run, use GET " + callsPath + "RUN"
+	hasOtherKey := isMethod && (!run.UsesKey() || run.Sticky.ID.Key() != key)
+	switch {
+	case hasOtherKey || !c.Backend.View().IsSameWorkflow(tenant, workflow, runfilter.WorkflowName(view, run.Workflow, run.Version)):
+		return input.Invalid(lastEventHeader, id, "must belong to the workflow, method and key in the path, and this workflow must still exist", hint)
+	case !class.HasInput(view, run, in, isMethod):
+		return input.Invalid(lastEventHeader, id, "belongs to a run with another input than the body", hint)
 	}
 	return nil
 }

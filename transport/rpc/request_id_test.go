@@ -76,6 +76,42 @@ func TestRequestIDInMetadataStartsOneRun(t *testing.T) {
 	}
 }
 
+// A program may use one ID, such as the ID of an order, for several runs.
+func TestRequestIDFindsOnlyTheSameRun(t *testing.T) {
+	for name, entry := range map[string]string{"metadata": `"limpet.request_id":"a",`, "header": ""} {
+		t.Run(name, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				client := newFixture(t, oneTaskWorkflow("pay"), oneTaskWorkflow("ship")).client
+				ctx := metadata.AppendToOutgoingContext(t.Context(), limpetv1.HeaderRequestID, "a")
+				runs := map[string]bool{}
+				for _, trace := range []string{"1", "2"} {
+					for _, c := range [][3]string{{"pay", "1", "c/1"}, {"ship", "1", "c/1"}, {"pay", "2", "c/1"}, {"pay", "1", "c/2"}} {
+						res, err := client.Workflows.TriggerWorkflow(ctx, &compatv1.TriggerWorkflowRequest{
+							Name: c[0], Input: `{"n":` + c[1] + `}`, AdditionalMetadata: new(fmt.Sprintf(`{%s"limpet.key":%q,"trace":%q}`, entry, c[2], trace)),
+						})
+						if isRepeat := trace == "2"; err != nil || runs[res.GetWorkflowRunId()] != isRepeat {
+							t.Fatalf("%v: got %v, %v; want an earlier run: %t", c, res, err, isRepeat)
+						}
+						runs[res.GetWorkflowRunId()] = true
+					}
+				}
+			})
+		})
+	}
+}
+
+// During an upgrade, an SDK can repeat a trigger at a node of the previous release, which must compute the same ID.
+func TestRequestIDStaysTheSameDuringAnUpgrade(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		client := newFixtureWith(t, transporttest.Config{Level: 10}, oneTaskWorkflow("w")).client
+		r := triggerWithMetadata(`{"limpet.request_id":"a"}`)
+		first := client.Trigger(t, r)
+		if r.Input = `{"n":2}`; client.Trigger(t, r) != first {
+			t.Error("the ID depends on the input below level 11")
+		}
+	})
+}
+
 func TestRequestIDInMetadataIsRefused(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		client := newFixture(t, oneTaskWorkflow("w")).client
