@@ -185,8 +185,8 @@ func TestStreamCarriesErrorsAndWarnings(t *testing.T) {
 		}
 		_, err = c.task.Run(t.Context(), echoInput{}, limpet.WithRunWorker("nobody"))
 		transporttest.WantError(t, err, transporttest.Error{Code: codes.InvalidArgument, Field: "desired_worker_id"})
-		c.echo(t.Context(), echoInput{}, limpet.WithRunMetadata(map[string]any{"limpet.on_lots": "wait"}))
-		if !strings.Contains(log.String(), "limpet.on_lots") {
+		c.echo(t.Context(), echoInput{}, limpet.WithRunMetadata(map[string]any{"limpet_on_lost": "wait"}))
+		if !strings.Contains(log.String(), "limpet_on_lost") {
 			t.Errorf("got the log %q, want a warning about the metadata", log.String())
 		}
 		c.wantWireCalls(triggerMethod, 0)

@@ -370,7 +370,7 @@ func TestMisspelledLabelsOfWorkersAreReported(t *testing.T) {
 		k.call("SetWorkflowPolicy", "workflow=forget&key=input.id&key_space=talk")
 		_, worker := k.addWorker("a", "max=9")
 		k.warmUp(worker, "chat/17") // no workflow has this space
-		for label, want := range map[string]int{"limpet.key.talk": 0, "limpet.key.chat": 0, "gpu": 0, "limpet.key.tlak": 1, "limpet.keys.talk": 1} {
+		for label, want := range map[string]int{"limpet.key.talk": 0, "limpet.key.chat": 0, "gpu": 0, "limpet.key.tlak": 1, "limpet_identity": 1} {
 			id := string(k.client.Register(t, &compat.WorkerRegisterRequest{WorkerName: label, Labels: map[string]*compat.WorkerLabels{label: {StrValue: new("max=1")}}}))
 			res, err := k.admin.ListWorkers(k.ctx, &limpetv1.ListWorkersRequest{Name: id})
 			must(t)(res, err)

@@ -89,6 +89,9 @@ func (d *Cluster) Propose(ctx context.Context, what string, cmd fsm.Command) (fs
 
 // ProposeFor is like Propose, for a command that already has a request id or needs none. It waits for a leader until timeout.
 func (d *Cluster) ProposeFor(ctx context.Context, what string, timeout time.Duration, cmd fsm.Command) (fsm.Result, error) {
+	if err := d.checkInstructions(cmd); err != nil {
+		return fsm.Result{}, err
+	}
 	cpubudget.Release(ctx)
 	res, err := d.Backend.ProposeWithin(ctx, timeout, cmd)
 	if err != nil {

@@ -1,6 +1,7 @@
 package call
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -13,6 +14,31 @@ import (
 
 // Warn reports parts of a request that have no effect, in the answer and in the log.
 func (d *Cluster) Warn(ctx context.Context, texts ...string) { request.Warn(ctx, d.Logger, texts...) }
+
+// checkInstructions refuses a command with a key of metadata or a label that is meant for the cluster, but is unknown.
+func (d *Cluster) checkInstructions(cmd fsm.Command) (err error) {
+	tenant, specs := fsm.RunSpecsOf(cmd)
+	for _, spec := range specs {
+		if err == nil && request.CheckMetadataKeys(spec.GetMetadata(), nil) != nil { // only then is the parent needed
+			err = request.CheckMetadataKeys(spec.GetMetadata(), d.metadataOfRun(tenant, spec.GetParentTaskRunId()))
+		}
+	}
+	for _, e := range cmd.GetPushEvents().GetEvents() {
+		err = cmp.Or(err, request.CheckMetadataKeys(e.GetMetadata(), nil))
+	}
+	for _, x := range cmd.GetPutSchedules().GetSchedules() {
+		err = cmp.Or(err, request.CheckMetadataKeys(x.GetMetadata(), nil))
+	}
+	return cmp.Or(err, request.CheckWorkerLabels(cmd.GetRegisterWorker().GetLabels()), request.CheckWorkerLabels(cmd.GetPutWorkerLabels().GetLabels()))
+}
+
+// metadataOfRun returns the metadata of the run to which a task run belongs, or nil.
+func (d *Cluster) metadataOfRun(tenant state.TenantID, task string) []byte {
+	if r := fsm.RunOfID(d.Backend.View(), tenant, task); r != nil {
+		return r.Metadata
+	}
+	return nil
+}
 
 // warnAboutKeys warns about the keys of metadata and labels in an accepted command that have no effect. Every call
 // that starts or schedules runs passes through it.

@@ -15,10 +15,10 @@ import (
 func TestAcceptedCommandsWarnAboutKeysWithoutEffect(t *testing.T) {
 	const onLost, missed = "limpet.on_lost", "limpet.missed"
 	both := []byte(`{"limpet.on_lost":"fail","limpet.missed":"all"}`)
-	labels := []*limpetv1.Label{{Key: "limpet.zone"}}
+	labels := []*limpetv1.Label{{Key: "limpet_identity"}}
 	runs := []*limpetv1.RunSpec{ // the workflow w is not sticky
 		{Workflow: "unknown", Metadata: both, OnLost: limpetv1.OnLost_ON_LOST_FAIL},
-		{Workflow: "w", Metadata: both, OnLost: limpetv1.OnLost_ON_LOST_FAIL, Labels: []*limpetv1.LabelWish{{Label: labels[0]}}},
+		{Workflow: "w", Metadata: both, OnLost: limpetv1.OnLost_ON_LOST_FAIL, Labels: []*limpetv1.LabelWish{{Label: &limpetv1.Label{Key: "limpet.zone"}}}},
 	}
 	schedule := func(cron string) *limpetv1.Command_PutSchedules {
 		return &limpetv1.Command_PutSchedules{PutSchedules: &limpetv1.PutSchedules{TenantId: tenant, Schedules: []*limpetv1.ScheduleSpec{{Workflow: "w", Cron: cron, Metadata: both}}}}
@@ -34,8 +34,8 @@ func TestAcceptedCommandsWarnAboutKeysWithoutEffect(t *testing.T) {
 		{&limpetv1.Command{Kind: &limpetv1.Command_PushEvents{PushEvents: &limpetv1.PushEvents{Events: []*limpetv1.Event{{}, {Metadata: both}}}}}, []string{missed}},
 		{&limpetv1.Command{Kind: schedule("")}, []string{missed, onLost}},
 		{&limpetv1.Command{Kind: schedule("* * * * *")}, []string{onLost}},
-		{&limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: &limpetv1.RegisterWorker{Labels: labels}}}, []string{"limpet.zone"}},
-		{&limpetv1.Command{Kind: &limpetv1.Command_PutWorkerLabels{PutWorkerLabels: &limpetv1.PutWorkerLabels{Labels: labels}}}, []string{"limpet.zone"}},
+		{&limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: &limpetv1.RegisterWorker{Labels: labels}}}, []string{"limpet_identity"}},
+		{&limpetv1.Command{Kind: &limpetv1.Command_PutWorkerLabels{PutWorkerLabels: &limpetv1.PutWorkerLabels{Labels: labels}}}, []string{"limpet_identity"}},
 	} {
 		for no, want := range map[*fsm.Refusal][]string{nil: c.keys, {Code: fsm.CodeConflict}: nil} {
 			n.result.Refusal = no

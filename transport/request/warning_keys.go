@@ -17,7 +17,7 @@ import (
 )
 
 // Keys of metadata and labels that begin with "limpet." are instructions for the cluster. The functions in this file
-// return warnings about such keys that have no effect; see [Warn].
+// refuse unknown instructions, and return warnings about known ones that have no effect; see [Warn].
 
 // longestKeyInWarning limits the length of a key that a warning repeats, in bytes.
 const longestKeyInWarning = 100
@@ -46,7 +46,7 @@ func (use MetadataUse) strategy(hasStickyKey, namesWorker bool) definition.Strat
 // MetadataWarnings returns a warning for each key of the metadata that is meant for the cluster but has no effect, for
 // up to ten keys.
 func MetadataWarnings(metadata []byte, use MetadataUse) (out []string) {
-	if !bytes.Contains(metadata, []byte("impet")) && !bytes.Contains(metadata, []byte("IMPET")) && !keymeta.MayHaveEntry(metadata) {
+	if !mayHaveInstruction(metadata) {
 		return nil
 	}
 	var m map[string]json.RawMessage
@@ -73,34 +73,65 @@ func MetadataWarnings(metadata []byte, use MetadataUse) (out []string) {
 				out = append(out, fmt.Sprintf("the metadata key %q has no effect, because it is only for crons", key))
 			}
 		case limpetv1.MetadataKey:
-			if use.KeyRule.Expression != "" {
+			if use.KeyRule.Expression != "" && isFromEvent { // other runs are refused if the keys differ
 				out = append(out, fmt.Sprintf("the metadata key %q has no effect on workflow %q, which has its own sticky key", key, use.Version.Name))
 			}
 		case limpetv1.MetadataRelease:
 			if use.Version != nil && !hasStickyKey {
 				out = append(out, fmt.Sprintf("the metadata key %q has no effect on workflow %q, because the run has no sticky key", key, use.Version.Name))
 			}
-		case ResumedKey, limpetv1.MetadataWorker:
 		default:
-			out = appendUnknownKey(out, "metadata key", key, limpetv1.MetadataOnLost, cronexpr.MissedKey, limpetv1.MetadataKey, limpetv1.MetadataRelease, limpetv1.MetadataWorker, limpetv1.MetadataRequestID)
+			if advice := adviceForMetadataKey(key); advice != "" {
+				out = append(out, unknownKeyWarning("metadata key", key, advice))
+			}
 		}
 	}
 	return out
+}
+
+// CheckMetadataKeys refuses metadata with an unknown key that begins with "limpet.". It accepts the keys of the parent's
+// metadata, which can be empty, because children get a copy of it.
+func CheckMetadataKeys(metadata, parent []byte) error {
+	if !mayHaveInstruction(metadata) {
+		return nil
+	}
+	var own, inherited map[string]json.RawMessage
+	_ = json.Unmarshal(metadata, &own) // callers have checked that both are objects
+	_ = json.Unmarshal(parent, &inherited)
+	for _, key := range slices.Sorted(maps.Keys(own)) {
+		if advice := adviceForMetadataKey(key); advice != "" && isInstruction(key) && inherited[key] == nil {
+			return input.Invalid("additional_metadata", key, unknownInstructionText, advice)
+		}
+	}
+	return nil
+}
+
+// CheckWorkerLabels refuses an unknown label that begins with "limpet.".
+func CheckWorkerLabels(labels []*limpetv1.Label) error {
+	for _, l := range labels {
+		if advice := adviceForWorkerLabel(l.GetKey()); advice != "" && isInstruction(l.GetKey()) {
+			return input.Invalid("labels", l.GetKey(), unknownInstructionText, advice)
+		}
+	}
+	return nil
 }
 
 // WorkerLabelWarnings returns a warning for each label of a worker that looks like a label for the cluster, but is not.
 func WorkerLabelWarnings(labels []*limpetv1.Label) (out []string) {
 	for _, l := range labels {
-		if key := l.GetKey(); key != limpetv1.LabelIdentity && key != limpetv1.LabelGeneration && !strings.HasPrefix(key, limpetv1.StickyKeyPrefix) {
-			out = appendUnknownKey(out, "worker label", key, limpetv1.LabelIdentity, limpetv1.LabelGeneration, limpetv1.StickyKeyPrefix+"SPACE")
+		if advice := adviceForWorkerLabel(l.GetKey()); advice != "" {
+			out = append(out, unknownKeyWarning("worker label", l.GetKey(), advice))
 		}
 	}
 	return out
 }
 
-// LimitNameWarnings returns a warning for each concurrency limit whose name looks like the declaration of a sticky key,
-// but is not.
-func LimitNameWarnings(limits []*limpetv1.Concurrency) (out []string) {
+// CheckLimitNames refuses a concurrency limit whose name looks like the declaration of a sticky key, but is not.
+func CheckLimitNames(d *limpetv1.WorkflowDefinition) error {
+	limits := slices.Clone(d.GetConcurrency())
+	for _, t := range append(slices.Clip(d.GetTasks()), d.GetOnFailure()) {
+		limits = append(limits, t.GetConcurrency()...)
+	}
 	for _, l := range limits {
 		name := l.GetName()
 		letters := strings.Map(func(r rune) rune {
@@ -110,10 +141,11 @@ func LimitNameWarnings(limits []*limpetv1.Concurrency) (out []string) {
 			return r
 		}, strings.ToLower(name))
 		if strings.HasPrefix(letters, "limpetkey") && !strings.HasPrefix(name, limpetv1.StickyKeyPrefix) {
-			out = append(out, fmt.Sprintf("the concurrency limit %q declares no sticky key; did you mean %sSPACE?", input.Cut(name, longestKeyInWarning), limpetv1.StickyKeyPrefix))
+			return input.Invalid("concurrency.name", name, "looks like a sticky key, but declares none",
+				"write "+limpetv1.StickyKeyPrefix+"SPACE, or choose a name without limpet for a plain limit")
 		}
 	}
-	return out
+	return nil
 }
 
 // DesiredLabelWarnings returns a warning for each label that a task or a run prefers in vain. The scheduler compares
@@ -128,22 +160,51 @@ func DesiredLabelWarnings(wishes []*limpetv1.LabelWish) (out []string) {
 	return out
 }
 
-// appendUnknownKey appends a warning if key begins with "limpet." in any case, or is another spelling of a known key.
-func appendUnknownKey(warnings []string, kind, key string, known ...string) []string {
-	key = input.Cut(key, longestKeyInWarning)
-	rest, ok := strings.CutPrefix(strings.ToLower(key), "limpet")
-	if !ok {
-		return warnings
+const unknownInstructionText = `is unknown, and names that begin with "limpet." are instructions for the cluster`
+
+func isInstruction(key string) bool {
+	return strings.HasPrefix(strings.ToLower(key), state.IdentityPrefix)
+}
+
+// mayHaveInstruction returns false if no key of the JSON object begins with "limpet". It doesn't allocate.
+func mayHaveInstruction(metadata []byte) bool {
+	return bytes.Contains(metadata, []byte("impet")) || bytes.Contains(metadata, []byte("IMPET")) || keymeta.MayHaveEntry(metadata)
+}
+
+func unknownKeyWarning(kind, key, advice string) string {
+	return fmt.Sprintf("the %s %q has no meaning for the cluster; %s", kind, input.Cut(key, longestKeyInWarning), advice)
+}
+
+func adviceForMetadataKey(key string) string {
+	if key == ResumedKey {
+		return ""
+	}
+	return adviceForKey(key, limpetv1.MetadataOnLost, cronexpr.MissedKey, limpetv1.MetadataKey, limpetv1.MetadataRelease, limpetv1.MetadataWorker, limpetv1.MetadataRequestID)
+}
+
+func adviceForWorkerLabel(key string) string {
+	if strings.HasPrefix(key, limpetv1.StickyKeyPrefix) {
+		return ""
+	}
+	return adviceForKey(key, limpetv1.LabelIdentity, limpetv1.LabelGeneration, limpetv1.StickyKeyPrefix+"SPACE")
+}
+
+// adviceForKey suggests a known key in place of an unknown key that begins with "limpet." in any case, or that is another
+// spelling of a known key. For all other keys, it returns an empty string.
+func adviceForKey(key string, known ...string) string {
+	rest, ok := strings.CutPrefix(strings.ToLower(input.Cut(key, longestKeyInWarning)), "limpet")
+	if !ok || slices.Contains(known, key) {
+		return ""
 	}
 	ends := make([]string, len(known)) // the common prefix would make any two keys look similar
 	for i, k := range known {
 		ends[i] = strings.TrimPrefix(k, state.IdentityPrefix)
 	}
-	advice := "; the known ones are " + strings.Join(known[:len(known)-1], ", ") + " and " + known[len(known)-1]
 	if near := input.Closest(rest, ends); near != "" {
-		advice = "; did you mean " + state.IdentityPrefix + near + "?"
-	} else if !strings.HasPrefix(rest, ".") {
-		return warnings
+		return "did you mean " + state.IdentityPrefix + near + "?"
 	}
-	return append(warnings, fmt.Sprintf("the %s %q has no meaning for the cluster%s", kind, key, advice))
+	if !isInstruction(key) {
+		return ""
+	}
+	return "the known ones are " + strings.Join(known[:len(known)-1], ", ") + " and " + known[len(known)-1]
 }

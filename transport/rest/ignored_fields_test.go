@@ -53,7 +53,7 @@ func TestPartsOfRequestsWithoutEffectCauseWarnings(t *testing.T) {
 		}{
 			{trigger, `{"workflowName":"w","return_only_id":true,"PRIORITY":2}`, nil},
 			{trigger, `{"workflowName":"w","desired_worker_id":"x","sticky":true}`, []string{"desiredWorkerId", `"sticky"`}},
-			{trigger, `{"workflowName":"w","additionalMetadata":{"limpet.onlost":"fail"}}`, []string{"limpet.on_lost"}},
+			{trigger, `{"workflowName":"w","additionalMetadata":{"limpet_onlost":"fail"}}`, []string{"limpet.on_lost"}},
 			{trigger + "?priority=3", `{"workflowName":"w"}`, []string{`"priority"`}},
 			{tenant + "/events/bulk", `{"events":[{"key":"e","payload":{}}]}`, []string{`"payload"`}},
 			{tenant + "/workflows/w/crons", `{"cronName":"a","cronExpression":"0 0 1 1 *","additionalMetadata":{"limpet.missed":"skip"}}`, nil},

@@ -205,7 +205,7 @@ func TestReportsOfOneCallAreIndependent(t *testing.T) {
 func TestLaterElementsCauseWarnings(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		e := newTwoNodes(t)
-		typo := new(`{"limpet.onlost":"fail"}`)
+		typo := new(`{"limpet_onlost":"fail"}`)
 		for method, request := range map[string]proto.Message{
 			compat.WorkflowService_BulkTriggerWorkflow_FullMethodName: &compat.BulkTriggerWorkflowRequest{
 				Workflows: []*compatv1.TriggerWorkflowRequest{{Name: "w"}, {Name: "w", AdditionalMetadata: typo}, {Name: "w"}},
@@ -214,7 +214,7 @@ func TestLaterElementsCauseWarnings(t *testing.T) {
 				Events: []*compat.PushEventRequest{{Key: "e"}, {Key: "e", AdditionalMetadata: typo}, {Key: "e"}},
 			},
 		} {
-			wantWarning(t, method, warningsOf(t, e.remote, method, request), "limpet.onlost")
+			wantWarning(t, method, warningsOf(t, e.remote, method, request), "limpet_onlost")
 		}
 	})
 }

@@ -266,10 +266,13 @@ func (w *workflowService) PutWorkflow(ctx context.Context, r *compat.PutWorkflow
 // putWorkflow registers the workflow d. err is the error from the conversion of the SDK's request to d, or nil. If
 // Limpet can't run the workflow but must not refuse it, putWorkflow registers the result of outline instead.
 func (s *Services) putWorkflow(
-	ctx context.Context, request proto.Message, d *limpetv1.WorkflowDefinition, err error, outline func() *limpetv1.WorkflowDefinition,
+	ctx context.Context, original proto.Message, d *limpetv1.WorkflowDefinition, err error, outline func() *limpetv1.WorkflowDefinition,
 ) (version state.VersionID, workflow state.WorkflowID, _ error) {
+	if err := request.CheckLimitNames(d); err != nil { // such code was written for Limpet
+		return "", "", err
+	}
 	if err == nil {
-		markUnknownOptions(d, request)
+		markUnknownOptions(d, original)
 		version, workflow, err = s.putDefinition(ctx, d)
 	}
 	if err != nil && !mustRefuseRegistration(err) {
@@ -277,7 +280,7 @@ func (s *Services) putWorkflow(
 		version, workflow, err = s.putDefinition(ctx, d)
 	}
 	if err == nil {
-		s.cluster.Warn(ctx, workflowWarnings(s.cfg.Backend.View(), d, version, request)...)
+		s.cluster.Warn(ctx, workflowWarnings(s.cfg.Backend.View(), d, version, original)...)
 		s.cluster.WarnAboutDeclaredCrons(ctx, workflow)
 	}
 	return version, workflow, err

@@ -92,30 +92,11 @@ func workflowWarnings(view state.View, d *limpetv1.WorkflowDefinition, version s
 	case *compat.PutWorkflowRequest:
 		out = append(out, ignoredOptionsV0(r.GetOpts())...)
 	}
-	out = append(out, request.LimitNameWarnings(d.GetConcurrency())...)
 	for _, t := range append(slices.Clip(d.GetTasks()), d.GetOnFailure()) {
-		out = append(out, request.LimitNameWarnings(t.GetConcurrency())...)
 		out = append(out, request.DesiredLabelWarnings(t.GetLabels())...)
 	}
 	for i, text := range out {
 		out[i] = fmt.Sprintf("workflow %q: %s", d.GetName(), text)
 	}
 	return out
-}
-
-// ignoredIdentityLabels returns a warning for each new label that tries to change the identity or the generation of a
-// worker. The cluster reads both only when the worker registers.
-func ignoredIdentityLabels(w *state.Worker, labels []*limpetv1.Label) (out []string) {
-	for _, l := range labels {
-		registered, ok := map[string]string{limpetv1.LabelIdentity: w.Identity, limpetv1.LabelGeneration: w.Generation}[l.GetKey()]
-		if ok && labelText(l) != registered {
-			out = append(out, fmt.Sprintf("worker %q: the label %s counts only at the registration, so its value for the cluster stays %q; set the label when you create the worker",
-				w.Name, l.GetKey(), registered))
-		}
-	}
-	return out
-}
-
-func labelText(l *limpetv1.Label) string {
-	return (&state.Label{IsNumber: l.GetIsNumber(), Text: l.GetText(), Number: l.GetNumber()}).Value()
 }

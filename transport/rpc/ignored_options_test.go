@@ -156,10 +156,7 @@ func TestEveryWayToStartRunsWarnsAboutMetadata(t *testing.T) {
 		var log lockedBuffer
 		f := newFixtureWith(t, transporttest.Config{Logger: hclog.New(&hclog.LoggerOptions{Output: &log.Buffer, Mutex: &log.Mutex})}, hardWorkflow("w"))
 		for text, want := range map[string]string{
-			`{"limpet.onlost":"fail"}`:                    "limpet.on_lost?",
-			`{"Limpet.On_Lost":"fail"}`:                   "limpet.on_lost?",
 			`{"limpet_on_lost":"fail"}`:                   "limpet.on_lost?",
-			`{"limpet.größe":"1"}`:                        `limpet.gr\u00f6\u00dfe`,
 			`{"limpet.missed":"skip"}`:                    "crons",
 			`{"limpet.on_lost":"fail"}`:                   "",
 			`{"limpets":"3","note":"limpet.onlost is 1"}`: "",
@@ -183,13 +180,62 @@ func TestEveryWayToStartRunsWarnsAboutMetadata(t *testing.T) {
 		wantWarning(t, "not HARD", warningsOf(t, f.client, compat.WorkflowService_TriggerWorkflow_FullMethodName, loose), "HARD")
 		log.Lock()
 		defer log.Unlock()
-		if !strings.Contains(log.String(), "limpet.onlost") {
+		if !strings.Contains(log.String(), "limpet_on_lost") {
 			t.Errorf("the log has no warning:\n%s", log.String())
 		}
 	})
 }
 
-func TestLabelsWithoutEffectCauseWarnings(t *testing.T) {
+func TestUnknownInstructionsInMetadataAreRefused(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newChatFixture(t)
+		for _, start := range waysToStart {
+			for key, advice := range map[string]string{"limpet.kye": "limpet.key", "Limpet.On_Lost": "limpet.on_lost", "limpet.größe": "limpet.worker"} {
+				transporttest.WantError(t, start(f, "plain", "{}", jsonObject(key, "chat/1")),
+					transporttest.Error{Code: codes.InvalidArgument, Got: key, Names: []string{advice}})
+			}
+			transporttest.WantError(t, start(f, "plain", "{}", `{"l\u0069mpet.kye":"chat/1"}`), transporttest.Error{Code: codes.InvalidArgument, Got: "limpet.kye"})
+		}
+		f.stream.WantNothing(t)
+	})
+}
+
+// Earlier releases have accepted such keys, and the children of their runs can't avoid them.
+func TestChildMayCopyAnUnknownInstruction(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newChatFixture(t)
+		f.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{
+			TenantId: string(f.cluster.Tenant),
+			Runs:     []*limpetv1.RunSpec{{RunId: "0190a5c2-7b1e-7c3a-9d4e-000000000001", Workflow: "plain", Input: []byte("{}"), Metadata: []byte(`{"limpet.team":"a"}`)}},
+		}}})
+		parent := f.stream.Next(t)
+		for key, want := range map[string]transporttest.Error{"limpet.team": {}, "limpet.kye": {Code: codes.InvalidArgument, Got: "limpet.kye"}} {
+			_, err := f.client.Workflows.TriggerWorkflow(t.Context(), &compatv1.TriggerWorkflowRequest{
+				Name: "plain", AdditionalMetadata: new(jsonObject(key, "a")), ParentId: new(parent.GetWorkflowRunId()), ParentTaskRunExternalId: new(parent.GetTaskRunExternalId()),
+			})
+			transporttest.WantError(t, err, want)
+		}
+	})
+}
+
+func TestLimitThatOnlyResemblesAStickyKeyIsRefused(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		client := newFixture(t).client
+		for _, name := range []string{"limpet.key-browser", "limpet.keys.chat", "limpet.key", "Limpet_key_chat"} {
+			onTask, onWorkflow := oneTaskWorkflow("w"), workflowWithTasks("w", "a", "b<a")
+			onTask.Tasks[0].Concurrency, onWorkflow.ConcurrencyArr = keyLimits(name), keyLimits(name)
+			for _, r := range []*compatv1.CreateWorkflowVersionRequest{onTask, onWorkflow} {
+				_, err := client.Admin.PutWorkflow(t.Context(), r)
+				transporttest.WantError(t, err, transporttest.Error{Code: codes.InvalidArgument, Got: name, Names: []string{"limpet.key.SPACE"}})
+			}
+		}
+		plain := oneTaskWorkflow("w")
+		plain.Tasks[0].Concurrency = keyLimits("limpet-builds")
+		client.PutWorkflow(t, plain)
+	})
+}
+
+func TestLabelsWithoutEffectAreRefused(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		client := transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t)
 		labels := func(key, value string) map[string]*compat.WorkerLabels {
@@ -197,18 +243,22 @@ func TestLabelsWithoutEffectCauseWarnings(t *testing.T) {
 		}
 		r := workerRequest("w:w")
 		r.Labels = labels("limpet.identiy", "a")
-		wantWarning(t, "registration", warningsOf(t, client, compat.Dispatcher_Register_FullMethodName, r), "limpet.identity?")
+		_, err := client.Dispatcher.Register(t.Context(), r)
+		transporttest.WantError(t, err, transporttest.Error{Code: codes.InvalidArgument, Got: "limpet.identiy", Names: []string{"limpet.identity?"}})
 		r.Labels = labels("limpet.identity", "a")
 		id := client.Register(t, r)
-		for _, c := range []struct{ key, value, want string }{
-			{"limpet.identity", "a", ""},
-			{"gpu", "b", ""},
-			{"limpet.identity", "b", `"a"`},
-			{"limpet.generation", "2", `""`},
-			{"limpet.generations", "2", "limpet.generation?"},
+		for _, c := range []struct {
+			key, value string
+			want       transporttest.Error
+		}{
+			{"limpet.identity", "a", transporttest.Error{}},
+			{"gpu", "b", transporttest.Error{}},
+			{"limpet.identity", "b", transporttest.Invalid("labels.limpet.identity")},
+			{"limpet.generation", "2", transporttest.Invalid("labels.limpet.generation")},
+			{"limpet.generations", "2", transporttest.Invalid("labels")},
 		} {
-			request := &compat.UpsertWorkerLabelsRequest{WorkerId: string(id), Labels: labels(c.key, c.value)}
-			wantWarning(t, c.key, warningsOf(t, client, compat.Dispatcher_UpsertWorkerLabels_FullMethodName, request), c.want)
+			_, err := client.Dispatcher.UpsertWorkerLabels(t.Context(), &compat.UpsertWorkerLabelsRequest{WorkerId: string(id), Labels: labels(c.key, c.value)})
+			transporttest.WantError(t, err, c.want)
 		}
 	})
 }

@@ -112,6 +112,9 @@ func (d *dispatcherService) UpsertWorkerLabels(ctx context.Context, r *compat.Up
 	if err != nil {
 		return nil, err
 	}
+	if err := d.checkIdentityLabels(ctx, t, state.WorkerID(id), labels); err != nil {
+		return nil, err
+	}
 	by := call.CallerForWorker(ctx, d.cfg.Backend.View(), id)
 	_, err = d.cluster.Propose(ctx, "label worker "+id, &limpetv1.Command{Kind: &limpetv1.Command_PutWorkerLabels{
 		PutWorkerLabels: &limpetv1.PutWorkerLabels{TenantId: string(t), WorkerId: id, Labels: labels, Token: by.Token, Incarnation: by.Incarnation},
@@ -119,8 +122,32 @@ func (d *dispatcherService) UpsertWorkerLabels(ctx context.Context, r *compat.Up
 	if err != nil {
 		return nil, err
 	}
-	if w, ok := d.cfg.Backend.View().Worker(state.WorkerID(id)); ok {
-		d.cluster.Warn(ctx, ignoredIdentityLabels(w, labels)...)
-	}
 	return &compat.UpsertWorkerLabelsResponse{TenantId: string(t), WorkerId: id}, nil
+}
+
+// checkIdentityLabels refuses a new label that would change the identity or the generation of a worker. The cluster reads
+// both only when the worker registers.
+func (d *dispatcherService) checkIdentityLabels(ctx context.Context, t state.TenantID, id state.WorkerID, labels []*limpetv1.Label) error {
+	for _, l := range labels {
+		if l.GetKey() != limpetv1.LabelIdentity && l.GetKey() != limpetv1.LabelGeneration {
+			continue
+		}
+		if err := d.cluster.WaitUpToDate(ctx); err != nil { // the worker may have registered at another node
+			return err
+		}
+		w, ok := d.cfg.Backend.View().Worker(id)
+		if !ok || w.Tenant != t {
+			return nil // the state machine refuses the command
+		}
+		registered := map[string]string{limpetv1.LabelIdentity: w.Identity, limpetv1.LabelGeneration: w.Generation}[l.GetKey()]
+		if text := labelText(l); text != registered {
+			return input.Invalid("labels."+l.GetKey(), text, fmt.Sprintf("counts only at the registration, so it must stay %q", registered),
+				"stop the worker, and create a new one with this label")
+		}
+	}
+	return nil
+}
+
+func labelText(l *limpetv1.Label) string {
+	return (&state.Label{IsNumber: l.GetIsNumber(), Text: l.GetText(), Number: l.GetNumber()}).Value()
 }

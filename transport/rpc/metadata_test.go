@@ -93,13 +93,6 @@ func TestReservedMetadataKeysAreRemoved(t *testing.T) {
 				if got := f.stream.Next(t).GetAdditionalMetadata(); got != `{"a":"b"}` {
 					t.Errorf("the task got metadata %s", got)
 				}
-				// Release 0.0.1 accepted unknown keys that begin with "limpet.".
-				if err := trigger(`{"limpet.team":"a"}`); err != nil {
-					t.Fatal(err)
-				}
-				if got := f.stream.Next(t).GetAdditionalMetadata(); got != `{"limpet.team":"a"}` {
-					t.Errorf("the task got metadata %s", got)
-				}
 			})
 		}
 	})

@@ -220,9 +220,8 @@ func TestStickyKeyMetadataWithoutEffectCausesWarning(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		f := newChatFixture(t)
 		for _, c := range []struct{ workflow, metadata, want string }{
-			{"say", `{"limpet.key":"other/1"}`, `"limpet.key"`},
 			{"plain", `{"limpet.release":"true"}`, `"limpet.release"`},
-			{"plain", `{"limpet.keys":"chat/1"}`, "limpet.key?"},
+			{"plain", `{"limpet_key":"chat/1"}`, "limpet.key?"},
 			{"say", `{"limpet.release":true,"limpet.on_lost":"fail"}`, ""},
 			{"plain", `{"limpet.key":"chat/1","limpet.release":"false","limpet.on_lost":"fail"}`, ""},
 		} {
@@ -231,6 +230,21 @@ func TestStickyKeyMetadataWithoutEffectCausesWarning(t *testing.T) {
 				&compatv1.TriggerWorkflowRequest{Name: c.workflow, Input: input, AdditionalMetadata: &c.metadata}), c.want)
 			wantWarning(t, "event with "+c.metadata, warningsOf(t, f.client, compat.EventsService_Push_FullMethodName,
 				&compat.PushEventRequest{Key: c.workflow, Payload: input, AdditionalMetadata: &c.metadata}), c.want)
+		}
+	})
+}
+
+func TestMetadataCannotContradictTheKeyOfAWorkflow(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newChatFixture(t)
+		for way, start := range waysToStart {
+			for key, differs := range map[string]bool{"chat/1": false, "chat/2": true, "other/1": true} {
+				var want transporttest.Error
+				if differs && way != "event" { // the key of an event can be meant for another workflow
+					want = transporttest.Error{Code: codes.InvalidArgument, Names: []string{"limpet.key", key, "chat/1"}}
+				}
+				transporttest.WantError(t, start(f, "say", `{"chat":"1"}`, jsonObject("limpet.key", key)), want)
+			}
 		}
 	})
 }
@@ -350,19 +364,6 @@ func TestTasksFromOldNodeGetTheirKeyOneByOne(t *testing.T) {
 		f.client.Trigger(t, triggerRequest("hear", `{"chat":"1"}`))
 		if second := f.finishTask(); first[limpetv1.MetadataPinState] != "cold" || second[limpetv1.MetadataPinState] != "warm" {
 			t.Errorf("the tasks got %q and %q", first, second)
-		}
-	})
-}
-
-func TestMisspelledDeclarationCausesWarning(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		f := newFixture(t)
-		for name, want := range map[string]string{
-			"limpet.keys.chat": "limpet.keys.chat", "limpet.key": "limpet.key", "Limpet_key_chat": "Limpet_key_chat", "limpet.key.chat": "", "limpet-builds": "",
-		} {
-			r := oneTaskWorkflow("say")
-			r.Tasks[0].Concurrency = keyLimits(name)
-			wantWarning(t, name, warningsOf(t, f.client, compatv1.AdminService_PutWorkflow_FullMethodName, r), want)
 		}
 	})
 }

@@ -131,6 +131,7 @@ func (ev *Evaluator) evaluateRuns(
 				cmd.Remember = true
 			}
 			spec.Verdict = ev.addStickyKey(b, v, w, spec.GetVerdict(), expression.Event{ID: spec.GetRunId(), Payload: spec.GetInput(), Metadata: spec.GetMetadata()})
+			checkKeyInMetadata(v, w, spec.GetVerdict().GetStickyKey(), spec.GetMetadata())
 			ev.evaluateLimitKeys(b, v, w, spec)
 		} else {
 			spec.Verdict = verdictForUnknownWorkflow(spec.GetMetadata())
@@ -324,6 +325,19 @@ func (ev *Evaluator) addStickyKey(b *evaluation, v state.View, w *state.Workflow
 	return out
 }
 
+// checkKeyInMetadata sets a fault in a workflow's own key, which can be nil, if the metadata asks for another key. It isn't for
+// events, whose key can be meant for another workflow.
+func checkKeyInMetadata(v state.View, w *state.Workflow, key *limpetv1.StickyKeyVerdict, metadata []byte) {
+	asked, _ := keymeta.Read("", metadata) // an invalid entry asks for no key
+	if asked.Key == "" || key.GetExpression() == "" || key.GetFault() != "" {
+		return
+	}
+	if space := w.KeyRule(v.MustVersion(w.Latest)).Space; asked.Space != space || asked.Key != key.GetKey() {
+		key.Fault = expression.Shorten(fmt.Sprintf("remove the metadata %s, because %q is not the workflow's own key %q",
+			limpetv1.MetadataKey, asked.Space+"/"+asked.Key, space+"/"+key.GetKey()))
+	}
+}
+
 // verdictForUnknownWorkflow returns a verdict without a version that contains the sticky key from the metadata, or nil if
 // there is none. A node whose state is behind may not know a workflow yet, and its run must not start without this key.
 func verdictForUnknownWorkflow(metadata []byte) *limpetv1.Verdict {
@@ -400,6 +414,10 @@ func (ev *Evaluator) CheckSchedule(ctx context.Context, v state.View, x *state.S
 	if err := ev.evaluateSchedule(ctx, v, x, c); err != nil {
 		return 0, nil, err
 	}
-	result, no := fsm.CheckScheduledRun(v, v.MustWorkflow(x.Workflow), c)
+	w := v.MustWorkflow(x.Workflow)
+	if _, isStored := v.Schedule(x.ID); !isStored { // a stored schedule can be older than the workflow's key, and continues with that key
+		checkKeyInMetadata(v, w, c.GetVerdict().GetStickyKey(), metadata)
+	}
+	result, no := fsm.CheckScheduledRun(v, w, c)
 	return result, no, nil
 }

@@ -75,6 +75,9 @@ func (p *proxy) forwardAssignments(stream grpc.ServerStream, method string) erro
 		case status.Code(err) == codes.FailedPrecondition:
 			p.markFenced(incarnation)
 			return err
+		case status.Code(err) == codes.NotFound:
+			p.recordForgotten(l.worker)
+			return err
 		case !isStreamBreak(err):
 			return err
 		case p.isUnsubscribed(l.worker):

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"slices"
+	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -99,7 +100,7 @@ func TestLateCallsDoNotAffectCurrentWorker(t *testing.T) {
 			}
 			b.proxy.recordUnsubscribe(data)
 		}
-		b.proxy.recordStart("incarnation-2", "generation-1")
+		b.proxy.recordStart("incarnation-2", limpetv1.MemoryGenerationPrefix+"1") // so that the workers may be equal
 		first := seat()
 		b.proxy.releaseWorkerNumber("incarnation-1", "gpu", 1)
 		if second := seat(); first != 1 || second != 2 {
@@ -119,6 +120,52 @@ func TestLateCallsDoNotAffectCurrentWorker(t *testing.T) {
 		if third := seat(); next != 1 || third != 3 {
 			t.Errorf("after a worker has unsubscribed twice, the next workers have the numbers %d and %d, want 1 and 3", next, third)
 		}
+	})
+}
+
+// The agent cannot distinguish equal workers, so each could get the pinned runs of the other after a restart.
+func TestSecondOfTwoEqualWorkersIsRefused(t *testing.T) {
+	for name, c := range map[string]struct {
+		generation, label string
+		want              codes.Code
+	}{
+		"state on disk":   {"1", "gpu", codes.InvalidArgument},
+		"state in memory": {limpetv1.MemoryGenerationPrefix + "1", "gpu", codes.OK},
+		"own identities":  {"1", limpetv1.LabelIdentity, codes.OK},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				b := newTestBed(t)
+				b.proxy.recordStart("incarnation-2", c.generation)
+				for i, want := range []codes.Code{codes.OK, c.want, c.want} {
+					value := "a"
+					if c.label == limpetv1.LabelIdentity {
+						value += strconv.Itoa(i)
+					}
+					data, err := proto.Marshal(&compat.WorkerRegisterRequest{WorkerName: "gpu", Labels: map[string]*compat.WorkerLabels{c.label: {StrValue: &value}}})
+					if err == nil {
+						err = b.proxy.addIdentity(&call{request: rawMessage{data}})
+					}
+					if status.Code(err) != want {
+						t.Errorf("worker %d: got %v, want %s", i+1, err, want)
+					}
+				}
+			})
+		})
+	}
+}
+
+// After a restore, the libraries register again without unsubscribing. That is no second worker.
+func TestForgottenWorkerRegistersAgain(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestBed(t)
+		b.registerWorker(t)
+		stream := b.listen(t)
+		b.nodes[0].Stream(t).End(status.Error(codes.NotFound, "unknown worker"))
+		if _, err := stream.Recv(); status.Code(err) != codes.NotFound {
+			t.Fatalf("got %v, want NotFound", err)
+		}
+		b.registerWorker(t)
 	})
 }
 

@@ -1,8 +1,11 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -182,6 +185,14 @@ func (p *proxy) addIdentity(c *call) error {
 	if p.usedNumbers[c.name] == nil {
 		p.usedNumbers[c.name] = map[int][]string{}
 	}
+	// Pins survive a restart only if the state does, and they follow the identity.
+	mayExchangePins := r.Labels[limpetv1.LabelIdentity] == nil &&
+		!strings.HasPrefix(cmp.Or(r.Labels[limpetv1.LabelGeneration].GetStrValue(), p.generation), limpetv1.MemoryGenerationPrefix)
+	if mayExchangePins && slices.ContainsFunc(slices.Collect(maps.Values(p.usedNumbers[c.name])), func(other []string) bool { return slices.Equal(other, marks) }) {
+		p.mu.Unlock()
+		return status.Errorf(codes.InvalidArgument, "worker_name: the program has another worker %q with the same labels, actions and slots, "+
+			"so the two could exchange their pinned runs after a restart; give each its own name, such as %q and %q", c.name, c.name+"-1", c.name+"-2")
+	}
 	number, note, err := p.dataDir.assignWorkerNumber(c.name, marks, p.usedNumbers[c.name])
 	c.number, p.usedNumbers[c.name][number] = number, marks
 	identity := p.dataDir.identity + "/" + numberedName(c.name, number)
@@ -236,6 +247,16 @@ func (p *proxy) recordWorker(c *call) {
 		p.log.Warn("failed to save the worker ID; if this agent crashes, the lease of the worker must expire first", "error", err)
 	}
 	p.log.Info("worker registered", "worker", r.GetWorkerId(), "name", r.GetWorkerName())
+}
+
+// recordForgotten frees the number of a worker that the cluster doesn't know, as after a restore, so that it can register again.
+func (p *proxy) recordForgotten(id string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if w := p.workers[id]; w != nil && !w.unsubscribed {
+		delete(p.usedNumbers[w.name], w.number)
+		w.number = 0 // a later call for this ID must not free the number again
+	}
 }
 
 // recordUnsubscribe records that a worker has unsubscribed, so that the agent does not open its stream again.

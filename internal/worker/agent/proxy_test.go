@@ -139,7 +139,9 @@ func TestRegistrationContainsIdentity(t *testing.T) {
 		if got := c.Header.Get(limpetv1.HeaderUserAgent); len(got) != 1 || got[0][:5] != "sdk/1" {
 			t.Errorf("the node received the user agent %q, want one that begins with sdk/1", got)
 		}
-		b.registerWorker(t)
+		if _, err := b.program.Register(t.Context(), &compat.WorkerRegisterRequest{WorkerName: "w", Actions: []string{"a:c"}}); err != nil {
+			t.Fatal(err)
+		}
 		again := b.nodes[0].Next(t, "Register").Request.(*compat.WorkerRegisterRequest) //nolint:forcetypeassert // requests of Register have this type
 		if got := again.GetLabels()[limpetv1.LabelIdentity].GetStrValue(); got != "gpu-1/w#2" {
 			t.Errorf("a second worker with the same name has the identity %q, want gpu-1/w#2", got)
