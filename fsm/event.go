@@ -134,6 +134,32 @@ func (m *Machine) checkVerdicts(tenant state.TenantID, events []*limpetv1.Event)
 	return nil
 }
 
+// checkEventRuns refuses an event that would have no effect, because its runs lack a key, their worker or a feature. If the event
+// starts any run, or a task waits for it, the other workflows only record their fault, so that they can't block the event.
+// checkEventRuns adds the runs with a sticky key to withKeys.
+func (m *Machine) checkEventRuns(e *limpetv1.Event, versions []*state.Version, isAwaited bool, withKeys *[]runPlan) (fault *Refusal) {
+	if _, isRepeated := m.st.Event(e.GetId()); isRepeated || !m.st.Has(feature.EventsKeepRuns) {
+		return nil
+	}
+	hasEffect := isAwaited
+	for _, v := range versions {
+		p := runPlan{version: v, spec: &limpetv1.RunSpec{NamedWorker: e.GetNamedWorker(), Verdict: m.findVerdict(v, e.GetVerdicts())}}
+		switch _, refusal := m.planKeysAndWorker(&p); {
+		case refusal == nil:
+			if hasEffect = true; p.stickyKey != nil {
+				*withKeys = append(*withKeys, p)
+			}
+		case fault == nil:
+			fault = refusal
+			fault.Why = cause.Reason{Code: cause.EventWithoutRun, Args: []string{truncate(e.GetKey(), maxQuotedValue), v.Name}, Causes: []cause.Reason{refusal.Why}}
+		}
+	}
+	if hasEffect {
+		return nil
+	}
+	return fault
+}
+
 // planEventStarts decides which runs an event starts, and returns the result for each workflow that it triggers. The
 // event starts a run for each filter that it passes, or one run if the workflow has no filters. If several runs would
 // have the same idempotency key, only the first one starts. If noRoomForStarts is true, there is no room for new runs,
@@ -183,7 +209,7 @@ func (m *Machine) checkStickyKeyOfEvent(v *state.Version, given *limpetv1.Sticky
 	switch {
 	case refusal != nil:
 		return cause.NoStickyKey, truncate(given.GetFault(), maxTextBytes)
-	case key != nil && checkRoomForStickyKeys(m.st.View, v.Tenant, []runPlan{{stickyKey: key}}) != nil:
+	case key != nil && !m.st.Has(feature.EventsKeepRuns) && checkRoomForStickyKeys(m.st.View, v.Tenant, []runPlan{{stickyKey: key}}, false) != nil:
 		return cause.Withheld, ""
 	}
 	return cause.Started, ""

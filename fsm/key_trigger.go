@@ -150,7 +150,7 @@ func checkDesiredWorkerOfKey(s state.View, p *runPlan) *Refusal {
 }
 
 // checkRoomForStickyKeys refuses runs whose new keys would exceed the limit of their tenant, or its share of the cluster.
-func checkRoomForStickyKeys(s state.View, tenant state.TenantID, plans []runPlan) *Refusal {
+func checkRoomForStickyKeys(s state.View, tenant state.TenantID, plans []runPlan, isAwaitedEvent bool) *Refusal {
 	var added []state.KeyID
 	for i := range plans {
 		if key := plans[i].stickyKey; key != nil && plans[i].existingRun == "" && !s.HasStickyKey(key.ID) {
@@ -163,8 +163,11 @@ func checkRoomForStickyKeys(s state.View, tenant state.TenantID, plans []runPlan
 	slices.Sort(added)
 	more, used := len(slices.Compact(added)), s.UsageOf(tenant).StickyKeys
 	shared := sharedResource{s.CountStickyKeys(), used, more, definition.MaxStickyKeys}
+	if isAwaitedEvent {
+		shared.more = beyondExtraRoom(used, more)
+	}
 	if t, ok := s.Tenant(tenant); ok && t.Limits.StickyKeys > 0 {
-		if int64(used+more) > t.Limits.StickyKeys {
+		if int64(used+shared.more) > t.Limits.StickyKeys {
 			return refuse(CodeExhausted, "runs", itoa(more), cause.TenantStickyKeysLimit, itoa(used), itoa(t.Limits.StickyKeys), t.Name)
 		}
 		shared.own = 0 // its own limit applies instead of the fair share

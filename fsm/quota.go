@@ -69,7 +69,7 @@ func (m *Machine) checkRoomForRuns(tenant state.TenantID, plans []runPlan) *Refu
 	if refusal := checkRoomForIdempotencyKeys(s.View, tenant, plans); refusal != nil {
 		return refusal
 	}
-	if refusal := checkRoomForStickyKeys(s.View, tenant, plans); refusal != nil {
+	if refusal := checkRoomForStickyKeys(s.View, tenant, plans, false); refusal != nil {
 		return refusal
 	}
 	return m.checkTenantLimits(tenant, requestedRunCounts{"runs", fresh, roots, tasks, size})
@@ -213,23 +213,30 @@ func checkRoomForPatterns(s state.View, v *state.Version, w state.WorkflowID) *R
 	return checkSizeLimits(cause.PatternsTooMany, sizeLimit{"event_triggers with a *, of all workflows", n + s.CountPatterns(v.Tenant, w, maxEventPatterns), maxEventPatterns})
 }
 
-// checkRoomForEvents refuses events if they would start too many runs, or if too many task runs wait for them. An event
+// checkRoomForEvents refuses events if they would start too many runs, or if too many task runs wait for them. It also
+// calls checkEventRuns. An event
 // that starts no run is accepted even at the limit for runs, because tasks may wait for it.
 //
-// If tasks wait for an event, but there is no room for the runs that the event would start, runsWithheld is true: the
-// event is accepted, and its runs don't start. Otherwise, tasks that fill the memory could wait forever for an event.
-// resent means that the sender repeats refused events. Then the event is refused instead, and its runs start when the
-// sender repeats it.
+// Events that tasks wait for have extra room. Otherwise, tasks that fill the memory could wait forever for an event.
+//
+// Below level 11, such an event is accepted without its runs instead, and runsWithheld is true. The exception is an event
+// whose sender repeats refused events, for which resent is true.
 func (m *Machine) checkRoomForEvents(tenant state.TenantID, events []*limpetv1.Event, resent bool) (runsWithheld bool, refusal *Refusal) {
 	s := m.st
 	if n := len(events); n > 1 && n*s.CountPatterns(tenant, "", maxEventPatterns) > maxEventPatternMatches {
 		return false, refuse(CodeInvalid, "events", itoa(n), cause.EventsOnPatterns)
 	}
 	starts, idle, tasks, reached, size, heard := 0, 0, 0, 0, 0, 0
-	for _, e := range events {
+	var versions []*state.Version // of the workflows that the current event should start
+	var withKeys []runPlan
+	for i, e := range events {
 		started, told := starts, reached
+		versions = versions[:0]
 		s.TriggeredBy(tenant, e.GetKey(), func(v *state.Version) bool {
 			for _, x := range m.applyFilters(v, e.GetScope(), m.findVerdict(v, e.GetVerdicts())) {
+				if isDue := x.Cause == cause.Started || x.Cause == cause.Unserved; isDue && (len(versions) == 0 || versions[len(versions)-1] != v) {
+					versions = append(versions, v)
+				}
 				if x.Cause != cause.Started {
 					idle++
 					continue
@@ -254,6 +261,12 @@ func (m *Machine) checkRoomForEvents(tenant state.TenantID, events []*limpetv1.E
 		if tasks > maxTaskRunsPerCommand || mustBeSplit {
 			return false, refuse(CodeInvalid, "events", itoa(len(events)), cause.EventsReachTooMany, itoa(maxTaskRunsPerCommand))
 		}
+		if refusal := m.checkEventRuns(e, versions, reached > told, &withKeys); refusal != nil {
+			if len(events) > 1 {
+				refusal.Field = "events[" + itoa(i) + "]." + refusal.Field
+			}
+			return false, refusal
+		}
 	}
 	if cases := s.Counts().Cases; reached > 0 && cases+reached > maxPendingEvaluations {
 		return false, refuse(CodeExhausted, "events", itoa(len(events)), cause.NoRoomForConditions, itoa(cases), itoa(maxPendingEvaluations))
@@ -261,17 +274,47 @@ func (m *Machine) checkRoomForEvents(tenant state.TenantID, events []*limpetv1.E
 	if beyond := s.MaxPayloadBytes() / awaitedEventMemoryDivisor; heard > 0 && s.PayloadBytes()+heard > s.MaxPayloadBytes()+beyond {
 		return false, refuse(CodeExhausted, "events", itoa(heard)+" bytes", cause.NoRoomForEvents)
 	}
+	if refusal := checkRoomForStickyKeys(s.View, tenant, withKeys, reached > 0); refusal != nil {
+		return false, refusal
+	}
 	refusal = m.checkRoomForStarts(tenant, starts, tasks, size+heard)
-	if refusal != nil && reached > 0 && !resent && s.Has(feature.AwaitedEventsWhenFull) {
-		return true, nil
+	switch {
+	case refusal == nil || reached == 0:
+	case !s.Has(feature.EventsKeepRuns):
+		if !resent && s.Has(feature.AwaitedEventsWhenFull) {
+			return true, nil
+		}
+	case starts == 0 || m.hasExtraRoomForStarts(tenant, starts, tasks, size+heard):
+		return false, nil
 	}
 	return false, refusal
 }
 
-// awaitedEventMemoryDivisor determines the extra memory for events that tasks wait for: one eighth of the limit for
-// payloads. These events are accepted even at the limit, because the waiting tasks may be the reason why it was
-// reached.
-const awaitedEventMemoryDivisor = 8
+// Events that tasks wait for are accepted even at a limit, because the waiting tasks may be the reason why it was reached.
+const (
+	// awaitedEventMemoryDivisor determines their extra room: one eighth of the limit.
+	awaitedEventMemoryDivisor = 8
+	// minAwaitedEventRoom is their extra room at a small limit, in runs or sticky keys.
+	minAwaitedEventRoom = 100
+)
+
+// beyondExtraRoom returns the part of more that counts for a limit if an awaited event asks for it. It can be negative. An
+// eighth of the limit is a ninth of the total.
+func beyondExtraRoom(used, more int) int {
+	return more - max((used+more)/(awaitedEventMemoryDivisor+1), minAwaitedEventRoom)
+}
+
+// hasExtraRoomForStarts reports whether the runs of awaited events fit into the extra room. The tenant's rate of new runs has
+// none, because it ends by itself.
+func (m *Machine) hasExtraRoomForStarts(tenant state.TenantID, starts, tasks, size int) bool {
+	s := m.st
+	all, own := s.Counts(), s.UsageOf(tenant)
+	return s.PayloadBytes()+size <= s.MaxPayloadBytes()+s.MaxPayloadBytes()/awaitedEventMemoryDivisor &&
+		hasRoomForRuns(s.View, beyondExtraRoom(all.LiveRuns, starts), beyondExtraRoom(all.TaskRuns, tasks)) &&
+		m.checkTenantLimits(tenant, requestedRunCounts{
+			roots: starts, runs: beyondExtraRoom(own.Live, starts), tasks: beyondExtraRoom(own.Tasks, tasks), bytes: beyondExtraRoom(own.Bytes, size),
+		}) == nil
+}
 
 // checkRoomForStarts refuses events if there is no room for the runs that they would start, or for the data that these
 // runs and waiting tasks would store.

@@ -312,22 +312,27 @@ func (m *Machine) startScheduledRun(x *state.Schedule, c *limpetv1.FireSchedule)
 // CheckScheduledRun returns why a schedule of the workflow w would start no run, if it fired with the command c. It
 // reports only faults that last until the workflow, the schedule or its worker changes. Without one, the refusal is nil.
 func CheckScheduledRun(s state.View, w *state.Workflow, c *limpetv1.FireSchedule) (cause.Start, *Refusal) {
-	v, given := s.MustVersion(w.Latest), c.GetVerdict()
-	if missing := s.Unserved(v); len(missing) > 0 {
-		return cause.Unserved, refuse(CodeUnsupported, "workflow", v.Name, cause.WorkflowNotServed, strings.Join(missing, ", "))
-	}
+	v := s.MustVersion(w.Latest)
 	if refusal := checkScheduleMayStart(s, w, c); refusal != nil {
 		return cause.Unserved, refusal
 	}
 	reader := Machine{st: &state.State{View: s}} // these checks change nothing
-	if _, refusal := reader.idempotencyKey(v, given); refusal != nil && refusal.Code != CodeBusy {
+	return reader.planKeysAndWorker(&runPlan{version: v, spec: &limpetv1.RunSpec{NamedWorker: c.GetNamedWorker(), Verdict: c.GetVerdict()}})
+}
+
+// planKeysAndWorker plans the run of a schedule or an event, and returns why it can't start. It ignores outdated verdicts.
+func (m *Machine) planKeysAndWorker(p *runPlan) (cause.Start, *Refusal) {
+	if missing := m.st.Unserved(p.version); len(missing) > 0 {
+		return cause.Unserved, refuse(CodeUnsupported, "workflow", p.version.Name, cause.WorkflowNotServed, strings.Join(missing, ", "))
+	}
+	tenant := p.version.Tenant
+	if refusal := m.planIdempotencyKey(tenant, p); refusal != nil && refusal.Code != CodeBusy {
 		return cause.NoKey, refusal
 	}
-	p := runPlan{version: v, spec: &limpetv1.RunSpec{NamedWorker: c.GetNamedWorker()}}
-	if refusal := reader.planStickyKey(&p, given.GetStickyKey()); refusal != nil && refusal.Code != CodeBusy {
+	if refusal := m.planStickyKey(p, p.spec.GetVerdict().GetStickyKey()); refusal != nil && refusal.Code != CodeBusy {
 		return cause.NoStickyKey, refusal
 	}
-	if refusal := reader.planPin(w.Tenant, &p); refusal != nil {
+	if refusal := m.planPin(tenant, p); refusal != nil {
 		return cause.NoWorker, refusal
 	}
 	return cause.Started, nil

@@ -369,6 +369,7 @@ const (
 	KeyTwice            Code = "IDEMPOTENCY_KEY_TAKEN/SAME_STEP"
 	KeyFree             Code = "IDEMPOTENCY_KEY_FREE"
 	KeyBroken           Code = "IDEMPOTENCY_KEY_FAILED"
+	EventWithoutRun     Code = "EVENT_WITHOUT_RUN"
 	KeyEmpty            Code = "MUST_NOT_BE_EMPTY/IDEMPOTENCY_KEY"
 	KeyTooLong          Code = "TOO_LARGE/IDEMPOTENCY_KEY"
 	NoRoomForKey        Code = "NO_ROOM/IDEMPOTENCY_KEYS"

@@ -341,6 +341,9 @@ var (
 	ReplaysNeedState = Feature{11, "replays that check the state of their run"}
 	// RunsInRequestIDs makes the request ID of a trigger depend on its runs, because all nodes compute it that way.
 	RunsInRequestIDs = Feature{11, "request IDs that depend on their runs"}
+	// EventsKeepRuns refuses an event that would have no effect because its run can't start, and starts the runs of an
+	// awaited event above a limit.
+	EventsKeepRuns = Feature{11, "events that are refused instead of losing their runs"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

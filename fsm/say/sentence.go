@@ -357,6 +357,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.KeyFree:             {"no run holds this idempotency key", "it is free: start a run"},
 	cause.KeyOfAnother:        {"run {2} holds the idempotency key {1q} now", "to release it, name that run"},
 	cause.KeyBroken:           {"the idempotency expression of the workflow has no value for this input: {1}", "send an input with the fields that the expression uses, or change the workflow"},
+	cause.EventWithoutRun:     {"{*}; so the event {1q} can't start the workflow {2q}", "correct the event or the workflow; if the event isn't meant for this workflow, narrow the workflow's on_events, or add a filter"},
 	cause.KeyEmpty:            {"the idempotency expression of the workflow returns an empty key for this input", "send an input with the fields that the expression uses, or change the workflow"},
 	cause.KeyTooLong:          {"the idempotency expression of the workflow returns a key of more than {1} bytes", "use checksum(...) in the expression"},
 	cause.NoRoomForKey:        {"there are {1 idempotency key} with {2} bytes, and the tenant has no room for more", "wait until some have expired, or let them expire earlier"},

@@ -126,11 +126,11 @@ func TestWebhookEventIsRefusedWithoutRoomForRun(t *testing.T) {
 	b.registerWorkflowForEvent("starts", "go")
 	b.trigger(&limpetv1.RunSpec{RunId: b.id("r1"), Workflow: "waits"})
 	b.apply(putTenant(&limpetv1.PutTenant{TenantId: testTenant, Limits: &limpetv1.TenantLimits{LiveRuns: new(int64(1))}}))
+	if res := b.pushFromWebhook(id, b.nextID()); res.Refusal != nil || b.m.View().Counts().LiveRuns != 2 {
+		t.Errorf("the event that a task waits for returns %+v, want it to start its run", res)
+	}
 	if res := b.pushFromWebhook(id, b.nextID()); res.Refusal == nil || res.Refusal.Code != fsm.CodeExhausted {
 		t.Errorf("the event returns %+v, want EXHAUSTED", res)
-	}
-	if res := b.apply(b.pushEvent("e1")); res.Refusal != nil {
-		t.Errorf("an event that no webhook has sent is refused: %v", res.Refusal)
 	}
 }
 

@@ -63,11 +63,9 @@ func (m *model) applyEvent(e modelEvent, wasAccepted *bool) modelAnswer {
 			starts = append(starts, start{f, filter})
 		}
 	}
-	if len(starts) > 0 && (!m.hasRoomForLiveRuns(len(starts)) || !m.isWithinTenantLimits(len(starts))) {
-		if !m.isAwaited(e.key, e.scope) {
-			return refusedAnswer(fsm.CodeExhausted)
-		}
-		starts = nil // the event is accepted because runs wait for it, but starts no runs
+	// The model has too few runs to fill the extra room of awaited events.
+	if len(starts) > 0 && (!m.hasRoomForLiveRuns(len(starts)) || !m.isWithinTenantLimits(len(starts))) && !m.isAwaited(e.key, e.scope) {
+		return refusedAnswer(fsm.CodeExhausted)
 	}
 	if *wasAccepted {
 		return acceptedAnswer(e.id) // a repeated event changes nothing

@@ -2,6 +2,7 @@ package fsm_test
 
 import (
 	"math"
+	"strconv"
 	"testing"
 	"time"
 
@@ -89,13 +90,55 @@ func TestAwaitedEventIsAcceptedAtTenantLimit(t *testing.T) {
 	}
 	v := b.m.View()
 	e, ok := v.Event(b.id("e1"))
-	if !ok || len(e.Starts) != 1 || e.Starts[0].Cause != cause.Withheld || v.UsageOf(testTenant).Live != 2 {
-		t.Errorf("the event is stored as %+v, and the tenant uses %+v; want the event without its run, and two live runs", e, v.UsageOf(testTenant))
+	if !ok || len(e.Starts) != 1 || e.Starts[0].Cause != cause.Started || v.UsageOf(testTenant).Live != 3 {
+		t.Errorf("the event is stored as %+v, and the tenant uses %+v; want the event with its run, and three live runs", e, v.UsageOf(testTenant))
 	}
 	// Now no run waits for the event. It is refused, so that the caller can try again until there is room for the run
 	// that it starts.
-	b.expectRefusal(b.pushEvent("e2"), `EXHAUSTED events "1": TENANT_LIMIT/LIVE_RUNS(2, 2, default)`)
+	b.expectRefusal(b.pushEvent("e2"), `EXHAUSTED events "1": TENANT_LIMIT/LIVE_RUNS(3, 2, default)`)
 	verifyReplay(t, b)
+}
+
+// A task that waits for ever must not lift a limit for the runs of its events.
+func TestAwaitedEventsExceedALimitOnlyALittle(t *testing.T) {
+	for name, c := range map[string]struct {
+		limits *limpetv1.TenantLimits
+		runs   int
+	}{
+		"few live runs":  {&limpetv1.TenantLimits{LiveRuns: new(int64(1))}, 1 + 100},
+		"many live runs": {&limpetv1.TenantLimits{LiveRuns: new(int64(1600))}, 1600 + 1600/8},
+		"sticky keys":    {&limpetv1.TenantLimits{StickyKeys: new(int64(1))}, 1 + 1 + 100},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newTestCluster(t)
+			b.skipsInvariantChecks = true
+			b.registerWorkflow("waits", 0, []taskSpec{{name: "a", opts: map[string]string{"wait": "event/go/other"}}})
+			b.registerWorkflowForEvent("starts", "go")
+			b.apply(putTenant(&limpetv1.PutTenant{TenantId: testTenant, Limits: c.limits}))
+			b.trigger(&limpetv1.RunSpec{RunId: b.id("r"), Workflow: "waits"})
+			for i := 0; b.last.Refusal == nil && i <= c.runs; i++ {
+				b.apply(b.pushEventWithStickyKey(strconv.Itoa(i)))
+			}
+			if live := b.m.View().Counts().LiveRuns; live != c.runs || b.last.Refusal == nil || b.last.Refusal.Code != fsm.CodeExhausted {
+				t.Errorf("got %d live runs and %v, want %d and EXHAUSTED", live, b.last.Refusal, c.runs)
+			}
+		})
+	}
+}
+
+// pushEventWithStickyKey returns the command for an event whose metadata has a sticky key.
+func (b *testCluster) pushEventWithStickyKey(key string) fsm.Command {
+	c := b.pushEvent("e" + key)
+	c.GetPushEvents().GetEvents()[0].Verdicts = []*limpetv1.Verdict{{StickyKey: &limpetv1.StickyKeyVerdict{Space: "c", Key: key}}}
+	return c
+}
+
+func TestEventIsRefusedAtTheLimitOfStickyKeys(t *testing.T) {
+	b := newTestCluster(t)
+	b.registerWorkflowForEvent("starts", "go")
+	b.apply(putTenant(&limpetv1.PutTenant{TenantId: testTenant, Limits: &limpetv1.TenantLimits{StickyKeys: new(int64(1))}}))
+	b.apply(b.pushEventWithStickyKey("1"))
+	b.expectRefusal(b.pushEventWithStickyKey("2"), "EXHAUSTED ...STICKY_KEYS...")
 }
 
 // The limits of the cluster used to refuse events that the live runs were waiting for, so that none of these runs ever
@@ -119,8 +162,8 @@ func TestAwaitedEventIsAcceptedAtClusterLimit(t *testing.T) {
 				}
 			}
 			v := b.m.View()
-			if e, ok := v.Event(b.id("e1")); !ok || len(e.Starts) != 1 || e.Starts[0].Cause != cause.Withheld || v.Counts().LiveRuns != 2 {
-				t.Errorf("the event is stored as %+v, and the state has %+v; want the event without its run, and two live runs", e, v.Counts())
+			if e, ok := v.Event(b.id("e1")); !ok || len(e.Starts) != 1 || e.Starts[0].Cause != cause.Started || v.Counts().LiveRuns != 3 {
+				t.Errorf("the event is stored as %+v, and the state has %+v; want the event with its run, and three live runs", e, v.Counts())
 			}
 			if res := b.apply(b.pushEvent("e2")); res.Refusal == nil || res.Refusal.Code != fsm.CodeExhausted {
 				t.Errorf("an event that no run waits for returns %v, want EXHAUSTED", res.Refusal)

@@ -206,6 +206,43 @@ func TestInvalidIdempotencyKeyIsRefused(t *testing.T) {
 	}
 }
 
+// The sender must learn that its event has no effect. But one workflow must not block the event for all others.
+func TestEventWithoutAKeyIsRefusedUnlessOthersNeedIt(t *testing.T) {
+	for name, prepare := range map[string]func(*testCluster){
+		"alone":            nil,
+		"another workflow": func(b *testCluster) { b.registerWorkflowForEvent("audit", "go") },
+		"a waiting task": func(b *testCluster) {
+			b.registerWorkflow("waits", 0, []taskSpec{{name: "a", opts: map[string]string{"wait": "event/go"}}})
+			b.trigger(&limpetv1.RunSpec{RunId: b.id("r"), Workflow: "waits"})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newTestCluster(t)
+			v := b.registerWorkflowWithKeys("pay", time.Minute, 0, func(d *limpetv1.WorkflowDefinition) { d.EventTriggers = []string{"go"} })
+			push := b.pushEvent("e")
+			push.GetPushEvents().GetEvents()[0].Verdicts = []*limpetv1.Verdict{{VersionId: string(v.ID), Fault: "no id"}}
+			if prepare == nil {
+				b.expectRefusal(push, `INVALID idempotency.expression "input.id": EVENT_WITHOUT_RUN(go, pay)[IDEMPOTENCY_KEY_FAILED(no id)]`)
+				return
+			}
+			prepare(b)
+			b.apply(push)
+			e, ok := b.m.Peek().Event(b.id("e"))
+			if !ok || !slices.ContainsFunc(e.Starts, func(x state.EventStart) bool { return x.Cause == cause.NoKey }) {
+				t.Errorf("got the event %+v and %v, want it stored with NO_KEY", e, b.last.Refusal)
+			}
+		})
+	}
+}
+
+func TestEventOfAnUnsupportedWorkflowIsRefused(t *testing.T) {
+	b := newTestCluster(t)
+	def := newDefinition("w", "a")
+	def.EventTriggers, def.Tasks[0].Unserved = []string{"go"}, []string{"x"}
+	b.registerVersion(def)
+	b.expectRefusal(b.pushEvent("e"), `UNSUPPORTED workflow "w": EVENT_WITHOUT_RUN(go, w)...`)
+}
+
 // If an event triggers two workflows and both compute the same key, one run starts.
 func TestEventsAndSchedulesUseIdempotencyKeys(t *testing.T) {
 	b := newTestCluster(t)
@@ -232,9 +269,6 @@ func TestEventsAndSchedulesUseIdempotencyKeys(t *testing.T) {
 	}
 	if got := causes(push("k")); !slices.Equal(got, []cause.Start{cause.KeyTaken, cause.KeyTaken}) {
 		t.Errorf("the second event has the outcomes %v, want the key taken", got)
-	}
-	if got := causes(push("")); !slices.Equal(got, []cause.Start{cause.NoKey, cause.NoKey}) {
-		t.Errorf("an event without a key has the outcomes %v", got)
 	}
 	id := b.nextID()
 	b.apply(putSchedules(&limpetv1.ScheduleSpec{Id: id, Workflow: "w", Due: 100}))

@@ -104,7 +104,6 @@ func TestPushReportsWorkflowsWithoutARun(t *testing.T) {
 				{"paid", "eu", `{}`, cause.FilterBroken, true, "input.sum > 9"},
 				{"sent", "", `{"order":"a"}`, cause.Started, false, ""},
 				{"sent", "", `{"order":"a"}`, cause.KeyTaken, true, ""},
-				{"sent", "", `{}`, cause.NoKey, true, "input.order"},
 			} {
 				got := c.push(reportFiltered, row.key, row.scope, row.payload)
 				if len(got.Starts) != 1 || got.Starts[0].Cause != row.outcome || (len(got.withoutRun) == 1) != row.isReported {

@@ -257,6 +257,7 @@ func TestEachEventReportsTheRunsThatItDidNotStart(t *testing.T) {
 				r.EventTriggers, r.Idempotency = []string{"e"}, &compatv1.IdempotencyConfig{Expression: "input.id + '" + name + "'", TtlMs: 1000}
 			}))
 		}
+		client.PutWorkflow(t, workflowV1("track", func(r *compatv1.CreateWorkflowVersionRequest) { r.EventTriggers = []string{"e"} }))
 		var header metadata.MD
 		answer, err := client.Events.BulkPush(t.Context(), &compat.BulkPushEventRequest{Events: []*compat.PushEventRequest{
 			{Key: "e", Payload: `{"id":"1"}`}, {Key: "e"}, {Key: "e"},

@@ -8,16 +8,13 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
-	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -240,11 +237,8 @@ func TestWorkflowThatCannotRunKeepsItsTriggers(t *testing.T) {
 		testkit.AtOnce(t, func(t *testing.T) {
 			f := newFixture(t)
 			wantWarning(t, "registration", warningsOf(t, f.client, registerMethod(request), request), `timeout "-5s"`)
-			var header metadata.MD
-			f.must(f.client.Events.Push(t.Context(), &compat.PushEventRequest{Key: "e"}, grpc.Header(&header)))
-			if got := header.Get(limpetv1.HeaderNoRun); len(got) != 1 || !strings.HasSuffix(got[0], " UNSERVED") {
-				t.Errorf("%T: the event reports %q, want one workflow that is UNSERVED", request, got)
-			}
+			_, err := f.client.Events.Push(t.Context(), &compat.PushEventRequest{Key: "e"})
+			transporttest.WantError(t, err, transporttest.Error{Code: codes.Unimplemented, Got: "w", Names: []string{`timeout "-5s"`}})
 			w, _ := f.cluster.View().Workflow(f.cluster.Tenant, "w")
 			if v, _ := f.cluster.View().Version(w.Latest); !slices.Equal(v.Crons, []string{"@daily", "@hourly"}) {
 				t.Errorf("%T: got the crons %q, want each valid one once", request, v.Crons)

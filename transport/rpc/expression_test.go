@@ -88,6 +88,7 @@ func TestFailedFilterError(t *testing.T) {
 		keyed.Idempotency = &compatv1.IdempotencyConfig{Expression: "input.id", TtlMs: 1000}
 		client.PutWorkflow(t, filtered)
 		client.PutWorkflow(t, keyed)
+		client.PutWorkflow(t, workflowV1("track", func(r *compatv1.CreateWorkflowVersionRequest) { r.EventTriggers = []string{"e"} }))
 		var header metadata.MD
 		ask := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderNoRun, limpetv1.NoRunAll)
 		if _, err := client.Events.Push(ask, &compat.PushEventRequest{Key: "e", Payload: "{}", Scope: new("eu")}, grpc.Header(&header)); err != nil {

@@ -48,7 +48,10 @@ func TestRunStartsOnNamedWorkerHoweverItStarts(t *testing.T) {
 					transporttest.WantError(t, err, transporttest.Invalid("", "additional_metadata.limpet.worker"))
 				}
 				want := transporttest.Error{Code: codes.InvalidArgument, Cause: cause.NamedWorkerUnknown, Got: "tpu", Names: []string{"limpet.worker"}}
-				if way == "event" || way == "schedule" { // they record that no run has started
+				switch way {
+				case "event":
+					want.Cause = cause.EventWithoutRun
+				case "schedule": // the worker may start later
 					want = transporttest.Error{}
 				}
 				transporttest.WantError(t, start(f, "plain", "{}", `{"limpet.worker":"tpu"}`), want)
@@ -62,9 +65,12 @@ func TestRunStartsOnNamedWorkerHoweverItStarts(t *testing.T) {
 func TestEventsAndSchedulesRecordAMissingWorker(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		f := newChatFixture(t)
+		f.must(nil, waysToStart["schedule"](f, "plain", "{}", onGPU))
+		gpu := workerRequest(f.putListeningWorkflow("plain")) // it can't run the workflow "plain"
+		gpu.WorkerName = "gpu"
+		f.client.Listen(t, f.client.Register(t, gpu))
 		pushed, err := f.client.Events.Push(t.Context(), &compat.PushEventRequest{Key: "plain", Payload: "{}", AdditionalMetadata: new(onGPU)})
 		f.must(nil, err)
-		f.must(nil, waysToStart["schedule"](f, "plain", "{}", onGPU))
 		view := f.cluster.View()
 		e, _ := view.Event(pushed.GetEventId())
 		if text := call.DescribeEventStart(view, &e.Starts[0]); e.Starts[0].Cause != cause.NoWorker || strings.Contains(text, e.Starts[0].Fault) {

@@ -160,8 +160,8 @@ func TestRunWithoutValidStickyKeyDoesNotStart(t *testing.T) {
 			} {
 				transporttest.Case(t, way+" with "+input[:min(len(input), 30)], func() {
 					want := transporttest.Error{Code: codes.InvalidArgument, Cause: why, Names: []string{"input.chat"}}
-					if way == "event" { // it may start other workflows
-						want = transporttest.Error{}
+					if way == "event" {
+						want.Cause = cause.EventWithoutRun
 					}
 					transporttest.WantError(t, start(f, "say", input, ""), want)
 				})
@@ -179,10 +179,22 @@ func TestRunWithoutValidStickyKeyDoesNotStart(t *testing.T) {
 	})
 }
 
+// putListeningWorkflow registers a workflow without a key that the event starts, and returns its action.
+func (f *fixture) putListeningWorkflow(event string) string {
+	r := oneTaskWorkflow("track")
+	r.EventTriggers = []string{event}
+	f.client.PutWorkflow(f.t, r)
+	return "track:track"
+}
+
 func TestEventReportsMissingStickyKey(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		f := newChatFixture(t)
-		pushed, err := f.client.Events.Push(t.Context(), &compat.PushEventRequest{Key: "say", Payload: "{}"})
+		event := &compat.PushEventRequest{Key: "say", Payload: "{}"}
+		_, err := f.client.Events.Push(t.Context(), event)
+		transporttest.WantError(t, err, transporttest.Error{Code: codes.InvalidArgument, Got: "input.chat", Names: []string{`"say"`}})
+		f.putListeningWorkflow("say")
+		pushed, err := f.client.Events.Push(t.Context(), event)
 		f.must(nil, err)
 		e, _ := f.cluster.View().Event(pushed.GetEventId())
 		if text := call.DescribeEventStart(f.cluster.View(), &e.Starts[0]); e.Starts[0].Cause != cause.NoStickyKey || !strings.Contains(text, "sticky key") ||
