@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -27,6 +28,8 @@ const (
 	// maxFiredSchedules limits the one-time schedules of a tenant that are kept after they have fired. Users can look
 	// up their results.
 	maxFiredSchedules = 1000
+	// scheduleRetryPause is the time after which a one-time schedule is due again if its run can't start.
+	scheduleRetryPause = time.Minute
 	// maxCrons limits the cron expressions that a workflow declares.
 	maxCrons = 100
 	// maxDeletedSchedules limits the schedules that are deleted together with their workflow, because one entry deletes
@@ -227,6 +230,11 @@ func (m *Machine) fireSchedule(c *limpetv1.FireSchedule) (Result, *Refusal) {
 		}
 		n.Run, n.LastResult = run, came
 		res.IDs = append(res.IDs, string(run))
+		if x.Cron == "" && n.HasFailed() && s.Has(feature.UnfiredSchedules) {
+			n.Due = max(x.Due, s.Wall()) + int64(scheduleRetryPause)
+			s.SetSchedule(&n)
+			return res, nil
+		}
 	}
 	switch {
 	case tick > x.Last && (x.First == 0 || x.HasGap || c.GetMissed() > 0):

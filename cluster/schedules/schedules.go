@@ -149,7 +149,7 @@ func (t *scheduleRunner) warnAboutFailures(cmds []fsm.Command) {
 	for _, cmd := range cmds {
 		c := cmd.GetFireSchedule()
 		x, ok := view.Schedule(state.ScheduleID(c.GetScheduleId()))
-		if !ok || !x.HasFailed() || !x.HasRun(c.GetTick()) || t.warnedAbout[x.Workflow] {
+		if !ok || !x.HasFailed() || x.Cron != "" && !x.HasRun(c.GetTick()) || t.warnedAbout[x.Workflow] {
 			continue
 		}
 		w, hasWorkflow := view.WorkflowByID(x.Workflow)

@@ -344,6 +344,8 @@ var (
 	// EventsKeepRuns refuses an event that would have no effect because its run can't start, and starts the runs of an
 	// awaited event above a limit.
 	EventsKeepRuns = Feature{11, "events that are refused instead of losing their runs"}
+	// UnfiredSchedules tries a one-time schedule again if its run can't start.
+	UnfiredSchedules = Feature{11, "one-time schedules that wait until their run can start"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -533,3 +533,30 @@ func TestCronContinuesAfterGapAndClockThatWasSetBack(t *testing.T) {
 		}
 	}
 }
+
+func TestOneTimeScheduleWaitsUntilItsRunCanStart(t *testing.T) {
+	b := newTestCluster(t)
+	v, id := b.registerWorkflowWithKeys("bill", time.Minute, 0), b.nextID()
+	b.apply(putSchedules(&limpetv1.ScheduleSpec{Id: id, Workflow: "bill", Due: 100}))
+	fire := func(key string) *state.Schedule {
+		x, _ := b.m.Peek().Schedule(state.ScheduleID(id))
+		c := fireSchedule(id, x.Due, x.Due, 0)
+		c.GetFireSchedule().Verdict = &limpetv1.Verdict{VersionId: string(v.ID), Key: key}
+		b.apply(c)
+		x, _ = b.m.Peek().Schedule(x.ID)
+		return x
+	}
+	for range 2 {
+		b.advance(time.Hour)
+		if x := fire(""); !x.WillFire() || x.LastResult != cause.NoKey || x.Due != b.m.Peek().Wall()+int64(time.Minute) {
+			t.Fatalf("got %+v, want a schedule with NO_KEY that is due in a minute", x)
+		}
+	}
+	b.apply(&limpetv1.Command{Kind: &limpetv1.Command_SetSchedules{SetSchedules: &limpetv1.SetSchedules{
+		TenantId: testTenant, Changes: []*limpetv1.ScheduleChange{{Id: id, Due: 100}}, // a time that was tried before
+	}}})
+	if x := fire("k"); x.WillFire() || x.LastResult != cause.Started || b.m.Peek().Counts().Runs != 1 {
+		t.Errorf("got %+v, want a fired schedule with one run", x)
+	}
+	verifyReplay(t, b)
+}

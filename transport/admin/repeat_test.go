@@ -53,7 +53,7 @@ func TestChangesCanBeUndoneAndRepeated(t *testing.T) {
 			{"PutRateLimit", limit + "limit=3&window=hour", "3"}, {"PutRateLimit", limit + "limit=4&window=hour", "4"}, {"DeleteRateLimit", limit, ""},
 		}},
 		"cron": {list{method: "ListSchedules", options: "workflow=bill", member: "schedules"}, "enabled", []change{
-			{"CreateSchedule", "workflow=bill&name=daily&cron=@daily", "true"},
+			{"CreateSchedule", `workflow=bill&name=daily&cron=@daily&input={"id":"daily"}`, "true"},
 			{"SetSchedule", "schedule=daily&enabled=false", ""},
 			{"SetSchedule", "schedule=daily&enabled=true", "true"},
 			{"DeleteSchedule", "schedule=daily", ""},

@@ -137,9 +137,8 @@ func (d *Cluster) CheckSchedule(ctx context.Context, v state.View, x *state.Sche
 	return fault, nil
 }
 
-// checkNewSchedules returns an error if the runs of a new schedule would not get their sticky key. For other faults, it
-// returns a warning, because a named worker may start later. The schedules must
-// have their ids.
+// checkNewSchedules returns an error if the runs of a new schedule would not get their keys. For other faults, it
+// returns a warning, because a named worker may start later. The schedules must have their ids.
 func (d *Cluster) checkNewSchedules(ctx context.Context, t state.TenantID, specs []*limpetv1.ScheduleSpec) (warnings []string, err error) {
 	v := d.Backend.View()
 	for _, x := range specs[:min(len(specs), fsm.MaxSchedulesAtOnce)] { // the state machine refuses more
@@ -164,7 +163,7 @@ func (d *Cluster) checkNewSchedules(ctx context.Context, t state.TenantID, specs
 		case err != nil:
 			return nil, err
 		case fault == nil:
-		case fault.Result == cause.NoStickyKey:
+		case fault.Result == cause.NoKey, fault.Result == cause.NoStickyKey:
 			return nil, fault.Err
 		default:
 			warnings = []string{"the schedule can't start runs: " + fault.warning}

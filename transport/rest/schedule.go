@@ -82,7 +82,7 @@ func (s *server) describeOneTimeSchedule(ctx context.Context, search *runfilter.
 		out.RunStatus, out.RunCreated = scheduledRunStatus(run), new(time.Unix(0, run.CreatedWall).UTC())
 	case x.Run == "" && x.LastResult == cause.Dropped:
 		out.RunStatus = "CANCELLED" // it started no run, because its workflow was paused
-	case x.HasFailed():
+	case x.HasFailed() && x.Fired != 0:
 		out.RunStatus = "FAILED" // its run could not start
 	}
 	return out
@@ -126,7 +126,7 @@ func (s *server) statusFilter(ctx context.Context, search *runfilter.Search, vie
 		switch _, inMemory := view.Run(x.Run); {
 		case x.Run == "" && x.LastResult == cause.Dropped:
 			return slices.Contains(statuses, "CANCELLED"), nil
-		case x.HasFailed():
+		case x.HasFailed() && x.Fired != 0:
 			return slices.Contains(statuses, "FAILED"), nil
 		case x.Run == "":
 			return slices.Contains(statuses, "SCHEDULED"), nil

@@ -35,7 +35,7 @@ func TestRunsOfRequestsAndWebhooksGetStickyKeys(t *testing.T) {
 }
 
 // The workflow gets its key after the schedule was created.
-func TestScheduledRunWithoutStickyKeyFails(t *testing.T) {
+func TestScheduledRunWithoutStickyKeyWaits(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestCluster(t)
 		w, path := oneTaskWorkflow(), "/api/v1/tenants/"+string(b.cluster.Tenant)+"/workflows/"
@@ -49,9 +49,8 @@ func TestScheduledRunWithoutStickyKeyFails(t *testing.T) {
 			t.Errorf("got the waiting schedules %q after a refused start", got)
 		}
 		b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_FireSchedule{FireSchedule: &limpetv1.FireSchedule{ScheduleId: string(x.ID), Due: x.Due, Tick: x.Due}}})
-		var failed sdkSchedules
-		if b.get(path+"scheduled?statuses=FAILED", &failed); len(failed.Rows) != 1 || failed.Rows[0].WorkflowRunStatus != "FAILED" {
-			t.Errorf("got the failed schedules %+v", failed.Rows)
+		if got := b.listSchedules(path+"scheduled", "statuses=SCHEDULED"); got != "7 of 1" {
+			t.Errorf("got the waiting schedules %q after the time has come", got)
 		}
 	})
 }

@@ -2,11 +2,7 @@ package rpc_test
 
 import (
 	"testing"
-	"time"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
-	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
@@ -23,10 +19,9 @@ func TestScheduleWithoutKeyIsReportedAtOnce(t *testing.T) {
 				r.CronTriggers, r.CronInput = []string{"@daily"}, &input
 				wantWarning(t, "cron of "+r.GetName(), warningsOf(t, f.client, compatv1.AdminService_PutWorkflow_FullMethodName, r), want)
 			}
-			wantWarning(t, "schedule", warningsOf(t, f.client, compat.WorkflowService_ScheduleWorkflow_FullMethodName, &compat.ScheduleWorkflowRequest{
-				Name: "once", Input: input, Schedules: []*timestamppb.Timestamp{timestamppb.New(f.cluster.Wall().Add(time.Hour))},
-			}), want)
 		}
+		transporttest.WantError(t, secondError(f.schedule("once", "{}", "")), transporttest.Invalid("idempotency.expression", "input.chat"))
+		f.must(f.schedule("once", `{"chat":"1"}`, ""))
 		transporttest.WantError(t, secondError(f.schedule("say", "{}", "")), transporttest.Invalid("sticky_key.expression", "input.chat"))
 
 		batch := oneTaskWorkflow("batch")

@@ -404,7 +404,7 @@ func MayFail(v state.View, x *state.Schedule) bool {
 		return false
 	}
 	latest := v.MustVersion(w.Latest)
-	return latest.Idempotency != nil || w.KeyRule(latest).Expression != "" || len(v.Unserved(latest)) > 0 || keymeta.MayHaveEntry(x.Metadata)
+	return x.HasFailed() || latest.Idempotency != nil || w.KeyRule(latest).Expression != "" || len(v.Unserved(latest)) > 0 || keymeta.MayHaveEntry(x.Metadata)
 }
 
 // CheckSchedule returns why the next run of a schedule can't start; see [fsm.CheckScheduledRun]. The schedule doesn't have
