@@ -19,6 +19,7 @@ import (
 //     race, because the program may have abandoned it; see [mailboxHistory.nextTurn].
 //   - While the leader evaluates expressions for an event, no later event is delivered. The last verdict continues the
 //     delivery.
+//   - A wait fails instead of skipping a dropped event; see durable_dropped.go.
 //
 // A condition without a window reads no mailbox. It receives the next event that is pushed, even if other open waits of
 // the task receive this event too.
@@ -32,7 +33,10 @@ type mailboxHistory struct {
 	listening state.Seq // start of the first wait
 	// latest is the latest condition that reads the mailbox, or nil. isLatestOpen is true if its wait has not ended.
 	latest       *state.StepCond
+	latestWait   *state.DurableStep
 	isLatestOpen bool
+	// passed is the sequence number below which all events were offered to the waits, or were reported as dropped.
+	passed state.Seq
 	// lastReceipt is the highest Order of the waits that have received an event.
 	lastReceipt int64
 	// readers contains the latest condition for each expression. It is never iterated, because the order of a map is random.
@@ -48,7 +52,10 @@ func (h *mailboxHistory) add(l *state.DurableLog, x *state.DurableStep, c *state
 	if !c.ReadsMailbox() {
 		return
 	}
-	h.latest, h.isLatestOpen = c, x.State == state.StepOpen && c.State == state.CondOpen
+	h.latest, h.latestWait, h.isLatestOpen = c, x, x.State == state.StepOpen && c.State == state.CondOpen
+	if x.State != state.StepFailed || c.Dropped { // other failures free their events
+		h.passed = max(h.passed, c.Next)
+	}
 	// A condition of an earlier branch may have skipped events that the new branch has freed.
 	if x.Branch == l.Branch {
 		h.readers[c.Expression] = c
@@ -112,6 +119,17 @@ func (m *Machine) beginLookback(tenant state.TenantID, x *state.DurableStep) {
 		c.Dropped = c.Covers(exact.Seq, exact.Wall) || c.Covers(possible.Seq, possible.Wall)
 	}
 	s.SetDurableStep(&l, &n)
+	m.failWaitAfterDrops(&n, func(c *state.StepCond) *state.StepCond {
+		if !c.Dropped {
+			return nil
+		}
+		h, unread := histories[mailboxName{c.EventKey, c.Scope}], *c
+		if h.isLatestOpen && !metGroups(h.latestWait)[h.latest.Group] && !s.AwaitsMailboxVerdict(x.Task) {
+			return nil // the latest wait has been offered every event
+		}
+		unread.Next = max(c.Next, h.passed)
+		return &unread
+	})
 	m.deliverEvents(x.Task)
 }
 
@@ -233,17 +251,25 @@ func (m *Machine) deliverEvents(task state.TaskRunID) {
 	m.storeWait(&update)
 }
 
+// metGroups returns the set of a wait's groups that accept no more events.
+func metGroups(x *state.DurableStep) map[string]bool {
+	groups := map[string]bool{}
+	for i := range x.Conds {
+		// A sleep without a duration is met from the start. A program uses it to take an event only if there is one.
+		if c := &x.Conds[i]; c.State == state.CondMet && (!c.IsSleep() || c.At != 0) {
+			groups[c.Group] = true
+		}
+	}
+	return groups
+}
+
 // openMailboxes returns the mailboxes that the open waits on a task's current branch read.
 func (m *Machine) openMailboxes(task state.TaskRunID) (boxes []*mailbox) {
 	byName := map[mailboxName]*mailbox{} // never iterated, because the order of a map is random
 	for _, x := range m.st.MailboxWaits(task) {
-		w := &openWait{step: x, metGroups: map[string]bool{}}
+		w := &openWait{step: x, metGroups: metGroups(x)}
 		for i := range x.Conds {
 			c := &x.Conds[i]
-			// A sleep without a duration is met from the start. A program uses it to take an event only if there is one.
-			if c.State == state.CondMet && (!c.IsSleep() || c.At != 0) {
-				w.metGroups[c.Group] = true
-			}
 			if c.State != state.CondOpen || !c.ReadsMailbox() {
 				continue
 			}
@@ -324,6 +350,17 @@ func (m *Machine) handleMailboxVerdict(q *state.Case, holds bool) {
 		exact, _ := m.st.DroppedEvents(m.st.MustTaskRun(x.Task).Tenant, c.EventKey, c.Scope)
 		hasLostMatch := holds && !isStored
 		c.Dropped = c.Dropped || hasLostMatch || c.Covers(exact.Seq, exact.Wall)
+		if !isStored {
+			unread := *c
+			unread.Next = max(c.Next, q.EventSeq)
+			m.storeWait(&update)
+			m.failWaitAfterDrops(x, func(other *state.StepCond) *state.StepCond {
+				if other.EventKey != unread.EventKey || other.Scope != unread.Scope {
+					return nil
+				}
+				return &unread
+			})
+		}
 	}
 	m.storeWait(&update)
 	if _, ok := m.st.TaskRun(q.Task); ok {

@@ -53,6 +53,8 @@ func (m *Machine) checkWait(x *state.DurableStep) {
 	now, ok := m.st.DurableStep(x.Task, x.Branch, x.Node)
 	if ok && now.State == state.StepOpen && len(unmetGroups(now)) == 0 {
 		n := *now
+		n.Conds = slices.Clone(now.Conds)
+		m.passOfferedEvents(&n, m.st.NextEventSeq())
 		m.endStep(&n, state.StepDone)
 	}
 }
@@ -75,6 +77,7 @@ func unmetGroups(x *state.DurableStep) map[string]bool {
 func (m *Machine) endStepSleeps(x *state.DurableStep) {
 	n := *x
 	n.Conds = slices.Clone(x.Conds)
+	m.passOfferedEvents(&n, m.st.NextEventSeq())
 	for i := range n.Conds {
 		if c := &n.Conds[i]; c.At != 0 && c.At <= m.st.Now() {
 			c.State = state.CondMet
@@ -215,6 +218,14 @@ func (m *Machine) storeWait(update *waitUpdate) {
 	*update = waitUpdate{}
 }
 
+// endWait stores and ends the wait of an update, and empties the update. why is nil unless the wait fails.
+func (m *Machine) endWait(update *waitUpdate, how state.StepState, why *cause.Reason) {
+	n := *update.step
+	n.Why = why
+	m.storeWait(update)
+	m.endStep(&n, how)
+}
+
 // meetStepCondition marks a condition as met by an event, and keeps the payload of the event. If there is no room for the
 // payload, the step fails. x only identifies the step, and may be outdated.
 func (m *Machine) meetStepCondition(update *waitUpdate, x *state.DurableStep, cond int, e *state.Event) {
@@ -222,17 +233,14 @@ func (m *Machine) meetStepCondition(update *waitUpdate, x *state.DurableStep, co
 	if !m.loadWait(update, x) || update.step.Conds[cond].State != state.CondOpen {
 		return
 	}
-	end := func(how state.StepState, why *cause.Reason) {
-		n := *update.step
-		n.Why = why
-		m.storeWait(update)
-		m.endStep(&n, how)
-	}
 	if why := checkResultSize(&update.log, update.resultSize, len(payload)); why != nil {
-		end(state.StepFailed, why)
+		m.endWait(update, state.StepFailed, why)
 		return
 	}
 	c := &update.step.Conds[cond]
+	if endsWait := len(update.unmetGroups) == 0 || len(update.unmetGroups) == 1 && update.unmetGroups[c.Group]; endsWait {
+		m.passOfferedEvents(update.step, e.Seq)
+	}
 	c.State, c.Data = state.CondMet, payload
 	if m.st.Has(feature.Mailboxes) {
 		c.Event = e.Seq
@@ -246,7 +254,7 @@ func (m *Machine) meetStepCondition(update *waitUpdate, x *state.DurableStep, co
 		m.st.AddWokenRun(e.ID, t.Run)
 	}
 	if delete(update.unmetGroups, c.Group); len(update.unmetGroups) == 0 {
-		end(state.StepDone, nil)
+		m.endWait(update, state.StepDone, nil)
 	}
 }
 

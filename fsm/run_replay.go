@@ -393,6 +393,11 @@ func (m *Machine) storePlannedRuns(plans []*ReplayPlan, past pastRuns) {
 func (m *Machine) catchUpWithMailboxes(t *state.TaskRun) {
 	s := m.st
 	if t.Status == state.Failed {
+		for _, x := range s.MailboxWaits(t.ID) {
+			m.failWaitAfterDrops(x, func(c *state.StepCond) *state.StepCond {
+				return &state.StepCond{Next: c.Next, Listening: s.NextEventSeq(), Since: s.MustRun(t.Run).FinishedWall}
+			})
+		}
 		m.deliverEvents(t.ID)
 		return
 	}

@@ -161,6 +161,8 @@ const (
 	StepConditionsOutOfRange Code = "STEP_CONDITIONS_OUT_OF_RANGE"
 	ChildIndexTaken          Code = "STEP_DIFFERS/CHILD_INDEX"
 	ChildResultGone          Code = "CHILD_RESULT_GONE"
+	EventWasDropped          Code = "EVENT_DROPPED"
+	EventMayBeDropped        Code = "EVENT_DROPPED/POSSIBLY"
 	TimeoutInStep            Code = "EXECUTION_TIMEOUT/STEP"
 	ParentOther              Code = "PARENT_OTHER"
 	MemoKeyTooLong           Code = "MEMO_KEY_TOO_LONG"

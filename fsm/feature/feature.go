@@ -346,6 +346,8 @@ var (
 	EventsKeepRuns = Feature{11, "events that are refused instead of losing their runs"}
 	// UnfiredSchedules tries a one-time schedule again if its run can't start.
 	UnfiredSchedules = Feature{11, "one-time schedules that wait until their run can start"}
+	// WaitsFailAfterDrops fails a wait instead of letting it skip an event that was dropped.
+	WaitsFailAfterDrops = Feature{11, "waits that fail after dropped events"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -7,7 +7,6 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -206,20 +205,78 @@ func TestFloodsDoNotDisplaceAnApproval(t *testing.T) {
 			v := p.m.Peek()
 			approval, _ := v.DurableStep(p.task("r.a").ID, 1, 1)
 			later, _ := v.DurableStep(p.task("r.a").ID, 1, 2)
-			if (approval.State == state.StepOpen) != c.isDropping || approval.Conds[0].Dropped != c.isDropping || later.Conds[0].Dropped {
+			if (approval.State == state.StepFailed) != c.isDropping || later.State != state.StepOpen || later.Conds[0].Dropped {
 				t.Errorf("got the waits %+v and %+v, want a dropped event only for the first: %t", approval, later, c.isDropping)
 			}
 			if v.ScopedEventBytes() > limit {
 				t.Errorf("events with a scope need %d bytes, want at most %d", v.ScopedEventBytes(), limit)
 			}
-			if c.isDropping {
-				if why := fsm.RunningTaskReasons(v, p.task("r.a")); len(why) != 1 || !strings.Contains(describeReason(&why[0]), string(cause.EventsDropped)) {
-					t.Errorf("got the reasons %v for the task on its worker, want one with dropped events", why)
-				}
-				p.playText("evict r.a\n? why r.a => CONDITIONS_PENDING/STEPS(...)[EVENT_PENDING(ok, ...)[...EVENT_PENDING/DROPPED]...")
-			}
 		})
 	}
+}
+
+// At each line FLOOD, other scopes displace all earlier events with the key m.
+func TestWaitSkipsNoDroppedEvent(t *testing.T) {
+	const first, bye = "wait r.a earlier/m/s\npush m scope=s 1\n", "push m scope=s bye\nwait r.a earlier/m/s\n"
+	for name, script := range map[string]string{
+		"the task is behind": first + "push m scope=s 2\nFLOOD\n" + bye + `
+			? steps r.a => 1/1 wait done#1 m1, 1/2 wait failed#2; at 2
+			wait r.a earlier/m/s
+			? steps r.a => 1/1 wait done#1 m1, 1/2 wait failed#2, 1/3 wait done#3 mbye; at 3`,
+		"a retry fails again": first + "push m scope=s 2\nFLOOD\n" + bye + `fail r.a
+fail r.a
+fail r.a
+			retry r
+			wait r.a earlier/m/s
+			wait r.a earlier/m/s
+			? steps r.a => 1/1 wait done#1 m1, ...wait failed...`,
+		"a failed task is in the history": `wait r.a earlier/m/s
+fail r.a
+fail r.a
+fail r.a
+			archive
+			push m scope=s 1
+			FLOOD
+			push m scope=s bye
+			retry r
+			wait r.a earlier/m/s
+			? steps r.a => ...wait failed...`,
+		"the task has waited":            "wait r.a earlier/m/s\nFLOOD\npush m scope=s 1\n" + bye + "? steps r.a => ...1/2 wait done#2 mbye; at 2",
+		"a wait has timed out":           "wait r.a earlier/m/s|sleep/1s\nFLOOD\nsleep 1s\n" + bye + "? steps r.a => ...1/2 wait done#2 mbye; at 2",
+		"a wait is still open":           "wait r.a earlier/m/s\nFLOOD\nwait r.a earlier/m/s\n? steps r.a => 1/1 wait open, 1/2 wait open; at 2",
+		"another event has ended a wait": "wait r.a earlier/m/s|event/x\nFLOOD\npush x\n" + bye + "? steps r.a => ...1/2 wait done#2 mbye; at 2",
+		"the run is newer than the drops": `FLOOD
+			sleep 1s
+			trigger new w
+			wait new.a earlier/m/s
+			? steps new.a => 1/1 wait open; at 1
+			evict new.a
+			? why new.a => ...EVENT_PENDING/DROPPED...`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := &scenarioPlayer{testCluster: newTestCluster(t)}
+			p.skipsInvariantChecks = true // they would read 64 MiB after each command
+			before, after, _ := strings.Cut(script, "FLOOD")
+			p.playText(durableFlow + before)
+			p.floodScopes()
+			p.playText(after)
+		})
+	}
+}
+
+func (p *scenarioPlayer) floodScopes() {
+	p.pushMany(testTenant, 40, 1<<20, "m", "#")
+	p.pushMany(testTenant, 40, 1<<20, "m", "#")
+}
+
+func TestWaitFailsIfItsEventIsDroppedDuringTheEvaluation(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.skipsInvariantChecks = true
+	p.playText(durableFlow + "no-scheduler\nwait r.a earlier/m/s/input.n>0\npush m scope=s {}")
+	p.floodScopes()
+	q := p.m.Peek().Questions(1, func(*state.Case) bool { return true })[0]
+	p.apply(fsm.NewJudgement(q.Case, true, "", "", false))
+	p.playText("? steps r.a => 1/1 wait failed#1; at 1")
 }
 
 // BenchmarkManyWaitsOfOneMailbox measures one event for a task with 1,000 open waits and 1,000 received events.

@@ -39,7 +39,7 @@ func completionOf(i *invocation, step *state.DurableStep, w *state.Worker) *comp
 	}
 	switch {
 	case step.State == state.StepFailed:
-		// A wait fails too if its events are too large.
+		// A wait fails too if its events are too large, or were dropped.
 		ended := &state.TaskRun{Status: state.Failed, Cause: step.Cause, Error: step.Error, Why: step.Why}
 		return fail(call.ErrorText(ended))
 	case step.Kind == state.StepWait:
