@@ -6,7 +6,6 @@ import { type ClassOptions, define } from './declare.js';
 import type { Definition } from './definition.js';
 import type { Stateful } from './stateful.js';
 import type { Stored } from './stored.js';
-import { refuseInTrial } from './trial-work.js';
 import { Worker, type WorkerOptions } from './worker.js';
 
 /** App is a set of stateful classes. It needs no token and no cluster until a call or a worker starts. */
@@ -41,10 +40,7 @@ export class App {
       throw new TypeError(`${type.name}: the app already has a class with the name ${name}; set the option name`);
     }
     this.definitions.push(definition);
-    return createClass(definition, () => {
-      refuseInTrial(definition);
-      return this.fake ?? this.target.backend;
-    });
+    return createClass(definition, () => this.fake ?? this.target.backend);
   }
 
   /** Returns a worker for classes of this app, and for ordinary workflows. */

@@ -4,7 +4,6 @@ import { NonRetryableError } from './errors.js';
 import { describeLateField, findFields, fixField } from './fixed-field.js';
 import type { LockedFolder } from './scope.js';
 import { type Binding, construct, type Stateful } from './stateful.js';
-import type { Declarations } from './trial.js';
 
 // A worker must register the options of a folder before it has an instance. It gets them from a trial; see trial.ts.
 
@@ -25,6 +24,14 @@ export type FolderOptions =
 export interface FolderPolicy {
   readonly hard: boolean;
   readonly waitMs: number;
+}
+
+/** FolderFindings is the part of a trial's result that a load compares its folders with. */
+export interface FolderFindings {
+  readonly folder: FolderPolicy | undefined;
+  /** The number of Folders that the trial has created, including a base class's Folder that a subclass replaces. */
+  readonly folderCount: number;
+  readonly trialError: string | undefined;
 }
 
 /** The default outlasts a drain, so that a restart of the worker loses nothing. */
@@ -111,7 +118,7 @@ export function constructWithFolder(
   definition: Definition,
   binding: Binding,
   place: Place | undefined,
-  { folder: policy, folderCount, trialError }: Declarations,
+  { folder: policy, folderCount, trialError }: FolderFindings,
 ): Stateful {
   const { title } = definition;
   let [count, isAsRegistered] = [0, true];

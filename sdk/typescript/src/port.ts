@@ -1,10 +1,9 @@
 import { resolve } from 'node:path';
 import { anObject, checkOptions, invalid, isText, type Rule, show, toMilliseconds } from './base/options.js';
-import type { Definition } from './definition.js';
+import type { Definition, Method } from './definition.js';
 import { NonRetryableError } from './errors.js';
 import { describeLateField, findFields, fixField } from './fixed-field.js';
 import { type Command, currentScope, type PortSpec } from './scope.js';
-import type { Declarations } from './trial.js';
 
 // Only a finished constructor shows the names of an instance's fields. So a Port begins without a name and a number, and
 // gets both between the constructor and `load`. A worker's registration needs no names: a trial shows whether a class has
@@ -132,7 +131,7 @@ function commandOf(where: string, args: readonly string[], options: StartOptions
 export function findPorts(
   { title }: Definition,
   instance: object,
-  { loadMethod, trialError }: Declarations,
+  { loadMethod, trialError }: { loadMethod: Method | undefined; trialError: string | undefined },
 ): DeclaredPort[] {
   const found = findFields(instance, Port);
   if (found.length > maxPorts) {

@@ -2,7 +2,7 @@ import { invalid, isObject, type Rule, show } from './base/options.js';
 import type { Definition } from './definition.js';
 import { NonRetryableError } from './errors.js';
 import { describeLateField, findFields, fixField } from './fixed-field.js';
-import type { Declarations } from './trial.js';
+import { currentScope, type Scope } from './scope.js';
 
 // A worker needs the name of a resource for its registration, and the amount before it constructs an instance. It gets both
 // from a trial run of the constructor; see trial.ts. Each load checks that the real instance declares the same.
@@ -124,8 +124,17 @@ function describeTooMany(title: string, names: readonly string[]): string {
   return `${title} has the resources ${names.join(' and ')}, but the limit is one: keep the scarcest`;
 }
 
-/** amountFor returns the amount of a key in the user's unit. It rejects if the function fails, or returns a wrong value. */
+const amountScopes = new WeakSet<Scope>();
+
+/** isComputingAmount reports whether the calling code is part of the function of this class's Resource. */
+export function isComputingAmount(definition: Definition): boolean {
+  const scope = currentScope();
+  return scope?.definition === definition && amountScopes.has(scope);
+}
+
+/** amountFor returns the amount of a key in the user's unit. It needs a scope of its own, and rejects a wrong amount. */
 export async function amountFor({ title }: Definition, { name, amount }: ResourcePolicy, key: string): Promise<number> {
+  amountScopes.add(currentScope() as Scope);
   const units = typeof amount === 'function' ? await amount(key) : amount;
   if (anAmount.accepts(units)) return units;
   throw invalid(`the Resource ${title}.${name}`, `the amount for the key ${show(key)}`, units, anAmount.allowed);
@@ -134,7 +143,7 @@ export async function amountFor({ title }: Definition, { name, amount }: Resourc
 /** constructWithResource runs a constructor. The key's amount is undefined if the trial has found no resource. */
 export function constructWithResource<T extends object>(
   { title }: Definition,
-  { resource: policy, trialError }: Declarations,
+  { resource: policy, trialError }: { resource: ResourcePolicy | undefined; trialError: string | undefined },
   units: number | undefined,
   construct: () => T,
 ): T {

@@ -1,13 +1,13 @@
 // biome-ignore-all lint/suspicious/noAssignInExpressions: a list of expressions is the body of a method
 import assert from 'node:assert/strict';
-import { test } from 'node:test';
+import { type TestContext, test } from 'node:test';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 import { App, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
 import { z as zod3 } from 'zod/v3';
-import { runningStates } from '../dist/state/running-states.js';
+import { addRunning, runningStates } from '../dist/state/running-states.js';
 import { type Action, fail, type Loose, scripted } from './scripted.mjs';
 import { Gate, settle } from './support.mjs';
 
@@ -66,7 +66,7 @@ for (const [name, reset] of Object.entries(resets)) {
     const { run, read } = scripted(initial);
     await assert.rejects(
       run('ann', (self) => [reset(self, initial), add('a')(self)]),
-      { code: 'limpet.bad_state', reason: /the class's defaults have.*structuredClone/ },
+      { code: 'limpet.bad_state', reason: /a class's defaults have.*structuredClone/ },
     );
     await run('bob', add('b'));
     assert.deepEqual([await read('ann'), await read('bob')], [undefined, { lines: ['b'] }]);
@@ -92,9 +92,9 @@ for (const [name, schemaOf] of Object.entries(schemas)) {
   test(`a list from which ${name} copies a default counts as a default`, async () => {
     const empty: string[] = [];
     const { run, carts, cluster } = scripted(schemaOf(empty));
-    await assert.rejects(run('ann', take(empty)), { reason: /the class's defaults have/ });
+    await assert.rejects(run('ann', take(empty)), { reason: /a class's defaults have/ });
     await run('bob', take([], 'b'));
-    await assert.rejects(run('ann', take(empty, 'a')), { reason: /the class's defaults have/ });
+    await assert.rejects(run('ann', take(empty, 'a')), { reason: /a class's defaults have/ });
     await assert.rejects(run('cat', linesOf), {
       code: 'limpet.bad_state',
       reason: /default of state\.lines has changed/,
@@ -103,6 +103,46 @@ for (const [name, schemaOf] of Object.entries(schemas)) {
     assert.deepEqual([await run('bob', linesOf), empty], [['b'], ['a']]);
   });
 }
+
+const withDefault = (empty: string[]) =>
+  z.object({ lines: z.array(z.string()).default(empty), other: z.any().optional() });
+const misuses: Record<string, (keys: ReturnType<typeof scripted>, empty: string[]) => Promise<unknown>> = {
+  'a field without a default': ({ run }, empty) => run('ann', (self) => (self.state.other ??= empty).push('a')),
+  'an item': ({ run }, empty) => run('ann', (self) => (self.state.other = [{ empty }])[0]?.empty.push('a')),
+  'a class with the same default': (_, empty) => scripted(withDefault(empty)).run('ann', take(empty, 'a')),
+  'a class without a schema': (_, empty) => scripted({ lines: [] }).run('ann', take(empty, 'a')),
+};
+for (const [name, misuse] of Object.entries(misuses)) {
+  test(`a schema's default carries no data of ${name} to a new key`, async () => {
+    const empty: string[] = [];
+    const keys = scripted(withDefault(empty));
+    await assert.rejects(misuse(keys, empty), { reason: /a class's defaults have/ });
+    await assert.rejects(keys.run('bob', linesOf), { reason: /default of state\.lines has changed/ });
+  });
+}
+
+test('generated defaults stop no new key after a refusal, and a call uses up no generated number', async () => {
+  const empty: string[] = [];
+  let [count, now] = [0, 0];
+  const meta = z.object({ at: z.number() }).default(() => ({ at: now }));
+  const { run } = scripted(withDefault(empty).extend({ meta, number: z.number().default(() => ++count) }));
+  await assert.rejects(run('ann', take(empty)), { reason: /a class's defaults have/ });
+  now++;
+  assert.deepEqual(await run('bob', (self) => self.state.meta), { at: 1 });
+  const before = count;
+  for (let call = 0; call < 3; call++) await run('bob', take([], 'b'));
+  assert.equal(count, before);
+});
+
+test('an object stays with its key when it is frozen later', async () => {
+  const [{ run }, list] = [scripted({ lines: [] }), []];
+  await run('ann', take(list, 'a'));
+  await run('ann', (self) => Object.freeze(self.state.lines));
+  await assert.rejects(
+    run('bob', (self) => (self.state.lines = list)),
+    refusal,
+  );
+});
 
 const pasts: Record<string, (keys: ReturnType<typeof scripted>, list: string[]) => Promise<unknown>> = {
   'has it': ({ run }, list) => run('ann', take(list, 'a')),
@@ -243,33 +283,53 @@ test("the first key's next call works while the second key is still waiting", as
   assert.deepEqual([await read('ann'), cluster.errors], [{ lines: ['a', 'a2'] }, []]);
 });
 
-test('commits share one scan while its budget is overdrawn, and no call stays in it', async (t) => {
-  const now = performance.now();
-  t.mock.method(performance, 'now', () => now);
-  const { run } = scripted({ lines: [] });
-  const gate = new Gate();
-  let scans = 0;
-  const observer = { claimNewObjects: () => (++scans === 1 ? 10_000 : 0) };
-  runningStates.add(observer);
+/** addSlowStates adds running states whose scans take 1 ms each of a mocked clock, and counts these scans. */
+function addSlowStates(t: TestContext, count: number) {
+  const [now, counts] = [performance.now(), { scans: 0 }];
+  t.mock.method(performance, 'now', () => now + counts.scans);
+  const states = Array.from({ length: count }, () => ({ claimNewObjects: () => void counts.scans++ }));
+  states.forEach(addRunning);
+  t.after(() => states.map((state) => runningStates.delete(state)));
+  return counts;
+}
+
+test('commits share a scan, which blocks the loop only for its budget, and no call stays in it', async (t) => {
+  const [{ run }, gate] = [scripted({ lines: [] }), new Gate()];
   const calls = Array.from({ length: 50 }, (_, key) =>
-    run(`k${key}`, (self) => gate.opened.then(() => (key % 2 ? add('a')(self) : fail()))),
+    run(`k${key}`, (self) => gate.opened.then(() => (key % 2 ? take([], 'a')(self) : fail()))),
   );
   await settle();
+  const counts = addSlowStates(t, 100);
+  let [isDone, longest] = [false, 0];
+  void Promise.allSettled(calls).then(() => (isDone = true));
   gate.open();
-  await Promise.allSettled(calls);
-  runningStates.delete(observer);
-  assert.deepEqual([scans, runningStates.size], [2, 0]);
+  while (!isDone) {
+    const before = counts.scans;
+    await new Promise(setImmediate);
+    longest = Math.max(longest, counts.scans - before);
+  }
+  assert.ok(counts.scans >= 100 && counts.scans <= 110 && longest <= 10, `${counts.scans} scans, ${longest} at once`);
+  assert.equal(runningStates.size, 100);
 });
 
-test('a commit that waits for a shared scan is refused too', async (t) => {
-  const [{ run }, list, now] = [scripted({ lines: [] }), [], performance.now()];
-  t.mock.method(performance, 'now', () => now);
-  await run('cat', (self) => (self.state.lines = Array.from({ length: 10_000 }, () => [])).length);
-  const endLarge = await begin(run, 'cat', () => {});
-  await run('dan', add('d'));
+test('a commit that waits for a scan is refused too', async (t) => {
+  const [{ run }, list] = [scripted({ lines: [] }), []];
+  addSlowStates(t, 30);
   const endBob = await begin(run, 'bob', take(list, 'b'));
   await assert.rejects(run('ann', take(list, 'a')), refusal);
-  await Promise.all([assert.rejects(endBob(), refusal), endLarge()]);
+  await assert.rejects(endBob(), refusal);
+});
+
+test('only a call that adds an object, or changes an assigned object, needs a scan', async (t) => {
+  const { run } = scripted({ lines: [], count: 0 });
+  const counts = addSlowStates(t, 1);
+  const count: Action = (self) => self.state.count++;
+  const scans = [];
+  for (const action of [count, add('a'), take([]), count, add('b')])
+    scans.push(await run('k', action).then(() => counts.scans));
+  await run('k', (self) => (self.state.extra = []));
+  await run('k', ({ state }) => [state.extra.push('c'), (state.text = state.extra.join()), delete state.extra]);
+  assert.deepEqual([scans, counts.scans], [[0, 0, 1, 1, 2], 4]);
 });
 
 test('keys share a deeply frozen object, and each can change its own part of the state later', async () => {

@@ -28,7 +28,10 @@ test("a ticket's call with an argument needs the option input", async (t) => {
   await assert.rejects(ticket.peek('no'), refusal);
   await assert.rejects(ticket.checked('no'), refusal);
   assert.deepEqual([seen, warnings.length], [[], 2]);
-  assert.match(warnings.join(), /`methods: { decide: { input: z\.string\(\) } }`/);
+  assert.match(
+    warnings.join(),
+    /`methods: { decide: { input: SCHEMA } }`, with a schema for the type of the parameter/,
+  );
   for (const nothing of [undefined, null, {}]) await ticket.peek(nothing);
   await ticket.checked(true);
   await refunds.key('k').decide(true);

@@ -1,6 +1,7 @@
 // The one construction of each class at a worker's start. The tests of folders, ports and resources have their own cases.
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
+import { EventEmitter } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -14,7 +15,7 @@ import { Target } from '../dist/cluster/target.js';
 import { define } from '../dist/declare.js';
 import { findDeclarations } from '../dist/trial.js';
 import { settings } from './played-companion.mjs';
-import { settle } from './support.mjs';
+import { waitFor } from './support.mjs';
 
 const pathOf = (program: string) => fileURLToPath(new URL(`programs/${program}`, import.meta.url));
 const env = { ...process.env, SETTINGS: JSON.stringify(settings) };
@@ -85,29 +86,67 @@ test('the fields before an initializer that needs the key count, and a later one
   await cluster.stop();
 });
 
-test("a trial can't call a key, not even later", async () => {
-  class Counter extends Stored<{ count: number }> {
-    add() {
-      this.state.count++;
+test('a singleton that a trial has created calls keys, and its interval goes on', async (t) => {
+  class Audit extends Stored<{ amounts: number[] }> {
+    add(amount: number) {
+      return this.state.amounts.push(amount);
     }
   }
   const app = new App();
-  const counters = app.stateful(Counter, { state: { count: 0 } });
-  class Visitor extends Stateful {
-    counted = Promise.all([counters.key('all').add(), settle().then(() => counters.key('all').add())]);
-    async look() {
-      await this.counted;
+  const audits = app.stateful(Audit, { state: { amounts: [] } });
+  const queue: number[] = [];
+  let singleton: { first: Promise<number>; timer: NodeJS.Timeout } | undefined;
+  const flush = () => queue.splice(0).map((amount) => audits.key('log').add(amount));
+  class Bank extends Stateful {
+    constructor() {
+      super();
+      singleton ??= { first: audits.key('log').add(0), timer: setInterval(flush, 1) };
+    }
+    async pay(amount: number) {
+      await singleton?.first;
+      queue.push(amount);
     }
   }
+  t.after(() => clearInterval(singleton?.timer));
   const cluster = new FakeCluster(app);
-  await app.stateful(Visitor).key('k').look();
-  await settle();
-  assert.deepEqual(await counters.readState('all'), { count: 2 });
+  const bank = app.stateful(Bank).key('k');
+  for (const amount of [1, 2]) {
+    await bank.pay(amount);
+    await waitFor('the batch', async () => (await audits.readState('log'))?.amounts.includes(amount));
+  }
+  assert.deepEqual(await audits.readState('log'), { amounts: [0, 1, 2] });
   await cluster.stop();
 });
 
-test('the promises and timers of a trial neither end the process nor keep it alive', async () => {
-  assert.equal(await runNode(pathOf('restless.mjs')), 'survived');
+test("a trial's listener can use its fields, and learns the cure if it needs the key", async () => {
+  const bus = new EventEmitter();
+  class Room extends Stateful {
+    gpu = new Resource(() => 1);
+    seen: string[] = [];
+    constructor() {
+      super();
+      bus.on('news', (text) => this.seen.push(text)).on('mail', () => this.key);
+    }
+    say(text: string) {
+      bus.emit('news', text);
+      return this.seen;
+    }
+  }
+  const app = new App();
+  const cluster = new FakeCluster(app);
+  assert.deepEqual(await app.stateful(Room).key('k').say('hi'), ['hi']);
+  assert.throws(() => bus.emit('mail'), /listener, timer or promise of Room's constructor needs the key .*`load\(\) {/);
+  await cluster.stop();
+});
+
+test("the errors of a trial's promises and timers are logged, and only other errors end the process", async () => {
+  const run = (more = {}) =>
+    promisify(execFile)(process.execPath, [pathOf('restless.mjs')], { env: { ...env, ...more } });
+  const { stdout, stderr } = await run();
+  assert.equal(stdout, 'survived\n');
+  assert.match(stderr, /nobody has handled an error of a constructor .* without a key: .*at once/);
+  assert.match(stderr, /nobody has handled .*Restless's constructor needs the key/);
+  await assert.rejects(run({ CRASH: '1' }), { code: 1, stdout, stderr: /Error: no error of the trial/ });
 });
 
 test('a bundled and minified worker finds its folder, port and resource', async (t) => {

@@ -2,8 +2,9 @@ import { type Log, warnOnce } from '../base/log.js';
 import type { Envelope } from '../base/values.js';
 import { untilAborted } from '../base/waiting.js';
 import { type Definition, describeTimerOnly, type Method, titleOf } from '../definition.js';
-import { BadArgumentError, NonRetryableError } from '../errors.js';
+import { BadArgumentError, NonRetryableError, StateError } from '../errors.js';
 import { type Task, throwIfAborted } from '../scope.js';
+import type { KeyState } from '../state/key-state.js';
 import { type Stateful, withText } from '../stateful.js';
 import { type Declarations, findDeclarations } from '../trial.js';
 import { hasArgument, parseArgument } from '../validation.js';
@@ -126,7 +127,9 @@ export class Instances {
 
   #refuseUnchecked({ name, title }: Method): Error {
     const problem = `${title} accepts no argument from a ticket, because it has no option input`;
-    const cure = `Declare a schema for the argument, as in \`methods: { ${name}: { input: z.string() } }\``;
+    const cure =
+      `Write \`methods: { ${name}: { input: SCHEMA } }\`, with a schema for the type of the parameter, ` +
+      'such as z.boolean() for a boolean';
     warnOnce(this.log, `${problem}. ${cure}`);
     return new BadArgumentError(problem);
   }
@@ -135,11 +138,15 @@ export class Instances {
     return this.#entries.inTurn(task, 'call', async () => {
       throwIfAborted(task);
       const argument = await parseArgument(method, input);
-      const entry = await this.#prepareEntry(task, method);
-      const instance = entry.instance ?? (await this.#hooks.load(entry, task));
-      if (entry.ports) await entry.ports.admit();
-      throwIfAborted(task);
-      if (entry.state) return { output: await this.#stored.callAndCommit(entry, entry.state, task, method, argument) };
+      let entry = await this.#loadEntry(task, method);
+      if (entry.state) {
+        const call = () => this.#stored.callAndCommit(entry, entry.state as KeyState, task, method, argument);
+        const envelope = await call();
+        if (envelope) return envelope;
+        entry = await this.#loadEntry(task, method, true);
+        return (await call()) ?? this.#refuseUnsteady(task);
+      }
+      const instance = entry.instance as Stateful;
       const invoke = () => this.#hooks.runMethod(entry, task, method, argument);
       const findRecorded = () => {
         const { run_id: runId, ...recorded } = parseLastCall(instance.lastCall) ?? {};
@@ -171,9 +178,25 @@ export class Instances {
     });
   }
 
-  #prepareEntry(task: Task, method: Method): Promise<Entry> {
+  /** loadEntry returns an entry whose instance is ready for a method. */
+  async #loadEntry(task: Task, method: Method, isReload = false): Promise<Entry> {
+    const entry = await this.#prepareEntry(task, method, isReload);
+    if (!entry.instance) await this.#hooks.load(entry, task);
+    if (entry.ports) await entry.ports.admit();
+    throwIfAborted(task);
+    return entry;
+  }
+
+  #refuseUnsteady({ key }: Task): never {
+    throw new StateError(
+      `the state of ${titleOf(this.definition, key)} has changed outside of a method, also after a new load, so the ` +
+        "call hasn't run. Let background work call a method instead",
+    );
+  }
+
+  #prepareEntry(task: Task, method: Method, isReload = false): Promise<Entry> {
     const getEntry = () => this.#entryFor(task, method);
-    return this.definition.stateType ? this.#stored.followVersion(task, getEntry) : getEntry();
+    return this.definition.stateType ? this.#stored.followVersion(task, getEntry, isReload) : getEntry();
   }
 
   /** entryFor returns the entry with the task's fence. A new entry has no instance yet. */

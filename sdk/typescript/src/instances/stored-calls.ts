@@ -1,6 +1,7 @@
 import type { Log } from '../base/log.js';
 import { show } from '../base/options.js';
 import { timed } from '../base/times.js';
+import type { Envelope } from '../base/values.js';
 import { untilAborted } from '../base/waiting.js';
 import { type Definition, type Method, titleOf } from '../definition.js';
 import { messageOf } from '../errors.js';
@@ -12,6 +13,8 @@ import type { Stored } from '../stored.js';
 import { parseArgument } from '../validation.js';
 import type { Entries, Entry } from './entries.js';
 import type { Hooks } from './hooks.js';
+import { fieldsReach } from './reachable.js';
+import { sharedGraceMs } from './shared-calls.js';
 
 const hookNames = ['load', 'save', 'rollback', 'close'];
 
@@ -27,8 +30,11 @@ export class StoredCalls {
     private readonly hooks: Hooks,
   ) {}
 
-  /** followVersion brings the key's entry to the stored version, or replaces it. getEntry returns or creates that entry. */
-  async followVersion(task: Task, getEntry: () => Promise<Entry>): Promise<Entry> {
+  /**
+   * followVersion brings the key's entry to the stored version, or replaces it. getEntry returns or creates that entry.
+   * isReload is true if this task has closed an instance, whose state can be newer than the assignment.
+   */
+  async followVersion(task: Task, getEntry: () => Promise<Entry>, isReload: boolean): Promise<Entry> {
     const store = storeOf(task, this.definition);
     let entry = await getEntry();
     let current: LoadedState | undefined;
@@ -55,6 +61,7 @@ export class StoredCalls {
     }
     task.times?.begin('load');
     try {
+      if (isReload) current = await store.load();
       current ??= store.readSent?.();
       current ??= store.version ? await store.load() : { version: '', cursor: store.cursor, stored: new Map() };
       entry.state = this.#createState(task.key, current);
@@ -67,12 +74,19 @@ export class StoredCalls {
     }
   }
 
-  /** callAndCommit runs a method, and attaches its commit to the task, or rolls the state back. */
-  async callAndCommit(entry: Entry, state: KeyState, task: Task, method: Method, argument: unknown): Promise<unknown> {
+  /**
+   * callAndCommit runs a method, and attaches its commit to the task, or rolls the state back. It returns undefined if it has
+   * closed the instance instead, so that the method needs a new one.
+   */
+  async callAndCommit(
+    entry: Entry,
+    state: KeyState,
+    task: Task,
+    method: Method,
+    argument: unknown,
+  ): Promise<Envelope | undefined> {
     timed(task.times, 'save', () => this.hooks.discardStrayChange(state));
-    if (state.takeReplacement() && !(await this.#runRollbackHook(entry, state, task))) {
-      throw new Error(`rollback of ${titleOf(this.definition, task.key)} has failed, so the call hasn't run`);
-    }
+    if (state.replaced.size > 0 && !(await this.#letInstanceFollow(entry, state, task))) return undefined;
     state.beginCall();
     try {
       const output = await this.hooks.runMethod(entry, task, method, argument);
@@ -93,23 +107,38 @@ export class StoredCalls {
       state.reported = store.attach(isDropped ? { ...commit, hasDroppedInstance: true } : commit);
       // If the commit doesn't count and the key stays, the next instance gets a higher fence.
       if (isDropped) await this.hooks.close(entry, task);
-      return output;
+      return { output };
     } catch (error) {
       await this.#rollBack(entry, state, task);
       throw error;
     }
   }
 
-  /** rollBack returns to the committed state, and lets the instance follow. If that fails, it closes the instance. */
+  /** rollBack returns to the committed state. Its result is false if it has closed the instance. */
   #rollBack(entry: Entry, state: KeyState, task: Task): Promise<boolean> {
     state.rollBack();
-    state.takeReplacement();
-    return this.#runRollbackHook(entry, state, task);
+    return this.#letInstanceFollow(entry, state, task);
   }
 
-  async #runRollbackHook(entry: Entry, state: KeyState, task: Task): Promise<boolean> {
+  /**
+   * letInstanceFollow runs the hook rollback. It closes the instance and returns false if the hook fails, or if a field still
+   * reaches an object that the state has replaced, because writes to that object would be confirmed but never stored.
+   */
+  async #letInstanceFollow(entry: Entry, state: KeyState, task: Task): Promise<boolean> {
     const instance = entry.instance as Stored<object> | undefined;
-    if (!instance?.rollback || entry.isGivenUp) return true;
+    if (!instance || entry.isGivenUp) return true;
+    if (instance.rollback && !(await this.#runRollbackHook(entry, instance, state, task))) return false;
+    const isStale = state.replaced.size > 0 && fieldsReach(instance, state.replaced);
+    state.replaced.clear();
+    if (!isStale) return true;
+    await this.hooks.dismissShared(entry, sharedGraceMs);
+    // The hook's failure is logged, and must not hide the error of the method.
+    await this.hooks.save(entry, task).catch(() => {});
+    await this.hooks.drop(entry, 'save has failed', task); // a saved instance has no changes to report
+    return false;
+  }
+
+  async #runRollbackHook(entry: Entry, instance: Stored<object>, state: KeyState, task: Task): Promise<boolean> {
     this.hooks.discardStrayChange(state);
     try {
       await this.hooks.during(entry, task, 'rollback', () => instance.rollback?.());

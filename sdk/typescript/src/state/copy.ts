@@ -2,8 +2,7 @@ import { StateError } from '../errors.js';
 import { StateCache } from './cache.js';
 import type { Lists } from './list-version.js';
 import { StateObjects } from './objects.js';
-import type { Owner } from './owner.js';
-import type { Reading } from './state-type.js';
+import type { Owner, Reading } from './state-type.js';
 
 /** StateCopy is a state for code that may only read it. */
 export class StateCopy {

@@ -11,9 +11,8 @@ import { ListChanges, type ListView, viewOf } from './list-changes.js';
 import { createLists, type ListHead, type Lists } from './list-version.js';
 import { createVersion, readDeleted, recordsDeletions } from './nested-defaults.js';
 import { StateObjects } from './objects.js';
-import type { Owner } from './owner.js';
-import { type RunningState, runningStates, scanNow, scanSoon } from './running-states.js';
-import type { Reading, StateType, VersionedFields } from './state-type.js';
+import { addRunning, type RunningState, runningStates, scanNow, scanSoon } from './running-states.js';
+import type { Owner, Reading, StateType, VersionedFields } from './state-type.js';
 
 /** The names of fields can come from data, so a class logs a limited number of warnings about them. */
 const maxWarnings = 20;
@@ -109,6 +108,8 @@ export class KeyState implements RunningState {
   /** The timers of the running method, in the order in which they were set. Undefined cancels a timer. */
   readonly timers = new Map<string, Timer | undefined>();
   readonly events = new CallEvents();
+  /** The objects of the committed state that have got copies in their place. The instance may still refer to them. */
+  readonly replaced = new Set<object>();
   /** Resolves when the cluster has applied or ignored the latest commit. */
   reported: Promise<void> = Promise.resolve();
   #committed: Snapshot;
@@ -130,7 +131,6 @@ export class KeyState implements RunningState {
   #isInMethod = false;
   /** Why the running method or hook must fail, if its state has had an object of another key. */
   #refusal: string | undefined;
-  #hasReplacedObjects = false;
   readonly #cache = new StateCache();
   private readonly type: StateType;
   private readonly title: string;
@@ -248,12 +248,12 @@ export class KeyState implements RunningState {
   beginCall(): void {
     this.timers.clear();
     this.#isInMethod = true;
-    runningStates.add(this);
+    addRunning(this);
   }
 
   /** beginHook and endHook surround each hook, because a hook can assign objects too. */
   beginHook(): void {
-    runningStates.add(this);
+    addRunning(this);
   }
 
   endHook(): void {
@@ -261,18 +261,10 @@ export class KeyState implements RunningState {
     this.claimNewObjects();
   }
 
-  claimNewObjects(): number {
+  claimNewObjects(): void {
     const { objects } = this.#cleared ?? this.#latest;
     const refusal = objects.claimNew(this.#value);
     this.#refusal ??= refusal;
-    return objects.size;
-  }
-
-  /** takeReplacement reports once that objects of the state have been replaced with copies, so that references are stale. */
-  takeReplacement(): boolean {
-    const hasReplaced = this.#hasReplacedObjects;
-    this.#hasReplacedObjects = false;
-    return hasReplaced;
   }
 
   /** adopt continues with the state in memory if it has this version. After destroy, the instance must go instead. */
@@ -335,13 +327,12 @@ export class KeyState implements RunningState {
   #repairValue(describeChange: (name: string | undefined) => string | undefined): string | undefined {
     const latest = this.#latest;
     const isIntact = latest.objects.isIntact(this.#value);
-    if (!isIntact) {
-      this.claimNewObjects();
-      scanNow(); // a running method of another key can have made the change
-    }
+    if (!isIntact) this.claimNewObjects();
+    const change = isIntact ? undefined : this.#findChange(this.#value);
+    if (change) scanNow(); // a running method of another key can have made the change
     // A lost object is the fault of the key that has taken it, and that key's call fails.
     const isLost = latest.objects.findLoss() !== undefined;
-    let problem = this.#refusal ?? (isIntact || isLost ? undefined : describeChange(this.#findChange(this.#value)));
+    let problem = this.#refusal ?? (isLost ? undefined : describeChange(change));
     if (!isIntact && !isLost && !problem) {
       try {
         // The code has assigned objects with the same content.
@@ -428,9 +419,12 @@ export class KeyState implements RunningState {
   /**
    * checkOtherCalls follows endCall, because a commit can have data that a running method of another key has written. If that
    * method has an object of this state, it throws or rejects with a StateError. The caller must then roll back.
+   *
+   * A method that has changed only decoded objects needs no scan. That misses a decoded object that the program has passed to
+   * a running method of another key.
    */
   checkOtherCalls(): Promise<void> | undefined {
-    if (!this.#pending || runningStates.size === 0) return undefined;
+    if (!this.#pending?.objects.hasAssignedChanges || runningStates.size === 0) return undefined;
     const scanning = scanSoon();
     return scanning ? scanning.then(() => this.#checkOwnership()) : void this.#checkOwnership();
   }
@@ -503,12 +497,13 @@ export class KeyState implements RunningState {
   /** restore keeps the objects if it can, so that a reference like `this.lines = this.state.lines` stays valid. */
   #restore(): void {
     const latest = this.#latest;
-    const restored = latest.objects.restore();
+    const before = latest.objects;
+    const restored = before.restore();
     // The record doesn't show all changes, such as a symbol as a key.
     const isExact = !this.#findChange(restored.root);
     latest.objects = isExact ? restored : StateObjects.record(this.owner, this.type.createState(latest));
     this.#value = latest.objects.root;
-    this.#hasReplacedObjects ||= restored.hasCopies || !isExact;
+    for (const object of before.findMissingIn(latest.objects)) this.replaced.add(object);
     this.#refusal = undefined;
   }
 }

@@ -15,16 +15,21 @@ import {
   setContent,
   withMembers,
 } from './object-content.js';
-import { claim, countLosses, isLost, type Owner } from './owner.js';
+import { claim, countLosses, giveToDefaults, isKeyless, isLost } from './owner.js';
+import { SchemaDefaults } from './schema-defaults.js';
 import type { Shape } from './shape.js';
+import type { Owner } from './state-type.js';
 
-/** ShapedPlace is a place together with the default that the class has there. */
-interface ShapedPlace extends Place {
-  readonly shape: Shape | undefined;
+const defaultsHave = "a class's defaults have";
+
+/** Sighting is an object's place, and its content when the library has found it. */
+interface Sighting extends Place {
+  content: Content;
 }
 
-interface Entry extends ShapedPlace {
-  content: Content;
+interface Entry extends Sighting {
+  /** The default that the class has in this place. */
+  readonly shape: Shape | undefined;
   /** False if the program has assigned the object. Other code may then use it too, so a rollback must not write into it. */
   isDecoded: boolean;
 }
@@ -32,9 +37,13 @@ interface Entry extends ShapedPlace {
 /** StateObjects records the objects of a state between two calls, so that a rollback can keep references to them valid. */
 export class StateObjects {
   root: object = {};
-  /** True if this state is the result of restore, and has copies in place of objects that code may still refer to. */
-  hasCopies = false;
+  /** True if this record is the result of normalize, and the code has added an object, or has changed an assigned object. */
+  hasAssignedChanges = false;
   readonly #entries = new Map<object, Entry>();
+  /** The objects that claimNew has found. A later scan only compares them, which is much cheaper than reading them again. */
+  readonly #added = new Map<object, Sighting>();
+  /** The newly claimed objects from which a schema could make a default. */
+  readonly #unprobed = new Map<object, Place>();
   /** The result of countLosses when no recorded object was lost. */
   #checkedLosses = countLosses();
 
@@ -55,10 +64,6 @@ export class StateObjects {
     return objects;
   }
 
-  get size(): number {
-    return this.#entries.size;
-  }
-
   /** isIntact reports whether a state has exactly the recorded objects, with their recorded content. */
   isIntact(state: object): boolean {
     if (state !== this.root) return false;
@@ -69,7 +74,7 @@ export class StateObjects {
   /** findLoss returns the reason why a call must fail, if another key has taken one of the recorded objects. */
   findLoss(): string | undefined {
     if (this.#checkedLosses === countLosses()) return undefined;
-    for (const [object, entry] of this.#entries) {
+    for (const [object, entry] of [...this.#entries, ...this.#added]) {
       if (isLost(object, this.owner)) return this.#describeSharing(entry, 'another key has had');
     }
     this.#checkedLosses = countLosses();
@@ -82,22 +87,26 @@ export class StateObjects {
    */
   claimNew(state: unknown): string | undefined {
     let refusal: string | undefined;
-    const found = new Map<object, ShapedPlace>();
-    const addChildren = (object: object, parent: ShapedPlace) =>
-      mapChildren(contentOf(object), (child, name) => {
-        const isNew = !this.#entries.has(child) && !found.has(child);
-        if (isNew) found.set(child, { parent, name, shape: parent.shape?.member(name) });
-        return child;
-      });
+    const add = (object: object, parent: Place | undefined, name: Place['name']) => {
+      if (this.#entries.has(object) || this.#added.has(object)) return object;
+      const sighting = { parent, name, content: contentOf(object) };
+      this.#added.set(object, sighting);
+      unread.push(sighting);
+      const problem = this.#claim(object, sighting);
+      refusal ??= problem;
+      return object;
+    };
+    const unread: Sighting[] = [];
+    const compare = (sighting: Sighting, object: object) => {
+      if (!hasContent(object, sighting.content)) unread.push({ ...sighting, content: contentOf(object) });
+    };
     try {
-      if (isContainer(state) && !this.#entries.has(state))
-        found.set(state, { ...rootPlace, shape: this.owner.type.shape });
-      for (const [object, entry] of this.#entries) if (!hasContent(object, entry.content)) addChildren(object, entry);
-      for (const [object, place] of found) {
-        const problem = this.#claim(object, place);
-        refusal ??= problem;
-        addChildren(object, place);
-      }
+      this.#entries.forEach(compare);
+      this.#added.forEach(compare);
+      if (isContainer(state)) add(state, undefined, rootPlace.name);
+      for (const parent of unread) mapChildren(parent.content, (child, name) => add(child, parent, name));
+      const problem = this.#probeDefaults();
+      refusal ??= problem;
     } catch (error) {
       // A Proxy or a getter has thrown. That must not fail the call of the key that has asked for a scan.
       refusal ??= `the state of ${this.owner.title} can't be read: ${messageOf(error)}`;
@@ -122,6 +131,7 @@ export class StateObjects {
       if (twin) throw new Error(describeTwins(twin, entry));
       const refusal = old ? undefined : this.#claim(given, entry);
       if (refusal) throw new StateError(refusal);
+      next.hasAssignedChanges ||= !entry.isDecoded && content !== old?.content;
       const isUnchanged = content === old?.content && shape === old.shape && Object.isExtensible(given);
       const object = isUnchanged ? given : this.#normalizeObject(given, entry);
       next.#entries.set(object, entry);
@@ -130,7 +140,20 @@ export class StateObjects {
       return object;
     };
     next.root = visit(state, undefined, rootPlace.name);
+    const refusal = this.#probeDefaults();
+    if (refusal) throw new StateError(refusal);
+    // The method may have copied the content of an object that it has removed.
+    if (!next.hasAssignedChanges && next.#entries.size < this.#entries.size) {
+      next.hasAssignedChanges = [...this.#entries].some(
+        ([one, old]) => !old.isDecoded && !hasContent(one, old.content),
+      );
+    }
     return next;
+  }
+
+  /** findMissingIn returns the recorded objects that another record lacks. */
+  findMissingIn(other: StateObjects): object[] {
+    return [...this.#entries.keys()].filter((object) => !other.#entries.has(object));
   }
 
   /** orderFields puts the top-level fields into the given order. */
@@ -155,7 +178,6 @@ export class StateObjects {
       const hasChanged = entry.content !== old.content || !hasContent(given, old.content);
       const mustStay = (hasChanged && !old.isDecoded) || isLost(given, this.owner) || !Object.isExtensible(given);
       const object = mustStay ? this.#copy(entry) : given;
-      next.hasCopies ||= mustStay;
       // The content of an array doesn't show further properties.
       if (!mustStay && old.isDecoded && (hasChanged || Array.isArray(object))) setContent(object, entry.content);
       next.#entries.set(object, entry);
@@ -172,13 +194,20 @@ export class StateObjects {
   }
 
   /** claim returns the reason why the key can't have an object, if there is one. */
-  #claim(object: object, place: ShapedPlace): string | undefined {
-    const { owner } = this;
-    if (place.shape && owner.type.takesDefaultFrom(object)) claim(object, 'defaults');
-    const holder = claim(object, owner);
-    if (holder !== 'defaults') return holder && this.#describeSharing(place, 'another key has had');
-    owner.type.distrustDefaults();
-    return this.#describeSharing(place, "the class's defaults have");
+  #claim(object: object, place: Place): string | undefined {
+    if (isKeyless(object)) this.#unprobed.set(object, place);
+    const holder = claim(object, this.owner);
+    return holder && this.#describeSharing(place, holder === 'defaults' ? defaultsHave : 'another key has had');
+  }
+
+  /** probeDefaults returns the reason why the call must fail, if a schema makes a default from a newly claimed object. */
+  #probeDefaults(): string | undefined {
+    if (this.#unprobed.size === 0) return undefined;
+    const sources = SchemaDefaults.findSources([...this.#unprobed.keys()]);
+    const place = sources[0] && this.#unprobed.get(sources[0]);
+    this.#unprobed.clear();
+    for (const source of sources) giveToDefaults(source);
+    return place && this.#describeSharing(place, defaultsHave);
   }
 
   #describeSharing(place: Place, holder: string): string {

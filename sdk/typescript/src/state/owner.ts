@@ -1,20 +1,18 @@
 import { types } from 'node:util';
 import { childrenOf } from './object-content.js';
-import type { StateType } from './state-type.js';
 
 // No key may get a mutable object that another key, or the defaults of a class, have had. This file records who has had
 // each object. Only identity counts, because JavaScript doesn't show which code has changed an object.
 
-/** Owner is a key of a stored class. All instances of one key count as one owner. */
-export interface Owner {
-  readonly type: StateType;
+/** Claimant is a key of a stored class. All instances of one key count as one claimant. */
+export interface Claimant {
+  /** Identifies the class. */
+  readonly type: object;
   readonly key: string;
-  /** Names the class and the key in errors. */
-  readonly title: string;
 }
 
 /** An object is 'shared' once two keys have had it. From then on, no key can have it. */
-export type Holder = Owner | 'defaults' | 'shared';
+export type Holder = Claimant | 'defaults' | 'shared';
 
 /** Range is the memory of a Uint8Array. Two arrays can have the same memory, for example after `slice` of a Buffer. */
 interface Range {
@@ -33,24 +31,35 @@ export function countLosses(): number {
 }
 
 /** claim records that a key or the defaults have an object. It returns the other holder, if there has been one. */
-export function claim(object: object, claimant: Owner | 'defaults'): Holder | undefined {
+export function claim(object: object, claimant: Claimant | 'defaults'): Holder | undefined {
   if (types.isUint8Array(object)) return claimMemory(object, claimant);
-  if (Object.isFrozen(object)) return undefined; // its mutable parts have claims of their own
   const holder = holders.get(object);
+  // The mutable parts of a frozen object have claims of their own. An object that a key had before it was frozen has its data.
+  if (Object.isFrozen(object) && (!holder || holder === 'defaults')) return undefined;
   if (!holder) holders.set(object, claimant);
   if (!holder || isSame(holder, claimant)) return undefined;
   holders.set(object, takeFrom(holder));
   return holder;
 }
 
+/** isKeyless reports whether no key has had an object. */
+export function isKeyless(object: object): boolean {
+  return (holders.get(object) ?? 'defaults') === 'defaults';
+}
+
+/** giveToDefaults corrects the claim of a key, after the object has turned out to be the source of a default. */
+export function giveToDefaults(object: object): void {
+  holders.set(object, 'defaults');
+}
+
 /** claimAll claims an object and all objects in it. It must have no cycle. */
-export function claimAll(object: object, claimant: Owner | 'defaults'): void {
+export function claimAll(object: object, claimant: Claimant | 'defaults'): void {
   claim(object, claimant);
   for (const child of childrenOf(object)) claimAll(child, claimant);
 }
 
 /** isLost reports whether another holder has had an object that the owner has claimed. */
-export function isLost(object: object, owner: Owner): boolean {
+export function isLost(object: object, owner: Claimant): boolean {
   if (types.isUint8Array(object)) return findOverlaps(object).some(({ holder }) => !isSame(holder, owner));
   return !isSame(holders.get(object) ?? owner, owner);
 }

@@ -1,46 +1,46 @@
 import type { Schema } from '../base/schema.js';
 import { StateError } from '../errors.js';
-import { encodeState, type Fields, findChangedFields } from './json.js';
+import { decodeState, encodeState, type Fields } from './json.js';
 import { parseState } from './schema.js';
+
+/** The schemas of all classes that have a list or an object as a default. A method of any class can assign such an object. */
+const guarded = new Set<WeakRef<SchemaDefaults>>();
 
 /**
  * SchemaDefaults guards the defaults of a schema. Unlike plain defaults, they can't be copied once, because they can be
  * generated for each key. So a method that changes the object in `.default(EMPTY)` changes the state of each new key.
+ * Comparing the defaults isn't enough to find this, because a default can also depend on the clock.
  */
 export class SchemaDefaults {
-  readonly #declared: Fields;
-  #isDistrusted = false;
+  /** The fields whose default is a list or an object. */
+  readonly #names: readonly string[];
+  /** The fields whose default comes from an object that a method has had, and may have changed. */
+  readonly #distrusted = new Set<string>();
 
-  constructor(private readonly schema: Schema) {
-    this.#declared = this.#readObjects();
+  constructor(
+    private readonly schema: Schema,
+    private readonly declared: Fields,
+  ) {
+    this.#names = [...declared].filter(([, json]) => /^[[{]/.test(json)).map(([name]) => name);
+    if (this.#names.length > 0) guarded.add(new WeakRef(this));
   }
 
   /**
-   * comeFrom reports whether the schema makes a default from an object. Schemas return copies, which hide that. So it puts a
-   * value that can't be stored into the object for a moment, and sees whether that spoils the defaults.
+   * findSources returns the objects from which any schema makes a default, and distrusts these defaults. Schemas return
+   * copies, which hide their source. So it spoils the objects for a moment, and sees whether that spoils the defaults.
    */
-  comeFrom(object: object): boolean {
-    if (ArrayBuffer.isView(object) || !Object.isExtensible(object)) return false;
-    const isList = Array.isArray(object);
-    const name = isList ? object.length : (Object.keys(object)[0] ?? 'probe');
-    const before = Object.getOwnPropertyDescriptor(object, name);
-    const probe = { value: Symbol('probe'), writable: true, enumerable: true, configurable: true };
-    if (!Reflect.defineProperty(object, name, probe)) return false;
-    const isSpoiled = !this.#canBeRead();
-    if (before) Object.defineProperty(object, name, before);
-    else if (isList) object.pop();
-    else Reflect.deleteProperty(object, name);
-    return isSpoiled && this.#canBeRead();
-  }
-
-  /** distrust is called when a method has had an object of the defaults, into which it may have written. */
-  distrust(): void {
-    this.#isDistrusted = true;
+  static findSources(objects: readonly object[]): object[] {
+    if (objects.length === 0 || guarded.size === 0) return [];
+    for (const reference of guarded) if (!reference.deref()) guarded.delete(reference);
+    const schemas = [...guarded].flatMap((reference) => reference.deref() ?? []);
+    const spoiled = whileSpoiled(objects, () => schemas.filter((one) => !one.#read(one.#names)));
+    const affected = spoiled.filter((one) => one.#read(one.#names));
+    return objects.filter((object) => affected.filter((one) => one.#distrust(object)).length > 0);
   }
 
   /** check throws a StateError if the defaults may have the data of a key. */
   check(): void {
-    const [name] = this.#isDistrusted ? findChangedFields(this.#readObjects(), this.#declared) : [];
+    const name = [...this.#distrusted].find((field) => this.#read([field])?.get(field) !== this.declared.get(field));
     if (name === undefined) return;
     throw new StateError(
       `the default of state.${name} has changed since a method put an object of the defaults into its state. ` +
@@ -48,18 +48,43 @@ export class SchemaDefaults {
     );
   }
 
-  #canBeRead(): boolean {
-    try {
-      this.#readObjects();
-      return true;
-    } catch {
-      return false;
-    }
+  /** distrust records the fields whose default comes from an object, and reports whether there are any. */
+  #distrust(object: object): boolean {
+    const names = whileSpoiled([object], () => this.#names.filter((name) => !this.#read([name])));
+    for (const name of names) this.#distrusted.add(name);
+    return names.length > 0;
   }
 
-  /** readObjects returns the defaults that are lists or objects. */
-  #readObjects(): Fields {
-    const fields = encodeState(parseState(this.schema, () => ({})));
-    return new Map([...fields].filter(([, json]) => /^[[{]/.test(json)));
+  /**
+   * read returns a state in which the named fields have new defaults, or undefined if that fails. The other fields get their
+   * declared values, so that their functions, such as a counter, don't run.
+   */
+  #read(names: readonly string[]): Fields | undefined {
+    const others = new Map([...this.declared].filter(([name]) => !names.includes(name)));
+    try {
+      return encodeState(parseState(this.schema, () => decodeState(others)));
+    } catch {
+      return undefined;
+    }
+  }
+}
+
+/** whileSpoiled calls fn while each object has a member that can't be stored. */
+function whileSpoiled<T>(objects: readonly object[], fn: () => T): T {
+  const repairs: (() => unknown)[] = [];
+  try {
+    for (const object of objects) {
+      if (ArrayBuffer.isView(object) || !Object.isExtensible(object)) continue;
+      const isList = Array.isArray(object);
+      const name = isList ? object.length : (Object.keys(object)[0] ?? 'probe');
+      const before = Object.getOwnPropertyDescriptor(object, name);
+      const probe = { value: Symbol('probe'), writable: true, enumerable: true, configurable: true };
+      if (!Reflect.defineProperty(object, name, probe)) continue;
+      if (before) repairs.push(() => Object.defineProperty(object, name, before));
+      else repairs.push(() => (isList ? object.pop() : Reflect.deleteProperty(object, name)));
+    }
+    return fn();
+  } finally {
+    for (const repair of repairs.reverse()) repair();
   }
 }

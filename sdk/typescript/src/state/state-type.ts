@@ -15,7 +15,7 @@ import {
 } from './json.js';
 import { deletedField, fillDefaults, findMissing, readDeleted, recordsDeletions } from './nested-defaults.js';
 import { findConsumed } from './old-fields.js';
-import { claimAll } from './owner.js';
+import { type Claimant, claimAll } from './owner.js';
 import { parseState } from './schema.js';
 import { SchemaDefaults } from './schema-defaults.js';
 import { Shape } from './shape.js';
@@ -34,6 +34,13 @@ export interface Reading {
   readonly seen: Fields;
   /** The problems of the fields whose use throws, such as a field without a default that JavaScript can't represent. */
   readonly unreadable: ReadonlyMap<string, string>;
+}
+
+/** Owner is the key that a state belongs to. */
+export interface Owner extends Claimant {
+  readonly type: StateType;
+  /** Names the class and the key in errors. */
+  readonly title: string;
 }
 
 /** StateType checks stored state against the option `state` of a class: a schema, or an object with the defaults. */
@@ -56,7 +63,7 @@ export class StateType {
       const defaults = this.#schema ? parseState(this.#schema, () => ({})) : option;
       claimAll(defaults as object, 'defaults');
       this.shape = new Shape(defaults as object);
-      this.#schemaDefaults = this.#schema && new SchemaDefaults(this.#schema);
+      this.#schemaDefaults = this.#schema && new SchemaDefaults(this.#schema, encodeState(defaults));
     } catch (error) {
       const allowed = 'an object with the defaults, or a Standard Schema with a default for each field';
       throw new TypeError(`${title}: the option state must be ${allowed}: ${messageOf(error)}`);
@@ -102,16 +109,6 @@ export class StateType {
     }
     if (findChangedFields(reading.seen, state.stored).length > 0) this.#schemaDefaults?.check();
     return reading;
-  }
-
-  /** takesDefaultFrom reports whether the schema copies a default from this object. */
-  takesDefaultFrom(object: object): boolean {
-    return this.#schemaDefaults?.comeFrom(object) ?? false;
-  }
-
-  /** distrustDefaults is called when a method has had an object of the defaults. Only a schema reads these objects again. */
-  distrustDefaults(): void {
-    this.#schemaDefaults?.distrust();
   }
 
   /** createState returns a new state. It shares no object with the defaults of a schema, or with other keys. */

@@ -64,17 +64,22 @@ class Quote extends Stored {
 }
 
 class Notes extends Stored {
-  #note;
+  note;
   begin() {
-    this.#note = { text: '' };
-    this.state.notes.push(this.#note);
+    this.note = { text: '' };
+    this.state.notes.push(this.note);
   }
   write() {
-    this.#note.text += 'x';
+    this.note ??= this.state.notes.at(-1);
+    this.note.text += 'x';
+  }
+  fail() {
+    this.note.text += 'y';
+    throw new AppError('declined', 'the note is declined');
   }
   link() {
     this.begin();
-    this.state.latest = this.#note;
+    this.state.latest = this.note;
   }
   view() {
     return this.state.notes.map(({ text }) => text);
