@@ -203,7 +203,8 @@ func receiverOf(t reflect.Type) *receiver {
 	if known, ok := receivers.Load(t); ok {
 		return known.(*receiver) //nolint:forcetypeassert // the map has no other values
 	}
-	to := &receiver{target: jsontype.WithoutPointers(t), acceptsNull: jsontype.AcceptsNull(t) || t == reflect.TypeFor[struct{}]()}
+	isEmptyStruct := t.Kind() == reflect.Struct && t.NumField() == 0
+	to := &receiver{target: jsontype.WithoutPointers(t), acceptsNull: isEmptyStruct || jsontype.AcceptsNull(t)}
 	if to.hasUnmarshalJSON = jsontype.Implements[json.Unmarshaler](to.target); to.target.Kind() == reflect.Struct {
 		to.fields = jsontype.Fields(to.target)
 	}

@@ -19,3 +19,10 @@ func TestArgumentOfAStoredTimerKeepsItsMeaning(t *testing.T) {
 		t.Error("a new timer can have the argument")
 	}
 }
+
+func TestMissingResultFitsAnyEmptyStruct(t *testing.T) {
+	type done struct{}
+	if _, err := decodeResult[done](callOutput{}); err != nil {
+		t.Error(err)
+	}
+}

@@ -100,10 +100,20 @@ func CanBeNil(t reflect.Type) bool {
 }
 
 // AcceptsNull reports whether null has a meaning for the type t. A type's own UnmarshalJSON decides that, except in the types of
-// the standard library that ignore null.
+// the standard library that ignore null. A type can also read the null that it writes for its zero value.
 func AcceptsNull(t reflect.Type) bool {
 	ignoresNull := t == reflect.TypeFor[time.Time]() || t == reflect.TypeFor[big.Int]()
-	return CanBeNil(t) || !ignoresNull && Implements[json.Unmarshaler](t)
+	return CanBeNil(t) || !ignoresNull && Implements[json.Unmarshaler](t) || writesNullForZero(t)
+}
+
+func writesNullForZero(t reflect.Type) (writesNull bool) {
+	defer func() { _ = recover() }() // MarshalJSON needn't work for a zero value
+	marshaler, ok := reflect.TypeAssert[json.Marshaler](reflect.New(t))
+	if !ok {
+		return false
+	}
+	text, err := json.Marshal(marshaler)
+	return err == nil && string(text) == "null"
 }
 
 // IsQuoted reports whether the option "string" makes encoding/json write a field inside of a string.

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/limpet-dev/limpet/client/internal/statejson"
 )
@@ -150,4 +151,34 @@ func TestUnchangedListKeepsTheItemsThatItsTypeSkips(t *testing.T) {
 	k := load[state](t, statejson.Fields{"Blocks": stored})
 	k.mustCall(func(s *state) { s.Calls++ })
 	k.wantField("Blocks", stored)
+}
+
+// optionalID writes null for zero, and needs no UnmarshalJSON to read it.
+type optionalID int
+
+func (id optionalID) MarshalJSON() ([]byte, error) {
+	if id == 0 {
+		return []byte("null"), nil
+	}
+	return json.Marshal(int(id))
+}
+
+func TestTypeReadsTheNullThatItWrites(t *testing.T) {
+	type state struct{ Owner optionalID }
+	k := load[state](t, statejson.Fields{"Owner": "null"})
+	k.mustCall(func(s *state) { s.Owner += 7 })
+	k.wantField("Owner", "7")
+	k.mustCall(func(s *state) { s.Owner = 0 })
+	k.wantField("Owner", "null")
+}
+
+func TestTimeWithAConstantOffsetIsStored(t *testing.T) {
+	type state struct{ Parsed, Fixed time.Time }
+	k := load[state](t, nil)
+	k.mustCall(func(s *state) {
+		s.Parsed, _ = time.ParseInLocation(time.RFC1123, "Mon, 02 Jan 2006 15:04:05 GMT", time.UTC)
+		s.Fixed = s.Parsed.In(time.FixedZone("UTC+8", 8*60*60))
+	})
+	k.wantField("Parsed", `"2006-01-02T15:04:05Z"`)
+	k.wantField("Fixed", `"2006-01-02T23:04:05+08:00"`)
 }

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"testing"
 	"time"
+	_ "time/tzdata" // not every machine has the zones
 
 	"github.com/limpet-dev/limpet/client/internal/keystate"
 	"github.com/limpet-dev/limpet/client/internal/keystate/objects"
@@ -148,7 +149,7 @@ func TestValueThatWouldChangeIsRefusedWithItsPath(t *testing.T) {
 		{"secret", func(m *memory) { m.Secret = "a" }},
 		{"stamp.Note", func(m *memory) { m.Stamp.Note = "a" }},
 		{"at", func(m *memory) { m.At = time.Date(10_000, 1, 1, 0, 0, 0, 0, time.UTC) }},
-		{"at", func(m *memory) { m.At = time.Unix(0, 0).In(time.FixedZone("CET", 3600)) }},
+		{"at", func(m *memory) { berlin, _ := time.LoadLocation("Europe/Berlin"); m.At = time.Unix(0, 0).In(berlin) }},
 		{"raw", func(m *memory) { m.Raw = []byte("{") }},
 		{"raw", func(m *memory) { m.Raw = []byte("\"\xff\"") }},
 		{"reason", func(m *memory) { m.Reason = errors.ErrUnsupported }},

@@ -202,12 +202,17 @@ func findDifferenceInStruct(a, b reflect.Value, depth int) *difference {
 	return nil
 }
 
-// zoneName returns the name of a time's location, or "" for the locations that decoding can return.
+// zoneName returns the name of a time's location, or "" if its offset describes it fully. time.Parse gives names such as GMT to
+// constant offsets. The local zone has no name, because decoding can return it.
 func zoneName(t time.Time) string {
-	if zone := t.Location(); zone != time.Local && zone != time.UTC {
-		return zone.String()
+	zone := t.Location()
+	if zone == time.Local || zone == time.UTC {
+		return ""
 	}
-	return ""
+	if start, end := t.ZoneBounds(); start.IsZero() && end.IsZero() {
+		return ""
+	}
+	return zone.String()
 }
 
 func hasSameJSON(a, b reflect.Value) bool {
