@@ -35,7 +35,7 @@ func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, key
 	if e.state != nil && e.reported == task.reported { // an interceptor repeats the method
 		s.rollBack(task, e)
 	}
-	if e.state != nil && e.state.Adopt(key.version) {
+	if e.state != nil && !e.needsReload() && e.state.Adopt(key.version) {
 		return nil, nil //nolint:nilnil // the instance stays
 	}
 	var fields statejson.Fields
@@ -62,6 +62,11 @@ func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, key
 			s.drop(e, "its stored state was replaced or deleted")
 		}
 	}
+	if e.state != nil && e.needsReload() {
+		if err := s.closeForReload(task, e); err != nil {
+			return nil, err
+		}
+	}
 	if e.state != nil {
 		return nil, nil //nolint:nilnil // the instance stays
 	}
@@ -71,6 +76,28 @@ func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, key
 		return nil, newUnfitStateError(s.class.name, e.key, err)
 	}
 	return state, nil
+}
+
+// needsReload reports whether the instance may refer to an object that its state has lost, so that a method's writes could be lost.
+func (e *instanceEntry) needsReload() bool {
+	e.mayHaveStaleReference = e.mayHaveStaleReference || mayReferTo(e.instance, e.state.TakeReplaced())
+	return e.mayHaveStaleReference
+}
+
+// closeForReload saves and closes an instance as a free run does. After a failed Save, it returns the error and keeps the
+// instance for the next attempt, up to cleanupRetries times.
+func (s *instanceSet) closeForReload(task *taskContext, e *instanceEntry) error {
+	e.gate.shut(sharedGrace)
+	s.drainPorts(task, e)
+	if task.Err() != nil {
+		return context.Cause(task)
+	}
+	if err := s.save(task, e); err != nil && !isFinalMethodError(err) && e.failedSaves < cleanupRetries {
+		e.failedSaves++
+		return err
+	}
+	s.drop(e, "Save has failed") // a saved instance has no changes to report
+	return nil
 }
 
 // loadState returns the stored state after the instance's latest commit. It first waits for the report of that commit,
@@ -132,7 +159,7 @@ func (s *instanceSet) attachState(e *instanceEntry) error {
 	case state == nil:
 		return NonRetryable(fmt.Errorf("a %T embeds Stored, but newInstance is declared with an interface: must return the type itself", instance))
 	}
-	e.hasWarnedSize, e.calls = false, 0
+	e.hasWarnedSize, e.calls, e.mayHaveStaleReference, e.failedSaves = false, 0, false, 0
 	s.bindLists(e)
 	return stored.attach(state, objects.Owner{ID: keyID{weak.Make(s.class.client), s.class.name, e.key}, MayKeepReferences: mayKeepReferences(instance)})
 }

@@ -110,6 +110,10 @@ type instanceEntry struct {
 	hasWarnedSize bool
 	// calls counts the calls of a stored class's instance, without shared calls. The lock protects it.
 	calls int
+	// mayHaveStaleReference is true if the instance must be loaded again before its next method, and failedSaves counts the tries
+	// to save it first. The lock protects both.
+	mayHaveStaleReference bool
+	failedSaves           int
 	// times belongs to the attempt that holds the lock. It is nil at other times.
 	times *callTimes
 	// callFence is the fence of the latest call that has got the lock.

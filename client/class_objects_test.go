@@ -17,7 +17,8 @@ type starterStock struct {
 
 	starter     map[string]int
 	takesInLoad bool
-	rollbacks   int
+	// rollbacks is nil, or counts by key. It outlives the instance.
+	rollbacks map[string]int
 }
 
 func (s *starterStock) Load(limpet.Context) error {
@@ -28,7 +29,9 @@ func (s *starterStock) Load(limpet.Context) error {
 }
 
 func (s *starterStock) Rollback(limpet.Context) error {
-	s.rollbacks++
+	if s.rollbacks != nil {
+		s.rollbacks[s.Key]++
+	}
 	return nil
 }
 
@@ -37,7 +40,7 @@ func (s *starterStock) add(_ limpet.Context, item string) (string, error) {
 		s.State.Counts = s.starter
 	}
 	s.State.Counts[item]++
-	return fmt.Sprint(s.State.Counts, s.rollbacks), nil
+	return fmt.Sprint(s.State.Counts, s.rollbacks[s.Key]), nil
 }
 
 func declareStarterStock(c *limpet.Client, name string, instance starterStock) (limpet.AnyClass, *limpet.Method[string, string]) {
@@ -47,7 +50,7 @@ func declareStarterStock(c *limpet.Client, name string, instance starterStock) (
 
 func TestSecondKeyIsRefusedAndTheFirstKeyGoesOn(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster, instance := limpettest.New(t), starterStock{starter: map[string]int{}}
+		cluster, instance := limpettest.New(t), starterStock{starter: map[string]int{}, rollbacks: map[string]int{}}
 		carts, addToCart := declareStarterStock(cluster.Client(), "cart", instance)
 		lists, addToList := declareStarterStock(cluster.Client(), "list", instance)
 		cluster.StartWorker(limpet.WithClasses(carts, lists))
@@ -59,6 +62,7 @@ func TestSecondKeyIsRefusedAndTheFirstKeyGoesOn(t *testing.T) {
 		}
 		_, err = addToList.Call(t.Context(), "annabel", "c")
 		wantCode(t, err, limpet.CodeBadState, "state.Counts")
+		clear(instance.rollbacks)
 		if got, err := addToCart.Call(t.Context(), "annabel", "a"); got != "map[a:2] 1" {
 			t.Errorf("got %s and the error %v, want the key's own items and one rollback", got, err)
 		}

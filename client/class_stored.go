@@ -48,7 +48,7 @@ const (
 //   - After a call, State is as a load would make it: its nil slices and maps are empty.
 //   - A call fails with [CodeBadState] if the stored state doesn't fit S, or if another worker would read a different value.
 //     Examples are NaN, a string that isn't UTF-8, a changed field that is unexported, an int or a struct in an any, and a
-//     [time.Time] in a named zone, such as Europe/Berlin. A type with its own MarshalJSON answers for its unexported fields.
+//     [time.Time] in a zone with changing offsets, such as Europe/Berlin. A type with its own MarshalJSON answers for its unexported fields.
 type Stored[S any] struct {
 	Instance
 
@@ -108,27 +108,12 @@ func isOwnStruct(t reflect.Type) bool {
 	return t.Kind() == reflect.Struct && t.PkgPath() == reflect.TypeFor[Instance]().PkgPath()
 }
 
-// mayKeepReferences reports whether an instance can refer to a part of its state between calls. A hook can do so with a variable
-// outside of the instance.
-func mayKeepReferences(instance Stateful) bool {
-	return hasHooks(instance) || hasReferences(jsontype.WithoutPointers(reflect.TypeOf(instance)))
-}
-
-// hasReferences reports whether a value of the type t can refer to a state. The library's own structs never do.
-func hasReferences(t reflect.Type) bool {
-	switch {
-	case isOwnStruct(t), t == reflect.TypeFor[time.Time]():
-		return false
-	case t.Kind() == reflect.Struct:
-		return slices.ContainsFunc(slices.Collect(t.Fields()), func(f reflect.StructField) bool { return hasReferences(f.Type) })
-	}
-	return !statejson.IsScalar(t.Kind())
-}
-
 // RollbackHandler is an instance of a stored class that has data in memory which depends on its state.
 type RollbackHandler interface {
 	// Rollback is called after State has lost the changes of a call that hasn't completed, or an object that another key has
-	// taken. Any map, slice or pointer of State may have been replaced. After an error, the instance is closed, and the next call loads a new one.
+	// taken. Any map, slice or pointer of State may have been replaced. If a field of the instance has a type that could refer to
+	// a replaced object, the next call saves and closes the instance, and loads a new one. After an error, the instance is closed
+	// at once.
 	Rollback(ctx Context) error
 }
 

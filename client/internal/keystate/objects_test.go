@@ -340,6 +340,33 @@ func TestReferencesToNewObjectsKeepReachingTheState(t *testing.T) {
 	k.wantField("Items", `[{"N":0,"Marks":{"b":1},"Tags":[]}]`)
 }
 
+func TestRollbackKeepsUnchangedObjectsInsideChangedOnes(t *testing.T) {
+	k := load[shop](t, nil)
+	first, second, marks, inner := &item{}, &item{}, map[string]int{}, map[string]any{}
+	k.mustCall(func(s *shop) {
+		s.Items, s.ByName["a"], s.Loose = []*item{first, second}, item{Marks: marks}, []any{inner, 1.0}
+	})
+	k.begin().value.ByName["b"] = item{}
+	first.N++
+	k.value.Loose.([]any)[1] = 2.0 //nolint:forcetypeassert // it was assigned above
+	_ = k.end(errMethod)
+	if got := fmt.Sprint(k.TakeReplaced()); got != "[[]*keystate_test.item *keystate_test.item []interface {}]" {
+		t.Errorf("got the replaced types %s", got)
+	}
+	k.mustCall(func(*shop) { second.N, marks["m"], inner["i"] = 2, 3, true })
+	k.wantField("Items", `[{"N":0,"Marks":{},"Tags":[]},{"N":2,"Marks":{},"Tags":[]}]`)
+	k.wantField("ByName", `{"a":{"N":0,"Marks":{"m":3},"Tags":[]}}`)
+	k.wantField("Loose", `[{"i":true},1]`)
+}
+
+func TestPointerToATimeNeedsOnlyAShallowCopy(t *testing.T) {
+	type state struct{ Created, Updated *time.Time }
+	err := load[state](t, nil).call(func(s *state) { now := time.Now(); s.Created, s.Updated = &now, &now })
+	if err == nil || !strings.HasSuffix(err.Error(), "new(*value)") {
+		t.Errorf("got the error %v", err)
+	}
+}
+
 func TestRollbackRemovesAnEqualObjectThatTheCallHasAssigned(t *testing.T) {
 	k, starter := load[shop](t, statejson.Fields{"Items": "[{}]"}), &item{}
 	k.begin().value.Items[0] = starter

@@ -69,6 +69,8 @@ type State struct {
 	objects *objects.Set
 	// destroyedProblem is the reason to refuse the state that the running method has destroyed, or nil.
 	destroyedProblem error
+	// replaced contains the types of the accepted objects that were replaced since the latest call of TakeReplaced.
+	replaced []reflect.Type
 }
 
 type snapshot struct {
@@ -85,6 +87,8 @@ type snapshot struct {
 	outdated statejson.Fields
 	// references is a shallow copy of the instance's variable from the time when it had this content.
 	references reflect.Value
+	// inventory lists the objects of the instance's variable from that time.
+	inventory objects.Inventory
 }
 
 // visibleFields returns the fields with the defaults that the instance has got.
@@ -188,7 +192,7 @@ func (s *State) ClaimAfterLoad() (err error) {
 // its objects must be claimed.
 func (s *State) settle(to *snapshot) {
 	s.objects.Settle(to.value)
-	to.references = statejson.ShallowCopy(s.value)
+	to.references, to.inventory = statejson.ShallowCopy(s.value), s.objects.Inventory()
 }
 
 // settleAfterCall is like settle, but refuses the state if another key has taken an object while the state was being encoded.

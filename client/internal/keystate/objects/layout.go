@@ -13,6 +13,7 @@ import (
 
 // layout describes where the values of a type can have objects. It spares a walk the lookups of types.
 type layout struct {
+	typ  reflect.Type
 	kind reflect.Kind
 	size uintptr
 	// elem describes the items of an array, a slice or a map, or the target of a pointer.
@@ -79,7 +80,7 @@ func (b *layoutBuilder) build(key layoutKey) *layout {
 		return l
 	}
 	t := key.Type
-	l := &layout{kind: t.Kind(), size: t.Size(), isTime: t == reflect.TypeFor[time.Time]()}
+	l := &layout{typ: t, kind: t.Kind(), size: t.Size(), isTime: t == reflect.TypeFor[time.Time]()}
 	b.built[key] = l
 	if l.isTime || isImmutable(t) {
 		l.isFlat = !l.isTime

@@ -41,7 +41,7 @@ func (w *walk) placeOf(v reflect.Value) (p place) {
 	switch item := layoutOf(v.Type().Elem()); {
 	case item.isOpaque && v.Kind() == reflect.Pointer:
 		p.copying = "value.Clone(), or the function with which its type copies its unexported fields"
-	case !item.isFlat:
+	case !item.isFlat && !item.isTime:
 		p.copying += ", with copies of the maps, slices and pointers inside it"
 	}
 	return p

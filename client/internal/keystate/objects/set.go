@@ -19,7 +19,8 @@ type Owner struct {
 // object describes an object of a state.
 type object struct {
 	memory memory
-	claim  *claim // nil in a trial walk, and for memory that Go doesn't manage
+	layout *layout // of the map, slice or pointer
+	claim  *claim  // nil in a trial walk, and for memory that Go doesn't manage
 	// lastWalk is the number of the latest walk that has found the object, and index its position in that walk.
 	lastWalk int
 	index    int32
@@ -27,6 +28,8 @@ type object struct {
 	ownValue int32
 	// isHidden and inOpaque describe the place of the object in that value.
 	isHidden, inOpaque bool
+	// isUnordered is true if index doesn't show the place of the object, as below an entry of a map.
+	isUnordered bool
 	// mayOverlap is true if the object is new to the state, but its memory isn't.
 	mayOverlap bool
 }

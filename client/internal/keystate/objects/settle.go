@@ -127,7 +127,7 @@ func (set *Set) replaceWithCopy(v reflect.Value, l *layout, o *object) {
 		return
 	}
 	if o == nil {
-		o = &object{lastWalk: set.walks, index: int32(len(set.order))}
+		o = &object{layout: l, isUnordered: true, lastWalk: set.walks, index: int32(len(set.order))}
 		set.order = append(set.order, o)
 	}
 	delete(set.byMemory, o.memory)

@@ -23,6 +23,8 @@ type walk struct {
 	wantedPlace       place
 
 	path []step
+	// mapDepth counts the entries of maps in path.
+	mapDepth int
 	// own is the outermost value with its own JSON that is being visited. ownValues counts these values.
 	own                *ownValue
 	ownValues          int32
@@ -141,7 +143,7 @@ func (w *walk) visitEntries(v reflect.Value, item *layout) (isUnsettled bool) {
 		return false
 	}
 	entry, last := v.MapRange(), len(w.path)
-	w.path = append(w.path, step{entry: entry})
+	w.path, w.mapDepth = append(w.path, step{entry: entry}), w.mapDepth+1
 	value := reflect.New(v.Type().Elem()).Elem()
 	for entry.Next() {
 		if v.CanInterface() {
@@ -151,7 +153,7 @@ func (w *walk) visitEntries(v reflect.Value, item *layout) (isUnsettled bool) {
 		}
 		isUnsettled = w.visit(value, item) || isUnsettled
 	}
-	w.path = w.path[:last]
+	w.path, w.mapDepth = w.path[:last], w.mapDepth-1
 	return isUnsettled
 }
 
@@ -170,7 +172,7 @@ func (w *walk) visitReference(v reflect.Value, l *layout) (isUnsettled bool) {
 	o := w.findObject(found)
 	isNew, hasSpareCapacity := o == nil, whole != found
 	if isNew {
-		o = &object{memory: found}
+		o = &object{memory: found, layout: l}
 	}
 	if isNew || hasSpareCapacity {
 		w.claimObject(o, whole, v)
@@ -257,7 +259,7 @@ func (w *walk) recordPlace(o *object, isNew bool, v reflect.Value) bool {
 		w.wantedPlace = w.placeOf(v)
 	}
 	o.lastWalk, o.index, o.ownValue, o.isHidden, o.inOpaque = w.walks, int32(len(w.order)), 0, w.isHidden, w.inOpaque
-	if w.own != nil {
+	if o.isUnordered = w.mapDepth > 0; w.own != nil {
 		o.ownValue = w.ownValues
 	}
 	w.order = append(w.order, o)

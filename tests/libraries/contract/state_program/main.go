@@ -60,6 +60,14 @@ type withNote struct {
 	note *note
 }
 
+// lastNote returns the note that the instance keeps. A new instance takes it from the state.
+func (w *withNote) lastNote() *note {
+	if w.note == nil {
+		w.note = w.State.Notes[len(w.State.Notes)-1]
+	}
+	return w.note
+}
+
 type instance interface {
 	limpet.Stateful
 	state() *state
@@ -108,7 +116,8 @@ func (p *program) classes() []limpet.WorkerOption {
 				c.State.Notes = append(c.State.Notes, c.note)
 				return nil
 			},
-			"write": func(c *withNote, _ string) any { c.note.Text += "x"; return nil },
+			"write": func(c *withNote, _ string) any { c.lastNote().Text += "x"; return nil },
+			"fail":  func(c *withNote, _ string) any { c.lastNote().Text += "y"; return &limpet.AppError{Code: "declined"} },
 			"view":  func(c *withNote, _ string) any { return textsOf(c.State.Notes) },
 		}),
 		declare(p, "linked", methods[*plain]{
