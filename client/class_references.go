@@ -37,7 +37,8 @@ func mayReferTo(instance Stateful, replaced []reflect.Type) bool {
 		return false
 	}
 	t := jsontype.WithoutPointers(reflect.TypeOf(instance))
-	search := referenceSearch{ownPackage: t.PkgPath(), seen: map[searchedType]bool{}}
+	_, hasRollback := instance.(RollbackHandler)
+	search := referenceSearch{ownPackage: t.PkgPath(), countsHidden: !hasRollback, seen: map[searchedType]bool{}}
 	for _, reference := range replaced {
 		if search.references = append(search.references, reference); reference.Kind() != reflect.Map {
 			search.addPointersInto(reference.Elem())
@@ -51,7 +52,9 @@ type referenceSearch struct {
 	// references contains the types of all maps, slices and pointers that can refer to these objects.
 	references []reflect.Type
 	ownPackage string
-	seen       map[searchedType]bool
+	// countsHidden is true if functions and interfaces count. In a class with Rollback, that hook must renew their references.
+	countsHidden bool
+	seen         map[searchedType]bool
 }
 
 type searchedType struct {
@@ -83,12 +86,13 @@ func (s *referenceSearch) finds(t searchedType) bool {
 	findsIn := func(part reflect.Type) bool { return s.finds(searchedType{part, t.isForeign}) }
 	switch kind := t.Kind(); kind {
 	case reflect.Func:
-		return !t.isForeign
+		return s.countsHidden && !t.isForeign
 	case reflect.Interface:
-		return !t.isForeign || t.NumMethod() == 0 || slices.ContainsFunc(s.references, func(r reflect.Type) bool { return r.Implements(t.Type) })
+		canHoldOne := slices.ContainsFunc(s.references, func(r reflect.Type) bool { return r.Implements(t.Type) })
+		return s.countsHidden && (!t.isForeign || canHoldOne)
 	case reflect.Struct:
 		if t.Type == reflect.TypeFor[sync.Map]() { // its fields don't show the type of its values
-			return true
+			return s.countsHidden
 		}
 		if t.Name() != "" {
 			t.isForeign = t.PkgPath() != s.ownPackage

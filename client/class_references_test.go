@@ -1,11 +1,13 @@
 package limpet_test
 
 import (
+	"container/list"
 	"errors"
 	"fmt"
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	limpet "github.com/limpet-dev/limpet/client"
@@ -17,20 +19,20 @@ type memo struct{ Text string }
 
 type memos struct{ All []*memo }
 
-// memoPad logs its hooks. F is the type of a further field.
-type memoPad[F any] struct {
+// memoPad keeps a reference into its state, and logs its hooks.
+type memoPad struct {
 	limpet.Stored[memos]
 
-	Field        F
+	note         *memo
 	log          *strings.Builder
 	failingSaves int
 }
 
-func (p *memoPad[F]) Load(limpet.Context) error { p.log.WriteString("load "); return nil }
+func (p *memoPad) Load(limpet.Context) error { p.log.WriteString("load "); return nil }
 
-func (p *memoPad[F]) Rollback(limpet.Context) error { p.log.WriteString("rollback "); return nil }
+func (p *memoPad) Rollback(limpet.Context) error { p.log.WriteString("rollback "); return nil }
 
-func (p *memoPad[F]) Save(limpet.Context) error {
+func (p *memoPad) Save(limpet.Context) error {
 	if p.log.WriteString("save "); p.failingSaves > 0 {
 		p.failingSaves--
 		return errors.New("the store is down")
@@ -38,17 +40,17 @@ func (p *memoPad[F]) Save(limpet.Context) error {
 	return nil
 }
 
-func (p *memoPad[F]) Close() error { p.log.WriteString("close "); return nil }
+func (p *memoPad) Close() error { p.log.WriteString("close "); return nil }
 
 // startMemoPad returns a function that runs code as a method of one key, and the log of the key's hooks.
-func startMemoPad[F any](t *testing.T) (run func(func(*memoPad[F]) error) error, log *strings.Builder) {
+func startMemoPad(t *testing.T) (run func(func(*memoPad) error) error, log *strings.Builder) {
 	t.Helper()
 	cluster, log := limpettest.New(t), &strings.Builder{}
-	class := limpet.NewClass(cluster.Client(), "pad", func() *memoPad[F] { return &memoPad[F]{log: log} }, limpet.ClassOptions{Saves: limpet.OnLeave})
-	var code func(*memoPad[F]) error
-	method := limpet.NewMethod(class, "run", func(p *memoPad[F], _ limpet.Context, _ struct{}) (struct{}, error) { return struct{}{}, code(p) })
+	class := limpet.NewClass(cluster.Client(), "pad", func() *memoPad { return &memoPad{log: log} }, limpet.ClassOptions{Saves: limpet.OnLeave})
+	var code func(*memoPad) error
+	method := limpet.NewMethod(class, "run", func(p *memoPad, _ limpet.Context, _ struct{}) (struct{}, error) { return struct{}{}, code(p) })
 	cluster.StartWorker(limpet.WithClasses(class))
-	return func(next func(*memoPad[F]) error) error {
+	return func(next func(*memoPad) error) error {
 		code = next
 		_, err := method.Call(t.Context(), "ann", struct{}{})
 		return err
@@ -56,33 +58,32 @@ func startMemoPad[F any](t *testing.T) (run func(func(*memoPad[F]) error) error,
 }
 
 func TestWritesThroughAReferenceAreStoredAfterARollback(t *testing.T) {
-	type pad = memoPad[*memo]
 	declined := &limpet.AppError{Code: "declined"}
-	write := func(p *pad) error {
-		if p.Field == nil {
-			p.Field = p.State.All[1]
+	write := func(p *memoPad) error {
+		if p.note == nil {
+			p.note = p.State.All[1]
 		}
-		p.Field.Text += "x"
+		p.note.Text += "x"
 		return nil
 	}
 	const reloads = "load rollback save close load "
 	for name, test := range map[string]struct {
-		failing func(*pad)
+		failing func(*memoPad)
 		hooks   string
 	}{
-		"the object has changed":   {func(p *pad) { p.Field.Text += "y" }, reloads},
-		"equal objects have moved": {func(p *pad) { all := p.State.All; all[0], all[1] = all[1], all[0] }, reloads},
-		"nothing has changed":      {func(*pad) {}, "load rollback "},
-		"the call has added one":   {func(p *pad) { p.State.All = append(p.State.All, &memo{}) }, "load rollback "},
+		"the object has changed":   {func(p *memoPad) { p.note.Text += "y" }, reloads},
+		"equal objects have moved": {func(p *memoPad) { all := p.State.All; all[0], all[1] = all[1], all[0] }, reloads},
+		"nothing has changed":      {func(*memoPad) {}, "load rollback "},
+		"the call has added one":   {func(p *memoPad) { p.State.All = append(p.State.All, &memo{}) }, "load rollback "},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
-				run, log := startMemoPad[*memo](t)
-				wantNoError(t, run(func(p *pad) error { p.Field = &memo{}; p.State.All = []*memo{{"x"}, p.Field}; return write(p) }))
-				wantCode(t, run(func(p *pad) error { test.failing(p); return declined }), "declined")
+				run, log := startMemoPad(t)
+				wantNoError(t, run(func(p *memoPad) error { p.note = &memo{}; p.State.All = []*memo{{"x"}, p.note}; return write(p) }))
+				wantCode(t, run(func(p *memoPad) error { test.failing(p); return declined }), "declined")
 				wantNoError(t, run(write))
 				var texts string
-				wantNoError(t, run(func(p *pad) error { texts = fmt.Sprint(*p.State.All[0], *p.State.All[1]); return nil }))
+				wantNoError(t, run(func(p *memoPad) error { texts = fmt.Sprint(*p.State.All[0], *p.State.All[1]); return nil }))
 				if texts != "{x} {xx}" || log.String() != test.hooks {
 					t.Errorf("got %s and the hooks %q, want %q", texts, log, test.hooks)
 				}
@@ -92,14 +93,13 @@ func TestWritesThroughAReferenceAreStoredAfterARollback(t *testing.T) {
 }
 
 func TestDiscardedChangeReloadsAnInstanceAfterItIsSaved(t *testing.T) {
-	type pad = memoPad[*memo]
 	testkit.AtOnce(t, func(t *testing.T) {
-		run, log := startMemoPad[*memo](t)
+		run, log := startMemoPad(t)
 		kept := &memo{}
-		wantNoError(t, run(func(p *pad) error { p.Field, p.State.All, p.failingSaves = kept, []*memo{kept}, 1; return nil }))
+		wantNoError(t, run(func(p *memoPad) error { p.note, p.State.All, p.failingSaves = kept, []*memo{kept}, 1; return nil }))
 		kept.Text = "stray"
-		check := func(p *pad) error {
-			if p.Field != nil {
+		check := func(p *memoPad) error {
+			if p.note != nil {
 				t.Error("a method has got the old reference")
 			}
 			return nil
@@ -113,31 +113,37 @@ func TestDiscardedChangeReloadsAnInstanceAfterItIsSaved(t *testing.T) {
 	})
 }
 
-func wantReloadWithField[F any](t *testing.T, want bool) {
-	t.Helper()
-	testkit.AtOnce(t, func(t *testing.T) {
-		run, log := startMemoPad[F](t)
-		wantNoError(t, run(func(p *memoPad[F]) error { p.State.All = []*memo{{}}; return nil }))
-		wantCode(t, run(func(p *memoPad[F]) error { p.State.All[0].Text = "y"; return &limpet.AppError{Code: "declined"} }), "declined")
-		if wantNoError(t, run(func(*memoPad[F]) error { return nil })); strings.Contains(log.String(), "close") != want {
-			t.Errorf("%T: got the hooks %q", new(F), log)
-		}
-	})
+type withField[F any] struct {
+	limpet.Stored[memos]
+
+	Field F
 }
 
+type withRollback[F any] struct{ withField[F] }
+
+func (*withRollback[F]) Rollback(limpet.Context) error { return nil }
+
 func TestTypesOfFieldsDecideAboutAReload(t *testing.T) {
-	for name, test := range map[string]struct {
-		run     func(*testing.T, bool)
-		reloads bool
+	for _, test := range []struct {
+		instance limpet.Stateful
+		reloads  bool
 	}{
-		"an index":           {wantReloadWithField[map[string]*memo], true},
-		"a part":             {wantReloadWithField[*string], true},
-		"a closure":          {wantReloadWithField[func()], true},
-		"a container":        {wantReloadWithField[sync.Map], true},
-		"a copy":             {wantReloadWithField[memo], false},
-		"other data":         {wantReloadWithField[map[string][]string], false},
-		"a library's client": {wantReloadWithField[*http.Client], false},
+		{new(withField[map[string]*memo]), true},
+		{new(withField[atomic.Pointer[memo]]), true},
+		{new(withField[*string]), true},
+		{new(withField[func()]), true},
+		{new(withField[error]), true},
+		{new(withField[sync.Map]), true},
+		{new(withField[list.List]), true},
+		{new(withField[memo]), false},
+		{new(withField[map[string][]string]), false},
+		{new(withField[*http.Client]), false},
+		{new(withRollback[*memo]), true},
+		{new(withRollback[func()]), false},
+		{new(withRollback[any]), false},
 	} {
-		t.Run(name, func(t *testing.T) { test.run(t, test.reloads) })
+		if got := limpet.MayReferTo[*memo](test.instance); got != test.reloads {
+			t.Errorf("%T: got %v", test.instance, got)
+		}
 	}
 }

@@ -111,7 +111,7 @@ func isOwnStruct(t reflect.Type) bool {
 // RollbackHandler is an instance of a stored class that has data in memory which depends on its state.
 type RollbackHandler interface {
 	// Rollback is called after State has lost the changes of a call that hasn't completed, or an object that another key has
-	// taken. Any map, slice or pointer of State may have been replaced. If a field of the instance has a type that could refer to
+	// taken. Any map, slice or pointer of State may have been replaced. If a field of the instance has a type that refers to the type of
 	// a replaced object, the next call saves and closes the instance, and loads a new one. After an error, the instance is closed
 	// at once.
 	Rollback(ctx Context) error
