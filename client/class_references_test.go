@@ -59,12 +59,11 @@ func startMemoPad(t *testing.T) (run func(func(*memoPad) error) error, log *stri
 
 func TestWritesThroughAReferenceAreStoredAfterARollback(t *testing.T) {
 	declined := &limpet.AppError{Code: "declined"}
-	write := func(p *memoPad) error {
+	write := func(p *memoPad) {
 		if p.note == nil {
 			p.note = p.State.All[1]
 		}
 		p.note.Text += "x"
-		return nil
 	}
 	const reloads = "load rollback save close load "
 	for name, test := range map[string]struct {
@@ -79,9 +78,9 @@ func TestWritesThroughAReferenceAreStoredAfterARollback(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
 				run, log := startMemoPad(t)
-				wantNoError(t, run(func(p *memoPad) error { p.note = &memo{}; p.State.All = []*memo{{"x"}, p.note}; return write(p) }))
+				wantNoError(t, run(func(p *memoPad) error { p.note = &memo{}; p.State.All = []*memo{{"x"}, p.note}; write(p); return nil }))
 				wantCode(t, run(func(p *memoPad) error { test.failing(p); return declined }), "declined")
-				wantNoError(t, run(write))
+				wantNoError(t, run(func(p *memoPad) error { write(p); return nil }))
 				var texts string
 				wantNoError(t, run(func(p *memoPad) error { texts = fmt.Sprint(*p.State.All[0], *p.State.All[1]); return nil }))
 				if texts != "{x} {xx}" || log.String() != test.hooks {
