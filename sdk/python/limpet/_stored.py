@@ -107,7 +107,8 @@ class Stored(Stateful, Generic[S]):
     async def rollback(self) -> None:
         """Runs after `state` has returned to its stored content, so that the instance can follow.
 
-        Objects that methods have put into the state are then replaced, so take references to them again.
+        A changed object that a method has put into the state is replaced, so take references to it again. If the
+        instance still refers to the old object, it is closed, and loaded again before its next method.
         """
 
 

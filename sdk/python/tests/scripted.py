@@ -53,7 +53,7 @@ class Keys:
 
 @contextlib.asynccontextmanager
 async def keys_of(state_type: Any, stored: Any = None, **members: Any) -> AsyncIterator[Keys]:
-    """`stored` is the JSON of the key "ann". `members` become attributes of the class."""
+    """`stored` is the JSON of the key "ann". `members` other than `saves` become attributes of the class."""
     app = limpet.App()
     actions: list[Any] = []
 
@@ -68,7 +68,8 @@ async def keys_of(state_type: Any, stored: Any = None, **members: Any) -> AsyncI
         async def peek(self, index: int) -> None:
             await actions[index](self)
 
-    cls: Any = app.stateful(type("Thing", (Base,), members))
+    options = {"saves": members.pop("saves")} if "saves" in members else {}
+    cls: Any = app.stateful(**options)(type("Thing", (Base,), members))
     async with FakeCluster(app) as cluster:
         if stored:
             await cluster.set_state(cls, "ann", stored)

@@ -67,12 +67,14 @@ def test_registration_has_the_options_and_the_disk() -> None:
     }
     header = _workflows.worker_classes({space: declaration_of(cls).cls for space, cls in classes.items()}, "d1")
     decoded = message_type("WorkerClasses").FromString(header)
-    assert decoded.disk == "d1" and all(one.HasField("folder") for one in decoded.classes)
+    assert decoded.disk == "d1" and all(one.HasField("stored") for one in decoded.classes)
+    assert [one.space for one in decoded.classes if not one.HasField("folder")] == ["plain"]
     assert [(c.space, c.folder.hard, c.folder.wait_ms, c.folder.keep_ms) for c in decoded.classes] == [
         ("default", False, 40_000, 0),
         ("impatient", False, 0, 3_600_000),
         ("empty", False, 0, 0),
         ("inherited", True, 0, 0),
+        ("plain", False, 0, 0),
     ]
 
 

@@ -3,7 +3,7 @@
 A random program has calls of three keys, which overlap at their waits. A method assigns global objects (also nested
 and cached ones), their shallow copies or their deep copies. It changes its state, leaves a part of its state in a
 global, and may fail. Keys leave between their calls. Then each key's calls run again alone, with globals of their own.
-There, a refused call fails too, and a key has the same rollbacks, because they decide which globals its state has.
+There, a refused call fails too.
 
 The rule knows only which objects a state has at the end of a call, and while another call ends. So the generator leaves
 out exactly these programs:
@@ -12,6 +12,8 @@ out exactly these programs:
   Here, a call assigns each field at most once, and changes objects only through the state.
 * A method copies a global that a method can have changed. Here, deep copies come from templates that no state ever has.
   Shallow copies come from a template whose lists are shared, but whose own members never change.
+* An object that the library has decoded for one key gets into the state of another key's running call, and the first
+  key's call ends first. Here, a call leaves a field in a global only after it has assigned this field.
 """
 
 import asyncio
@@ -66,7 +68,6 @@ class Call:
     leaves: bool
     outcome: str = ""
     stored: State | None = None  # after the call
-    follows_rollback: bool = False  # true if the hook has run since the previous call's end
 
 
 def generate(dice: random.Random, shares: float) -> Call:
@@ -74,18 +75,13 @@ def generate(dice: random.Random, shares: float) -> Call:
     for name in dice.sample(list(SHARING), dice.choice([0, 1, 1, 2])):
         source = dice.choice((SHARING if dice.random() < shares else COPYING)[name])
         statements.insert(dice.randint(0, len(statements)), f"s.{name} = {source}")
-    if dice.random() < shares / 2:
-        statements.append("world.left['{0}'] = s.{0}".format(dice.choice(["lines", "cart"])))
+        if dice.random() < shares / 2:
+            statements.append(f"world.left['{name}'] = s.{name}")
     return Call(statements + ["fail"] * (dice.random() < 0.15), dice.random() < 0.15)
-
-
-async def note_rollback(self: Any) -> None:
-    self.has_rolled_back = True
 
 
 async def play(keys: Keys, world: World, key: str, calls: list[Call], waits: random.Random) -> None:
     async def method(self: Any, call: Call, item: str) -> None:
-        call.follows_rollback = getattr(self, "has_rolled_back", False)
         for statement in call.statements:
             if statement == "fail":
                 raise limpet.AppError("failed", "failed")
@@ -96,15 +92,12 @@ async def play(keys: Keys, world: World, key: str, calls: list[Call], waits: ran
                 exec(statement, globals(), {"s": self.state, "world": world, "item": item})
 
     for number, call in enumerate(calls):
-        if call.follows_rollback:
-            await keys.fail("pass", key)
         try:
             await keys.run(functools.partial(method, call=call, item=f"{key}{number}"), key)
             call.outcome = "completed"
         except limpet.CallError as error:
             call.outcome = error.code
         call.stored = State(**keys.stored(key))
-        keys.cluster.instance(keys.cls, key).has_rolled_back = False
         if call.leaves:
             await keys.reload(key)
 
@@ -113,7 +106,7 @@ async def check_program(seed: int, shares: float) -> list[str]:
     """Returns the outcomes of the calls."""
     dice = random.Random(seed)
     program = {key: [generate(dice, shares) for _ in range(5)] for key in KEYS}
-    async with keys_of(State, rollback=note_rollback) as keys:
+    async with keys_of(State) as keys:
         world = World()
         await asyncio.gather(*(play(keys, world, key, calls, dice) for key, calls in program.items()))
     async with keys_of(State) as keys:

@@ -65,6 +65,7 @@ def test_registration_has_the_ports_and_the_method_that_loads() -> None:
     assert [(c.space, c.HasField("ports"), c.ports.keep_ms) for c in decoded.classes] == [
         ("only", True, 0),
         ("kept", True, 3_600_000),
+        ("removed", False, 0),  # each stored class is registered
     ]
     assert list(declared["kept"].ports) == ["api", "web"] and declared["removed"].load_method is None
     assert _workflows.method_workflow("only", declared["only"].load_method).name == "only.limpet-load"

@@ -157,8 +157,8 @@ async def test_declared_limit_factory_and_infinity_survive() -> None:
     [
         ("s.recent = deque(s.recent, maxlen=4)", "state.recent has a maxlen"),
         ("s.queues['a'] = deque(maxlen=2)", "state.queues.a has a maxlen"),
-        ("s.credit = defaultdict(lambda: 5)", "state.credit has a factory"),
-        ("s.credit.default_factory = int", "state.credit has a factory"),
+        ("s.credit = defaultdict(lambda: 5)", "state.credit has another factory"),
+        ("s.credit.default_factory = int", "state.credit has another factory"),
     ],
 )
 async def test_undeclared_limit_or_factory_is_refused(code: str, problem: str, in_load: bool) -> None:
@@ -167,7 +167,7 @@ async def test_undeclared_limit_or_factory_is_refused(code: str, problem: str, i
 
     async with keys_of(Limits, {"queues": {"a": []}}, load=load) as keys:
         reason = await keys.refusal("pass" if in_load else f"s = self.state; {code}", **globals())
-        assert problem in reason and "default_factory=lambda: " in reason
+        assert problem in reason and (".clear()" if "another" in problem else "default_factory=lambda: ") in reason
         await keys.do("s = self.state; s.recent += range(5); s.queues['a'] += range(3); s.credit['a'] += 1")
         stored = keys.stored()
         assert (stored["recent"], stored["queues"], stored["credit"]) == ([2, 3, 4], {"a": [0, 1, 2]}, {"a": 101})
@@ -372,24 +372,80 @@ async def test_random_default_of_a_stored_item_stays_the_same() -> None:
         return str(self.state["items"][0].id)
 
     async with keys_of(dict[str, list[Identified]], {"items": [{"unknown": 1}]}) as keys:
-        first = await keys.run(read, method="peek")
-        await keys.fail("self.state.clear()")
-        assert [await keys.run(read, method=method) for method in ("peek", "run", "peek")] == [first] * 3
+        seen: list[Any] = []
+        await keys.fail("seen.append(read(self)); self.state.clear()", seen=seen, read=read)
+        [first] = seen
+        assert [await keys.run(read, method=method) for method in ("run", "peek")] == [first] * 2
         assert keys.stored() == {"items": [{"id": first, "unknown": 1}]}
 
 
-@pytest.mark.parametrize(("key", "first", "warnings"), [("ann", "peek", 1), ("ann", "run", 0), ("new", "peek", 0)])
-async def test_shared_call_warns_of_a_random_default_that_is_not_stored(
-    key: str, first: str, warnings: int, caplog: pytest.LogCaptureFixture
-) -> None:
-    class Identified(Item):
-        uid: uuid.UUID = Field(default_factory=uuid.uuid4)
+class Entry(BaseModel, frozen=True):
+    text: str = ""
+    token: str = Field(default_factory=lambda: uuid.uuid4().hex, alias="Token")
 
-    async with keys_of(Identified, {"count": 1}) as keys:
-        for method in first, "peek":
-            await keys.do("self.state", key, method)
-            await keys.reload(key)
-    assert ["state.uid" in line for line in caplog.messages] == [True] * warnings
+
+class Journal(BaseModel):
+    count: int = 0
+    uid: uuid.UUID = Field(default_factory=uuid.uuid4)
+    entries: dict[int, tuple[Entry, ...]] = {}
+
+
+OLD_JOURNAL = {"count": 1, "entries": {"7": [{"text": "a"}, {"text": "b", "Token": "stored"}]}}
+
+
+@pytest.mark.parametrize(
+    ("code", "name"),
+    [
+        ("str(s.uid)", "state.uid"),
+        ("s.uid.hex", "state.uid"),
+        ("s.uid == 1", "state.uid"),
+        ("isinstance(s.uid, str)", "state.uid"),
+        ("s.model_dump_json()", "state.uid"),
+        ("s.model_copy(deep=True).uid.int", "state.uid"),
+        ("try: hash(s.uid)\nexcept Exception: pass", "state.uid"),
+        ("'x' + s.entries[7][0].token", "state.entries.7.0.token"),
+        ("''.join([s.entries[7][0].token])", "state.entries.7.0.token"),
+    ],
+)
+async def test_shared_call_can_use_a_random_default_only_once_it_is_stored(code: str, name: str) -> None:
+    code = f"s = self.state\n{code}"
+    async with keys_of(Journal, OLD_JOURNAL) as keys:
+        reason = await keys.refusal(code, method="peek")
+        assert f"{name} of Thing 'ann' has a default that differs" in reason and "isn't shared" in reason
+        await keys.do("str(self.state.uid)", "new key", "peek")
+        await keys.do("pass")
+        await keys.do(code, method="peek")
+
+
+async def test_shared_call_reads_the_fields_beside_a_random_default_but_can_not_return_it() -> None:
+    def read(self: Any) -> Any:
+        first, second = self.state.entries[7]
+        return self.state.model_dump(include={"count"}), first.text, second.token
+
+    @limpet.method(shared=True)
+    async def whole(self: Any) -> Journal:
+        return self.state
+
+    @limpet.method(shared=True)
+    async def uid(self: Any) -> uuid.UUID:
+        return self.state.uid
+
+    async with keys_of(Journal, OLD_JOURNAL, whole=whole, uid=uid) as keys:
+        assert await keys.run(read, method="peek") == ({"count": 1}, "a", "stored")
+        assert "has changed state.count" in await keys.refusal("self.state.count += 1", method="peek")
+        for method in keys.cls.key("ann").whole, keys.cls.key("ann").uid:
+            with pytest.raises(limpet.CallError, match="has a default that differs"):
+                await method()
+
+
+async def test_errors_show_a_cure_that_the_program_lacks() -> None:
+    class Credits(Item):
+        left: defaultdict[str, int] = Field(default_factory=lambda: defaultdict(lambda: 100))
+
+    async with keys_of(Credits) as keys:
+        reason = await keys.refusal("self.state.left = defaultdict(lambda: 100)", defaultdict=defaultdict)
+        assert "self.state.left.clear()" in reason
+        assert "int(value)" in await keys.refusal("self.state.count = True")
 
 
 async def test_thread_and_listener_see_the_changes_of_the_running_method() -> None:

@@ -107,6 +107,7 @@ def test_registration_has_the_totals_and_warns_of_likely_mistakes(logged: list[s
         ("model", "gpu", 23_500),
         ("inherited", "gpu", 23_500),
         ("lacking", "ram", 0),
+        ("removed", "", 0),  # each stored class is registered
     ]
     unknown, lacking = logged
     assert "'RAM'" in unknown and unknown.endswith("'gpu', 'ram'")

@@ -3,18 +3,22 @@
 import asyncio
 import contextvars
 import copy
+import enum
 import functools
 import gc
 import weakref
 from collections import deque
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Annotated, Any
 
 import limpet
+import pydantic_core
 import pytest
-from limpet._state import _owners, _ownership
+from limpet._state import _owners, _ownership, _running_calls
 from limpet._state._key_state import KeyState
 from limpet._state._owners import Owners, owners
+from limpet._state._references import can_instance_reach
 from limpet._state._state_type import StateType
 from pydantic import AfterValidator, BaseModel, Field, PlainSerializer, PlainValidator, PrivateAttr, create_model
 from scripted import Keys, keys_of
@@ -231,26 +235,80 @@ async def test_call_fails_if_another_key_has_taken_its_object_meanwhile() -> Non
         ("self.new = self.state.groups['new'] = []", 0),
         ("self.index = {'by name': [self.state.lines]}; self.state.lines.append('a')", 0),
         ("outside.append(self.state.lines)", 0),
-        ("outside.append(self.state.lines); self.state.lines.append('a')", 1),
+        ("outside.append(self.state.lines); self.state.lines.append('a')", 0),
+        ("outside.append(self.state.groups['g']); self.state.lines.append('a')", 0),
+        ("outside.append(self.state.lines); self.state.groups['g'].append('a')", 0),
+        ("self.holder = Holder(self.state.groups['g']); self.state.groups['g'].append('a')", 0),
+        ("self.state.lines = gathered", 0),
+        ("outside.append(self.state.groups['g']); self.state.groups['g'].append('a')", 1),
     ],
 )
-async def test_calls_share_one_search_and_need_none_without_outside_references(
+async def test_calls_share_a_search_and_need_it_only_for_a_changed_field_with_outside_references(
     code: str, searches: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    started, search = [], _ownership._search_running_calls
-    monkeypatch.setattr(_ownership, "_search_running_calls", lambda given: started.append(1) or search(given))
+    started, search = [], _ownership.search_running_calls
+    monkeypatch.setattr(_ownership, "search_running_calls", lambda: started.append(1) or search())
+    visits, visit = [], _ownership.Ownership.find_conflicts
+    monkeypatch.setattr(_ownership.Ownership, "find_conflicts", lambda state: visits.append(1) or visit(state))
+    has_ended = asyncio.Event()
     names, outside = list(map(str, range(20))), []
-    meeting = asyncio.Barrier(len(names))
+    meeting = asyncio.Barrier(len(names) + 1)
 
     async def change(self: Any) -> None:
         await meeting.wait()
-        exec(code, {"self": self, "outside": outside})
+        (gathered,) = await asyncio.gather(asyncio.sleep(0, ["a"]))
+        exec(code, {"self": self, "outside": outside, "gathered": gathered, "Holder": Holder})
+
+    async def wait(self: Any) -> None:
+        await meeting.wait()
+        await has_ended.wait()
 
     async with keys_of(Cart) as keys:
         for name in names:
             await keys.do("self.state.groups['g'] = []", name)
+        waiting = asyncio.create_task(keys.run(wait, "waiter"))
         await asyncio.gather(*(keys.run(change, name) for name in names))
-    assert searches <= len(started) <= 2 * searches  # the last call at the barrier ends one turn earlier
+        has_ended.set()
+        await waiting
+    assert len(started) == searches * len(names) and len(visits) < 3 * len(names)
+
+
+class Holder:
+    def __init__(self, value: Any) -> None:
+        self.value = value
+
+
+async def test_search_lets_other_work_run_between_slow_states(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A call that joins later still gets a visit of each state."""
+    events: list[Any] = []
+    joined = []
+
+    class Slow:
+        def find_conflicts(self) -> None:
+            events.append(states.index(self))
+            asyncio.get_running_loop().call_soon(events.append, "other work")
+            if len(events) == 1:
+                joined.append(asyncio.create_task(_running_calls.search_running_calls()))
+
+    states = [Slow(), Slow()]
+    monkeypatch.setattr(_running_calls, "running", {id(state): weakref.ref(state) for state in states})
+    monkeypatch.setattr(_running_calls, "time", SimpleNamespace(perf_counter=lambda: len(events) * 0.003))
+    await _running_calls.search_running_calls()
+    await joined[0]
+    assert events == [0, "other work", 1, "other work", 0, "other work"]
+
+
+async def test_search_needs_no_task_that_could_start_eagerly_or_be_cancelled() -> None:
+    loop = asyncio.get_running_loop()
+    cancelled = asyncio.create_task(_running_calls.search_running_calls())
+    await asyncio.sleep(0)
+    cancelled.cancel()
+    loop.set_task_factory(lambda *_, **__: pytest.fail("the search has created a task"))
+    try:
+        await _running_calls.search_running_calls()
+        await _running_calls.search_running_calls()
+    finally:
+        loop.set_task_factory(None)
 
 
 @dataclass(frozen=True)
@@ -349,6 +407,112 @@ async def test_rollback_replaces_an_assigned_object_and_never_writes_into_it(cau
             await keys.fail(change) if cause == "later failure" else shared["g"].append("b")
         await keys.do("self.state.groups['g'].append('c')")
         assert (keys.stored()["groups"], shared) == ({"g": ["a", "c"]}, {"g": ["a", "b"]})
+
+
+@pytest.mark.parametrize("cause", ["failure", "stray change"])
+@pytest.mark.parametrize(
+    ("change", "stays"),
+    [
+        ("pass", True),
+        ("state['a'].groups['other'].append('y')", True),
+        ("state['a'].groups.clear()", True),
+        ("state.clear()", True),
+        ("state['a'].groups['g'].append('y')", False),
+    ],
+)
+@pytest.mark.parametrize("holder", ["{}", "[dict(a={})]", "Holder({})", "{}.append", "(lambda x: lambda: x)({})"])
+async def test_instance_is_loaded_again_only_if_it_reaches_a_replaced_object(
+    holder: str, change: str, stays: bool, cause: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    hooks = []
+
+    async def save(self: Any) -> None:
+        hooks.append("save")
+
+    async with keys_of(dict[str, Cart], save=save, saves="on_leave") as keys:
+        await keys.do("self.state['a'] = Cart(groups={'g': ['x'], 'other': []})", Cart=Cart)
+        await keys.do("self.held = " + holder.format("self.state['a'].groups['g']"), Holder=Holder)
+        first, state, lines = await keys.run(lambda self: (self, self.state, self.state["a"].groups["g"]))
+        await keys.fail(change, state=state) if cause == "failure" else exec(change, {"state": state})
+        second, now = await keys.run(lambda self: (self, self.state["a"].groups))
+        assert (second is first, now["g"] is lines, hooks) == (stays, stays, [] if stays else ["save"])
+        assert now == {"g": ["x"], "other": []} and "without being saved" not in caplog.text
+
+
+@pytest.mark.parametrize("reason", ["hook", "no reference", "uncommitted"])
+async def test_instance_stays_without_a_reference_to_a_replaced_committed_object(reason: str) -> None:
+    async def rollback(self: Any) -> None:
+        if reason == "hook":
+            self.lines = self.state.lines
+
+    take = "self.state.lines = ['x']" + ("" if reason == "no reference" else "; self.lines = self.state.lines")
+    async with keys_of(Cart, rollback=rollback) as keys:
+        first = await keys.run(lambda self: self)
+        await (keys.fail if reason == "uncommitted" else keys.do)(take)
+        await keys.fail("self.state.lines.append('y')")
+        assert await keys.run(lambda self: self) is first
+
+
+async def test_assigned_object_with_a_changed_decoded_part_stays() -> None:
+    async with keys_of(Cart, {"groups": {"g": []}}) as keys:
+        await keys.do("self.groups = self.state.groups = {**self.state.groups}")
+        await keys.fail("self.groups['g'].append('y')")
+        await keys.do("self.groups['g'].append('x')")
+        assert keys.stored()["groups"] == {"g": ["x"]}
+
+
+@pytest.mark.parametrize("change", ["[0] = True", "[0] = 1.0", "[1] = -0.0", "[2] = {'b': 1, 'a': 1}"])
+async def test_rollback_undoes_a_change_to_an_equal_value(change: str) -> None:
+    async with keys_of(dict[str, Any]) as keys:
+        await keys.do("self.state['a'] = [1, 0.0, {'a': 1, 'b': 1}]")
+        await keys.fail("self.state['a']" + change)
+        assert await keys.run(lambda self: repr(self.state["a"])) == "[1, 0.0, {'a': 1, 'b': 1}]"
+
+
+@pytest.mark.parametrize("part", ["", "['a']", "['a'][0]", "['a'][0].groups", "['a'][0].groups['g']"])
+def test_search_finds_each_part_that_only_two_states_refer_to(part: str) -> None:
+    state_type, fields = StateType("Carts", dict[str, tuple[Cart, ...]]), {"a": b'[{"groups":{"g":[]}}]'}
+    ann, bob = (KeyState(state_type, key, "1", fields).ownership for key in ("ann", "bob"))
+    bob.find_conflicts()
+    assert not ann.find_taken()
+    exec(f"bob.value{part} = ann.value{part}" if part != "['a'][0]" else "bob.value['a'] = (ann.value['a'][0],)")
+    bob.find_conflicts()
+    assert ann.find_taken()
+
+
+def test_walks_stop_in_a_large_model_but_see_what_is_beside_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    visits, find = [], gc.get_referents
+    model = [[[] for _ in range(400)] for _ in range(400)], [[] for _ in range(100_000)]
+    monkeypatch.setattr(gc, "get_referents", lambda value: visits.append(len(parts := find(value))) or parts)
+    target: list[Any] = []
+    assert can_instance_reach(Holder([model, [[target]]]), {id(target)}, ())
+    visits.clear()
+    assert not can_instance_reach(Holder(model), {id(target)}, ()) and sum(visits) < 60_000
+    record = Owners()
+    for _ in range(3000):
+        target = [model]
+        target.append(target)
+        record.record([id(target)], (0, "ann"))
+        record.release([target])
+        visits.clear()
+        record.forget_unreachable()
+        assert len(record.by_id) < 1200 and sum(visits) < 100_000
+
+
+class Unhashable(enum.Enum):
+    ONE = "one"
+
+    def __eq__(self, other: object) -> bool:
+        return self is other
+
+
+async def test_constants_without_a_hash_are_not_mutable() -> None:
+    missing = getattr(pydantic_core, "MISSING", None)  # old releases of pydantic lack it
+    model = create_model("State", choice=(Unhashable | None, None), size=(int | missing, missing))
+    async with keys_of(model) as keys:
+        for key in "ann", "bob":
+            await keys.do("self.state.choice = one", key, one=Unhashable.ONE)
+            assert keys.stored(key)["choice"] == "one"
 
 
 def test_rollback_of_a_commit_that_has_not_counted_never_writes_into_an_assigned_object() -> None:

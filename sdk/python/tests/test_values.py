@@ -14,6 +14,7 @@ import limpet
 import pytest
 from limpet._base._values import Codec, load_quickly
 from limpet._call import declaration_of
+from limpet._state._state_type import StateType
 from limpet._state._step_type import StepType
 from limpet.testing import FakeCluster
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, PlainSerializer, SecretStr, ValidationError
@@ -378,3 +379,36 @@ def test_load_quickly_agrees_with_json_loads(text):
     got, expected = load_quickly(text), json.loads(text)
     assert got == expected
     assert repr(got) == repr(expected)  # 1 equals 1.0, and 0.0 equals -0.0
+
+
+class Paid(BaseModel):
+    on: date
+    cents: int = 0
+    parts: list["Paid"] = []
+
+    def __init__(self, **fields: Any) -> None:
+        super().__init__(**fields)
+
+
+class Memo(BaseModel):
+    on: str
+    cents: int = 0
+
+
+@pytest.mark.parametrize("other", [Memo, dict])
+def test_model_with_its_own_init_keeps_its_rank_in_a_union(other: Any) -> None:
+    text = b'{"on":"2020-01-01","cents":5}'
+    assert type(StateType("Bills", dict[str, Paid | other]).decode({"a": text})["a"]) is Paid
+    assert type(Codec(Paid | other, "input").decode(json.loads(text), {})) is Paid
+
+
+@pytest.mark.parametrize(
+    ("annotation", "stored", "number"),
+    [
+        (Level, b"true", 1),
+        (Literal[0, 1], b"true", 1),
+        (Annotated[int, PlainSerializer(lambda number: f"{number:05d}")], b'"00501"', 501),
+    ],
+)
+def test_number_that_an_earlier_release_has_stored_is_read(annotation: Any, stored: bytes, number: int) -> None:
+    assert StateType("Numbers", dict[str, annotation]).decode({"a": stored}) == {"a": number}

@@ -144,12 +144,20 @@ class Quote(limpet.Stored[State]):
 
 @row
 class Notes(limpet.Stored[State]):
+    async def load(self) -> None:
+        if self.state.notes:
+            self.note = self.state.notes[-1]
+
     async def begin(self) -> None:
         self.note = Note()
         self.state.notes.append(self.note)
 
     async def write(self) -> None:
         self.note.text += "x"
+
+    async def fail(self) -> None:
+        self.note.text += "y"
+        raise limpet.AppError("declined", "the note was declined")
 
     async def view(self) -> list[str]:
         return [note.text for note in self.state.notes]

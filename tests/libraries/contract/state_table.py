@@ -94,6 +94,12 @@ TABLE = {
         "ann.begin, ann.write, ann.write, ann leaves, ann.view",
         results=in_all_languages([["xx"]]),
     ),
+    # `fail` adds "y" in the same way, and fails with the code "declined". A new instance takes the last note.
+    "a write through the instance is stored after a rollback": Row(
+        "notes",
+        "bob.begin, bob.write, bob.fail, bob.write, bob leaves, bob.view",
+        results=in_all_languages(["declined", ["xx"]]),
+    ),
     # `link` appends a new note, and assigns it to a second field too.
     "two places can't have one object": Row(
         "linked",

@@ -26,6 +26,7 @@ _CHECK_IN_LOCATION = re.compile(r"function-before\[check_number\(\), ([^][]*(\[[
 class NumberRules(NamedTuple):
     allows_infinity: bool = False  # and NaN, in a float
     allows_booleans: bool = False  # earlier releases have stored true for 1, in steps and timers
+    allows_boolean_choices: bool = False  # likewise in a state, but only for an enum or a literal
 
 
 def add_number_check(node: _Node, rules: NumberRules, config: _Node, *, is_key: bool) -> _Node:
@@ -37,10 +38,6 @@ def add_number_check(node: _Node, rules: NumberRules, config: _Node, *, is_key: 
     if node.get("allow_inf_nan") or config.get("ser_json_inf_nan") == "strings":  # the program has asked for these
         rules = rules._replace(allows_infinity=True)
     inner: Any = {name: part for name, part in node.items() if name != "ref"}
-    if kind == "model" and node.get("custom_init") and not is_strict:
-        plain: Any = {name: part for name, part in inner.items() if name not in ("custom_init", "post_init")}
-        first = core_schema.no_info_wrap_validator_function(_check_before_init, plain)
-        return _with_ref(core_schema.chain_schema([first, inner]), node)
     if kind == "int":
         check = _new_check(int, functools.partial(_check_int_key if is_key else _check_int, rules))
     elif kind == "float":
@@ -51,6 +48,8 @@ def add_number_check(node: _Node, rules: NumberRules, config: _Node, *, is_key: 
         check = _new_check(int, functools.partial(_check_choice, rules, node.get("sub_type"), numbers))
     else:
         return node
+    if "function" in node.get("serialization", {}):
+        check = _allow_own_spelling(check)
     checked: Any = core_schema.no_info_before_validator_function(check, inner)
     if kind == "decimal":  # a union must see the JSON itself, or it would prefer a float
         checked = core_schema.lax_or_strict_schema(checked, inner | {"strict": True})
@@ -61,14 +60,31 @@ def _with_ref(schema: Any, original: _Node) -> _Node:
     return dict(schema, ref=original["ref"]) if "ref" in original else dict(schema)
 
 
-def _check_before_init(value: Any, validate: Callable[[Any], Any]) -> Any:
-    """Checks the numbers for a model whose own `__init__` uses the model's own validator, which lacks the checks."""
-    try:
-        validate(copy.deepcopy(value))
-    except Exception as error:  # `__init__` judges everything else, and may convert the input first
-        if isinstance(error, ValidationError) and any(one["type"] == _ERROR_TYPE for one in error.errors()):
-            raise
-    return value
+def add_init_check(node: _Node, validate: Callable[[Any], Any]) -> _Node:
+    """Checks the numbers for a model whose own `__init__` uses the model's own validator, which lacks the checks.
+
+    `validate` must belong to a separate validator, or its conversions would affect the choice of a union.
+    """
+
+    def check_number(value: Any) -> Any:
+        try:
+            validate(copy.deepcopy(value))
+        except Exception as error:  # `__init__` judges everything else, and may convert the input first
+            if isinstance(error, ValidationError) and any(one["type"] == _ERROR_TYPE for one in error.errors()):
+                raise
+        return value
+
+    inner: Any = {name: part for name, part in node.items() if name != "ref"}
+    return _with_ref(core_schema.no_info_before_validator_function(check_number, inner), node)
+
+
+def _allow_own_spelling(check: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """A number with a serializer of its own can be written as "00501", and must be read again."""
+
+    def check_number(value: Any) -> Any:
+        return value if isinstance(value, str) and any(map(str.isdigit, value)) else check(value)
+
+    return check_number
 
 
 def without_checks(location: str) -> str:
@@ -143,7 +159,7 @@ def _check_decimal(rules: NumberRules, value: Any) -> Any:
 
 
 def _check_choice(rules: NumberRules, converted_to: str | None, numbers: list[Any], value: Any) -> Any:
-    if value in numbers:
+    if value in numbers and not rules.allows_boolean_choices:
         _check_boolean(rules, value)
     if converted_to in ("int", "float") and isinstance(value, str) and not _NUMBER.fullmatch(value):
         raise _refuse_text("number", converted_to)

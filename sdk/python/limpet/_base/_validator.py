@@ -9,7 +9,7 @@ from pydantic import TypeAdapter
 from pydantic_core import SchemaValidator
 
 from limpet._base._iterables import as_list, prefer_text
-from limpet._base._numbers import NumberRules, add_number_check
+from limpet._base._numbers import NumberRules, add_init_check, add_number_check
 from limpet._base._schema import DATA_MEMBERS, SchemaFacts
 
 _Node = dict[str, Any]
@@ -22,11 +22,17 @@ _building = threading.Lock()
 def build_validator(adapter: TypeAdapter[Any], facts: SchemaFacts, rules: NumberRules, *, is_state: bool) -> Any:
     """Returns the adapter's own validator if the type needs no correction."""
     is_changed = False
+    plain_models: list[_Node] = []  # the models with an `__init__` of their own, but without it
+    plain_validators: list[SchemaValidator] = []
 
     def correct(node: _Node, config: _Node, is_key: bool) -> _Node:
         nonlocal is_changed
         new = _with_own_default(as_list(node)) if is_state else prefer_text(node)
         new = add_number_check(new, rules, config, is_key=is_key)
+        if new["type"] == "model" and new.get("custom_init") and not new.get("strict", config.get("strict")):
+            index = len(plain_models)
+            plain_models.append({name: new[name] for name in new.keys() - {"custom_init", "post_init", "ref"}})
+            new = add_init_check(new, lambda value: plain_validators[index].validate_python(value))
         is_changed |= new is not node
         return new
 
@@ -40,6 +46,9 @@ def build_validator(adapter: TypeAdapter[Any], facts: SchemaFacts, rules: Number
         try:
             for cls in complete:
                 setattr(cls, _IS_COMPLETE, False)
+            for model in plain_models:
+                whole: Any = schema | {"schema": model} if schema["type"] == "definitions" else model
+                plain_validators.append(SchemaValidator(whole))
             return SchemaValidator(schema)
         finally:
             for cls in complete:

@@ -21,6 +21,7 @@ Invariants:
   memory may contain a part of a call with `save=True`. If a method has run since its last `save`, that is logged and
   counted.
 * The instance of a stored class has the version that its call names. Otherwise, it is closed and loaded again.
+  The same happens if it refers to an object that a rollback has replaced.
 
 Locks:
 
@@ -153,11 +154,11 @@ class Instances:
                 await self._close_after_lost_ports(entry, task)
             await self._save_earlier_changes(entry, method, task)
             state = await self._stored.prepare(entry, task)
+            if entry.ports and not entry.ports.is_ready:  # the key has stayed after an unfinished free run
+                await self._hooks.admit_connections(task.key, entry.ports)
+                state = await self._stored.prepare(entry, task)
             if entry.instance is None:
                 await self._load(entry, task, state)
-                self._stored.discard_change_between_calls(entry, task)
-            elif entry.ports and not entry.ports.is_ready:  # the key has stayed after an unfinished free run
-                await self._hooks.admit_connections(task.key, entry.ports)
                 self._stored.discard_change_between_calls(entry, task)
             raise_if_cancelled(task)
             entry.instance._limpet_task = task
@@ -298,10 +299,14 @@ class Instances:
                 await load_earlier_calls(task)
             try:
                 with UserCode(self._class, task.key, task, is_hook=False, is_shared=True, view=view):
-                    return method.encode_result(await invoke(instance))
-            finally:
+                    output = method.encode_result(await invoke(instance))
+            except BaseException as error:
                 if view:
-                    view.end_shared_call()
+                    view.end_shared_call(error)
+                raise
+            if view:
+                view.end_shared_call()
+            return output
 
         entry = self._entries.enter(task.key)
         try:

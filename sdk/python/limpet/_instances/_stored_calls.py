@@ -36,6 +36,10 @@ class StoredCalls:
         self.discard_change_between_calls(entry, task)
         if entry.state.has_replaced_objects:
             await self._roll_back(entry, entry.state, task, has_call=False)
+        # The failed call can't do this itself: if it was cancelled, its key may have moved, and `save` is unsafe.
+        if entry.state and entry.state.ownership.has_stale_reference(entry.instance):
+            await self._hooks.save(entry, task)
+            await self._hooks.drop_for_reload(entry, task, "it refers to an object that a rollback has replaced")
         return await self._follow_version(entry, task) if entry.instance is None else None
 
     async def _follow_version(self, entry: Entry, task: Task) -> KeyState | None:
@@ -85,9 +89,9 @@ class StoredCalls:
             output = await self._hooks.run_method(entry, task, method, invoke)
             raise_if_cancelled(task)
             with task.times.save:
-                commit = state.end_call(self._class.keep, entry.instance)
-                if commit.changes and state.ownership.is_exposed:
-                    await state.check_running_calls()
+                commit = state.end_call(self._class.keep)
+                if commit.changes:
+                    await state.check_running_calls(commit, entry.instance)
                     raise_if_cancelled(task)
                 if task.is_last_call and not self._has_hooks(entry.instance):
                     commit = commit._replace(has_dropped_instance=True)

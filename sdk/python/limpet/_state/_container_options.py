@@ -25,6 +25,7 @@ from limpet._state._objects import (
     PLAIN_TYPES,
     Path,
     Place,
+    code_of,
     find_part,
     find_places,
     name_of,
@@ -71,7 +72,7 @@ def settle_options(
         if option is None or _are_alike(option, declared) or path in find_fixed():
             options[path] = declared
         elif (recipe := _recipe_of(option)) not in known or not _fits(recipe, read):
-            raise StateError(_describe_lost_option(place))
+            raise StateError(_describe_lost_option(place, declared))
         recipes[pattern_of(place)][path] = recipe
     set_options(state, options)
     entries: dict[Path, Any] = {}
@@ -110,8 +111,17 @@ def set_options(state: Any, options: dict[Path, Any]) -> None:
             _set_option(value, option)
 
 
-def _describe_lost_option(place: Place) -> str:
+def have_same_option(ours: Any, theirs: Any) -> bool:
+    return not isinstance(ours, deque | defaultdict) or _are_alike(_option_of(ours), _option_of(theirs))
+
+
+def _describe_lost_option(place: Place, declared: Any) -> str:
     is_deque = isinstance(place[0], deque)
+    if not is_deque and _is_chosen(declared):
+        return (
+            f"{name_of(path_of(place))} has another factory than its type, and would lose it: empty it with "
+            f"{code_of(place)}.clear(), or use one named function as the factory in both places"
+        )
     option, new, converted = (
         ("maxlen", f"deque(maxlen={_option_of(place[0])})", f"deque(d, maxlen={_option_of(place[0])})")
         if is_deque

@@ -33,8 +33,9 @@ from limpet._state._container_options import OPTIONS_FIELD, Containers, find_opt
 from limpet._state._lists import NO_LISTS, CallLists, ListChange, Lists, apply_list_changes
 from limpet._state._objects import Places, name_of, path_of
 from limpet._state._ownership import Ownership
-from limpet._state._renamed_fields import describe_unreadable, find_changing_default
+from limpet._state._renamed_fields import describe_unreadable
 from limpet._state._state_type import Fields, StateType
+from limpet._state._unstored_defaults import UnstoredDefaults
 
 MAX_FIELDS = 1000
 MAX_KEY_BYTES = 1 << 20
@@ -144,35 +145,47 @@ class StateView:
         self._seen = seen
         self._is_for_step = is_for_step
         self._copy: _Copy | None = None  # set once the method has read the state
+        self._defaults: UnstoredDefaults | None = None  # set if the copy has placeholders
         self._problem = ""
 
     @property
     def value(self) -> Any:
         if (copy := self._copy) is None:
-            decoded = _decode_again(self._type, self._fields, self._seen, self._warn_of_default)
+            decoded = _decode_again(self._type, self._fields, self._seen, None if self._is_for_step else self._compare)
             copy = self._copy = _Copy(self._type, self._title, *decoded)
             if self._is_for_step:
                 copy.ownership.claim_decoded()
             else:
                 copy.ownership.begin_call()
+            if self._defaults:
+                copy.ownership.value = self._defaults.hide(copy.ownership.value)
         return copy.ownership.value
 
-    def end_shared_call(self) -> None:
-        """Must follow each call of a shared method, also a failed one."""
-        if self._copy:
-            self._problem = self._copy.ownership.end_shared_call()
+    def end_shared_call(self, error: BaseException | None = None) -> None:
+        """Must follow each call of a shared method, also a failed one. Raises `StateError` if it used a placeholder."""
+        if self._copy is None:
+            return
+        defaults, self._defaults = self._defaults, None
+        if defaults:
+            if error:
+                defaults.explain(error)
+            self._copy.ownership.value = defaults.reveal(self._copy.ownership.value)
+        self._problem = self._copy.ownership.end_shared_call()
+        if defaults and defaults.problem and isinstance(error, Exception | None):
+            raise StateError(defaults.problem) from None
 
-    def _warn_of_default(self, first: Fields, second: Fields) -> None:
-        may_warn = self._fields and "default" not in self._type.warned
-        if may_warn and (name := find_changing_default(self._fields, first, second)):
-            self._type.warned.add("default")
-            _log.warning(
-                f"{self._title}: {name} isn't stored yet, so shared calls see another default after each load; "
-                "to store it, call a method that isn't shared on each such key"
-            )
+    def _compare(self, first: Fields, second: Fields) -> None:
+        if self._fields:
+            self._defaults = UnstoredDefaults(self._title, self._fields, first, second)
 
     def find_change(self) -> str | None:
-        return self._copy.find_change() if self._copy else None
+        if self._copy is None or self._defaults is None:
+            return self._copy.find_change() if self._copy else None
+        ownership = self._copy.ownership
+        ownership.value = self._defaults.reveal(ownership.value)
+        name = self._copy.find_change()
+        ownership.value = self._defaults.hide(ownership.value)
+        return name
 
     def check_unchanged(self, method: str) -> None:
         if name := self.find_change():
@@ -345,16 +358,21 @@ class KeyState:
     def end_load(self) -> None:
         """Raises `StateError` if `load` has changed the state, or has assigned an equal object of another key."""
         try:
-            self.ownership.end_call(None)
+            self.ownership.end_call()
         except StateError as error:
             raise self._describe_refusal(error) from None
         if problem := self.discard_stray_change("load"):
             raise StateError(problem)
 
-    async def check_running_calls(self) -> None:
-        """Raises `StateError` if the running call of another key may have written a part of the pending commit."""
+    async def check_running_calls(self, commit: Commit, instance: Any) -> None:
+        """Raises `StateError` if the running call of another key may have written a part of the commit."""
+        assert self._pending
+        changed = {change.name for change in commit.changes}
+        # With an alias or a validator, the name of a stored field doesn't show which attributes it comes from.
+        unchanged = () if self._type.can_convert else self._pending.seen.keys() - changed
         try:
-            await self.ownership.check_running_calls()
+            if self.ownership.needs_search(instance, unchanged):
+                await self.ownership.check_running_calls(instance, unchanged)
         except StateError as error:
             raise self._describe_refusal(error) from None
 
@@ -379,7 +397,7 @@ class KeyState:
         self._cleared = self._snapshot("", {}, NO_LISTS)
         self._call_lists = CallLists(self._title, NO_LISTS)
 
-    def end_call(self, keep: timedelta | None, instance: Any = None) -> Commit:
+    def end_call(self, keep: timedelta | None) -> Commit:
         """Returns the commit for a method that has returned. After a `StateError`, the caller must roll back."""
         if name := self._end_draft() or self._find_change_in_copy():
             raise StateError(
@@ -392,7 +410,7 @@ class KeyState:
         base = self._cleared or self._committed
         list_changes, self._call_lists = self._call_lists.find_changes() if self._call_lists else (), None
         try:
-            self.ownership.end_call(instance)
+            self.ownership.end_call()
             changes, stored, seen = self._find_changes(base, bool(list_changes))
         except StateError as error:
             raise self._describe_refusal(error) from error.__cause__
@@ -461,7 +479,7 @@ class KeyState:
         return None
 
     def _restore(self, snapshot: Snapshot, places: Places) -> tuple[Snapshot, bool]:
-        """Also reports whether it has replaced an object that a method has assigned, or that another key has taken."""
+        """Also reports whether it has replaced an object that code may refer to."""
         if snapshot.seen is snapshot.stored:  # no default is needed
             fresh = self._type.decode(snapshot.stored)
         else:
@@ -485,6 +503,8 @@ def _decode_again(
     if seen is stored and not state_type.can_convert:  # no default was needed
         return value, seen
     content = state_type.encode(value)
+    if seen is None and on_difference and content != stored:
+        seen = state_type.encode(state_type.decode(stored))
     if seen is not None and content != seen:
         if on_difference:
             on_difference(content, seen)

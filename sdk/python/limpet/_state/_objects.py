@@ -2,15 +2,18 @@
 
 import copy
 import dataclasses
+import enum
 import functools
 import types
 from collections import deque
 from collections.abc import Callable, Container, Iterable
 from typing import Any
 
+import pydantic_core
 from pydantic import BaseModel
 
 PLAIN_TYPES = frozenset([str, int, float, bool, bytes, type(None)])
+_CONSTANTS = (type, types.FunctionType, types.ModuleType, enum.Enum, type(getattr(pydantic_core, "MISSING", None)))
 
 # An object, the place of its parent, and its name or index there. Named tuples would be too slow for large states.
 Place = tuple[Any, Any, Any]
@@ -47,7 +50,7 @@ def shape_of(value: Any) -> Shape | None:
 @functools.lru_cache(maxsize=1000)
 def _is_mutable_leaf(cls: Any) -> bool:
     """Judges a class without a shape, such as a custom type of pydantic. An immutable value has a hash of its own."""
-    if issubclass(cls, type | types.FunctionType | types.ModuleType):
+    if issubclass(cls, _CONSTANTS):
         return False
     return cls.__hash__ is None or (cls.__hash__ is object.__hash__ and bool(cls.__dictoffset__))
 
@@ -167,19 +170,6 @@ def replace_with_copies(value: Any, chosen: Container[int], results: dict[int, A
     return results[id(value)]
 
 
-def move_into(targets: dict[Path, Any], fresh: Any) -> Any:
-    """Moves the content of a decoded state into the objects that are given for some paths. It returns the state."""
-    pairs: dict[int, tuple[Any, Any, Shape]] = {}
-    for path, old in targets.items():
-        new = find_part(fresh, path)
-        if type(new) is type(old) and (shape := shape_of(new)):
-            pairs[id(new)] = old, new, shape
-    root = _redirect(fresh, pairs, {})
-    for pair in pairs.values():
-        _refill(*pair)
-    return root
-
-
 def edit(value: Any, path: Path, fix: Callable[[Any], Any]) -> Any:
     if not path or (shape := shape_of(value)) is None:
         return fix(value)
@@ -197,35 +187,3 @@ def find_part(value: Any, path: Path) -> Any:
     except (IndexError, TypeError):
         return None
     return value
-
-
-def _redirect(value: Any, pairs: dict[int, tuple[Any, Any, Shape]], visited: dict[int, Any]) -> Any:
-    """Replaces each reference to the new object of a pair with the old object, also in private attributes."""
-    key = id(value)
-    if key not in visited and (shape := shape_of(value)):
-        members = members_of(value, shape)
-        if PLAIN_TYPES.issuperset(map(type, members.values())):
-            return pairs[key][0] if key in pairs else value
-        visited[key] = value
-        for name in [name for name, member in members.items() if type(member) not in PLAIN_TYPES]:
-            if (target := _redirect(members[name], pairs, visited)) is not members[name]:
-                visited[key] = with_member(visited[key], shape, name, target)
-    return pairs[key][0] if key in pairs else visited.get(key, value)
-
-
-def _refill(old: Any, new: Any, shape: Shape) -> None:
-    """Gives a mutable object the content of another object of its class."""
-    if shape.kind == "model":
-        old.__setstate__(new.__getstate__())
-    elif shape.kind == "dataclass":
-        getattr(old, "__dict__", {}).clear()  # it can have undeclared attributes and cached properties
-        for name, member in members_of(new, shape).items():
-            object.__setattr__(old, name, member)
-    elif isinstance(old, deque):
-        fits = old.maxlen is None or len(new) <= old.maxlen
-        deque.__init__(old, new, old.maxlen if fits else new.maxlen)
-    elif isinstance(old, list):
-        old[:] = new
-    else:
-        old.clear()
-        old.update(new)

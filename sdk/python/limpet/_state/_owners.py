@@ -28,6 +28,7 @@ Owner = tuple[int, str] | NoKey  # a key is the number of its class's `StateType
 # A search for garbage waits for this many calls or released objects for each object that the previous search has kept.
 _CREDIT_PER_KEPT_OBJECT = 2
 _MIN_CREDIT = 32
+_MAX_KEPT_BYSTANDERS = 500  # reachable objects that aren't recorded delay the next search only up to this number
 
 
 def _count_single_reference() -> int:
@@ -89,7 +90,7 @@ class Owners:
                 for key in garbage:
                     self.by_id.pop(key, None)
                     del self._survivors[key]
-                self._credit = -_CREDIT_PER_KEPT_OBJECT * kept
+                self._credit = -_CREDIT_PER_KEPT_OBJECT * min(kept, len(self._survivors) + _MAX_KEPT_BYSTANDERS)
 
     def _drop_unreferenced(self, objects: list[Any]) -> None:
         objects.reverse()

@@ -3,39 +3,30 @@
 Only identity counts. The end of each load and call, also of a failed one, records the new objects in `_owners`. An
 object that a second key has had is refused for all keys from then on, because it can contain the data of both.
 
-A call that is still running hasn't recorded its objects. So a call that has changed its state waits for a search in the
-states of the running calls, unless reference counts show that no other state can have one of its objects. All waiting
-calls share one search.
+A call that is still running hasn't recorded its objects. So a call waits for `_running_calls` if it has changed a field
+with an assigned object, unless reference counts show that no other state can have an object of the changed fields.
 
-A rollback writes only into objects that the library has decoded for this key. It replaces the others.
+A rollback writes only into objects that the library has decoded for this key. An assigned object stays if it is
+unchanged, and is replaced otherwise.
 """
 
 import asyncio
 import weakref
 from collections import defaultdict
-from dataclasses import dataclass
+from collections.abc import Container
 from typing import Any
 
 from limpet._errors import StateError
-from limpet._state._objects import Place, Places, code_of, find_places, move_into, name_of, path_of, shape_of
+from limpet._state._objects import Place, Places, code_of, find_places, name_of, path_of, shape_of
 from limpet._state._owners import NoKey, Owner, owners
-from limpet._state._references import can_others_reach, count_other_references, has_only_private_parts
-
-# After a long search, the next one waits. So searches use a bounded share of the time, however many calls run.
-_OBJECTS_WITHOUT_PAUSE = 1000
-_PAUSE_SECONDS_PER_OBJECT = 5e-6
-
-
-@dataclass
-class _Searches:
-    """The searches of one event loop."""
-
-    pending: asyncio.Task[None] | None = None
-    earliest: float = 0  # the loop's time for the next search
-
-
-_running: dict[int, weakref.ref["Ownership"]] = {}  # by ID
-_searches: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Searches] = weakref.WeakKeyDictionary()
+from limpet._state._references import (
+    can_instance_reach,
+    can_others_reach,
+    count_other_references,
+    has_only_private_parts,
+)
+from limpet._state._rollback import move_into
+from limpet._state._running_calls import running, search_running_calls
 
 
 class Ownership:
@@ -45,18 +36,18 @@ class Ownership:
         self.value = value
         self.places: Places = {}  # as of the latest load, call or rollback
         self.earlier: Places = {}  # before the latest call
-        self.is_exposed = False  # true if a running call of another key may have had an object at the latest call's end
         self._owner = owner
         self._assigned: set[int] = set()  # the IDs of the objects that the library hasn't decoded
-        self._left: list[Any] = []  # objects that have left the state, but which a rollback may need
+        self._left: list[Place] = []  # of objects that have left the state, but which a rollback may need
+        self._replaced: dict[int, Any] = {}  # committed objects that `restore` has replaced, by ID
         self._problem = ""
         self._conflicts = owners.conflicts  # when this state was last known to have no object of several keys
 
-    def __del__(self, release: Any = owners.release, running: dict[int, Any] = _running) -> None:
+    def __del__(self, release: Any = owners.release, running: dict[int, Any] = running) -> None:
         """The parameters keep these names valid while the process ends."""
         running.pop(id(self), None)
         if self.places or self._left:
-            release(self._left + [place[0] for place in self.places.values()])
+            release([place[0] for place in [*self._left, *self.places.values()]])
 
     def claim_decoded(self) -> None:
         """Records the objects that the library has put into the state. Raises `StateError` for a foreign object."""
@@ -72,38 +63,48 @@ class Ownership:
     def begin_call(self) -> None:
         self.earlier, self._problem = self.places, ""
         if self._left:
-            left, self._left = [value for value in self._left if id(value) not in self.places], []
+            left, self._left = [place[0] for place in self._left if id(place[0]) not in self.places], []
             self._assigned.difference_update(map(id, left))
             owners.release(left)
         owners.forget_unreachable()
-        _running[id(self)] = weakref.ref(self)
+        running[id(self)] = weakref.ref(self)
 
-    def end_call(self, instance: Any) -> None:
+    def end_call(self) -> None:
         """Records the new objects in the state. After a `StateError`, the caller must call `restore`."""
-        places, attributes = self._find_places(), getattr(instance, "__dict__", {})
-        self.is_exposed = len(_running) > 1 and can_others_reach(places, self.earlier, attributes)
-        self._update(places, are_assigned=True)
-        _running.pop(id(self), None)
+        self.abandon()
         self._raise_if_foreign()
 
     def end_shared_call(self) -> str:
         """Records the objects of a copy if they outlive it. Returns the problem if one of them is foreign."""
         if count_other_references((self.value, None, None)) or not has_only_private_parts(self.value):
             self._update(self._find_places(), are_assigned=True)
-        _running.pop(id(self), None)
+        running.pop(id(self), None)
         return self._problem
 
     def abandon(self) -> None:
-        """Records the new objects in a state that won't be stored."""
+        """Records the new objects in the state, without judging them."""
         self._update(self._find_places(), are_assigned=True)
-        _running.pop(id(self), None)
+        running.pop(id(self), None)
 
-    async def check_running_calls(self) -> None:
+    def needs_search(self, instance: Any, unchanged_fields: Container[str]) -> bool:
+        """Reports whether a running call can have written into an object of the changed fields."""
+
+        def is_in_changed_field(place: Place) -> bool:
+            while place[1] and place[1][1]:
+                place = place[1]
+            return place[1] is None or place[2] not in unchanged_fields
+
+        return (
+            bool(running)
+            and any(map(is_in_changed_field, filter(None, map(self.places.get, self._assigned))))
+            and can_others_reach(self.places, self.earlier, getattr(instance, "__dict__", {}), is_in_changed_field)
+        )
+
+    async def check_running_calls(self, instance: Any, unchanged_fields: Container[str]) -> None:
         """Raises `StateError` if a running call of another key has one of the recorded objects too."""
-        loop = asyncio.get_running_loop()
-        searches = _searches.setdefault(loop, _Searches())
-        searches.pending = searches.pending or loop.create_task(_search_running_calls(searches))
-        await asyncio.shield(searches.pending)
+        await asyncio.sleep(0)  # the loop still refers to the future that has woken the method, and so to its result
+        if self.needs_search(instance, unchanged_fields):
+            await search_running_calls()
         self._raise_if_foreign()
 
     def find_taken(self) -> Place | None:
@@ -125,22 +126,49 @@ class Ownership:
         }
 
     def restore(self, fresh: Any, earlier: Places) -> bool:
-        """Continues with a decoded state, and reports whether that has replaced an assigned or foreign object.
+        """Continues with a decoded state, and reports whether that has replaced an object that code may refer to.
 
         The decoded objects in `earlier` that other code refers to stay, and get their content from `fresh`. So a
         reference like `self.lines = self.state.lines` stays valid.
         """
         self.abandon()
-        kept, has_replaced = {}, False
+        writable, read_only, wanted = {}, {}, {}
         for key, place in earlier.items():
-            if key in self._assigned or owners.by_id[key] != self._owner:
-                has_replaced = True
+            if owners.by_id[key] != self._owner:
+                pass
+            elif key in self._assigned:
+                read_only[path_of(place)] = place[0]
             # The factory of a new defaultdict can refer to the objects in `fresh`, which the kept objects replace.
-            elif type(place[0]) is defaultdict or self.places.get(key) is not place or _is_referenced(place):
-                kept[path_of(place)] = place[0]
-        self.value, self._problem = move_into(kept, fresh), ""
+            elif (
+                type(place[0]) is defaultdict
+                or self.places.get(key) is not place
+                or _is_referenced(place)
+                or (read_only and self._is_inside_assigned(place))
+            ):
+                writable[path_of(place)] = place[0]
+            else:
+                continue
+            wanted[key] = place[0]
+        self.value, self._problem = move_into(writable, read_only, fresh), ""
         self.claim_decoded()
-        return has_replaced
+        replaced = {key: value for key, value in wanted.items() if key not in self.places}
+        self._replaced |= replaced
+        return bool(replaced)
+
+    def has_stale_reference(self, instance: Any) -> bool:
+        """Reports whether the instance reaches a replaced object, so that its writes to this object would be lost."""
+        if self._replaced and not can_instance_reach(instance, self._replaced, self.places):
+            self._replaced = {}
+        return bool(self._replaced)
+
+    def find_conflicts(self) -> None:
+        """Compares the new objects of a running call with the record."""
+        new = self._find_places().keys() - self.places.keys()
+        with owners.lock:
+            owners.find_conflicts(new, self._owner)
+
+    def _is_inside_assigned(self, place: Place) -> bool:
+        return place[1] is not None and (id(place[1][0]) in self._assigned or self._is_inside_assigned(place[1]))
 
     def _find_places(self) -> Places:
         return find_places(self.value, self.places)
@@ -149,7 +177,7 @@ class Ownership:
         old, self.places = self.places, places
         new = places.keys() - old.keys()
         if len(old) + len(new) > len(places):
-            self._left += [place[0] for key, place in old.items() if key not in places]
+            self._left += [place for key, place in old.items() if key not in places]
         if new:
             if are_assigned:
                 self._assigned |= new
@@ -166,24 +194,6 @@ class Ownership:
             raise StateError(self._problem)
         if place := self.find_taken():
             raise StateError(_describe_foreign(place))
-
-    def _find_conflicts(self) -> int:
-        """Compares the new objects of a running call with the record. Returns the size of the state, in objects."""
-        places = self._find_places()
-        with owners.lock:
-            owners.find_conflicts(places.keys() - self.places.keys(), self._owner)
-        return len(places)
-
-
-async def _search_running_calls(searches: _Searches) -> None:
-    loop = asyncio.get_running_loop()
-    try:
-        if searches.earliest > loop.time():
-            await asyncio.sleep(searches.earliest - loop.time())
-    finally:
-        searches.pending = None
-    count = sum(ownership._find_conflicts() for reference in list(_running.values()) if (ownership := reference()))
-    searches.earliest = loop.time() + max(0, count - _OBJECTS_WITHOUT_PAUSE) * _PAUSE_SECONDS_PER_OBJECT
 
 
 def _is_referenced(place: Place, has_second_place: bool = False) -> bool:

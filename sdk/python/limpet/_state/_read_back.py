@@ -259,6 +259,8 @@ def _describe_loss(place: Place, read: Any) -> StateError:
         advice = "store get_secret_value(), or keep the secret outside the state"
     elif place[1] and place[2] in (getattr(place[1][0], "__pydantic_private__", None) or ()):
         advice = "a private attribute isn't stored, so make it a field, or an attribute of the instance"
+    elif isinstance(kept, bool) and type(read) in (int, float):
+        advice = "assign int(value), or declare the field as bool"
     else:
         advice = _TYPE_ADVICE if is_plain_json(kept) else _TYPE_ADVICE + _JSON_ADVICE
     # The caller gets this text, so it must not show a value that a serializer masks, or a field that the type omits.

@@ -8,13 +8,21 @@ import gc
 import itertools
 import sys
 import types
-from collections import Counter
+from collections import Counter, deque
+from collections.abc import Callable, Container, Iterable, Iterator
 from typing import Any
 
 from limpet._state._objects import PLAIN_TYPES, Place, Places, can_be_changed, parts_of, shape_of
 
 # These objects live as long as the program, and lead to most of its memory.
 _PERMANENT = (type, types.ModuleType, asyncio.AbstractEventLoop)
+_CONTAINERS: tuple[Any, ...] = (list, tuple, dict, set, frozenset, deque)
+
+# These limit the references that one walk follows, because an instance or a private attribute can have a large model.
+_MAX_INSTANCE_REFERENCES = 50_000
+_MAX_HOLDER_REFERENCES = 1000  # and the next number for each object of the state
+_REFERENCES_PER_OBJECT = 20
+_MAX_GARBAGE_REFERENCES = 5000  # likewise, for each candidate
 
 
 def _count_references(place: Place) -> int:
@@ -52,25 +60,44 @@ def has_only_private_parts(root: Any) -> bool:
     return True
 
 
-def can_others_reach(places: Places, earlier: Places, attributes: dict[str, Any]) -> bool:
-    """Reports whether another state can have one of the objects in `places`.
+def can_others_reach(
+    places: Places, earlier: Places, attributes: dict[str, Any], is_wanted: Callable[[Place], bool]
+) -> bool:
+    """Reports whether another state can have one of the wanted objects in `places`.
 
     References from the instance's `attributes`, and from objects that have left the state since `earlier`, don't count.
     """
-    unexplained = _count_unusual_references(places, earlier)
+    unexplained = _count_unusual_references(places, earlier, is_wanted)
     if not unexplained:
         return False
     explained = Counter(map(id, attributes.values()))
     holders = {key: place for key, place in earlier.items() if key not in places}
     queue = [*holders.values(), *_add_holders(attributes, places, holders)]
+    budget = _MAX_HOLDER_REFERENCES + _REFERENCES_PER_OBJECT * len(places.keys() | earlier.keys())
     for place in queue:
-        if (shape := shape_of(place[0])) and count_other_references(place) < explained[id(place[0])]:
-            explained.update(map(id, parts_of(place[0], shape).values()))
-            queue += _add_holders(parts_of(place[0], shape), places, holders)
+        if count_other_references(place) < explained[id(place[0])] and _count_items(place[0]) < budget:
+            budget -= len(parts := _parts_of_holder(place[0]))
+            explained.update(map(id, parts.values()))
+            queue += _add_holders(parts, places, holders)
+            del parts  # it can be a copy, with references of its own
     return any(count > explained[key] for key, count in unexplained.items())
 
 
-def _count_unusual_references(places: Places, earlier: Places) -> dict[int, int]:
+def _parts_of_holder(value: Any) -> dict[Any, Any]:
+    if shape := shape_of(value):
+        return parts_of(value, shape)
+    return vars(value) if can_be_changed(type(value)) and type(value).__dictoffset__ else {}
+
+
+def _count_items(value: Any) -> int:
+    """Runs no code of the program."""
+    for kind in _CONTAINERS:
+        if issubclass(type(value), kind):
+            return int(kind.__len__(value))
+    return 0
+
+
+def _count_unusual_references(places: Places, earlier: Places, is_wanted: Callable[[Place], bool]) -> dict[int, int]:
     """Counts by ID, also for the immutable objects around mutable ones. It ignores the references from places."""
     counts = {}
     for key, place in places.items():
@@ -78,7 +105,7 @@ def _count_unusual_references(places: Places, earlier: Places) -> dict[int, int]
         while True:
             if count := sys.getrefcount(place[0]) - _USUAL_REFERENCES:
                 has_old_place = old is not None and old is not place and old[0] is place[0]
-                if count > has_old_place:
+                if count > has_old_place and is_wanted(place):
                     counts[id(place[0])] = count - has_old_place
             if (place := place[1]) is None or id(place[0]) in places:
                 break
@@ -116,14 +143,38 @@ def find_garbage(candidates: dict[int, Any]) -> tuple[list[int], int]:
     return [key for key in candidates if key in parts], len(objects) - len(parts)
 
 
+def can_instance_reach(instance: Any, targets: Container[int], ignored: Iterable[int]) -> bool:
+    """Reports whether the program's own attributes lead to one of the targets, without passing an ignored object."""
+    seen = {*ignored, *(id(value) for name, value in vars(instance).items() if name.startswith("_limpet_"))}
+    return any(id(value) in targets for value, _ in _walk([instance], seen, _MAX_INSTANCE_REFERENCES))
+
+
 def _find_connected(roots: dict[int, Any]) -> list[Any]:
-    """Returns the roots, and the objects through which they could refer to each other."""
-    queue, seen = list(roots.values()), {*roots, id(roots)}
-    for value in queue:
+    """Returns the roots, and near objects through which they could refer to each other.
+
+    A reference from an omitted object counts as an outside reference, which is safe.
+    """
+    limit = _MAX_GARBAGE_REFERENCES + _REFERENCES_PER_OBJECT * len(roots)
+    return [value for value, is_entered in _walk(list(roots.values()), {id(roots)}, limit) if is_entered]
+
+
+def _walk(queue: list[Any], seen: set[int], budget: int) -> Iterator[tuple[Any, bool]]:
+    """Yields the objects in `queue` and the objects that they lead to, the nearest first, and whether it enters each.
+
+    Beyond the first objects, it follows `budget` references, and skips containers that exceed the rest of the budget.
+    """
+    seen.update(map(id, queue))
+    roots = len(queue)
+    for index, value in enumerate(queue):
+        is_entered = index < roots or (budget > 0 and gc.is_tracked(value) and _count_items(value) < budget)
+        yield value, is_entered
+        if not is_entered:
+            continue
         if type(value) is types.FunctionType:
-            seen.update([id(value.__globals__), id(value.__builtins__)])
+            function: Any = value  # the stubs of some versions lack `__builtins__`
+            seen.update([id(function.__globals__), id(function.__builtins__)])
         for part in gc.get_referents(value):
-            if gc.is_tracked(part) and id(part) not in seen and not issubclass(type(part), _PERMANENT):
+            budget -= index >= roots
+            if type(part) not in PLAIN_TYPES and id(part) not in seen and not issubclass(type(part), _PERMANENT):
                 seen.add(id(part))
                 queue.append(part)
-    return queue

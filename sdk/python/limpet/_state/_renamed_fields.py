@@ -85,11 +85,14 @@ def _problems_of(error: StateError) -> list[tuple[Path, str]]:
     return [((), str(error))]
 
 
-def find_changing_default(stored: Fields, first: Fields, second: Fields) -> str | None:
-    """Returns the name of a field that isn't stored, and differs between two readings of the stored fields."""
-    document = _load(stored)
-    paths = _find_differences(_load(first), _load(second))
-    return min((name_of(path) for path in paths if not _has_part(document, path)), default=None)
+def find_changing_defaults(stored: Fields, first: Fields, second: Fields) -> list[Path]:
+    """Returns the paths at which two readings of the stored fields differ from each other, and from these fields."""
+    document, readings = _load(stored), (_load(first), _load(second))
+    paths = _find_differences(*readings)
+    kept = {path for path in paths if _has_part(document, path)}
+    for reading in readings:  # a set can have two orders, one of which is stored
+        paths -= kept - _find_differences(document, reading)
+    return sorted(paths, key=repr)
 
 
 def _find_consuming(state_type: StateType, document: Any, parents: _Parents, name: str) -> list[_Parents]:

@@ -46,11 +46,10 @@ class StateType:
         """
         self.number = next(_numbers)  # tells classes with one name apart
         self._copies_defaults = copies_defaults
-        self.warned: set[str] = set()  # the kinds of warnings that are logged once for all keys
         try:
             self._adapter = TypeAdapter[Any](annotation)
             self._codec = Codec(annotation, "state")  # slower, but it knows arbitrary bytes, and names fields in errors
-            self._codec.rules = NumberRules(allows_infinity=True, allows_booleans=allows_booleans)
+            self._codec.rules = NumberRules(True, allows_booleans, allows_boolean_choices=True)
             self._read_schema()
             self.encode(self.decode({}))
         except _SharedDefaultError as error:
