@@ -89,6 +89,8 @@ type localWorker struct {
 	// name and number determine the identity of the worker.
 	name   string
 	number int
+	// openStreams counts the worker's assignment streams. An old one can still be open when its replacement starts.
+	openStreams int
 	// stop ends the assignment stream of the worker.
 	stop context.CancelFunc
 }

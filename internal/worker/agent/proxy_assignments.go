@@ -51,6 +51,8 @@ func (p *proxy) forwardAssignments(stream grpc.ServerStream, method string) erro
 	if !ok {
 		return status.Error(codes.Unavailable, "the program of this stream has exited")
 	}
+	p.countStream(r.GetWorkerId(), incarnation, 1)
+	defer p.countStream(r.GetWorkerId(), incarnation, -1)
 	if len(metadata.ValueFromIncomingContext(ctx, limpetv1.HeaderPings)) > 0 {
 		// With Listen, the node would take the agent's open stream for heartbeats, even after the machine has lost power.
 		method = methodListenV2
@@ -161,6 +163,15 @@ func (p *proxy) replaceStream(worker string, stop context.CancelFunc) (incarnati
 		w.stop, w.unsubscribed = stop, false
 	}
 	return p.incarnation, true
+}
+
+// countStream adds change to a worker's open streams, unless the program was restarted since its start incarnation.
+func (p *proxy) countStream(worker, incarnation string, change int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if w := p.workers[worker]; w != nil && p.incarnation == incarnation {
+		w.openStreams += change
+	}
 }
 
 // markFenced records that another process has replaced the program, so that the agent ends it. The incarnation

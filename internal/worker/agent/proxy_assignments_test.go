@@ -137,19 +137,27 @@ func TestSecondOfTwoEqualWorkersIsRefused(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
 				b := newTestBed(t)
 				b.proxy.recordStart("incarnation-2", c.generation)
-				for i, want := range []codes.Code{codes.OK, c.want, c.want} {
+				register := func(i int, want codes.Code) {
 					value := "a"
 					if c.label == limpetv1.LabelIdentity {
 						value += strconv.Itoa(i)
 					}
-					data, err := proto.Marshal(&compat.WorkerRegisterRequest{WorkerName: "gpu", Labels: map[string]*compat.WorkerLabels{c.label: {StrValue: &value}}})
-					if err == nil {
-						err = b.proxy.addIdentity(&call{request: rawMessage{data}})
-					}
-					if status.Code(err) != want {
-						t.Errorf("worker %d: got %v, want %s", i+1, err, want)
+					r := &compat.WorkerRegisterRequest{WorkerName: "w", Labels: map[string]*compat.WorkerLabels{c.label: {StrValue: &value}}}
+					if _, err := b.program.Register(t.Context(), r); status.Code(err) != want {
+						t.Errorf("worker %d: got %v, want %s", i, err, want)
 					}
 				}
+				register(1, codes.OK)
+				ctx, crash := context.WithCancel(t.Context())
+				defer crash()
+				if _, err := b.program.ListenV2(ctx, &compat.WorkerListenRequest{WorkerId: "w"}); err != nil {
+					t.Fatal(err)
+				}
+				b.nodes[0].Stream(t)
+				register(2, c.want)
+				crash()
+				synctest.Wait()
+				register(3, codes.OK) // a supervisor has started the worker again
 			})
 		})
 	}

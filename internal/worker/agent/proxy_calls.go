@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -188,7 +187,7 @@ func (p *proxy) addIdentity(c *call) error {
 	// Pins survive a restart only if the state does, and they follow the identity.
 	mayExchangePins := r.Labels[limpetv1.LabelIdentity] == nil &&
 		!strings.HasPrefix(cmp.Or(r.Labels[limpetv1.LabelGeneration].GetStrValue(), p.generation), limpetv1.MemoryGenerationPrefix)
-	if mayExchangePins && slices.ContainsFunc(slices.Collect(maps.Values(p.usedNumbers[c.name])), func(other []string) bool { return slices.Equal(other, marks) }) {
+	if mayExchangePins && p.hasListeningWorker(c.name, marks) {
 		p.mu.Unlock()
 		return status.Errorf(codes.InvalidArgument, "worker_name: the program has another worker %q with the same labels, actions and slots, "+
 			"so the two could exchange their pinned runs after a restart; give each its own name, such as %q and %q", c.name, c.name+"-1", c.name+"-2")
@@ -217,6 +216,17 @@ func (p *proxy) addIdentity(c *call) error {
 		return status.Error(codes.Internal, fmt.Sprintf("encode the registration: %v", err))
 	}
 	return nil
+}
+
+// hasListeningWorker reports whether a worker with this name and these marks has an open assignment stream. A worker without one
+// may have died, and the caller may be its successor. The caller must hold p.mu.
+func (p *proxy) hasListeningWorker(name string, marks []string) bool {
+	for _, w := range p.workers {
+		if w.name == name && w.openStreams > 0 && !w.unsubscribed && slices.Equal(p.usedNumbers[name][w.number], marks) {
+			return true
+		}
+	}
+	return false
 }
 
 // releaseWorkerNumber frees the number of a worker, so that the next worker with this name can get it. The incarnation

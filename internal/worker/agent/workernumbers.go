@@ -68,8 +68,8 @@ func labelText(l *compat.WorkerLabels) string {
 }
 
 // assign returns the number for a worker that registers. The marks are its labels, actions and slots. The parameter
-// marksOfUsedNumbers contains the numbers that other workers with this name use now, with their marks. If another
-// worker has taken this worker's number, note contains the reason for the log.
+// marksOfUsedNumbers contains the numbers that other workers with this name use now, with their marks. If the worker
+// may get another number after a restart, note contains the reason for the log.
 //
 // A worker gets the number of the earlier worker with the same marks. If there is none, the marks have changed or the
 // worker is new. It then gets the free number whose marks are most similar, or a new number. Marks that all numbers
@@ -79,6 +79,11 @@ func (r *workerNumbers) assign(name string, marks []string, marksOfUsedNumbers m
 	for _, s := range r.Seats {
 		if s.Name == name {
 			known[s.Number] = s.Marks
+		}
+	}
+	for _, n := range slices.Sorted(maps.Keys(marksOfUsedNumbers)) {
+		if slices.Equal(marksOfUsedNumbers[n], marks) {
+			note = "has the same labels, actions and slots as " + strconv.Quote(numberedName(name, n))
 		}
 	}
 	for _, s := range r.replacedNumbers {

@@ -69,10 +69,10 @@ func TestNumbersFollowMarks(t *testing.T) {
 		{"two, with another action each", []string{"a card=0", "a card=1"}, []string{"a b card=1", "a b card=0"}, []int{2, 1}, ""},
 		{"a third before the two", []string{"a card=0", "a card=1"}, []string{"a card=2", "a card=1", "a card=0"}, []int{3, 2, 1}, ""},
 		{"only the second", []string{"a card=0", "a card=1"}, []string{"a card=1"}, []int{2}, ""},
-		{"two that are alike", []string{"a", "a"}, []string{"a", "a"}, []int{1, 2}, ""},
+		{"two that are alike", []string{"a", "a"}, []string{"a", "a"}, []int{1, 2}, `has the same labels, actions and slots as "gpu"`},
 		{"two that are alike, with another action", []string{"a", "a"}, []string{"b"}, []int{1}, ""},
 		{"a second before the first", []string{"a card=0"}, []string{"a card=1", "a card=0"}, []int{1, 2}, `had the identity of "gpu", which another worker uses now`},
-		{"without any marks", []string{""}, []string{"", ""}, []int{1, 2}, ""},
+		{"without any marks", []string{""}, []string{"", ""}, []int{1, 2}, "has the same"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p := openTestDir(t, t.TempDir(), "box")
@@ -84,7 +84,7 @@ func TestNumbersFollowMarks(t *testing.T) {
 			}
 			// The labels, actions and slots of each worker are saved now, so the numbers must stay the same.
 			numbers, notes = registerWorkers(t, p, "life-3", c.after...)
-			if !slices.Equal(numbers, c.want) || notes != "" {
+			if !slices.Equal(numbers, c.want) || notes != "" && !strings.HasPrefix(notes, "has the same") {
 				t.Errorf("at the next start, got the numbers %v, want %v; the notes are %q", numbers, c.want, notes)
 			}
 		})
