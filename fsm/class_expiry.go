@@ -32,9 +32,22 @@ func setImportedExpiry(s state.View, k *state.StoredKey, unixMillis int64) {
 // keepLaterExpiry gives an imported key, which the caller owns, the expiry of the key that it replaces, if that is later. A use that
 // changes nothing can have renewed the key since its export.
 func keepLaterExpiry(s state.View, imported, replaced *state.StoredKey) {
-	if at := s.ExpiryOf(replaced); at == 0 || at > imported.ExpiresAt {
+	switch at := s.ExpiryOf(replaced); {
+	case replaced.ExpiresAt == 0:
+		imported.ExpiresAt, imported.Keep = 0, replaced.Keep
+	case at == 0 || at > imported.ExpiresAt:
 		imported.ExpiresAt, imported.Keep = replaced.ExpiresAt, s.OwnKeep(replaced)
 	}
+}
+
+// OutlivesImportedExpiry reports whether an import that replaces only unchanged keys would ignore the date unixMillis, because the
+// stored key expires later or never. It ignores up to a second, because an export rounds the date.
+func OutlivesImportedExpiry(s state.View, stored *state.StoredKey, unixMillis int64) bool {
+	if stored == nil || unixMillis == 0 {
+		return false
+	}
+	at := s.ExpiryOf(stored)
+	return at == 0 || time.Unix(0, s.Wall()).Add(at.Sub(s.Now())).After(time.UnixMilli(unixMillis).Add(time.Second))
 }
 
 // postponeExpiry is called when the ExpiresAt of a key has come. It returns false if the key has really expired.

@@ -290,7 +290,7 @@ func (k *keyImport) check(ctx context.Context) error {
 	case keys == 0: // an export that fails at its start leaves an empty file
 		return &exitError{code: exitUsage, err: fmt.Errorf("nothing was imported: the input has no keys from line %d on", k.firstLine)}
 	case expired > 0 && k.replacesOnlyUnchanged(): // calls that change nothing may have renewed these keys
-		return &exitError{code: exitConflict, err: fmt.Errorf("nothing was imported: %d key(s) have expired in the file, so --replace would delete them; "+
+		return &exitError{code: exitConflict, err: fmt.Errorf("nothing was imported: %d key(s) have expired in the file, but may have been used since; "+
 			"export them again, or remove \"expires\", or delete them with `limpet key import --replace --force`", expired)}
 	case expired > 0:
 		k.warn(fmt.Sprintf(`%d key(s) have expired, so the cluster deletes them; to keep them, remove "expires"`, expired))

@@ -63,7 +63,7 @@ func (k *keyImport) findConflicts(ctx context.Context, a limpetv1.AdminClient) (
 		if line.ContinuesKey {
 			return nil
 		}
-		key := &limpetv1.ImportedKey{Space: line.Key.GetSpace(), Key: line.Key.GetKey(), Revision: line.Key.GetRevision()}
+		key := &limpetv1.ImportedKey{Space: line.Key.GetSpace(), Key: line.Key.GetKey(), Revision: line.Key.GetRevision(), ExpiresUnixMs: line.Key.GetExpiresUnixMs()}
 		keys, lines, bytes = append(keys, key), append(lines, number), bytes+len(line.Name())+len(key.GetRevision())
 		if len(keys) == class.MaxStoredKeysPerCall || bytes >= importBatchBytes {
 			return ask()

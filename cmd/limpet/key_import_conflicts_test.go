@@ -5,6 +5,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 )
 
 var revisionMember = regexp.MustCompile(`,"revision":"[^"]+"`)
@@ -35,7 +36,10 @@ func TestReplaceAcceptsOnlyUnchangedKeys(t *testing.T) {
 	if withoutRevisions(migrated) != withoutRevisions(edited) {
 		t.Errorf("after the migration, the export is %.300s", migrated)
 	}
-	want(exitConflict, "would delete them", strings.Replace(migrated, `"state"`, `"expires":"2001-01-01T00:00:00Z","state"`, 1), replace...)
+	want(exitConflict, "may have been used since", strings.Replace(migrated, `"state"`, `"expires":"2001-01-01T00:00:00Z","state"`, 1), replace...)
+	tomorrow := time.Now().AddDate(0, 0, 1).UTC().Format(time.RFC3339)
+	want(exitOK, `1 key(s), such as "acct/a", expire later`, strings.Replace(migrated, `"state"`, `"expires":"`+tomorrow+`","state"`, 1), replace...)
+	migrated = export()
 
 	want(exitOK, "imported 1 key", line("b", 7), force...)
 	want(exitOK, "deleted 1 key", "", "key", "delete", "acct/c", "--yes")

@@ -3,6 +3,7 @@ package class
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -66,13 +67,22 @@ func ImportConflicts(ctx context.Context, d *call.Cluster, t state.TenantID, key
 		return nil, err
 	}
 	defer values.Close()
+	var outliving []string // names of the keys that keep their expiry
 	for _, x := range keys {
 		id := state.NewKeyID(t, x.GetSpace(), x.GetKey())
 		current, err := values.Keys().Get(id)
 		if err != nil {
 			return nil, err
 		}
-		codes = append(codes, string(fsm.ImportConflict(values.View, id, current, x.GetRevision())))
+		conflict := fsm.ImportConflict(values.View, id, current, x.GetRevision())
+		codes = append(codes, string(conflict))
+		if conflict == "" && fsm.OutlivesImportedExpiry(values.View, current, x.GetExpiresUnixMs()) {
+			outliving = append(outliving, id.Name())
+		}
+	}
+	if len(outliving) > 0 {
+		d.Warn(ctx, fmt.Sprintf(`%d key(s), such as %q, expire later than "expires" says, or never, and --replace keeps it that way; `+
+			"to apply \"expires\", use `limpet key import --replace --force`", len(outliving), outliving[0]))
 	}
 	return codes, nil
 }
