@@ -28,8 +28,8 @@ const (
 	// maxFiredSchedules limits the one-time schedules of a tenant that are kept after they have fired. Users can look
 	// up their results.
 	maxFiredSchedules = 1000
-	// scheduleRetryPause is the time after which a one-time schedule is due again if its run can't start.
-	scheduleRetryPause = time.Minute
+	// A one-time schedule whose run can't start is due again after a pause, which doubles from the first to the longest.
+	firstScheduleRetryPause, longestScheduleRetryPause = time.Minute, time.Hour
 	// maxCrons limits the cron expressions that a workflow declares.
 	maxCrons = 100
 	// maxDeletedSchedules limits the schedules that are deleted together with their workflow, because one entry deletes
@@ -231,7 +231,9 @@ func (m *Machine) fireSchedule(c *limpetv1.FireSchedule) (Result, *Refusal) {
 		n.Run, n.LastResult = run, came
 		res.IDs = append(res.IDs, string(run))
 		if x.Cron == "" && n.HasFailed() && s.Has(feature.UnfiredSchedules) {
-			n.Due = max(x.Due, s.Wall()) + int64(scheduleRetryPause)
+			const maxDoublings = 10 // more than the longest pause needs; the shift must not overflow
+			pause := min(firstScheduleRetryPause<<min(max(0, x.Missed), maxDoublings), longestScheduleRetryPause)
+			n.Due, n.Missed = max(x.Due, s.Wall())+int64(pause), x.Missed+1
 			s.SetSchedule(&n)
 			return res, nil
 		}

@@ -361,7 +361,8 @@ func lendersFirst(events []history.Event) []history.Event {
 
 // recordTick records that a schedule has started a run, or has skipped the time for which it was due.
 func (d *entryDiff) recordTick(old, x *state.Schedule) {
-	if hasTicked := old != nil && (old.Run != x.Run || old.Missed != x.Missed); !hasTicked {
+	isTriedAgain := x.Cron == "" && x.Fired == 0
+	if hasTicked := old != nil && (old.Run != x.Run || old.Missed != x.Missed); !hasTicked || isTriedAgain {
 		return
 	}
 	e := history.Event{Kind: history.ScheduleFired, Call: string(x.ID), Detail: strconv.FormatInt(old.Due, 10)}

@@ -546,10 +546,10 @@ func TestOneTimeScheduleWaitsUntilItsRunCanStart(t *testing.T) {
 		x, _ = b.m.Peek().Schedule(x.ID)
 		return x
 	}
-	for range 2 {
+	for _, minutes := range []int64{1, 2, 4, 8, 16, 32, 60, 60} {
 		b.advance(time.Hour)
-		if x := fire(""); !x.WillFire() || x.LastResult != cause.NoKey || x.Due != b.m.Peek().Wall()+int64(time.Minute) {
-			t.Fatalf("got %+v, want a schedule with NO_KEY that is due in a minute", x)
+		if x := fire(""); !x.WillFire() || x.LastResult != cause.NoKey || x.Due != b.m.Peek().Wall()+minutes*int64(time.Minute) {
+			t.Fatalf("got %+v, want a schedule with NO_KEY that is due in %d minutes", x, minutes)
 		}
 	}
 	b.apply(&limpetv1.Command{Kind: &limpetv1.Command_SetSchedules{SetSchedules: &limpetv1.SetSchedules{

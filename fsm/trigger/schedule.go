@@ -37,7 +37,7 @@ type Schedule struct {
 	// Below level 7, such a gap changes First instead.
 	HasGap bool
 	// Missed counts how often the schedule was due but started no run, because the cluster could not process it in
-	// time.
+	// time. For a one-time schedule, it counts the tries at which the run could not start.
 	Missed int64
 	// Input is a JSON object or empty. Declared schedules use the input in the workflow's latest version.
 	Input    []byte
