@@ -57,8 +57,8 @@ func checkKeySpace(space string) error {
 	return nil
 }
 
-// WithRunStickyKey sets the sticky key of the run, unless its workflow has its own; see [WithStickyKey]. The key has up to
-// 256 bytes. It only selects the worker, so several runs of the key can execute at the same time.
+// WithRunStickyKey sets the sticky key of the run. If the workflow gives the run another key, the run is refused; see [WithStickyKey].
+// The key has up to 256 bytes. It only selects the worker, so several runs of the key can execute at the same time.
 func WithRunStickyKey(space, key string) RunOption {
 	return func(t *runOptions) {
 		t.metadata[limpetv1.MetadataKey] = space + "/" + key

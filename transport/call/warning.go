@@ -27,7 +27,8 @@ func (d *Cluster) checkInstructions(cmd fsm.Command) (err error) {
 		err = cmp.Or(err, request.CheckMetadataKeys(e.GetMetadata(), nil))
 	}
 	for _, x := range cmd.GetPutSchedules().GetSchedules() {
-		err = cmp.Or(err, request.CheckMetadataKeys(x.GetMetadata(), nil))
+		parent := d.metadataOfRun(state.TenantID(cmd.GetPutSchedules().GetTenantId()), x.GetParentTaskRunId())
+		err = cmp.Or(err, request.CheckMetadataKeys(x.GetMetadata(), parent))
 	}
 	return cmp.Or(err, request.CheckWorkerLabels(cmd.GetRegisterWorker().GetLabels()), request.CheckWorkerLabels(cmd.GetPutWorkerLabels().GetLabels()))
 }

@@ -153,7 +153,7 @@ func CheckLimitNames(d *limpetv1.WorkflowDefinition) error {
 func DesiredLabelWarnings(wishes []*limpetv1.LabelWish) (out []string) {
 	for _, w := range wishes {
 		if key := w.GetLabel().GetKey(); !w.GetRequired() && strings.HasPrefix(key, state.IdentityPrefix) {
-			out = append(out, fmt.Sprintf("the preferred worker label %q has no effect; labels that begin with %q can only be required",
+			out = append(out, fmt.Sprintf("the preferred worker label %q has no effect, because it begins with %q; give the workers a label of your own",
 				input.Cut(key, longestKeyInWarning), state.IdentityPrefix))
 		}
 	}

@@ -214,6 +214,11 @@ func TestChildMayCopyAnUnknownInstruction(t *testing.T) {
 				Name: "plain", AdditionalMetadata: new(jsonObject(key, "a")), ParentId: new(parent.GetWorkflowRunId()), ParentTaskRunExternalId: new(parent.GetTaskRunExternalId()),
 			})
 			transporttest.WantError(t, err, want)
+			_, err = f.client.Workflows.ScheduleWorkflow(t.Context(), &compat.ScheduleWorkflowRequest{
+				Name: "plain", AdditionalMetadata: new(jsonObject(key, "a")), ParentTaskRunExternalId: new(parent.GetTaskRunExternalId()),
+				Schedules: []*timestamppb.Timestamp{timestamppb.New(f.cluster.Wall().AddDate(0, 0, 1))},
+			})
+			transporttest.WantError(t, err, want)
 		}
 	})
 }
