@@ -19,7 +19,7 @@ import (
 //     race, because the program may have abandoned it; see [mailboxHistory.nextTurn].
 //   - While the leader evaluates expressions for an event, no later event is delivered. The last verdict continues the
 //     delivery.
-//   - A wait fails instead of skipping a dropped event; see durable_dropped.go.
+//   - A wait fails instead of skipping an event that was certainly dropped; see [Machine.failWaitAfterDrops].
 //
 // A condition without a window reads no mailbox. It receives the next event that is pushed, even if other open waits of
 // the task receive this event too.
@@ -33,7 +33,6 @@ type mailboxHistory struct {
 	listening state.Seq // start of the first wait
 	// latest is the latest condition that reads the mailbox, or nil. isLatestOpen is true if its wait has not ended.
 	latest       *state.StepCond
-	latestWait   *state.DurableStep
 	isLatestOpen bool
 	// passed is the sequence number below which all events were offered to the waits, or were reported as dropped.
 	passed state.Seq
@@ -52,7 +51,7 @@ func (h *mailboxHistory) add(l *state.DurableLog, x *state.DurableStep, c *state
 	if !c.ReadsMailbox() {
 		return
 	}
-	h.latest, h.latestWait, h.isLatestOpen = c, x, x.State == state.StepOpen && c.State == state.CondOpen
+	h.latest, h.isLatestOpen = c, x.State == state.StepOpen && c.State == state.CondOpen
 	if x.State != state.StepFailed || c.Dropped { // other failures free their events
 		h.passed = max(h.passed, c.Next)
 	}
@@ -94,7 +93,7 @@ func (m *Machine) beginLookback(tenant state.TenantID, x *state.DurableStep) {
 		if old.Kind != state.StepWait || old.Node == x.Node || !l.Contains(old) {
 			continue
 		}
-		hasFailedWait = hasFailedWait || old.State == state.StepFailed
+		hasFailedWait = hasFailedWait || old.State == state.StepFailed && !isFailedByDropAlone(old)
 		for i := range old.Conds {
 			if h := histories[mailboxName{old.Conds[i].EventKey, old.Conds[i].Scope}]; h != nil {
 				h.add(&l, old, &old.Conds[i])
@@ -119,16 +118,9 @@ func (m *Machine) beginLookback(tenant state.TenantID, x *state.DurableStep) {
 		c.Dropped = c.Covers(exact.Seq, exact.Wall) || c.Covers(possible.Seq, possible.Wall)
 	}
 	s.SetDurableStep(&l, &n)
-	m.failWaitAfterDrops(&n, func(c *state.StepCond) *state.StepCond {
-		if !c.Dropped {
-			return nil
-		}
-		h, unread := histories[mailboxName{c.EventKey, c.Scope}], *c
-		if h.isLatestOpen && !metGroups(h.latestWait)[h.latest.Group] && !s.AwaitsMailboxVerdict(x.Task) {
-			return nil // the latest wait has been offered every event
-		}
-		unread.Next = max(c.Next, h.passed)
-		return &unread
+	m.failWaitAfterDrops(&n, func(c *state.StepCond, dropped state.DropMark) bool {
+		h := histories[mailboxName{c.EventKey, c.Scope}]
+		return c.Covers(dropped.Seq, dropped.Wall) && dropped.Seq >= h.passed
 	})
 	m.deliverEvents(x.Task)
 }
@@ -351,14 +343,11 @@ func (m *Machine) handleMailboxVerdict(q *state.Case, holds bool) {
 		hasLostMatch := holds && !isStored
 		c.Dropped = c.Dropped || hasLostMatch || c.Covers(exact.Seq, exact.Wall)
 		if !isStored {
-			unread := *c
-			unread.Next = max(c.Next, q.EventSeq)
+			name := mailboxName{c.EventKey, c.Scope}
+			hasMissed := hasLostMatch || c.Covers(exact.Seq, exact.Wall)
 			m.storeWait(&update)
-			m.failWaitAfterDrops(x, func(other *state.StepCond) *state.StepCond {
-				if other.EventKey != unread.EventKey || other.Scope != unread.Scope {
-					return nil
-				}
-				return &unread
+			m.failWaitAfterDrops(x, func(other *state.StepCond, _ state.DropMark) bool {
+				return hasMissed && name == mailboxName{other.EventKey, other.Scope}
 			})
 		}
 	}

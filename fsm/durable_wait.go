@@ -53,8 +53,6 @@ func (m *Machine) checkWait(x *state.DurableStep) {
 	now, ok := m.st.DurableStep(x.Task, x.Branch, x.Node)
 	if ok && now.State == state.StepOpen && len(unmetGroups(now)) == 0 {
 		n := *now
-		n.Conds = slices.Clone(now.Conds)
-		m.passOfferedEvents(&n, m.st.NextEventSeq())
 		m.endStep(&n, state.StepDone)
 	}
 }
@@ -77,7 +75,6 @@ func unmetGroups(x *state.DurableStep) map[string]bool {
 func (m *Machine) endStepSleeps(x *state.DurableStep) {
 	n := *x
 	n.Conds = slices.Clone(x.Conds)
-	m.passOfferedEvents(&n, m.st.NextEventSeq())
 	for i := range n.Conds {
 		if c := &n.Conds[i]; c.At != 0 && c.At <= m.st.Now() {
 			c.State = state.CondMet
@@ -238,9 +235,6 @@ func (m *Machine) meetStepCondition(update *waitUpdate, x *state.DurableStep, co
 		return
 	}
 	c := &update.step.Conds[cond]
-	if endsWait := len(update.unmetGroups) == 0 || len(update.unmetGroups) == 1 && update.unmetGroups[c.Group]; endsWait {
-		m.passOfferedEvents(update.step, e.Seq)
-	}
 	c.State, c.Data = state.CondMet, payload
 	if m.st.Has(feature.Mailboxes) {
 		c.Event = e.Seq

@@ -149,6 +149,7 @@ func (m *Machine) checkEventRuns(e *limpetv1.Event, versions []*state.Version, i
 			if hasEffect = true; p.stickyKey != nil {
 				*withKeys = append(*withKeys, p)
 			}
+		case e.GetScope() != "" && !m.st.IsFiltered(v.Workflow): // the scope is for a durable task, which can look back later
 		case fault == nil:
 			fault = refusal
 			fault.Why = cause.Reason{Code: cause.EventWithoutRun, Args: []string{truncate(e.GetKey(), maxQuotedValue), v.Name}, Causes: []cause.Reason{refusal.Why}}
@@ -209,7 +210,8 @@ func (m *Machine) checkStickyKeyOfEvent(v *state.Version, given *limpetv1.Sticky
 	switch {
 	case refusal != nil:
 		return cause.NoStickyKey, truncate(given.GetFault(), maxTextBytes)
-	case key != nil && !m.st.Has(feature.EventsKeepRuns) && checkRoomForStickyKeys(m.st.View, v.Tenant, []runPlan{{stickyKey: key}}, false) != nil:
+	// Since level 11, only an awaited event gets here without room: checkRoomForEvents has refused the others.
+	case key != nil && checkRoomForStickyKeys(m.st.View, v.Tenant, []runPlan{{stickyKey: key}}, m.st.Has(feature.EventsKeepRuns)) != nil:
 		return cause.Withheld, ""
 	}
 	return cause.Started, ""

@@ -213,14 +213,12 @@ func checkRoomForPatterns(s state.View, v *state.Version, w state.WorkflowID) *R
 	return checkSizeLimits(cause.PatternsTooMany, sizeLimit{"event_triggers with a *, of all workflows", n + s.CountPatterns(v.Tenant, w, maxEventPatterns), maxEventPatterns})
 }
 
-// checkRoomForEvents refuses events if they would start too many runs, or if too many task runs wait for them. It also
-// calls checkEventRuns. An event
-// that starts no run is accepted even at the limit for runs, because tasks may wait for it.
+// checkRoomForEvents refuses events if they would start too many runs, if too many task runs wait for them, or if their only runs
+// can't start. An event that starts no run is accepted even at the limit for runs, because tasks may wait for it.
 //
-// Events that tasks wait for have extra room. Otherwise, tasks that fill the memory could wait forever for an event.
-//
-// Below level 11, such an event is accepted without its runs instead, and runsWithheld is true. The exception is an event
-// whose sender repeats refused events, for which resent is true.
+// Tasks that fill the memory must not wait forever for an event. So the runs of an awaited event have extra room, since level 11.
+// Beyond it, the event is accepted without its runs, and runsWithheld is true. The exception is an event whose sender repeats
+// refused events, for which resent is true.
 func (m *Machine) checkRoomForEvents(tenant state.TenantID, events []*limpetv1.Event, resent bool) (runsWithheld bool, refusal *Refusal) {
 	s := m.st
 	if n := len(events); n > 1 && n*s.CountPatterns(tenant, "", maxEventPatterns) > maxEventPatternMatches {
@@ -234,7 +232,9 @@ func (m *Machine) checkRoomForEvents(tenant state.TenantID, events []*limpetv1.E
 		versions = versions[:0]
 		s.TriggeredBy(tenant, e.GetKey(), func(v *state.Version) bool {
 			for _, x := range m.applyFilters(v, e.GetScope(), m.findVerdict(v, e.GetVerdicts())) {
-				if isDue := x.Cause == cause.Started || x.Cause == cause.Unserved; isDue && (len(versions) == 0 || versions[len(versions)-1] != v) {
+				// Nobody evaluates the filters of an unserved workflow, so the event may not be meant for it.
+				isDue := x.Cause == cause.Started || x.Cause == cause.Unserved && !s.IsFiltered(v.Workflow)
+				if isDue && (len(versions) == 0 || versions[len(versions)-1] != v) {
 					versions = append(versions, v)
 				}
 				if x.Cause != cause.Started {
@@ -274,18 +274,25 @@ func (m *Machine) checkRoomForEvents(tenant state.TenantID, events []*limpetv1.E
 	if beyond := s.MaxPayloadBytes() / awaitedEventMemoryDivisor; heard > 0 && s.PayloadBytes()+heard > s.MaxPayloadBytes()+beyond {
 		return false, refuse(CodeExhausted, "events", itoa(heard)+" bytes", cause.NoRoomForEvents)
 	}
-	if refusal := checkRoomForStickyKeys(s.View, tenant, withKeys, reached > 0); refusal != nil {
+	if reached == 0 {
+		if refusal := checkRoomForStickyKeys(s.View, tenant, withKeys, false); refusal != nil {
+			return false, refusal
+		}
+	}
+	if refusal = m.checkRoomForStarts(tenant, starts, tasks, size+heard); refusal == nil || reached == 0 {
 		return false, refusal
 	}
-	refusal = m.checkRoomForStarts(tenant, starts, tasks, size+heard)
-	switch {
-	case refusal == nil || reached == 0:
-	case !s.Has(feature.EventsKeepRuns):
-		if !resent && s.Has(feature.AwaitedEventsWhenFull) {
-			return true, nil
+	if s.Has(feature.EventsKeepRuns) {
+		if starts == 0 {
+			return false, nil
 		}
-	case starts == 0 || m.hasExtraRoomForStarts(tenant, starts, tasks, size+heard):
-		return false, nil
+		// The tenant's rate of new runs has no extra room, because its refusals end by themselves.
+		if refusal = m.checkExtraRoomForStarts(tenant, starts, tasks, size+heard, refusal); refusal == nil || refusal.Why.Code == cause.TenantNewRuns {
+			return false, refusal
+		}
+	}
+	if !resent && s.Has(feature.AwaitedEventsWhenFull) {
+		return true, nil
 	}
 	return false, refusal
 }
@@ -304,16 +311,23 @@ func beyondExtraRoom(used, more int) int {
 	return more - max((used+more)/(awaitedEventMemoryDivisor+1), minAwaitedEventRoom)
 }
 
-// hasExtraRoomForStarts reports whether the runs of awaited events fit into the extra room. The tenant's rate of new runs has
-// none, because it ends by itself.
-func (m *Machine) hasExtraRoomForStarts(tenant state.TenantID, starts, tasks, size int) bool {
+// checkExtraRoomForStarts returns nil if the runs of awaited events fit into the extra room, and otherwise atLimit, or the refusal
+// for the tenant's rate of new runs.
+func (m *Machine) checkExtraRoomForStarts(tenant state.TenantID, starts, tasks, size int, atLimit *Refusal) *Refusal {
 	s := m.st
 	all, own := s.Counts(), s.UsageOf(tenant)
-	return s.PayloadBytes()+size <= s.MaxPayloadBytes()+s.MaxPayloadBytes()/awaitedEventMemoryDivisor &&
-		hasRoomForRuns(s.View, beyondExtraRoom(all.LiveRuns, starts), beyondExtraRoom(all.TaskRuns, tasks)) &&
-		m.checkTenantLimits(tenant, requestedRunCounts{
-			roots: starts, runs: beyondExtraRoom(own.Live, starts), tasks: beyondExtraRoom(own.Tasks, tasks), bytes: beyondExtraRoom(own.Bytes, size),
-		}) == nil
+	if s.PayloadBytes()+size > s.MaxPayloadBytes()+s.MaxPayloadBytes()/awaitedEventMemoryDivisor ||
+		!hasRoomForRuns(s.View, beyondExtraRoom(all.LiveRuns, starts), beyondExtraRoom(all.TaskRuns, tasks)) {
+		return atLimit
+	}
+	refusal := m.checkTenantLimits(tenant, requestedRunCounts{
+		field: "events", roots: starts,
+		runs: beyondExtraRoom(own.Live, starts), tasks: beyondExtraRoom(own.Tasks, tasks), bytes: beyondExtraRoom(own.Bytes, size),
+	})
+	if refusal == nil || refusal.Why.Code == cause.TenantNewRuns {
+		return refusal
+	}
+	return atLimit
 }
 
 // checkRoomForStarts refuses events if there is no room for the runs that they would start, or for the data that these

@@ -382,20 +382,21 @@ func (m *Machine) storePlannedRuns(plans []*ReplayPlan, past pastRuns) {
 		for _, l := range p.Record.DurableLogs {
 			m.catchUpWithChildren(p, l.Task, past, startsAgain)
 			if p.isPast || p.HasMoved {
-				m.catchUpWithMailboxes(m.st.MustTaskRun(l.Task))
+				m.catchUpWithMailboxes(m.st.MustTaskRun(l.Task), p.isPast)
 			}
 		}
 	}
 }
 
 // catchUpWithMailboxes handles the events that arrived while a durable task was in the history. A failed task receives them,
-// as it would have from offerEventToReader. A cancelled or completed task skips them.
-func (m *Machine) catchUpWithMailboxes(t *state.TaskRun) {
+// as it would have from offerEventToReader. A cancelled or completed task skips them. isPast is false for a task that has stayed in
+// memory, where it was offered each event.
+func (m *Machine) catchUpWithMailboxes(t *state.TaskRun, isPast bool) {
 	s := m.st
 	if t.Status == state.Failed {
 		for _, x := range s.MailboxWaits(t.ID) {
-			m.failWaitAfterDrops(x, func(c *state.StepCond) *state.StepCond {
-				return &state.StepCond{Next: c.Next, Listening: s.NextEventSeq(), Since: s.MustRun(t.Run).FinishedWall}
+			m.failWaitAfterDrops(x, func(c *state.StepCond, dropped state.DropMark) bool {
+				return isPast && dropped.Seq >= c.Next && dropped.Wall >= s.MustRun(t.Run).FinishedWall
 			})
 		}
 		m.deliverEvents(t.ID)

@@ -162,7 +162,6 @@ const (
 	ChildIndexTaken          Code = "STEP_DIFFERS/CHILD_INDEX"
 	ChildResultGone          Code = "CHILD_RESULT_GONE"
 	EventWasDropped          Code = "EVENT_DROPPED"
-	EventMayBeDropped        Code = "EVENT_DROPPED/POSSIBLY"
 	TimeoutInStep            Code = "EXECUTION_TIMEOUT/STEP"
 	ParentOther              Code = "PARENT_OTHER"
 	MemoKeyTooLong           Code = "MEMO_KEY_TOO_LONG"

@@ -25,9 +25,7 @@ const (
 	softDiskText        = "its key {1q} waits for up to {3} more for its SOFT folder on disk {2}"
 	diskGoneText        = ", whose last worker {4q} left {5} ago"
 	diskBusyText        = ", where no worker can take it now: {*; }"
-	droppedEventText    = " before the task could receive it, because too many events with a scope were pushed; start a new run, " +
-		"or catch this error and wait again to continue without the event"
-	newCursorHint = "subscribe without a cursor to read the messages that are still stored"
+	newCursorHint       = "subscribe without a cursor to read the messages that are still stored"
 )
 
 // sentences has a text for every reason. Errors, the dashboard and the command line show these texts, so they can
@@ -577,16 +575,15 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 		"NON_DETERMINISM: the durable task {1q} has already started a child run with this index, and with another workflow or input",
 		"remove the non-determinism from the task, or use a child key to start the same run again",
 	},
-	cause.TimeoutInStep:     {text: "TIMED_OUT: Task exceeded timeout of {1} while it waited for {*, }; use a longer execution timeout, or an eviction policy, so that the task leaves its worker while it waits"},
-	cause.ChildResultGone:   {text: "the child run {1} ended long ago, and its result is no longer in memory"},
-	cause.EventWasDropped:   {text: "an event {1q} with the scope {2q} was dropped" + droppedEventText},
-	cause.EventMayBeDropped: {text: "an event {1q} with the scope {2q} may have been dropped" + droppedEventText + ", or use a shorter lookback window"},
-	cause.ParentOther:       {text: "must be the durable task that starts the run"},
-	cause.BranchesTooMany:   {"the durable task has {1} branches, which is the limit", "start a new run"},
-	cause.MemoKeyTooLong:    {text: "must be at most {1} bytes"},
-	cause.BranchUnknown:     {text: "the durable task has {1 branch|branches}"},
-	cause.TaskWithoutSteps:  {text: "the task has taken no durable steps"},
-	cause.RunsTooMany:       {"have {1 task}, and one call can start at most {2}", "start fewer runs in a call"},
+	cause.TimeoutInStep:    {text: "TIMED_OUT: Task exceeded timeout of {1} while it waited for {*, }; use a longer execution timeout, or an eviction policy, so that the task leaves its worker while it waits"},
+	cause.ChildResultGone:  {text: "the child run {1} ended long ago, and its result is no longer in memory"},
+	cause.EventWasDropped:  {text: "an event {1q} with the scope {2q} was dropped before the task could receive it, because too many events with a scope were pushed; start a new run, or catch this error and wait again to continue without the event"},
+	cause.ParentOther:      {text: "must be the durable task that starts the run"},
+	cause.BranchesTooMany:  {"the durable task has {1} branches, which is the limit", "start a new run"},
+	cause.MemoKeyTooLong:   {text: "must be at most {1} bytes"},
+	cause.BranchUnknown:    {text: "the durable task has {1 branch|branches}"},
+	cause.TaskWithoutSteps: {text: "the task has taken no durable steps"},
+	cause.RunsTooMany:      {"have {1 task}, and one call can start at most {2}", "start fewer runs in a call"},
 
 	cause.NoRoomForWorkers:     {"all workers together use {1} bytes, and the limit is {2}", "try again in a minute, when lost workers have been removed"},
 	cause.NoRoomForDefinitions: {"all workflows together use {1} bytes, and the limit is {2}", "register fewer or smaller workflows; old versions are removed when their runs have been removed"},

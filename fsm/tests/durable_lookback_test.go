@@ -7,6 +7,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -205,62 +206,76 @@ func TestFloodsDoNotDisplaceAnApproval(t *testing.T) {
 			v := p.m.Peek()
 			approval, _ := v.DurableStep(p.task("r.a").ID, 1, 1)
 			later, _ := v.DurableStep(p.task("r.a").ID, 1, 2)
-			if (approval.State == state.StepFailed) != c.isDropping || later.State != state.StepOpen || later.Conds[0].Dropped {
+			if (approval.State == state.StepOpen) != c.isDropping || approval.Conds[0].Dropped != c.isDropping || later.Conds[0].Dropped {
 				t.Errorf("got the waits %+v and %+v, want a dropped event only for the first: %t", approval, later, c.isDropping)
 			}
 			if v.ScopedEventBytes() > limit {
 				t.Errorf("events with a scope need %d bytes, want at most %d", v.ScopedEventBytes(), limit)
 			}
+			if c.isDropping {
+				if why := fsm.RunningTaskReasons(v, p.task("r.a")); len(why) != 1 || !strings.Contains(describeReason(&why[0]), string(cause.EventsDropped)) {
+					t.Errorf("got the reasons %v for the task on its worker, want one with dropped events", why)
+				}
+				p.playText("evict r.a\n? why r.a => CONDITIONS_PENDING/STEPS(...)[EVENT_PENDING(ok, ...)[...EVENT_PENDING/DROPPED]...")
+			}
 		})
 	}
 }
 
-// At each line FLOOD, other scopes displace all earlier events with the key m.
-func TestWaitSkipsNoDroppedEvent(t *testing.T) {
-	const first, bye = "wait r.a earlier/m/s\npush m scope=s 1\n", "push m scope=s bye\nwait r.a earlier/m/s\n"
+// A flood of the task's own scope certainly drops its events. After a flood of other scopes, the cluster can't know.
+func TestWaitFailsOnlyAfterACertainDrop(t *testing.T) {
+	const (
+		wait     = "wait r.a earlier/m/s\n"
+		first    = wait + "push m scope=s 1\n"
+		bye      = "push m scope=s bye\n"
+		archived = wait + "fail r.a\nfail r.a\nfail r.a\narchive\n"
+	)
 	for name, script := range map[string]string{
-		"the task is behind": first + "push m scope=s 2\nFLOOD\n" + bye + `
-			? steps r.a => 1/1 wait done#1 m1, 1/2 wait failed#2; at 2
-			wait r.a earlier/m/s
-			? steps r.a => 1/1 wait done#1 m1, 1/2 wait failed#2, 1/3 wait done#3 mbye; at 3`,
-		"a retry fails again": first + "push m scope=s 2\nFLOOD\n" + bye + `fail r.a
-fail r.a
-fail r.a
-			retry r
-			wait r.a earlier/m/s
-			wait r.a earlier/m/s
-			? steps r.a => 1/1 wait done#1 m1, ...wait failed...`,
-		"a failed task is in the history": `wait r.a earlier/m/s
-fail r.a
-fail r.a
-fail r.a
-			archive
-			push m scope=s 1
-			FLOOD
-			push m scope=s bye
-			retry r
-			wait r.a earlier/m/s
-			? steps r.a => ...wait failed...`,
-		"the task has waited":            "wait r.a earlier/m/s\nFLOOD\npush m scope=s 1\n" + bye + "? steps r.a => ...1/2 wait done#2 mbye; at 2",
-		"a wait has timed out":           "wait r.a earlier/m/s|sleep/1s\nFLOOD\nsleep 1s\n" + bye + "? steps r.a => ...1/2 wait done#2 mbye; at 2",
-		"a wait is still open":           "wait r.a earlier/m/s\nFLOOD\nwait r.a earlier/m/s\n? steps r.a => 1/1 wait open, 1/2 wait open; at 2",
-		"another event has ended a wait": "wait r.a earlier/m/s|event/x\nFLOOD\npush x\n" + bye + "? steps r.a => ...1/2 wait done#2 mbye; at 2",
-		"the run is newer than the drops": `FLOOD
-			sleep 1s
-			trigger new w
-			wait new.a earlier/m/s
-			? steps new.a => 1/1 wait open; at 1
-			evict new.a
-			? why new.a => ...EVENT_PENDING/DROPPED...`,
+		"the task is behind":              first + "FLOOD OWN\n" + wait + wait + "? steps r.a => 1/1 wait done#1 m1, 1/2 wait failed#2, 1/3 wait done...",
+		"a failed task is in the history": archived + "FLOOD OWN\nretry r\n" + wait + "? steps r.a => ...wait failed...",
+		"a busy task and other scopes":    first + "FLOOD OTHERS\n" + bye + wait + "? steps r.a => 1/1 wait done#1 m1, 1/2 wait done#2 mbye; at 2",
+		"the history and other scopes":    archived + "FLOOD OTHERS\n" + bye + "retry r\n" + wait + "? steps r.a => ...wait done#1 mbye...",
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := &scenarioPlayer{testCluster: newTestCluster(t)}
 			p.skipsInvariantChecks = true // they would read 64 MiB after each command
-			before, after, _ := strings.Cut(script, "FLOOD")
+			before, rest, _ := strings.Cut(script, "FLOOD ")
+			flood, after, _ := strings.Cut(rest, "\n")
 			p.playText(durableFlow + before)
-			p.floodScopes()
+			if flood == "OWN" {
+				p.floodOwnScope()
+			} else {
+				p.floodScopes()
+			}
 			p.playText(after)
 		})
+	}
+}
+
+// floodOwnScope drops the oldest events with the key m and the scope s.
+func (p *scenarioPlayer) floodOwnScope() {
+	p.pushMany(testTenant, 300, 128<<10, "m", "s")
+	p.pushMany(testTenant, 300, 128<<10, "m", "s")
+}
+
+// A caught error must not make each later wait ask the leader again about all rejected events.
+func TestWaitAfterADropSkipsRejectedEvents(t *testing.T) {
+	const wait = "wait r.a earlier/m/s/input.n>0\n"
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.skipsInvariantChecks = true
+	p.playText(durableFlow + "no-scheduler")
+	p.floodOwnScope()
+	p.playText(wait + wait + "? steps r.a => 1/1 wait failed#1, 1/2 wait open; at 2")
+	answer := func(holds bool) state.Seq {
+		q := p.m.Peek().Questions(1, func(*state.Case) bool { return true })[0]
+		p.apply(fsm.NewJudgement(q.Case, holds, "", "", false))
+		return q.Case.EventSeq
+	}
+	answer(false)
+	received := answer(true)
+	p.playText(wait)
+	if next := answer(false); next <= received {
+		t.Errorf("the third wait asks about the event %d, want one after %d", next, received)
 	}
 }
 

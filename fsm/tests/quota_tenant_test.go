@@ -116,13 +116,31 @@ func TestAwaitedEventsExceedALimitOnlyALittle(t *testing.T) {
 			b.registerWorkflowForEvent("starts", "go")
 			b.apply(putTenant(&limpetv1.PutTenant{TenantId: testTenant, Limits: c.limits}))
 			b.trigger(&limpetv1.RunSpec{RunId: b.id("r"), Workflow: "waits"})
-			for i := 0; b.last.Refusal == nil && i <= c.runs; i++ {
-				b.apply(b.pushEventWithStickyKey(strconv.Itoa(i)))
+			for i := range c.runs {
+				if res := b.apply(b.pushEventWithStickyKey(strconv.Itoa(i))); res.Refusal != nil {
+					t.Fatalf("event %d is refused, so the task could wait for ever: %v", i, res.Refusal)
+				}
 			}
-			if live := b.m.View().Counts().LiveRuns; live != c.runs || b.last.Refusal == nil || b.last.Refusal.Code != fsm.CodeExhausted {
-				t.Errorf("got %d live runs and %v, want %d and EXHAUSTED", live, b.last.Refusal, c.runs)
+			last, _ := b.m.View().Event(b.id("e" + strconv.Itoa(c.runs-1)))
+			if live := b.m.View().Counts().LiveRuns; live != c.runs || last.Starts[0].Cause != cause.Withheld {
+				t.Errorf("got %d live runs and %+v, want %d and WITHHELD", live, last.Starts, c.runs)
 			}
 		})
+	}
+}
+
+func TestAwaitedEventIsRefusedAtTheRateOfNewRuns(t *testing.T) {
+	b := newTestCluster(t)
+	b.registerWorkflow("waits", 0, []taskSpec{{name: "a", opts: map[string]string{"wait": "event/go"}}})
+	b.registerWorkflowForEvent("starts", "go")
+	b.apply(putTenant(&limpetv1.PutTenant{TenantId: testTenant, Limits: &limpetv1.TenantLimits{LiveRuns: new(int64(1)), NewRuns: new(int64(1))}}))
+	b.trigger(&limpetv1.RunSpec{RunId: b.id("r"), Workflow: "waits"})
+	if res := b.apply(b.pushEvent("e")); res.Refusal == nil || res.Refusal.Why.Code != cause.TenantNewRuns {
+		t.Errorf("got %v, want a refusal for the rate", res.Refusal)
+	}
+	b.advance(time.Second)
+	if res := b.apply(b.pushEvent("e")); res.Refusal != nil || b.m.View().Counts().LiveRuns != 2 {
+		t.Errorf("a second later, got %v, want the event with its run", res.Refusal)
 	}
 }
 

@@ -378,7 +378,7 @@ func TestEventPayloadCountsForEachRun(t *testing.T) {
 	}{
 		{59, 7, ""},
 		{60, 7, ""}, // the runs fit into the extra room of awaited events
-		{80, 3, `EXHAUSTED events "968 bytes": NO_ROOM/EVENTS`},
+		{80, 3, ""}, // waiting runs get the event, and no run starts
 		{200, 3, `EXHAUSTED events "964 bytes": NO_ROOM/EVENTS`},
 	} {
 		p := &scenarioPlayer{testCluster: newTestCluster(t)}

@@ -243,6 +243,32 @@ func TestEventOfAnUnsupportedWorkflowIsRefused(t *testing.T) {
 	b.expectRefusal(b.pushEvent("e"), `UNSUPPORTED workflow "w": EVENT_WITHOUT_RUN(go, w)...`)
 }
 
+func TestUnsupportedWorkflowWithFiltersRefusesNoEvent(t *testing.T) {
+	b := newTestCluster(t)
+	def := newDefinition("w", "a")
+	def.EventTriggers, def.Tasks[0].Unserved = []string{"go"}, []string{"x"}
+	b.registerVersion(def)
+	if res := b.apply(putFilter(b.nextID(), "w", "eu", "true", "{}")); res.Refusal != nil {
+		t.Fatal(res.Refusal)
+	}
+	if res := b.apply(b.pushEvent("e")); res.Refusal != nil {
+		t.Errorf("an event without the filter's scope is refused: %v", res.Refusal)
+	}
+}
+
+// A durable task that is busy now can look back for the event later.
+func TestScopedEventWithoutAKeyIsKept(t *testing.T) {
+	b := newTestCluster(t)
+	v := b.registerWorkflowWithKeys("pay", time.Minute, 0, func(d *limpetv1.WorkflowDefinition) { d.EventTriggers = []string{"go"} })
+	push := b.pushEvent("e")
+	pushed := push.GetPushEvents().GetEvents()[0]
+	pushed.Scope, pushed.Verdicts = "chat-1", []*limpetv1.Verdict{{VersionId: string(v.ID), Fault: "no id"}}
+	b.apply(push)
+	if e, ok := b.m.Peek().Event(b.id("e")); !ok || e.Starts[0].Cause != cause.NoKey {
+		t.Errorf("got the event %+v and %v, want it stored with NO_KEY", e, b.last.Refusal)
+	}
+}
+
 // If an event triggers two workflows and both compute the same key, one run starts.
 func TestEventsAndSchedulesUseIdempotencyKeys(t *testing.T) {
 	b := newTestCluster(t)

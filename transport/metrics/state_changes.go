@@ -162,7 +162,7 @@ func (f *stateObserver) countDroppedEvents(v state.View, wall time.Time, log hcl
 			f.droppedEvents.Add(float64(more))
 			if wall.Sub(known.warned) >= dropWarningInterval {
 				last := t.EventDrops.Marks[len(t.EventDrops.Marks)-1]
-				log.Warn("the room for events with a scope is full, so old ones are dropped; waits of durable tasks that look back further than their age can fail",
+				log.Warn("the room for events with a scope is full, so old ones are dropped; durable tasks that read their events later than this age can miss them or fail",
 					"tenant", t.Name, "key", last.Key, "age", wall.Sub(time.Unix(0, last.Wall)).Round(time.Second))
 				known.warned = wall
 			}
