@@ -216,7 +216,8 @@ func (c *class) checkSaves() error {
 			"in its ClassOptions, and keep in State whatever a crash must not lose")
 	case saves == "":
 		return errors.New("the class has the hook Save, but doesn't say when it saves: write `Saves: limpet.AfterEachCall` in its ClassOptions, " +
-			"or `Saves: limpet.OnLeave` to save only when a key leaves its worker, so that a crash loses confirmed calls")
+			"or `Saves: limpet.OnLeave` to save only when a key leaves its worker, so that a crash loses confirmed calls; " +
+			"with AfterEachCall, store LastCall in Save and restore it in Load, or a crash can repeat a call")
 	}
 	return nil
 }

@@ -71,7 +71,9 @@ cluster. With --force, it overwrites every key, also with lines that have no rev
 
 The command checks the whole file first, and imports nothing if a line is wrong or --replace refuses a key. It can't check that a
 state fits its class. Then it sends the keys in batches. If the cluster refuses a batch, the error says which lines were
-imported, and how to continue.`,
+imported, and how to continue.
+
+Edit an export only with a tool that keeps numbers exact. jq before 1.7 rounds whole numbers beyond 2^53, such as IDs.`,
 		Example: "  limpet key import chat.jsonl\n  limpet key export chat --context old | limpet key import --context new\n" +
 			"  limpet key export chat | jq -c 'del(.state.draft)' | limpet key import --replace",
 		RunE: func(cmd *cobra.Command, args []string) error {

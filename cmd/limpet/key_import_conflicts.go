@@ -98,9 +98,9 @@ func (c *importConflicts) explain() error {
 	if more := c.count - len(c.named); more > 0 {
 		text += fmt.Sprintf("; and %d more", more)
 	}
+	text += "; export the keys again and keep their \"revision\", or remove their lines, or overwrite them with `limpet key import --replace --force`"
 	if c.firstFreeLine > c.lastLine && c.firstCode != cause.StoredKeyDeleted {
 		text += fmt.Sprintf("; if an earlier import of this file has stopped after these keys, continue with --from-line %d", c.firstFreeLine)
 	}
-	return fmt.Errorf("nothing was imported, because --replace refuses %d key(s): %s; "+
-		"export the keys again and keep their \"revision\", or remove their lines, or overwrite them with `limpet key import --replace --force`", c.count, text)
+	return fmt.Errorf("nothing was imported, because --replace refuses %d key(s): %s", c.count, text)
 }

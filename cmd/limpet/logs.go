@@ -200,7 +200,7 @@ func (c *client) newKeyLogPoller(req *limpetv1.ListLogsRequest) pollFunc {
 		case res.GetMore() && count > 0:
 			return false, c.printNote("... earlier lines were left out before the last %d; `limpet run logs RUN` prints the lines of one call", count)
 		case !res.GetMore() && isFirst && count == 0 && !c.isForPrograms():
-			advice := cmp.Or(describeMistypedClass(ctx, a, req.GetStickyKey()), "to see its calls, use `limpet run list --key`")
+			advice := cmp.Or(describeMistypedClass(ctx, a, req.GetStickyKey()), "to see its calls, use `limpet run list --key CLASS/KEY`")
 			return false, c.printNote("no log lines found for the key %q; %s", req.GetStickyKey(), advice)
 		}
 		return false, nil

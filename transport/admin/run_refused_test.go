@@ -97,7 +97,7 @@ func TestARetryOmitsRefusedCallsOrNamesThem(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		c := newRefusingClass(t, &limpetv1.ClassOptions{})
 		for withoutRefused, want := range map[bool]int{false: 3, true: 0} {
-			res, err := c.admin.RetryRuns(c.ctx, &limpetv1.RetryRunsRequest{Preview: true, Filter: &limpetv1.ListRunsRequest{WithoutRefused: withoutRefused}})
+			res, err := c.admin.RetryRuns(c.ctx, &limpetv1.RetryRunsRequest{Preview: true, Force: true, Filter: &limpetv1.ListRunsRequest{WithoutRefused: withoutRefused}})
 			noted := 0
 			for _, note := range res.GetNotes() {
 				if note.GetCode() == "REFUSED" {

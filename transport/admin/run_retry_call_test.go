@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
@@ -21,6 +22,11 @@ func (c *servedClass) retryCalls(r *limpetv1.RetryRunsRequest) (runs, codes []st
 	return res.GetRuns(), codes
 }
 
+// sayOther calls the key a with another input than say.
+func (c *servedClass) sayOther() {
+	c.client.Trigger(c.t, &compatv1.TriggerWorkflowRequest{Name: "chat.say", Input: `{"key":"a","input":1}`})
+}
+
 func TestRetryOfACallNeedsForceAfterALaterOne(t *testing.T) {
 	const archive = 11 * time.Minute
 	// The steps follow a completed and a failed call of the key a.
@@ -28,15 +34,16 @@ func TestRetryOfACallNeedsForceAfterALaterOne(t *testing.T) {
 		steps      []string
 		isOutdated bool
 	}{
-		"no later call":                   {},
-		"no later call, in the history":   {steps: []string{"archive"}},
-		"a completed call":                {steps: []string{"a", "complete"}, isOutdated: true},
-		"only the failed call is history": {steps: []string{"archive", "a", "complete"}, isOutdated: true},
-		"both are history":                {steps: []string{"a", "complete", "b", "complete", "archive"}, isOutdated: true},
-		"an unfinished call":              {steps: []string{"a"}, isOutdated: true},
-		"a failed call":                   {steps: []string{"a", "fail", "archive"}},
-		"a call of another key":           {steps: []string{"b", "complete", "archive"}},
-		"a deletion":                      {steps: []string{"delete"}, isOutdated: true},
+		"no later call":                    {},
+		"no later call, in the history":    {steps: []string{"archive"}},
+		"a completed call":                 {steps: []string{"a", "complete"}, isOutdated: true},
+		"only the failed call is history":  {steps: []string{"archive", "a", "complete"}, isOutdated: true},
+		"both are history":                 {steps: []string{"a", "complete", "b", "complete", "archive"}, isOutdated: true},
+		"an unfinished call":               {steps: []string{"a"}, isOutdated: true},
+		"a failed repetition":              {steps: []string{"a", "fail", "archive"}, isOutdated: true},
+		"a failed call with another input": {steps: []string{"other", "fail", "archive"}},
+		"a call of another key":            {steps: []string{"b", "complete", "archive"}},
+		"a deletion":                       {steps: []string{"delete"}, isOutdated: true},
 	} {
 		for _, allTasks := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, replay %t", name, allTasks), func(t *testing.T) {
@@ -54,6 +61,8 @@ func TestRetryOfACallNeedsForceAfterALaterOne(t *testing.T) {
 							class.end(w, "", "")
 						case "fail":
 							class.end(w, "", "declined")
+						case "other":
+							class.sayOther()
 						case "delete":
 							must(t)(class.admin.DeleteStoredKeys(class.ctx, &limpetv1.DeleteStoredKeysRequest{Space: "chat", Keys: []string{"a"}}))
 						default:
@@ -81,7 +90,8 @@ func TestCallsOfOneRetryDontOutdateEachOther(t *testing.T) {
 	testkit.Within(t, 5*time.Second, func(t *testing.T) {
 		c := newServedClass(t)
 		w := c.addWorker("one", 0, 5, &limpetv1.WorkerClass{})
-		c.say("a", "a")
+		c.say("a")
+		c.sayOther()
 		first, second := c.end(w, "", "down"), c.end(w, "", "down")
 		request := &limpetv1.RetryRunsRequest{Ids: []string{second, first}, Rate: 1}
 		res, err := c.admin.RetryRuns(c.ctx, request)

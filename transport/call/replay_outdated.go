@@ -1,6 +1,7 @@
 package call
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"math"
@@ -15,9 +16,10 @@ import (
 
 // A caller whose call has failed often makes it again. If an operator then retries the failed call, it counts twice. No node can tell
 // which later call was the repetition, so a failed or cancelled call is outdated if its key has any later ordinary call that has
-// completed, or that is unfinished and so may complete. It is also outdated if its key was deleted since.
+// completed, or that is unfinished and so may complete. In an outage, the repetition fails too. So a later call with the same method
+// and input counts whatever its status, and only the last of such calls is retried. A call is also outdated if its key was deleted since.
 //
-// Calls that the same retry starts again don't count, so a retry of many calls does what its preview has shown. A call that continues
+// Other calls that the same retry starts again don't count, so a retry of many calls does what its preview has shown. A call that continues
 // with its parent is never outdated, because the parent is its caller.
 //
 // The later calls are found in the history, which has them for at least as long as the failed call. A record in the key would be gone
@@ -41,7 +43,7 @@ func (r *Replay) FindOutdatedCalls(ctx context.Context, ids []string) error {
 	}
 	s := &laterCallSearch{began: cmp.Or(state.Instant(r.Options.GetEndedBy()), r.began), open: map[state.KeyID][]*state.Run{}, outdated: r.outdated}
 	f, past := runfilter.New(tenant), &pastCollector{cluster: r.cluster, view: view, tenant: tenant}
-	f.Statuses, f.Since, f.KeyHashes = []state.Status{state.Completed}, math.MaxInt64, map[runindex.KeyHash]bool{}
+	f.Since, f.KeyHashes = math.MaxInt64, map[runindex.KeyHash]bool{}
 	for _, id := range ids {
 		a, err := past.findInStateOrHistory(ctx, id)
 		if err != nil {
@@ -79,9 +81,7 @@ func (s *laterCallSearch) searchState(ctx context.Context, view state.View) (err
 		}
 	}
 	view.VisitEndedBefore(state.RunEnd{At: math.MaxInt64}, func(run *state.Run) bool {
-		if run.Status == state.Completed {
-			s.compare(view, run)
-		}
+		s.compare(view, run)
 		err = cpubudget.Yield(ctx)
 		return err == nil && len(s.open) > 0
 	})
@@ -114,20 +114,20 @@ func (s *laterCallSearch) keepOpenHashes(f *runfilter.Filter) {
 	}
 }
 
-// compare marks the calls that a completed or unfinished run makes outdated. It reports whether these were the last ones of their key.
+// compare marks the calls that a run makes outdated. It reports whether these were the last ones of their key.
 func (s *laterCallSearch) compare(view state.View, later *state.Run) (hasClosedKey bool) {
 	if later.Sticky == nil || len(s.open[later.Sticky.ID]) == 0 || !isOrdinaryCall(view, later) {
 		return false
 	}
-	if s.isOfThisRetry(view, later) {
-		return false
-	}
 	key := later.Sticky.ID
+	mayTakeEffect := (later.Status == state.Completed || !later.Status.Final()) && !s.isOfThisRetry(view, later)
 	s.open[key] = slices.DeleteFunc(s.open[key], func(failed *state.Run) bool {
-		if failed.Seq < later.Seq {
+		isEqual := failed.Workflow == later.Workflow && bytes.Equal(failed.Input, later.Input)
+		isOutdated := failed.Seq < later.Seq && (mayTakeEffect || isEqual)
+		if isOutdated {
 			s.outdated[failed.ID] = cause.Because(cause.CallIsOvertaken, string(later.ID))
 		}
-		return failed.Seq < later.Seq
+		return isOutdated
 	})
 	if len(s.open[key]) == 0 {
 		delete(s.open, key)

@@ -113,7 +113,7 @@ func ParseLine(line []byte) (Line, error) {
 // explainSyntax returns the error for a line that isn't JSON.
 func explainSyntax(line []byte) error {
 	if errors.Is(json.NewDecoder(bytes.NewReader(line)).Decode(new(json.RawMessage)), io.ErrUnexpectedEOF) {
-		return errors.New("the JSON is incomplete; each key needs one line of its own, and an interrupted export ends like this")
+		return errors.New("the JSON is incomplete; each key needs one line of its own, so give jq the flag -c; an interrupted export ends like this too")
 	}
 	return fmt.Errorf("not JSON: %w; each line must be an object like %s", json.Compact(&bytes.Buffer{}, line), ExampleLine)
 }

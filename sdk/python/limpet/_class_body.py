@@ -1,6 +1,7 @@
 """Refuses a class whose keys would share a mutable object through the class itself."""
 
 import asyncio
+import enum
 import inspect
 import queue
 import re
@@ -53,18 +54,23 @@ def _find_functions(owner: type[Any]) -> Iterator[tuple[str, FunctionType]]:
 
 
 def _find_mutable(root: Any) -> str | None:
-    """Describes the first mutable container, model or dataclass in a value. It runs no code of lazy proxies."""
+    """Describes the first mutable container, model or record in a value. It runs no code of lazy proxies."""
     values, seen = [root], set()
     for value in values:
         kind, shape = type(value), shape_of(value)
         if id(value) in seen or hasattr(kind, "__get__"):  # a descriptor, such as a Folder, gives each key its own
             continue
         seen.add(id(value))
-        if issubclass(kind, _CONTAINERS) or (shape and shape.is_mutable):
+        if issubclass(kind, _CONTAINERS) or (shape.is_mutable if shape else _lacks_hash(kind)):
             return f"{'is' if value is root else 'has'} a mutable {kind.__name__}"
         if shape or kind is MappingProxyType:
             values += (parts_of(value, shape) if shape else value).values()
     return None
+
+
+def _lacks_hash(kind: type[Any]) -> bool:
+    """A type without a hash declares that it is mutable, as the classes of attrs do. A read-only view lacks it too."""
+    return kind.__hash__ is None and kind is not MappingProxyType and not issubclass(kind, enum.Enum)
 
 
 def _example_of(value: Any) -> str:

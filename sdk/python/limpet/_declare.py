@@ -33,7 +33,8 @@ _RESERVED_IN_STORED = ("state", "timer", "cancel_timer", "destroy", "publish", "
 _STATEFUL_SAVES = (
     'write @app.stateful(saves="after_each_call") to save before each caller gets its result, or '
     '@app.stateful(saves="on_leave") to save when the key leaves its worker. With on_leave, a crash loses '
-    "confirmed calls"
+    "confirmed calls. With after_each_call, store self.last_call in save and restore it in load, or a crash can "
+    "repeat a call"
 )
 _STORED_SAVES = (
     'write @app.stateful(saves="on_leave"). A stored class has no other choice, because its state is what is stored '

@@ -47,6 +47,12 @@ def test_mutable_object_in_the_body_is_refused(base: Any, value: Any) -> None:
         declare({}, type("Base", (base,), {"_history": value, "__annotations__": {"_history": "list[str]"}}))
 
 
+def test_object_without_a_hash_in_the_body_is_refused() -> None:
+    record = type("Record", (), {"__eq__": lambda self, other: True})()  # like an instance from attrs.define
+    with pytest.raises(TypeError, match=r"Chat\.memory is a mutable Record"):
+        declare({"memory": record})
+
+
 def test_immutable_objects_and_declarations_pass() -> None:
     members = {"a": (1, ("b",)), "b": frozenset([1]), "c": FrozenModel(), "d": Record, "e": MappingProxyType({"a": 1})}
     members |= {"f": enum.Enum("Colour", "RED").RED, "__slots__": ["slot"], "web": limpet.Port()}

@@ -167,13 +167,13 @@ export function define<T extends Stateful>(type: new () => T, options: ClassOpti
   const where = type.name || options?.name || 'the class';
   checkOptions(where, options, classRules);
   const name = options.name ?? type.name.toLowerCase();
-  if (!aName.accepts(name)) throw invalid(where, 'name', name, `${aName.allowed}; set the option name`);
-  if (options.name === undefined && type.name.length <= 2) {
+  if (options.name === undefined && mayBeMinified(type.name)) {
     throw new TypeError(
       `the class ${type.name} has a name that a minifier may have chosen, so another build could get other keys: ` +
-        `write \`name: '${name}'\` in its options, or a longer name if it has no keys yet`,
+        `give it the option \`name\`, with its name in your source. If it has keys already, write \`name: '${name}'\``,
     );
   }
+  if (!aName.accepts(name)) throw invalid(where, 'name', name, `${aName.allowed}; set the option name`);
   if (type.length > 0) throw new TypeError(`${where}: the constructor must have no parameters`);
   const isStored = type.prototype instanceof Stored;
   for (const field of ['state', 'lists', 'keep'] as const) {
@@ -245,7 +245,8 @@ function checkSaves(
   if (!saves) {
     throw new TypeError(
       `${where} has the hook save, but doesn't say when it saves: write \`saves: 'afterEachCall'\` or ` +
-        "`saves: 'onLeave'` in its options. With the second one, a crash loses confirmed calls",
+        "`saves: 'onLeave'` in its options. With the second one, a crash loses confirmed calls. With the first one, " +
+        'store this.lastCall in save and restore it in load, or a crash can repeat a call',
     );
   }
   const exception = ordinary.find(({ name }) => given[name]?.save === false);
@@ -384,4 +385,11 @@ function defineMethod(where: string, name: string, fn: Method['fn'], given: unkn
     timerOnly,
     input,
   };
+}
+
+/** mayBeMinified reports whether a name is as short as a minifier's. One such as Doc passes, unless the library's own is short too. */
+function mayBeMinified(name: string): boolean {
+  const maxLength = 3;
+  const looksWritten = /^[A-Z][a-z]{2}$/.test(name) && Stateful.name.length > maxLength;
+  return name.length > 0 && name.length <= maxLength && !looksWritten;
 }

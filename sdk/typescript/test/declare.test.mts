@@ -22,6 +22,7 @@ function withMembers(members: object): unknown {
 const mistakes: [what: string, type: unknown, options: unknown, named: RegExp][] = [
   ['no subclass', class Plain {}, {}, /Plain.*Stateful/],
   ['no name', class extends Chat {}, {}, /name is ''/],
+  ['a longer name as from a minifier', class ste extends Chat {}, {}, /minifier.*`name: 'ste'`/],
   ['a name as from a minifier', class e extends Chat {}, {}, /minifier.*`name: 'e'`/],
   ['options that are no object', Chat, 5, /options is 5/],
   ['an unknown option', Chat, { max_keys: 1 }, /max_keys.*maxKeys/],

@@ -49,7 +49,8 @@ test('the error names the field and shows the copy, but not the other key', asyn
     {
       reason:
         "state.lines.0 of Cart 'bob' is an object that another key has had too; nothing is stored. " +
-        'Assign a copy, as in `this.state.lines[0] = structuredClone(value)`',
+        'Copy the global object before you change it, as in `this.state.lines[0] = structuredClone(ORIGINAL)`. ' +
+        "A copy after the change would contain other keys' data",
     },
   );
 });

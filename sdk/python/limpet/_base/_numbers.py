@@ -168,12 +168,12 @@ def _check_choice(rules: NumberRules, converted_to: str | None, numbers: list[An
 
 def _check_boolean(rules: NumberRules, value: Any) -> None:
     if isinstance(value, bool) and not rules.allows_booleans:
-        advice = "declare it as bool, or convert it on purpose with Annotated[int, BeforeValidator(int)]"
+        advice = "send a number, or convert a stored boolean with BeforeValidator(lambda v: v + 0)"
         raise _refuse("number", f"not a boolean: {advice}")
 
 
 def _refuse_text(noun: str, kind: str) -> PydanticCustomError:
-    advice = f"declare it as str, or convert it on purpose with Annotated[{kind}, BeforeValidator({kind})]"
+    advice = f"send a number, or declare it as str, or convert it with Annotated[{kind}, BeforeValidator({kind})]"
     return _refuse(noun, f"and this text isn't exactly one: {advice}")
 
 

@@ -210,5 +210,6 @@ def _describe_foreign(place: Place) -> str:
     problem = "belongs to the defaults of a class" if is_default else "another key has had too"
     return (
         f"{name_of(path_of(place))} is a mutable object that {problem}: "
-        f"assign a copy, as in {code_of(place)} = copy.deepcopy(value)"
+        f"copy the global object before you change it, as in {code_of(place)} = copy.deepcopy(ORIGINAL). "
+        "A copy after the change would contain other keys' data"
     )

@@ -213,7 +213,8 @@ export class StateObjects {
   #describeSharing(place: Place, holder: string): string {
     return (
       `${pathOf(place)} of ${this.owner.title} is an object that ${holder} too; nothing is stored. ` +
-      `Assign a copy, as in \`${codeOf(place)} = structuredClone(value)\``
+      `Copy the global object before you change it, as in \`${codeOf(place)} = structuredClone(ORIGINAL)\`. ` +
+      "A copy after the change would contain other keys' data"
     );
   }
 
