@@ -564,7 +564,7 @@ test('the retry of a group is previewed with each option, and keeps the filters 
   await dialog.getByText('300 runs started again.', { exact: true }).waitFor();
   await page.screenshot({ path: `${out}/retry-done-390-dark.png` });
   const filter = { status: 'FAILED', error: 'cuda', group: '9f2c51aa0d33e780', sinceSeconds: '604800', byEnd: true, withoutRefused: true };
-  assert.deepEqual(sent('RetryRuns').filter((r) => !r.preview), ['run-0', 'run-1', 'run-2'].map((cursor) => ({ filter, latest: true, ifStateGone: 'restart', preview: false, cursor })));
+  assert.deepEqual(sent('RetryRuns').filter((r) => !r.preview), ['run-0', 'run-1', 'run-2'].map((cursor) => ({ filter, latest: true, ifStateGone: 'restart', force: false, preview: false, cursor })));
   await dialog.locator('footer').getByRole('button', { name: 'Close' }).click();
   await page.getByRole('link', { name: '1,204' }).click();
   await page.getByRole('heading', { name: '1,512 runs' }).waitFor();
@@ -601,6 +601,20 @@ test('selected runs are replayed with one call', async (t) => {
   assert.deepEqual(faults, []);
 });
 
+test('an outdated call is retried only after a choice', async (t) => {
+  const { own, page, dialog, sent } = await openAlone(t, `#/runs/${failedRun}`);
+  const works = own.now.answers.RetryRuns;
+  const text = 'its key has had the later call 01978f2c, so its caller may have repeated it, and it would count twice';
+  own.now.answers.RetryRuns = (q) => (q.force ? works(q) : { ...works(q), runs: [], skipped: [{ code: 'CALL_OUTDATED', runs: '1', exampleRun: failedRun, text }] });
+  await page.getByRole('button', { name: 'Retry' }).click();
+  await dialog.getByText('No run can start again.').waitFor();
+  await page.screenshot({ path: `${out}/retry-outdated-1440-light.png` });
+  await dialog.getByLabel('Start outdated calls anyway').check();
+  await dialog.getByRole('button', { name: 'Retry' }).click();
+  await page.getByText('The run starts again.').waitFor();
+  assert.equal(sent('RetryRuns').at(-1).force, true);
+});
+
 test('a failed run shows its streamed text and earlier attempts, and a client can retry it', async (t) => {
   const { own, page, faults, dialog, sent } = await openAlone(t, `#/runs/${failedRun}`);
   await page.getByText('The first 18 kB are omitted.').waitFor();
@@ -611,7 +625,7 @@ test('a failed run shows its streamed text and earlier attempts, and a client ca
   await page.getByRole('button', { name: 'Retry' }).click();
   await dialog.getByRole('button', { name: 'Retry' }).click();
   await page.getByText('The run starts again.').waitFor();
-  assert.deepEqual(sent('RetryRuns').at(-1), { ids: [failedRun], latest: false, ifStateGone: '', preview: false, cursor: 'run-0' });
+  assert.deepEqual(sent('RetryRuns').at(-1), { ids: [failedRun], latest: false, ifStateGone: '', force: false, preview: false, cursor: 'run-0' });
   own.now.session = { ...own.now.session, role: 'read' };
   await page.reload();
   for (const [path, text] of [[`runs/${failedRun}`, 'Error of train'], ['failures', 'in 5 groups'], ['runs?status=FAILED', '1,512 runs']]) {

@@ -41,6 +41,6 @@ class Interruption:
         self._caller.ask("cancel", run=(run := self._start(steps)))
         self._caller.lines(self.key, "run")  # waits until the attempt has ended
         self.key.file("go").touch()
-        self._bed.cluster.run("run", "retry", run)
+        self._bed.cluster.run("run", "retry", "--force", run)  # the call that has waited is a later one
         self._wait_for_line()
         return run

@@ -191,7 +191,7 @@ def test_result_of_an_inner_step_after_a_cancellation_is_kept(bed, one_caller, k
     one_caller.ask("cancel", run=run)
     one_caller.lines(key, "run")  # waits until the attempt has ended
     assert effects(key) == ["pay"]
-    bed.cluster.run("run", "retry", run)
+    bed.cluster.run("run", "retry", "--force", run)
     wait_for_lines(one_caller, key, 1)
     assert effects(key) == ["pay", "values=pay1"]
 

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.needs_nodes
 
 
 def test_longer_keep_of_a_new_worker_applies_to_an_idle_key(bed, language):
-    key = bed.key_of(unique_class())
+    key = bed.key_of(unique_class("stored"))
     bed.import_keys(
         {"class": key.cls, "key": key.key, "state": {"lines": []}}
         | {"expires": (datetime.now(UTC) + timedelta(hours=1)).isoformat()}
@@ -27,7 +27,9 @@ def test_longer_keep_of_a_new_worker_applies_to_an_idle_key(bed, language):
     assert expires_after_the_workers_keep()
 
 
-def test_deletion_ends_the_older_tickets_of_its_key(bed, one_caller, key):
+def test_deletion_ends_the_older_tickets_of_its_key(bed, language, one_caller):
+    bed.shared_worker(language, "stored")
+    key = bed.key_of(f"stored{language}")
     older = create_ticket(one_caller, key, "ada", "run")
     assert bed.post_with_ticket(older, key, "run", add("a")) == 200
     assert bed.delete(key) is None

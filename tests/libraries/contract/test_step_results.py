@@ -62,7 +62,7 @@ def test_result_after_a_cancellation_is_kept_for_a_retry(bed, one_caller, key):
     one_caller.ask("cancel", run=run)
     one_caller.lines(key, "run")  # waits until the attempt has ended
     assert effects(key) == ["pay"]  # the method has not got the result
-    bed.cluster.run("run", "retry", run)
+    bed.cluster.run("run", "retry", "--force", run)
     wait_for_lines(one_caller, key, 1)
     assert effects(key) == ["pay", "values=pay1"]
 
