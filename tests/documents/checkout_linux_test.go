@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -45,10 +46,11 @@ func (c *checkout) run(t *testing.T, dir, script string) {
 }
 
 // environmentWithoutSettings returns the environment variables of this process, except for the settings of Limpet and
-// the SDKs. They could contain the address of another cluster.
+// the SDKs. They could contain the address of another cluster. It also omits the arguments of the make that runs the tests.
 func environmentWithoutSettings() (out []string) {
 	for _, variable := range os.Environ() {
-		if !strings.HasPrefix(variable, "LIMPET_") && !strings.HasPrefix(variable, "HATCHET_") {
+		hasPrefix := func(prefix string) bool { return strings.HasPrefix(variable, prefix) }
+		if !slices.ContainsFunc([]string{"LIMPET_", "HATCHET_", "ARGS=", "MAKEFLAGS="}, hasPrefix) {
 			out = append(out, variable)
 		}
 	}
