@@ -1,6 +1,7 @@
 """Scenarios with the previous release. scripts/previous-release.sh builds it in LIMPET_RELEASE, and runs them."""
 
 import os
+import subprocess
 import sys
 from pathlib import Path
 
@@ -75,19 +76,18 @@ def test_retry_after_an_upgrade_gets_the_call_of_the_old_worker(bed, language, o
     assert caller.lines(inner, "run") == ["é", "é"]
 
 
-@pytest.mark.parametrize(
-    ("nodes", "agent", "library"),
-    [("old", None, "new"), ("new", "old", "new"), ("new", "new", "old")],
-    ids=["old nodes", "old agent", "old library"],
-)
-def test_libraries_agents_and_nodes_can_be_mixed(
-    new_bed, language, release, old_probe, nodes, agent, library, monkeypatch, tmp_path
-):
+def test_worker_refuses_the_nodes_of_the_previous_release(new_bed, language, release, monkeypatch):
+    monkeypatch.setenv("LIMPET_BIN", str(release / "limpet"))
+    with new_bed() as bed:
+        command, env = [*probe(language), "worker", "both", "1"], {**os.environ, **bed.cluster.env, **bed.env}
+        ended = subprocess.run(command, env=env, capture_output=True, text=True, timeout=60, check=False)
+    assert ended.returncode != 0 and "upgrade the nodes first" in ended.stdout + ended.stderr
+
+
+@pytest.mark.parametrize(("agent", "library"), [("old", "new"), ("new", "old")], ids=["old agent", "old library"])
+def test_libraries_and_agents_can_be_mixed(new_bed, language, release, old_probe, agent, library, tmp_path):
     programs = {"new": os.environ["LIMPET_BIN"], "old": str(release / "limpet")}
-    monkeypatch.setenv("LIMPET_BIN", programs[nodes])
-    prefix = (
-        [programs[agent], "agent", "--state=disk", "--data-dir", str(tmp_path), "--no-gossip", "--"] if agent else []
-    )
+    prefix = [programs[agent], "agent", "--state=disk", "--data-dir", str(tmp_path), "--no-gossip", "--"]
     command = [*prefix, *(old_probe if library == "old" else probe(language))]
     with new_bed() as bed, bed.worker(language, "both", command=command) as worker:
         key, inner, caller = bed.key_of("both"), bed.key_of("both", "/"), bed.caller(language)
