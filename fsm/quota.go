@@ -227,6 +227,7 @@ func (m *Machine) checkRoomForEvents(tenant state.TenantID, events []*limpetv1.E
 	starts, idle, tasks, reached, size, heard := 0, 0, 0, 0, 0, 0
 	var versions []*state.Version // of the workflows that the current event should start
 	var withKeys []runPlan
+	mustKeepRuns := resent // only the runs of an awaited event can be withheld
 	for i, e := range events {
 		started, told := starts, reached
 		versions = versions[:0]
@@ -255,6 +256,7 @@ func (m *Machine) checkRoomForEvents(tenant state.TenantID, events []*limpetv1.E
 			}
 		}
 		reached += len(s.StepListeners(tenant, e.GetKey(), e.GetScope()))
+		mustKeepRuns = mustKeepRuns || starts > started && reached == told && s.Has(feature.EventsKeepRuns)
 		bytes := len(e.GetKey()) + len(e.GetPayload()) + len(e.GetMetadata())
 		size, heard = size+(starts-started)*bytes, heard+(reached-told)*bytes
 		mustBeSplit := tasks+idle+reached > maxTaskRunsPerCommand && len(events) > 1
@@ -274,8 +276,8 @@ func (m *Machine) checkRoomForEvents(tenant state.TenantID, events []*limpetv1.E
 	if beyond := s.MaxPayloadBytes() / awaitedEventMemoryDivisor; heard > 0 && s.PayloadBytes()+heard > s.MaxPayloadBytes()+beyond {
 		return false, refuse(CodeExhausted, "events", itoa(heard)+" bytes", cause.NoRoomForEvents)
 	}
-	if reached == 0 {
-		if refusal := checkRoomForStickyKeys(s.View, tenant, withKeys, false); refusal != nil {
+	if reached == 0 || mustKeepRuns {
+		if refusal := checkRoomForStickyKeys(s.View, tenant, withKeys, reached > 0); refusal != nil {
 			return false, refusal
 		}
 	}
@@ -291,7 +293,7 @@ func (m *Machine) checkRoomForEvents(tenant state.TenantID, events []*limpetv1.E
 			return false, refusal
 		}
 	}
-	if !resent && s.Has(feature.AwaitedEventsWhenFull) {
+	if !mustKeepRuns && s.Has(feature.AwaitedEventsWhenFull) {
 		return true, nil
 	}
 	return false, refusal

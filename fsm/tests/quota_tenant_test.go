@@ -125,6 +125,11 @@ func TestAwaitedEventsExceedALimitOnlyALittle(t *testing.T) {
 			if live := b.m.View().Counts().LiveRuns; live != c.runs || last.Starts[0].Cause != cause.Withheld {
 				t.Errorf("got %d live runs and %+v, want %d and WITHHELD", live, last.Starts, c.runs)
 			}
+			b.registerWorkflowForEvent("orders", "order")
+			bulk, order := b.pushEventWithStickyKey("awaited"), b.pushEventWithStickyKey("order").GetPushEvents().GetEvents()[0]
+			order.Key = "order"
+			bulk.GetPushEvents().Events = append(bulk.GetPushEvents().Events, order)
+			b.expectRefusal(bulk, "EXHAUSTED ...")
 		})
 	}
 }
