@@ -86,6 +86,8 @@ type localWorker struct {
 	hasServedKeys bool
 	// hasStateInMemory is true if the worker's labels make each drain hand over its keys.
 	hasStateInMemory bool
+	// mayExchangePins is true if the worker's pins survive a restart, and the agent has chosen its identity.
+	mayExchangePins bool
 	// name and number determine the identity of the worker.
 	name   string
 	number int

@@ -51,8 +51,10 @@ func (p *proxy) forwardAssignments(stream grpc.ServerStream, method string) erro
 	if !ok {
 		return status.Error(codes.Unavailable, "the program of this stream has exited")
 	}
-	p.countStream(r.GetWorkerId(), incarnation, 1)
-	defer p.countStream(r.GetWorkerId(), incarnation, -1)
+	if err := p.countStream(r.GetWorkerId(), incarnation, 1); err != nil {
+		return err
+	}
+	defer p.countStream(r.GetWorkerId(), incarnation, -1) //nolint:errcheck // only a new stream is refused
 	if len(metadata.ValueFromIncomingContext(ctx, limpetv1.HeaderPings)) > 0 {
 		// With Listen, the node would take the agent's open stream for heartbeats, even after the machine has lost power.
 		method = methodListenV2
@@ -166,12 +168,18 @@ func (p *proxy) replaceStream(worker string, stop context.CancelFunc) (incarnati
 }
 
 // countStream adds change to a worker's open streams, unless the program was restarted since its start incarnation.
-func (p *proxy) countStream(worker, incarnation string, change int) {
+// It refuses the stream of a worker that equals a listening one.
+func (p *proxy) countStream(worker, incarnation string, change int) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if w := p.workers[worker]; w != nil && p.incarnation == incarnation {
+		// Equal workers that start together have both registered before either listens.
+		if change > 0 && w.mayExchangePins && p.hasListeningWorker(w.name, p.usedNumbers[w.name][w.number], worker) {
+			return equalWorkerError(w.name)
+		}
 		w.openStreams += change
 	}
+	return nil
 }
 
 // markFenced records that another process has replaced the program, so that the agent ends it. The incarnation

@@ -124,6 +124,33 @@ func TestLateCallsDoNotAffectCurrentWorker(t *testing.T) {
 }
 
 // The agent cannot distinguish equal workers, so each could get the pinned runs of the other after a restart.
+func TestOnlyOneOfTwoEqualWorkersThatStartTogetherListens(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestBed(t)
+		b.proxy.recordStart("incarnation-2", "generation-1")
+		for _, id := range []string{"first", "second"} {
+			request, _ := proto.Marshal(&compat.WorkerRegisterRequest{WorkerName: "w"})
+			reply, _ := proto.Marshal(&compat.WorkerRegisterResponse{WorkerId: id})
+			c := &call{request: rawMessage{request}, reply: rawMessage{reply}}
+			if err := b.proxy.addIdentity(c); err != nil {
+				t.Fatal(err)
+			}
+			b.proxy.recordWorker(c)
+		}
+		if _, err := b.program.ListenV2(t.Context(), &compat.WorkerListenRequest{WorkerId: "first"}); err != nil {
+			t.Fatal(err)
+		}
+		b.nodes[0].Stream(t)
+		second, err := b.program.ListenV2(t.Context(), &compat.WorkerListenRequest{WorkerId: "second"})
+		if err == nil {
+			_, err = second.Recv()
+		}
+		if status.Code(err) != codes.InvalidArgument {
+			t.Errorf("got %v for the second stream, want a refusal", err)
+		}
+	})
+}
+
 func TestSecondOfTwoEqualWorkersIsRefused(t *testing.T) {
 	for name, c := range map[string]struct {
 		generation, label string

@@ -51,6 +51,8 @@ type call struct {
 	identity string
 	// hasStateInMemory is true if a label of the worker has the option state=memory.
 	hasStateInMemory bool
+	// mayExchangePins is true if the worker's pins survive a restart, and the agent has chosen its identity.
+	mayExchangePins bool
 }
 
 // forwardUnary forwards a call, and repeats it at other nodes until one answers. All attempts have the same request ID,
@@ -185,12 +187,11 @@ func (p *proxy) addIdentity(c *call) error {
 		p.usedNumbers[c.name] = map[int][]string{}
 	}
 	// Pins survive a restart only if the state does, and they follow the identity.
-	mayExchangePins := r.Labels[limpetv1.LabelIdentity] == nil &&
+	c.mayExchangePins = r.Labels[limpetv1.LabelIdentity] == nil &&
 		!strings.HasPrefix(cmp.Or(r.Labels[limpetv1.LabelGeneration].GetStrValue(), p.generation), limpetv1.MemoryGenerationPrefix)
-	if mayExchangePins && p.hasListeningWorker(c.name, marks) {
+	if c.mayExchangePins && p.hasListeningWorker(c.name, marks, "") {
 		p.mu.Unlock()
-		return status.Errorf(codes.InvalidArgument, "worker_name: the program has another worker %q with the same labels, actions and slots, "+
-			"so the two could exchange their pinned runs after a restart; give each its own name, such as %q and %q", c.name, c.name+"-1", c.name+"-2")
+		return equalWorkerError(c.name)
 	}
 	number, note, err := p.dataDir.assignWorkerNumber(c.name, marks, p.usedNumbers[c.name])
 	c.number, p.usedNumbers[c.name][number] = number, marks
@@ -218,11 +219,16 @@ func (p *proxy) addIdentity(c *call) error {
 	return nil
 }
 
-// hasListeningWorker reports whether a worker with this name and these marks has an open assignment stream. A worker without one
-// may have died, and the caller may be its successor. The caller must hold p.mu.
-func (p *proxy) hasListeningWorker(name string, marks []string) bool {
+func equalWorkerError(name string) error {
+	return status.Errorf(codes.InvalidArgument, "worker_name: the program has another worker %q with the same labels, actions and slots, "+
+		"so the two could exchange their pinned runs after a restart; give each its own name, such as %q and %q", name, name+"-1", name+"-2")
+}
+
+// hasListeningWorker reports whether a worker with this name and these marks has an open assignment stream. It ignores the worker with
+// the ID except. A worker without a stream may have died, and the caller may be its successor. The caller must hold p.mu.
+func (p *proxy) hasListeningWorker(name string, marks []string, except string) bool {
 	for _, w := range p.workers {
-		if w.name == name && w.openStreams > 0 && !w.unsubscribed && slices.Equal(p.usedNumbers[name][w.number], marks) {
+		if w.id != except && w.name == name && w.openStreams > 0 && !w.unsubscribed && slices.Equal(p.usedNumbers[name][w.number], marks) {
 			return true
 		}
 	}
@@ -251,7 +257,7 @@ func (p *proxy) recordWorker(c *call) {
 		p.mu.Unlock()
 		return // the program was restarted after it had sent this registration
 	}
-	p.workers[r.GetWorkerId()] = &localWorker{id: r.GetWorkerId(), name: c.name, number: c.number, hasStateInMemory: c.hasStateInMemory}
+	p.workers[r.GetWorkerId()] = &localWorker{id: r.GetWorkerId(), name: c.name, number: c.number, hasStateInMemory: c.hasStateInMemory, mayExchangePins: c.mayExchangePins}
 	p.mu.Unlock()
 	if err := p.dataDir.recordWorker(r.GetWorkerId()); err != nil {
 		p.log.Warn("failed to save the worker ID; if this agent crashes, the lease of the worker must expire first", "error", err)
