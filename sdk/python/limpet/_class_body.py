@@ -8,6 +8,7 @@ import re
 import sys
 import typing
 from collections.abc import Iterator, MutableMapping, MutableSequence, MutableSet
+from datetime import tzinfo
 from types import FunctionType, MappingProxyType, SimpleNamespace
 from typing import Any, ClassVar
 
@@ -69,8 +70,8 @@ def _find_mutable(root: Any) -> str | None:
 
 
 def _lacks_hash(kind: type[Any]) -> bool:
-    """A type without a hash declares that it is mutable, as the classes of attrs do. A read-only view lacks it too."""
-    return kind.__hash__ is None and kind is not MappingProxyType and not issubclass(kind, enum.Enum)
+    """A type without a hash declares that it is mutable, as the classes of attrs do. Some constants lack it too."""
+    return kind.__hash__ is None and not issubclass(kind, (MappingProxyType, enum.Enum, tzinfo))
 
 
 def _example_of(value: Any) -> str:

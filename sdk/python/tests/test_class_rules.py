@@ -4,6 +4,7 @@ import asyncio
 import enum
 from collections import defaultdict, deque
 from dataclasses import dataclass
+from datetime import tzinfo
 from types import MappingProxyType
 from typing import Annotated, Any, ClassVar
 
@@ -56,6 +57,7 @@ def test_object_without_a_hash_in_the_body_is_refused() -> None:
 def test_immutable_objects_and_declarations_pass() -> None:
     members = {"a": (1, ("b",)), "b": frozenset([1]), "c": FrozenModel(), "d": Record, "e": MappingProxyType({"a": 1})}
     members |= {"f": enum.Enum("Colour", "RED").RED, "__slots__": ["slot"], "web": limpet.Port()}
+    members["zone"] = type("Zone", (tzinfo,), {"__hash__": None})()  # like the time zones of dateutil
     declare(members | {"items": limpet.StoredList(int), "folder": limpet.Folder(sticky="HARD")}, limpet.Stored)
 
 
