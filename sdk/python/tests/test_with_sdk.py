@@ -139,6 +139,19 @@ async def test_fake_cluster() -> None:
         await cluster.kill_worker()
 
 
+def test_task_fails_if_the_sdk_cannot_read_the_output_of_its_parent() -> None:
+    from limpet._adapter._hatchet import Bridge
+    from limpet._wire.link import FAILED
+    from limpet._wire.messages import message_type
+
+    bridge = object.__new__(Bridge)
+    bridge._link, bridge._runner = Mock(worker_id="w"), Mock()
+    bridge.execute(message_type("AssignedAction")(action_payload='{"input": {"a": 1}, "parents": {"first": [1]}}'))
+    (_, kind, reason), options = bridge._link.report.call_args
+    assert (kind, options) == (FAILED, {"should_not_retry": True}) and "parents.first" in reason
+    bridge._runner.run.assert_not_called()
+
+
 class TestRealCluster:
     @pytest.fixture(scope="class", autouse=True)
     @staticmethod

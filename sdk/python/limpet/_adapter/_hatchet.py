@@ -268,7 +268,13 @@ class Bridge:
         return [workflow._to_proto().SerializeToString() for workflow in workflows]
 
     def execute(self, action: Message) -> None:
-        self._runner.run(self._convert(action))
+        try:
+            converted = self._convert(action, needs_input=action.action_type == wire.START)
+        except ValueError as error:  # the SDK's own worker would run the task with an empty input
+            reason = f"the SDK can't read the input, or the output of a parent; each must be a JSON object: {error}"
+            self._link.send_later(self._link.report(action, wire.FAILED, reason, should_not_retry=True))
+            return
+        self._runner.run(converted)
         if action.action_type != wire.CANCEL:
             self._started += 1
             self._count_task(self._started)
@@ -366,7 +372,7 @@ class Bridge:
         except ClusterError as error:
             _log.warning(f"the cluster has refused a report about a batch: {error}")
 
-    def _convert(self, action: Message) -> Action:
+    def _convert(self, action: Message, *, needs_input: bool = False) -> Action:
         kind = {wire.START: ActionType.START_STEP_RUN, wire.CANCEL: ActionType.CANCEL_STEP_RUN}.get(
             action.action_type, ActionType.START_BATCH
         )
@@ -393,6 +399,8 @@ class Bridge:
                 fields["batch_items"] = {key: BatchItemData.model_validate(item) for key, item in members}
             elif action.action_payload:
                 fields["action_payload"] = ActionPayload.model_validate_json(action.action_payload)
-        except ValueError as error:  # the SDK's own worker also goes on without the input
+        except ValueError as error:
+            if needs_input:
+                raise
             _log.error(f"the SDK can't read the input of the run {action.workflow_run_id}: {error}")
         return Action(**fields)
