@@ -45,7 +45,7 @@ func classWorkflows() []workflow {
 		inTurn(relayMethod, task{name: "relay"}),
 		inTurn(remindMethod, task{name: "remind", failureRate: 0.1}),
 		inTurn(classCallerFlow, task{name: "only"}),
-		{name: classFreeFlow, tasks: []task{{name: "free", retries: 3, failureRate: 0.1}}},
+		{name: classFreeFlow, tasks: []task{{name: "free", retries: 1000, failureRate: 0.1}}},
 	}
 }
 

@@ -84,6 +84,8 @@ func (b *execution) execute() {
 		first = w.anyNode()
 	}
 	switch {
+	case f.name == classFreeFlow && w.savesFail.Load():
+		b.report(history.OpFailed, first)
 	case outcome == stepFailed || w.chance(s.failureRate):
 		op := history.OpFailed
 		if w.chance(0.1) {

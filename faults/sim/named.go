@@ -113,6 +113,13 @@ func NamedPlans() []Named {
 			{At: 13 * s, For: s, Operation: WorkerCrash, Targets: []string{"w2"}},
 			{At: 16 * s, For: s, Operation: WorkerHandOver, Targets: []string{"w3"}},
 		}},
+		{"class-while-saves-fail", []Step{
+			{At: s, For: 22 * s, Operation: UseClasses},
+			{At: 3 * s, For: 14 * s, Operation: FailSaves},
+			{At: 4 * s, For: 10 * s, Operation: Drain, Targets: []string{"w1"}, Amount: 30 * s},
+			{At: 9 * s, For: 2 * s, Operation: CrashLeader},
+			{At: 13 * s, For: s, Operation: WorkerCrash, Targets: []string{"w2"}},
+		}},
 		{"stored-class-during-faults", []Step{
 			{At: s, For: 22 * s, Operation: UseStoredClass},
 			{At: 5 * s, For: s, Operation: WorkerHandOver, Targets: []string{"w1"}},

@@ -195,6 +195,9 @@ const (
 	WorkerLosesMessages Operation = "worker-loses-messages" // lose the messages to Targets[0], and then break its connection
 	KillDuringSteps     Operation = "kill-during-steps"     // crash workers in the functions of inner and yielding steps, and start them again
 
+	// FailSaves makes each attempt of the class's free runs fail for the time For, as in an outage of a database.
+	FailSaves Operation = "fail-saves"
+
 	KillDuringLoad Operation = "kill-during-load" // crash workers while they load a folder, and start them again
 	RollBackVolume Operation = "roll-back-volume" // copy the volume of Targets[0], and restart its workers with the copy after the time For
 	CloneVolume    Operation = "clone-volume"     // Targets[1] uses a copy of the volume of Targets[0] for the time For

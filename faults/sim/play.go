@@ -215,6 +215,8 @@ func (w *world) fault(s Step) (begin, end func()) {
 		return w.volumeFault(s)
 	case KillDuringSteps:
 		return func() { w.killsDuringSteps.Store(true) }, func() { w.killsDuringSteps.Store(false) }
+	case FailSaves:
+		return func() { w.savesFail.Store(true) }, func() { w.savesFail.Store(false) }
 	case Restore:
 		return func() { w.restoreBackup(s.For) }, nil
 	case Restart:

@@ -55,6 +55,7 @@ type world struct {
 	isClassStored    atomic.Bool // all methods of the stored class are registered
 	killsDuringLoad  atomic.Bool
 	killsDuringSteps atomic.Bool
+	savesFail        atomic.Bool
 	hasModels        atomic.Bool // the second class is registered
 
 	volumes *volumes // nil unless the class has a folder
