@@ -64,8 +64,9 @@ type Loader interface {
 
 // Saver is an instance that stores its state.
 type Saver interface {
-	// Save is called before the key leaves the worker. After an error, it is called up to three more times, and then the
-	// key moves anyway. A killed worker can't call it, so [ClassOptions.Saves] must say whether it also follows each call.
+	// Save is called before the key leaves the worker. After an error, the key stays, and Save is called again until it
+	// succeeds or returns an error from [NonRetryable]. A killed worker can't call it, so [ClassOptions.Saves] must say whether
+	// it also follows each call.
 	Save(ctx Context) error
 }
 
@@ -251,7 +252,9 @@ func (c *class) workerOptions(resource *limpetv1.ResourceOptions) *limpetv1.Work
 
 // configureFreeWorkflow sets the options of the class's free workflow.
 func (c *class) configureFreeWorkflow(free *workflow) {
-	WithBackoff(1, time.Second).applyToTask(free, free.request.GetTasks()[0]) // gives the store time to recover
+	task := free.request.GetTasks()[0]
+	task.Retries = 1_000_000_000                                    // without end, because a key that leaves after a failed Save loses its changes
+	WithBackoff(1.5, DefaultDrainTimeout/2).applyToTask(free, task) // so a stopping worker gets a further attempt
 	free.classOptions = &limpetv1.ClassOptions{Unrecorded: c.options.Unrecorded}
 }
 

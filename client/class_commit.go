@@ -85,15 +85,14 @@ func (e *instanceEntry) needsReload() bool {
 }
 
 // closeForReload saves and closes an instance as a free run does. After a failed Save, it returns the error and keeps the
-// instance for the next attempt, up to cleanupRetries times.
+// instance for the next attempt.
 func (s *instanceSet) closeForReload(task *taskContext, e *instanceEntry) error {
 	e.gate.shut(sharedGrace)
 	s.drainPorts(task, e)
 	if task.Err() != nil {
 		return context.Cause(task)
 	}
-	if err := s.save(task, e); err != nil && !isFinalMethodError(err) && e.failedSaves < cleanupRetries {
-		e.failedSaves++
+	if err := s.save(task, e); err != nil && !givesUpChanges(err) {
 		return err
 	}
 	s.drop(e, "Save has failed") // a saved instance has no changes to report
@@ -159,7 +158,7 @@ func (s *instanceSet) attachState(e *instanceEntry) error {
 	case state == nil:
 		return NonRetryable(fmt.Errorf("a %T embeds Stored, but newInstance is declared with an interface: must return the type itself", instance))
 	}
-	e.hasWarnedSize, e.calls, e.mayHaveStaleReference, e.failedSaves = false, 0, false, 0
+	e.hasWarnedSize, e.calls, e.mayHaveStaleReference = false, 0, false
 	s.bindLists(e)
 	return stored.attach(state, objects.Owner{ID: keyID{weak.Make(s.class.client), s.class.name, e.key}, MayKeepReferences: mayKeepReferences(instance)})
 }

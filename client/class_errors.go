@@ -94,6 +94,13 @@ func isFinalMethodError(err error) bool {
 	return isPermanent || isApp || isBadArgument || isBadState || isCircle || errors.Is(err, ErrStepInterrupted)
 }
 
+// givesUpChanges reports whether Save or the library has said with [NonRetryable] that no retry can help. Other final errors, such
+// as an [AppError] from a helper that methods use too, must not cost an instance its changes.
+func givesUpChanges(err error) bool {
+	_, isPermanent := errors.AsType[permanentError](err)
+	return isPermanent
+}
+
 // methodErrorText returns the text that tells callers the code and the message of the error of a method or hook.
 func methodErrorText(err error) string {
 	code, message, stack := CodeCrash, err.Error(), ""

@@ -137,6 +137,11 @@ func (s *instanceSet) openScope(task *taskContext, e *instanceEntry) *taskContex
 }
 
 func (s *instanceSet) save(task *taskContext, e *instanceEntry) error {
+	if s.class.hasSave && s.discardStrayChange(e, "a hook or a goroutine") { // Save must not get another key's change
+		if s.followRollback(task, e, nil); e.instance == nil {
+			return NonRetryable(fmt.Errorf("%s is dropped without being saved: the rollback has failed", s.title(e)))
+		}
+	}
 	if saver, ok := e.instance.(Saver); ok {
 		defer task.times.addSince(savePart, time.Now())
 		if err := s.runHook(task, e, "Save", saver.Save); err != nil {

@@ -110,10 +110,8 @@ type instanceEntry struct {
 	hasWarnedSize bool
 	// calls counts the calls of a stored class's instance, without shared calls. The lock protects it.
 	calls int
-	// mayHaveStaleReference is true if the instance must be loaded again before its next method, and failedSaves counts the tries
-	// to save it first. The lock protects both.
+	// mayHaveStaleReference is true if the instance must be loaded again before its next method. The lock protects it.
 	mayHaveStaleReference bool
-	failedSaves           int
 	// times belongs to the attempt that holds the lock. It is nil at other times.
 	times *callTimes
 	// callFence is the fence of the latest call that has got the lock.
@@ -304,7 +302,7 @@ func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method fu
 	return out, nil
 }
 
-// free executes one attempt of a free run. After a failed Save, it keeps the instance if another attempt follows.
+// free executes one attempt of a free run. After a failed Save, it keeps the instance for the next attempt.
 func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 	// Stored data can have queued runs of the free workflow that a client has triggered. These lack this priority or input.
 	isFreeRun := parentOf(ctx).action.GetPriority() == freeRunPriority && key.Space == s.class.name && key.Reason != ""
@@ -333,9 +331,6 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		if s.class.hasSave && e.fence == key.Fence && s.discardStrayChange(e, "a hook or a goroutine") { // Save must not get another key's change
-			s.followRollback(task, e, nil) //nolint:contextcheck // task wraps ctx
-		}
 		reason := reasonHigherFence
 		if e.instance != nil && e.fence == key.Fence {
 			reason, err = "Save has failed", s.save(task, e) // a saved instance has no changes to report
@@ -343,8 +338,10 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 		if e.folder != nil && e.fence < key.Fence && key.Reason == "released" {
 			e.hasChanges.Store(false) // a deletion has raised the fence, so nothing is left to save
 		}
-		willRetry := err != nil && !isFinalMethodError(err) && task.RetryCount() < cleanupRetries
-		if willRetry {
+		if err != nil && !givesUpChanges(err) {
+			if isFinalMethodError(err) {
+				return errors.New(err.Error()) // the cluster would let the key go
+			}
 			return err
 		}
 		s.drop(e, reason)

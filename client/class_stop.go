@@ -124,10 +124,10 @@ func (c *classStop) startRescues() {
 	}
 }
 
-// rescue saves an instance outside of a task, with as many attempts as a free run has.
+// rescue saves an instance outside of a task, and tries again until ctx ends.
 func (s *instanceSet) rescue(ctx context.Context, key string) {
 	noTask := &taskContext{worker: s.worker, action: &compat.AssignedAction{}, childCount: new(atomic.Int32), streamed: new(streamedText)}
-	for retriesLeft := cleanupRetries; ; retriesLeft-- {
+	for {
 		mustRetry := false
 		//nolint:contextcheck // withContext wraps ctx
 		_ = s.withLock(noTask.withContext(ctx), key, func(task *taskContext, e *instanceEntry) error { // fails only if ctx has ended
@@ -141,7 +141,7 @@ func (s *instanceSet) rescue(ctx context.Context, key string) {
 					e.instance.instance().LastCall = string(text) // if its report is lost, the cluster sends this call again
 				}
 				err := s.save(task, e) // logs its error
-				mustRetry = err != nil && retriesLeft > 0 && !isFinalMethodError(err)
+				mustRetry = err != nil && !givesUpChanges(err)
 				e.needsRescue.Store(mustRetry)
 			}
 			return nil

@@ -411,7 +411,7 @@ func TestStoredClassOnTheWire(t *testing.T) {
 			task := flow.GetTasks()[0]
 			got = append(got, fmt.Sprintln(task.GetAction(), put.GetOptions().GetStored(), put.GetOptions().GetUnrecorded(), task.GetBackoffMaxSeconds(), task.GetScheduleTimeout()))
 		}
-		if want := []string{"chat.say:say:stored true true 60 1h0m0s\n", "chat-free:free false true 1 \n"}; !slices.Equal(got, want) {
+		if want := []string{"chat.say:say:stored true true 60 1h0m0s\n", "chat-free:free false true 15 \n"}; !slices.Equal(got, want) {
 			t.Errorf("got the workflows %q, want %q", got, want)
 		}
 		if actions := takeRequests[*compat.WorkerRegisterRequest](w, "Register")[0].GetActions(); !slices.Contains(actions, "chat.say:say") || !slices.Contains(actions, "chat.say:say:stored") {

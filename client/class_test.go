@@ -579,7 +579,7 @@ func TestClassOnTheWire(t *testing.T) {
 			}
 		}
 		const limit = "limpet.key.counter input.key 1"
-		if want := []string{addAction + " 2 1m0s", limit, "counter.add_once:add_once 2 1m0s", limit, freeAction + " 3 1h0m0s"}; !slices.Equal(got, want) {
+		if want := []string{addAction + " 2 1m0s", limit, "counter.add_once:add_once 2 1m0s", limit, freeAction + " 1000000000 1h0m0s"}; !slices.Equal(got, want) {
 			t.Errorf("got the workflows %q, want %q", got, want)
 		}
 		stream.send(counterTask(addAction, "a", 1))

@@ -10,7 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat/v1"
 )
 
-// cleanupRetries is how often a cleanup run or a free run is tried again.
+// cleanupRetries is how often a cleanup run, or the free run of a [KeySpace], is tried again.
 const cleanupRetries = 3
 
 // EndedRun is a run that no longer needs the state which its tasks have kept in a worker. See [WithCleanup].

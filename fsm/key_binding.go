@@ -31,6 +31,9 @@ import (
 //	    |                            |
 //	    |                            v
 //	    +------------------------ Freeing               the free run saves the state, if the worker has one
+//	    |                            |
+//	    |                            v
+//	    +------------------------- Stuck                the free run keeps failing, so other keys leave in its place
 //
 // A key that closes as idle or evicted becomes Busy again if a run or traffic arrives before the worker has got the free run. The
 // loss of the worker can delete a binding in any phase. A key whose last call has dropped the instance needs no free run; see IsLastCall.
@@ -66,6 +69,9 @@ const (
 	maxReadyRuns = 1000
 	// maxKeysPerStep limits how many keys a change of their worker settles at once. Timers continue with the others.
 	maxKeysPerStep = 128
+	// failuresUntilStuck is how often a free run fails before its key is stuck. With a lower number, a short outage of a store would
+	// make one key after the other leave for the same waiting key.
+	failuresUntilStuck = 4
 )
 
 // noteKey makes the end of the command settle a key.

@@ -143,6 +143,37 @@ func (m *Machine) continueClosing(b *state.Binding, options definition.KeyOption
 	return true
 }
 
+// mustSave reports whether r is the free run of a class. Only its hook, an operator or the loss of its worker may end such a run.
+func mustSave(v state.View, r *state.Run) bool {
+	if !r.FreesKey() || !v.Has(feature.StuckKeys) {
+		return false
+	}
+	class, _ := v.CallOf(r)
+	return class != ""
+}
+
+// noteFailedFreeRun is called when the task run t of the free run r has failed, and will be tried again. A class tries until its save
+// succeeds, which can take days. So a key that is stuck doesn't count towards the worker's free runs, or as room that will come.
+func (m *Machine) noteFailedFreeRun(r *state.Run, t *state.TaskRun) {
+	b, isBound := m.st.Binding(r.Sticky.ID)
+	if !isBound || b.FreeRun != r.ID || t.Failures < failuresUntilStuck || !m.st.Has(feature.StuckKeys) {
+		return
+	}
+	if mustSave(m.st.View, r) {
+		m.st.DeleteChildKeys(t.ID, nil) // each attempt of a hook makes new calls, so their keys would pile up
+	}
+	if b.Phase == state.BindingStuck {
+		m.addKeyNews(News{Kind: KeyStillStuck, Key: b.ID})
+		return
+	}
+	stuck := *b
+	stuck.Phase = state.BindingStuck
+	m.st.SetBinding(&stuck)
+	m.noteWorkerOfKeys(b.Worker)
+	m.addEffect(WorkerChanged, string(b.Worker))
+	m.addKeyNews(News{Kind: KeyStuck, Key: b.ID, Worker: b.Worker, Run: r.ID, FreeFailed: true})
+}
+
 // IsLastCall reports whether the worker may drop the instance of a stored key when it commits t, a task run of r. The key then leaves
 // without a free run. That would be wrong if a shared call could load another instance before the commit is applied, or if the
 // instance holds more than memory.
@@ -228,7 +259,7 @@ func oldestKeyToHandOver(s state.View, w *state.Worker, space string) *state.Bin
 	return nil
 }
 
-// maxFreeRuns returns how many unfinished free runs a worker may have.
+// maxFreeRuns returns how many unfinished free runs a worker may have, apart from the free runs of stuck keys.
 func maxFreeRuns(w *state.Worker) int {
 	if i := slices.IndexFunc(w.Slots, func(x definition.Slots) bool { return x.Type == definition.DefaultSlotType }); i >= 0 {
 		return max(1, int(w.Slots[i].Units))
@@ -392,7 +423,7 @@ func countLeavingKeys(v state.View, id state.WorkerID) int {
 
 // countClosingKeys returns how many keys of a worker are closing.
 func countClosingKeys(v state.View, id state.WorkerID) (n int) {
-	for phase := state.BindingFinishing; phase <= state.BindingFreeing; phase++ {
+	for phase := state.BindingFinishing; phase <= state.BindingStuck; phase++ {
 		n += v.CountInPhase(id, phase, "")
 	}
 	return n

@@ -26,6 +26,9 @@ const (
 	KeyTaskAssigned
 	// KeyFreed means that a sticky key has left the worker.
 	KeyFreed
+	// KeyStuck means that a key has entered [state.BindingStuck], and KeyStillStuck that its free run has failed once more.
+	KeyStuck
+	KeyStillStuck
 	// FolderKept means that a new instance has got the files of its key, and FolderCreated that it has filled a new folder.
 	FolderKept
 	FolderCreated
@@ -50,12 +53,12 @@ type News struct {
 	// Status and Why are the status of the worker after the change of its lease, and the reason for it.
 	Status state.WorkerStatus
 	Why    *cause.Reason
-	// Run is the run whose pin has changed. From and FromName identify the worker that it was pinned to before.
+	// Run is the run whose pin has changed, or the free run of a stuck key. From and FromName identify the worker of the earlier pin.
 	Run      state.RunID
 	From     state.WorkerID
 	FromName string
 	// Key is the sticky key that the news is about, or empty. KeyState is for KeyTaskAssigned, and KeyEnd for KeyFreed.
-	// FreeFailed is true if the worker asked for a free run, which then could not start or did not complete.
+	// FreeFailed is true if the worker asked for a free run, which then could not start, did not complete, or keeps failing.
 	Key        state.KeyID
 	KeyState   state.KeyState
 	KeyEnd     state.KeyEnd

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"iter"
 	"slices"
 	"strings"
@@ -156,7 +157,7 @@ func WouldOvertake(v state.View, t *state.TaskRun) bool {
 // has read.
 func FindAwaitedFreeRun(v state.View, parent *state.TaskRun) (found *state.TaskRun, examined int) {
 	w, known := v.Worker(parent.Worker)
-	if !known || !canLend(parent, w) || v.OldestBinding(w.ID, state.BindingFreeing, "") == nil {
+	if !known || !canLend(parent, w) || cmp.Or(v.OldestBinding(w.ID, state.BindingFreeing, ""), v.OldestBinding(w.ID, state.BindingStuck, "")) == nil {
 		return nil, 0
 	}
 	room := w.WithSlots(v.Task(parent).Slots, -1)
@@ -169,6 +170,19 @@ func FindAwaitedFreeRun(v state.View, parent *state.TaskRun) (found *state.TaskR
 		}
 	}
 	return nil, examined
+}
+
+// leavingBindings iterates over the bindings of a space that have a free run on a worker.
+func leavingBindings(v state.View, w state.WorkerID, space string) iter.Seq[*state.Binding] {
+	return func(yield func(*state.Binding) bool) {
+		for _, phase := range []state.BindingPhase{state.BindingFreeing, state.BindingStuck} {
+			for b := range v.BindingsInPhase(w, phase, space) {
+				if !yield(b) {
+					return
+				}
+			}
+		}
+	}
 }
 
 // bindingsAwaitedByChildren iterates over the bindings on worker w whose free runs delay the first queued children of parent.
@@ -184,10 +198,10 @@ func bindingsAwaitedByChildren(v state.View, parent *state.TaskRun, w *state.Wor
 			case !isBound && !v.HasRoomFor(w, r.Sticky.ID) && w.Resource(r.Sticky.ID.Space()) != nil: // other classes make room too
 				awaited = v.BindingsOn(w.ID, state.BindingFreeing)
 			case !isBound && !v.HasRoomFor(w, r.Sticky.ID):
-				awaited = v.BindingsInPhase(w.ID, state.BindingFreeing, r.Sticky.ID.Space())
+				awaited = leavingBindings(v, w.ID, r.Sticky.ID.Space())
 			case !isBound || b.Worker != w.ID:
 				continue
-			case b.Phase == state.BindingFreeing:
+			case b.FreeRun != "":
 				awaited = slices.Values([]*state.Binding{b})
 			case b.Phase == state.BindingDueWithRuns: // its free run starts when another one has ended
 				awaited = v.BindingsOn(w.ID, state.BindingFreeing)

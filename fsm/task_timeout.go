@@ -41,7 +41,7 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 			}
 			return
 		}
-		if s.HoldOf(t) != nil || s.MustRun(t.Run).IsTimerCall() {
+		if r := s.MustRun(t.Run); s.HoldOf(t) != nil || r.IsTimerCall() || mustSave(s.View, r) {
 			m.extendScheduleTimeout(t)
 			return
 		}

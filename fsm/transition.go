@@ -480,7 +480,14 @@ func (m *Machine) retryTaskRun(t *state.TaskRun, why endReason, delay time.Durat
 		m.forgetFailedChildren(t.ID)
 		m.withdrawLastRefusals(t.ID)
 	}
+	r := s.MustRun(t.Run)
+	if mustSave(s.View, r) {
+		next.Requeues = 0 // rare requeues would add up during a long outage, and end the run
+	}
 	m.endAttempt(t, &next, attemptFailed)
+	if r.FreesKey() {
+		m.noteFailedFreeRun(r, &next)
+	}
 }
 
 // returnToQueue takes a task run away from its worker, and queues it again. This uses up no retry.

@@ -248,7 +248,7 @@ func (d *decider) evictForCohort(t *state.TaskRun, full []state.WorkerID, closin
 }
 
 // roomAfterClosing returns how many keys of a space a worker can take when its closing keys are gone. If the max was lowered,
-// the first keys that close make no room.
+// the first keys that close make no room. Nor do stuck keys.
 func (d *decider) roomAfterClosing(w *state.Worker, space string) int {
 	room := w.KeyOptions(space).Max - d.view.CountKeysOn(w.ID, space) + d.countKeysInGrace(w, space)
 	for phase := state.BindingDue; phase <= state.BindingFreeing; phase++ {

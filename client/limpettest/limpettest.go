@@ -173,7 +173,8 @@ func (c *Cluster) awaitWorker(after int) {
 }
 
 // Release makes a key leave the worker after its running call, as if it had become idle: the worker calls Save and Close.
-// Shared calls then get 5 seconds, and start again on a new instance. Release returns the error of the last attempt to save the key.
+// Shared calls then get 5 seconds, and start again on a new instance. If Save fails four times, Release returns its error,
+// and the key stays in memory.
 func (c *Cluster) Release(class, key string) error {
 	var free *run
 	c.node.update(func() { free = c.node.release(keyName{class, key}, "released") })

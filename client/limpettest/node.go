@@ -24,6 +24,8 @@ import (
 const (
 	// freeRunPriority is the priority by which a worker recognizes a free run.
 	freeRunPriority = 3
+	// freeRetries is how often the fake tries a failed Save again. A cluster tries without end.
+	freeRetries = 3
 	// sharedGrace is how long a free run waits for the shared calls of its key.
 	sharedGrace = 5 * time.Second
 )
@@ -75,6 +77,7 @@ type run struct {
 	created  time.Time
 	key      keyName // zero if the run has no key
 	freesKey bool
+	isStuck  bool // the fake has ended a free run that a cluster would try again, so the key stays
 	isShared bool
 	commits  bool      // the run is a call of a stored class
 	timer    *keyTimer // nil unless a timer has started the run
@@ -365,7 +368,9 @@ func (n *node) interrupt(r *run) {
 func (n *node) fail(r *run, message string, isFinal bool) {
 	r.endAttempt()
 	r.stepList().forgetRaisedErrors()
-	if r.failures++; !isFinal && r.failures <= r.task.GetRetries() {
+	r.failures++
+	mayRetry := !isFinal && r.failures <= r.task.GetRetries()
+	if r.isStuck = mayRetry && r.freesKey && r.failures > freeRetries; mayRetry && !r.isStuck {
 		r.isRetry = true
 		n.pause(r)
 		return
@@ -390,7 +395,7 @@ func (n *node) end(r *run) {
 	if r.grace != nil {
 		r.grace.Stop()
 	}
-	if r.freesKey {
+	if r.freesKey && (!r.isStuck || n.isDraining) { // a drain doesn't wait for its deadline
 		delete(n.fences, r.key)
 		if n.isDraining && r.failure != "" {
 			n.unsavedKeys++

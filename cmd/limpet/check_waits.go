@@ -38,6 +38,8 @@ func explainWaitReason(reason string) string {
 		return "all slots are in use on the worker that has the key or the run; give the workers more slots"
 	case cause.WorkersAtMax:
 		return "the workers have no room for another key; add workers, or raise max_keys"
+	case cause.KeyClosing:
+		return "the key is leaving its worker, which must first finish its calls and save it; look for a save that keeps failing"
 	case cause.HardDiskGone:
 		return "no worker with the disk of the key's folder can take the key; start one, or see `limpet disk list`"
 	case cause.CallsInLine:

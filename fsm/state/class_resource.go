@@ -163,7 +163,7 @@ func (v View) HasRoomFor(w *Worker, id KeyID) bool {
 
 // Outlook is the room that a key has on a worker now, and will have when keys that are closing have left.
 type Outlook struct {
-	// Soon includes the closing keys that wait for no call, and Later includes all of them.
+	// Soon includes the closing keys that wait for no call, and Later includes all of them. Neither includes stuck keys.
 	Now, Soon, Later Room
 }
 
@@ -202,7 +202,7 @@ func (v View) RoomFor(w *Worker, id KeyID) Outlook {
 	// These are the closing keys by the reservation for which they make room. The maps are never iterated.
 	closing, slow := map[Seq]Room{}, map[Seq]Room{}
 	for b := range v.BindingsOn(w.ID, BindingFinishing) {
-		if !w.SharesResource(space, b.ID.Space()) {
+		if b.Phase == BindingStuck || !w.SharesResource(space, b.ID.Space()) {
 			continue
 		}
 		room := RoomOfKey(b.ID, b.Amount, space)

@@ -42,7 +42,7 @@ type Binding struct {
 	// WakeAt is the time of the only timer that the binding has, or 0. It can be earlier than the next step is due.
 	WakeAt Instant
 	TTL    time.Duration // from the latest run that was assigned; see [KeyRule]
-	// FreeRun is the run that frees the state of the key, in the phase [BindingFreeing].
+	// FreeRun is the run that frees the state of the key, in the phases [BindingFreeing] and [BindingStuck].
 	FreeRun RunID
 	// SharedUntil is the time at which a closing key stops waiting for its shared calls, or 0 if it doesn't wait only for them.
 	SharedUntil Instant
@@ -134,6 +134,8 @@ const (
 	BindingDueWithRuns
 	// BindingFreeing means that the key waits for the end of its free run.
 	BindingFreeing
+	// BindingStuck is like BindingFreeing, but the free run has failed so often that no other key should wait for its end.
+	BindingStuck
 )
 
 // KeyEnd is the reason why a sticky key leaves its worker.
@@ -501,8 +503,8 @@ func (c *checker) checkBinding(b *Binding) {
 	switch {
 	case b.Phase == BindingIdle && (b.WakeAt == 0 || c.v.IsInUse(b)), b.Phase == BindingBusy && !c.v.IsInUse(b),
 		b.Phase == BindingFinishing && c.v.OldestKeyRun(b.ID, KeyStaying) == nil && b.Traffic == nil,
-		b.Traffic != nil && b.WakeAt == 0 && b.Phase != BindingFreeing,
-		b.Phase == BindingFreeing && (!hasFreeRun || free.Status.Final()):
+		b.Traffic != nil && b.WakeAt == 0 && b.Phase < BindingFreeing,
+		b.Phase >= BindingFreeing && (!hasFreeRun || free.Status.Final()):
 		c.addProblem("I7: key %q is in phase %d, and waits for nothing", b.ID, b.Phase)
 	}
 }

@@ -106,7 +106,7 @@ func (p *scenarioPlayer) answerKeyQuery(args []string) string {
 		if !ok {
 			return "none"
 		}
-		phase := [...]string{"", "idle", "busy", "finishing", "due", "due", "freeing"}[b.Phase]
+		phase := [...]string{"", "idle", "busy", "finishing", "due", "due", "freeing", "stuck"}[b.Phase]
 		return strings.TrimSpace(fmt.Sprintf("%s %s %s", b.Worker, phase, b.End))
 	case "keys":
 		for b := range v.BindingsOn(p.worker(args[1]).ID, 0) {

@@ -163,6 +163,7 @@ func closingFacts(v state.View, b *state.Binding) (out []string) {
 	if r, ok := v.Run(b.FreeRun); ok {
 		out = append(out, fmt.Sprintf("the worker must close the instance first; that is run %s, which is %s", r.ID, r.Status))
 	}
+	out = append(out, stuckFacts(v, b)...)
 	if b.Phase == state.BindingDue || b.Phase == state.BindingDueWithRuns {
 		out = append(out, "the worker closes the instances of other keys first")
 	}

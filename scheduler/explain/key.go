@@ -1,6 +1,7 @@
 package explain
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -329,10 +330,26 @@ func freeingFacts(v state.View, b *state.Binding) (out []string) {
 	if r, ok := v.Run(b.FreeRun); ok {
 		out = append(out, fmt.Sprintf("the free run %s is %s", r.ID, r.Status))
 	}
+	out = append(out, stuckFacts(v, b)...)
 	if b.Phase == state.BindingDue || b.Phase == state.BindingDueWithRuns {
 		out = append(out, "its free run starts when the worker has freed other keys")
 	}
 	return out
+}
+
+// stuckFacts says how often the free run of a stuck key has failed, and how to give it up. It returns nil for other keys.
+func stuckFacts(v state.View, b *state.Binding) []string {
+	if b.Phase != state.BindingStuck {
+		return nil
+	}
+	tasks := v.MustRun(b.FreeRun).Tasks
+	t := v.MustTaskRun(slices.MaxFunc(tasks, func(a, b state.TaskRunID) int {
+		return cmp.Compare(v.MustTaskRun(a).Failures, v.MustTaskRun(b).Failures)
+	}))
+	return []string{
+		fmt.Sprintf("saving the key has failed %d times, and is tried again; `limpet run get %s` shows the errors", t.Failures, b.FreeRun),
+		fmt.Sprintf("to give up its unsaved changes, use `limpet run cancel %s --discard-state`", b.FreeRun),
+	}
 }
 
 // fullWorkerFacts lists the workers that could run a task run, but are outdated or have no room for its key.

@@ -372,7 +372,7 @@ func planKeys(v state.View, w *state.Worker) (out []*limpetv1.PlannedKeys) {
 			x.Busy += int64(v.CountInPhase(w.ID, phase, c.Space))
 			addKeyNames(v, w, phase, x)
 		}
-		for _, phase := range []state.BindingPhase{state.BindingFreeing, state.BindingDue, state.BindingIdle} {
+		for _, phase := range []state.BindingPhase{state.BindingStuck, state.BindingFreeing, state.BindingDue, state.BindingIdle} {
 			addKeyNames(v, w, phase, x)
 		}
 		out = append(out, x)

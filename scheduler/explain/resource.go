@@ -41,7 +41,7 @@ func lackOfAmountText(v state.View, w *state.Worker, id state.KeyID) string {
 	}
 	var closing, reserved state.Amount
 	for b := range v.BindingsOn(w.ID, state.BindingFinishing) {
-		if w.SharesResource(space, b.ID.Space()) {
+		if b.Phase != state.BindingStuck && w.SharesResource(space, b.ID.Space()) {
 			closing += b.Amount
 		}
 	}

@@ -236,7 +236,7 @@ func countKeysOn(v state.View, w state.WorkerID) (n int) {
 	if !v.HasBindings(w) {
 		return 0
 	}
-	for phase := state.BindingIdle; phase <= state.BindingFreeing; phase++ {
+	for phase := state.BindingIdle; phase <= state.BindingStuck; phase++ {
 		n += v.CountInPhase(w, phase, "")
 	}
 	return n

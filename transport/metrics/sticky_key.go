@@ -112,6 +112,10 @@ func (m *Metrics) CountKeyNews(at state.Stamp, news []fsm.News) {
 	}
 	for i := range news {
 		n := &news[i]
+		if n.Kind == fsm.KeyStuck || n.Kind == fsm.KeyStillStuck { // each attempt counts, so that the alert lasts as long as the fault
+			m.keys.countersOf(tenantSpace{n.Key.Tenant(), n.Key.Space()}).freeFailures.Inc()
+			continue
+		}
 		if n.Kind != fsm.KeyTaskAssigned && n.Kind != fsm.KeyFreed {
 			m.keys.countFolderNews(n)
 			continue

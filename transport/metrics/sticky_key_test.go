@@ -64,6 +64,8 @@ func TestStartsAndEndsOfKeysAreCountedOnce(t *testing.T) {
 			{Kind: fsm.KeyFreed, Key: key, KeyEnd: state.KeyEvicted, FreeFailed: true},
 			{Kind: fsm.KeyFreed, Key: key, KeyEnd: state.KeyLost},
 			{Kind: fsm.PinMoved, Key: key},
+			{Kind: fsm.KeyStuck, Key: key, FreeFailed: true},
+			{Kind: fsm.KeyStillStuck, Key: key},
 		}
 		n.metrics.CountKeyNews(stampOfAge(0), news) // the node has not caught up
 		close(n.caughtUp)
@@ -72,7 +74,7 @@ func TestStartsAndEndsOfKeysAreCountedOnce(t *testing.T) {
 		n.metrics.CountKeyNews(stampOfAge(0), news)
 		expectSeries(t, n.metrics, "limpet_sticky_key_starts_total", map[string]float64{"chat cold": 1, "chat warm": 7, "model away": 1})
 		expectSeries(t, n.metrics, "limpet_sticky_key_ends_total", map[string]float64{"evicted chat": 1, "lost chat": 1})
-		expectSeries(t, n.metrics, "limpet_sticky_key_free_failures_total", map[string]float64{"chat": 1})
+		expectSeries(t, n.metrics, "limpet_sticky_key_free_failures_total", map[string]float64{"chat": 3})
 		if got := testing.AllocsPerRun(10, func() { n.metrics.CountKeyNews(stampOfAge(0), news) }); got != 0 {
 			t.Errorf("got %v allocations, want 0", got)
 		}

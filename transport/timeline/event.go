@@ -75,7 +75,10 @@ func eventFromNews(n *fsm.News) Event {
 	case fsm.KeyFreed:
 		e.Type, e.Code, e.Kind, e.Subject = Keys, "KEY_NOT_SAVED", "key", n.Key.Name()
 		e.Text = fmt.Sprintf("the key %q left worker %s without a completed free run (%s)", n.Key.Name(), workerNameOrID(n.Name, n.Worker), describeKeyEnd(n.KeyEnd))
-	case fsm.KeyTaskAssigned, fsm.FolderKept, fsm.FolderCreated, fsm.FolderMoved, fsm.FolderMissing: // see [Timeline.RecordEntry]
+	case fsm.KeyStuck:
+		e.Type, e.Code, e.Kind, e.Subject = Keys, "KEY_STUCK", "key", n.Key.Name()
+		e.Text = fmt.Sprintf("the key %q can't leave worker %s, because its free run %s keeps failing", n.Key.Name(), workerNameOrID(n.Name, n.Worker), n.Run)
+	case fsm.KeyTaskAssigned, fsm.KeyStillStuck, fsm.FolderKept, fsm.FolderCreated, fsm.FolderMoved, fsm.FolderMissing: // see [Timeline.RecordEntry]
 	}
 	return e
 }

@@ -89,14 +89,19 @@ func (t *Timeline) RecordEntry(at state.Stamp, waited []time.Duration, news []fs
 	defer t.mu.Unlock()
 	for i := range news {
 		n := &news[i]
-		if (n.Kind == fsm.KeyTaskAssigned || n.Kind == fsm.KeyFreed) && !n.FreeFailed {
-			continue // such news comes with each task that has a key, and would displace the rare events
+		if (n.Kind == fsm.KeyTaskAssigned || n.Kind == fsm.KeyFreed || n.Kind == fsm.KeyStillStuck) && !n.FreeFailed {
+			continue // such news comes with each task or attempt that has a key, and would displace the rare events
 		}
 		if n.Kind == fsm.FolderKept || n.Kind == fsm.FolderCreated || n.Kind == fsm.FolderMoved || n.Kind == fsm.FolderMissing {
 			continue // a lost disk can cause thousands, so only the metrics count them
 		}
 		t.addEvent(eventFromNews(n))
-		if n.FreeFailed && !old {
+		switch {
+		case old:
+		case n.Kind == fsm.KeyStuck:
+			t.log.Warn("a sticky key can't leave its worker, because its free run keeps failing",
+				"key", input.Line(n.Key.Name()), "worker", input.Line(workerNameOrID(n.Name, n.Worker)), "run", n.Run, "tenant", n.Tenant)
+		case n.FreeFailed:
 			t.log.Warn("a sticky key left its worker without a completed free run",
 				"key", input.Line(n.Key.Name()), "worker", input.Line(workerNameOrID(n.Name, n.Worker)), "reason", describeKeyEnd(n.KeyEnd), "tenant", n.Tenant)
 		}

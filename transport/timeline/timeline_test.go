@@ -264,3 +264,17 @@ func TestFailedFreeRunIsAnEventAndIsLoggedOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestStuckKeyIsOneEvent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		line, log := New(time.Now), &strings.Builder{}
+		line.SetLogger(hclog.New(&hclog.LoggerOptions{Output: log}))
+		line.RecordEntry(stamp(time.Now()), nil, []fsm.News{{Kind: fsm.KeyStuck, Key: "t/chat/17", Run: "r1", FreeFailed: true}, {Kind: fsm.KeyStillStuck, Key: "t/chat/17"}})
+		if got := eventTexts(line, Keys); got != "KEY_STUCK chat/17" {
+			t.Errorf("the events are %s", got)
+		}
+		if got := log.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, "run=r1") {
+			t.Errorf("the log is %q", got)
+		}
+	})
+}

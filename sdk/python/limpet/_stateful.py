@@ -103,7 +103,8 @@ class Stateful:
     async def save(self) -> None:
         """Runs before the key leaves, after each call with `save=True`, and before it if other methods have run.
 
-        A class with this hook needs the option `saves`, unless all its methods have `save=True` or are shared.
+        A class with this hook needs the option `saves`, unless all its methods have `save=True` or are shared. If it
+        fails while the key leaves, it is tried again until it succeeds or raises `NonRetryableError`.
         """
 
     async def close(self) -> None:

@@ -156,7 +156,6 @@ class Task(Protocol):
     call_id: str  # differs from `run_id` only in the call of a timer
     is_timer: bool  # the first try of an imported timer has its `run_id` as `call_id`, so the IDs can't tell
     method: Method | None  # None for a free run
-    is_last_attempt: bool
     stored_version: str | None  # of the key's state when the task was assigned; None unless the class is stored
     cursor: str  # belongs to `stored_version`
     is_last_call: bool  # true if the key of a stored class leaves after this call, and an instance without hooks can go

@@ -16,7 +16,6 @@ class Task:
     key: str
     fence: int
     run_id: str = "run"
-    is_last_attempt: bool = False
     is_cancelled: bool = False
     has_steps = has_children = is_last_call = is_timer = False
     user = None

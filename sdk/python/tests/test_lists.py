@@ -329,3 +329,24 @@ def test_declarations_are_checked() -> None:
     ]:
         with pytest.raises((TypeError, ValueError), match=words):
             mistake()
+
+
+async def test_deleted_key_leaves_although_its_save_cannot_read_the_list() -> None:
+    tries = []
+
+    async def append(self: Any) -> None:
+        self.items.append(1)
+
+    async def save(self: Any) -> None:
+        tries.append(self.key)
+        await self.items.last(5)
+
+    async with keys_of(dict, items=limpet.StoredList(int), save=save, saves="on_leave") as keys:
+        await keys.run(append)
+        await keys.run(append)
+        await limpet.delete_key(keys.cls, "ann")
+        with contextlib.suppress(limpet.CallError):
+            await keys.reload()
+        assert tries == ["ann"]
+        with pytest.raises(KeyError):
+            keys.cluster.instance(keys.cls, "ann")

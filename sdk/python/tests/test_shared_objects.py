@@ -634,3 +634,20 @@ def test_record_has_a_bounded_size_and_cost(kept: int, monkeypatch: pytest.Monke
         record.forget_unreachable()
         assert len(record.by_id) < 4 * len(recent) + 100
     assert record.by_id.keys() >= set(map(id, recent)) and sum(visits) < 5 * 10_000
+
+
+async def test_save_does_not_get_the_item_of_a_refused_key() -> None:
+    shared: list[str] = []
+    saved = {}
+
+    async def save(self: Any) -> None:
+        saved[self.key] = list(self.state.lines)
+
+    async def rollback(self: Any) -> None:
+        self.state.lines.append("never confirmed")
+
+    async with keys_of(Cart, save=save, rollback=rollback, saves="on_leave") as keys:
+        await keys.do(ADD, shared=shared)
+        await keys.refusal(ADD, "bob", shared=shared)
+        await keys.reload()
+        assert saved == {"ann": ["ann"]}

@@ -64,7 +64,8 @@ export abstract class Stateful {
 
   /**
    * Runs before the key leaves, after each call with the option `save`, and before it if other methods have run. A class
-   * with this hook needs the option `saves`.
+   * with this hook needs the option `saves`. If it fails while the key leaves, it is tried again until it succeeds or throws
+   * a `NonRetryableError`.
    */
   save?(): unknown;
 

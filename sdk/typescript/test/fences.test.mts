@@ -41,7 +41,7 @@ function setUp(findStale: FindStale = async () => []) {
     fence: number,
     { wait = false, runId = 'run', signal = new AbortController().signal } = {},
   ) => instances.call(definition.methods[0] ?? assert.fail(), { input: wait }, { ...task(key, fence, signal), runId });
-  const free = (key: string, fence: number) => instances.free(task(key, fence), false);
+  const free = (key: string, fence: number) => instances.free(task(key, fence));
   const commit = (key: string, fence: number) =>
     instances.call(definition.methods[1] ?? assert.fail(), {}, task(key, fence));
   return { steps, logged, gate, store, instances, call, commit, free };

@@ -195,7 +195,7 @@ function scriptedWorker(script: Record<string, () => unknown>) {
     instances
       .call(definition.methods.find((method) => method.name === name) ?? assert.fail(), {}, taskWith(fence, controller))
       .catch((error: Error) => error);
-  return { events, logged, instances, call, free: () => instances.free(taskWith(1), false), lose: () => lose() };
+  return { events, logged, instances, call, free: () => instances.free(taskWith(1)), lose: () => lose() };
 }
 
 test('a load that ends early unlocks its folder', async () => {

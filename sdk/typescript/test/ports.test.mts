@@ -261,7 +261,7 @@ function scriptedWorker(script: Record<string, () => unknown> = {}) {
     const method = (name === 'load' ? instances.declared.loadMethod : definition.methods[0]) ?? assert.fail();
     return instances.call(method, {}, taskWith(fence, controller)).catch((error: Error) => error);
   };
-  const free = (controller?: AbortController) => instances.free(taskWith(1, controller), false).catch(() => {});
+  const free = (controller?: AbortController) => instances.free(taskWith(1, controller)).catch(() => {});
   return { events, instances, requests, drainTimes, call, free };
 }
 

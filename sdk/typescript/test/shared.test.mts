@@ -49,7 +49,7 @@ function serve<T>(t: TestContext, definition: Definition, works: Work<T>[]) {
     t.mock.timers.tick(ms);
     await settle();
   };
-  return { logged, instances, call, pass, free: (fence = 1) => instances.free(taskOf({ fence }), false) };
+  return { logged, instances, call, pass, free: (fence = 1) => instances.free(taskOf({ fence })) };
 }
 
 function setUp(t: TestContext, options: { onStop?: 'keep_until_idle'; fenced?: true } = {}) {

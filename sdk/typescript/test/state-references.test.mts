@@ -64,6 +64,44 @@ for (const [name, access] of Object.entries(fields)) {
   });
 }
 
+test('a stale instance stays until its save succeeds, and the failed call itself saves nothing', async () => {
+  const { Notes, key, hooks, read } = await start();
+  const { save } = Notes.prototype;
+  await assert.rejects(key.fail('y'), { reason: /no/ });
+  assert.deepEqual(hooks, []);
+  Notes.prototype.save = () => {
+    throw new Error('the store is down');
+  };
+  for (let tries = 0; tries < 5; tries++) await assert.rejects(key.write(), { reason: /the store is down/ });
+  Notes.prototype.save = save;
+  await key.write();
+  assert.deepEqual([await read(), hooks], [[{ text: 'xx' }], ['save', 'close', 'load']]);
+});
+
+test('save does not get the item of a refused key', async () => {
+  const starter: string[] = [];
+  const saved: Record<string, string[]> = {};
+  class Cart extends Stored<{ items: string[] }> {
+    add(item: string) {
+      this.state.items = starter;
+      starter.push(item);
+    }
+    override save() {
+      saved[this.key] = [...this.state.items];
+    }
+    override rollback() {
+      this.state.items.push('never confirmed');
+    }
+  }
+  const app = new App();
+  const carts = app.stateful(Cart, { state: { items: [] }, saves: 'onLeave' });
+  const cluster = new FakeCluster(app);
+  await carts.key('ann').add('a');
+  await assert.rejects(carts.key('bob').add('b'), { code: 'limpet.bad_state' });
+  await cluster.release(carts, 'ann');
+  assert.deepEqual(saved, { ann: ['a'] });
+});
+
 test('an instance stays if the failed call has left the object unchanged', async () => {
   const { key, hooks, read } = await start();
   await assert.rejects(key.fail(''));

@@ -7,8 +7,8 @@ A probe is one small program with three modes:
     probe fake                         is a caller whose library's fake cluster executes the calls; see fake_bed.py
 
 The store of the class is the directory in STORE. Each hook appends its name to KEY.events. The file KEY.fail-HOOK makes
-a hook fail: always if it is empty, or else once for each of its words, which are "error", "final" (it allows no retry)
-and "crash" (like this step). The hook waits while KEY.hold-HOOK exists. The next load or save
+a hook fail: always if it is empty, or else once for each of its words, which are "error", "final" (it allows no retry),
+"app" (an AppError) and "crash" (like this step). The hook waits while KEY.hold-HOOK exists. The next load or save
 executes the steps in KEY.load-steps or KEY.save-steps. If KEY.log exists, each hook logs "in HOOK".
 
 A class whose name begins with "fenced" has that option, and its store checks the fence in KEY.fence. If KEY.late-save

@@ -49,6 +49,8 @@ def begin_hook(key, hook):
         how, *later = file.read_text().split() or ["always"]
         if how != "always":
             file.write_text(" ".join(later)) if later else file.unlink()
+        if how == "app":
+            raise limpet.AppError("store", "the store is down")
         raise {"final": limpet.NonRetryableError, "crash": SystemExit}.get(how, OSError)("the store is down")
 
 

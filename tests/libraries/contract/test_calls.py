@@ -149,21 +149,21 @@ def test_failing_load_is_tried_again_unless_its_error_is_final(bed, language, on
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("failures", ["error crash error", "error error error crash", "final"])
-def test_failing_save_is_tried_three_more_times_with_the_same_instance(bed, language, one_caller, key, failures):
-    is_saved, saves = failures == "error crash error", 1 if failures == "final" else 4
+@pytest.mark.parametrize("failures", ["error crash app", "error error error crash error", "final"])
+def test_key_leaves_only_when_it_is_saved_or_save_gives_up(bed, language, one_caller, key, failures):
+    count, is_saved = len(failures.split()), failures != "final"
     one_caller.lines(key, "run", add("1"))
     key.file("fail-save").write_text(failures)
     key.file("fail-close").write_text("crash")
     error = bed.release(key)
-    if bed.has_nodes or is_saved:
-        assert error is None
-    else:
+    if not bed.has_nodes and (count > 3 or not is_saved):  # a fake stops after four attempts
         failed_save = rf"(?i)save of {CLASS_IN_ERRORS[language]} \W+{key.key}\W+ failed: .*the store is down"
         assert re.search(failed_save, error.reason)
+        error = bed.release(key) if is_saved else None
+    assert error is None
     assert one_caller.lines(key, "run", add("2")) == (["1", "2"] if is_saved else ["2"])
-    assert key.events() == ["load", *["save"] * saves, "close", "load"]
-    assert_logged_failures(bed, language, key, "save", len(failures.split()))
+    assert key.events() == ["load", *["save"] * (count + is_saved), "close", "load"]
+    assert_logged_failures(bed, language, key, "save", count)
     assert_logged_failures(bed, language, key, "close", 1)
 
 

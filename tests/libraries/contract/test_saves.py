@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import re
 import signal
 import socket
 
@@ -68,6 +69,26 @@ def test_method_without_save_runs_while_the_store_fails(bed, language, one_calle
         assert one_caller.lines(key, "run", add("2")) == ["1", "2"]
         key.file("fail-save").unlink()
         assert (worker.stop(), key.stored()) == (0, ["1", "2"])
+
+
+@pytest.mark.slow
+@pytest.mark.needs_nodes
+def test_operator_sees_a_key_that_cannot_be_saved_and_gives_it_up(bed, language, one_caller, key):
+    name, others = f"{key.cls}/{key.key}", [bed.key_of(key.cls) for _ in range(3)]
+    with bed.worker(language, key.cls) as worker:
+        one_caller.lines(key, "run", add("1"))
+        key.file("fail-save").touch()
+        for other in others:  # the last one first evicts the key, and then another one
+            assert one_caller.lines(other, "run", add("x")) == ["x"]
+        waiting = one_caller.ask("start", key.request("run", add("2")))
+        assert "KEY_STUCK" in bed.cluster.run("events", "--type", "key", "-o", "json")
+        assert "without being saved" not in worker.output()
+        [cure] = set(re.findall(r"`limpet (run cancel \S+ --discard-state)`", bed.cluster.run("explain", waiting)))
+        assert cure in bed.cluster.run("key", "get", name)
+        bed.cluster.run(*cure.split())
+        assert one_caller.ask("result", run=waiting)["lines"] == ["2"]
+        assert unsaved_line(worker, key)
+        key.file("fail-save").unlink()
 
 
 def test_instance_without_changes_raises_no_alarm(bed, language, one_caller, key):

@@ -1,5 +1,6 @@
 """Scenarios in which a worker stops, dies or misbehaves. Each has workers of its own."""
 
+import re
 import signal
 import time
 
@@ -32,13 +33,13 @@ def test_sigterm_finishes_the_running_call_and_hands_over(bed, language, next_la
 
 
 def test_key_that_cannot_be_saved_makes_the_exit_status_1(bed, language, one_caller, key):
-    with bed.worker(language, key.cls) as worker:
+    with bed.worker(language, key.cls, drain_seconds=5) as worker:
         one_caller.lines(key, "run")
         key.file("fail-save").touch()
         assert worker.stop() == 1
-        assert key.events() == ["load", "save", "save", "save", "save", "close"]
+        assert re.fullmatch("load( save)+ close", " ".join(key.events()))
         assert "not saved: 1" in worker.output() or not bed.has_nodes  # the last line of a worker's process
-        assert "has failed" in unsaved_line(worker, key)
+        assert unsaved_line(worker, key)
 
 
 @pytest.mark.needs_nodes

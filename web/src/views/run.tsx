@@ -28,6 +28,9 @@ import { retry } from './retry';
 import { RunState, Took } from './runtable';
 import { Timeline } from './timeline';
 
+/** The libraries register this number for a task that is tried until it succeeds. */
+const endlessRetries = 1e9;
+
 const tabs = [
   { id: 'steps', title: 'Tasks' }, { id: 'events', title: 'Events' }, { id: 'logs', title: 'Logs' },
   { id: 'data', title: 'Input & output' }, { id: 'pin', title: 'Pin' },
@@ -296,7 +299,7 @@ function StepPanel({ run, t, tasks }: { run: string; t: TaskRunInfo; tasks: Task
       <Facts rows={[
         ['Worker', t.worker && t.status !== 'QUEUED' && t.status !== 'EVICTED' && <WorkerName id={t.worker} name={t.workerName} />],
         ['Key state', t.keyState], ['Fence', num(t.fence) > 0 && <code>{t.fence}</code>],
-        ['Attempt', t.retries && !t.events.some((e) => e.code === 'REPLAYED') ? `${tries} of ${t.retries + 1}` : tries],
+        ['Attempt', t.retries && t.retries < endlessRetries && !t.events.some((e) => e.code === 'REPLAYED') ? `${tries} of ${t.retries + 1}` : tries],
         ['Evicted', t.evictions ? plural(t.evictions, 'time') : ''],
         ['Queued for', num(t.assignedMs) && num(t.queuedMs) ? duration(num(t.assignedMs) - num(t.queuedMs)) : ''],
         ['Duration', ran ? duration(ran) : ''],

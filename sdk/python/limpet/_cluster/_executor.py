@@ -108,7 +108,6 @@ class Attempt:
         self.run_id: str = action.workflow_run_id
         self.call_id, self.is_timer = self.run_id, False
         self.task_run_id: str = action.task_run_external_id
-        self.is_last_attempt: bool = action.retry_count >= handler.retries
         self.times = assignment.times
         self.earlier_calls: EarlierCalls = {}
         self.sdk_context: Any = None

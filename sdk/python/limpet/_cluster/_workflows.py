@@ -99,8 +99,8 @@ def method_workflow(space: str, method: Method) -> Message:
 
 
 def free_workflow(space: str) -> Message:
-    # The factor 1 puts one second between attempts.
-    options = {"retries": FREE_RETRIES, "backoff_factor": 1, "schedule_timeout": "86400s"}
+    # The longest pause is half of the default `drain_timeout`, so that a stopping worker gets a further attempt.
+    options = {"retries": FREE_RETRIES, "backoff_factor": 1.5, "backoff_max_seconds": 15, "schedule_timeout": "86400s"}
     return _workflow(f"{space}-free", "free", timeout=f"{FREE_SECONDS}s", **options)
 
 

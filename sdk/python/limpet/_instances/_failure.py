@@ -10,6 +10,7 @@ from limpet._errors import (
     STEP_INTERRUPTED,
     AppError,
     BadArgumentError,
+    CircleError,
     NonRetryableError,
     RetryAfterError,
     StateError,
@@ -35,6 +36,17 @@ def describe(error: BaseException) -> Failure:
     is_final = isinstance(error, (NonRetryableError, sdk.NonRetryableError) if sdk else NonRetryableError)
     has_delay = isinstance(error, (RetryAfterError, sdk.RetryAfterError) if sdk else RetryAfterError)
     return Failure(CRASH, reason_of(error), is_final, getattr(error, "after", None) if has_delay else None)
+
+
+def gives_up_changes(error: BaseException) -> bool:
+    """Reports whether the error of `Hooks.save` says that no retry can help, as a `NonRetryableError` does.
+
+    Other final errors, such as an `AppError` from a helper that methods use too, must not cost an instance its changes.
+    """
+    if isinstance(error, AppError) or error.__cause__ is None or isinstance(error.__cause__, CircleError):
+        return False
+    failure = describe(error.__cause__)
+    return isinstance(error.__cause__, StateError) or (failure.is_final and failure.code == CRASH)
 
 
 def reason_of(error: BaseException) -> str:

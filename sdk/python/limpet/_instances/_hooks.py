@@ -265,6 +265,12 @@ class Hooks:
         instance = entry.instance
         instance._limpet_task = task or instance._limpet_task
         try:
+            if (state := entry.state) and self.has_save:  # the hook must not get another key's change
+                discard_stray_change(state)
+                if state.has_replaced_objects:
+                    await self.run_hook("rollback", instance.rollback, instance.key, task)
+                    discard_stray_change(state, "rollback")
+                    state.has_replaced_objects = False
             with self._time_hook("save", task):
                 await self.run_hook("save", instance.save, instance.key, task)
         except BaseException:
@@ -293,8 +299,7 @@ class Hooks:
                 _log.error(f"close of {self.title(instance.key)} failed: {reason}\n{stack_of(error)}".rstrip())
             finally:
                 await _release(ports, folder, amount)
-            if state and (problem := state.discard_stray_change("a hook or a background task")):
-                _log.error(problem)
+            discard_stray_change(state)
 
         if entry.instance is not None:
             await finish(close())
@@ -325,10 +330,12 @@ class Hooks:
         try:
             with UserCode(self._class, key, task, is_hook=True):
                 return await hook()
-        except AppError:
-            raise
         except Exception as error:
             message = f"{name} of {self.title(key)} failed: {_failure.reason_of(error)}"
+            if isinstance(error, AppError):
+                if name == "save":  # a free run has no caller who would see it
+                    _log.error(message)
+                raise
             _log.error(message)
             raise (NonRetryableError if _failure.describe(error).is_final else HookError)(message) from error
 
@@ -358,6 +365,11 @@ async def load_earlier_calls(task: Task) -> None:
 def _end_stale(task: Task) -> NoReturn:
     task.cancel("its key has moved, or was deleted")
     raise asyncio.CancelledError
+
+
+def discard_stray_change(state: KeyState | None, culprit: str = "a hook or a background task") -> None:
+    if state and (problem := state.discard_stray_change(culprit)):
+        _log.error(problem)
 
 
 def raise_if_cancelled(task: Task) -> None:

@@ -43,7 +43,7 @@ from typing import Any
 
 from limpet._base import _log
 from limpet._declare import Class, Method
-from limpet._errors import NonRetryableError
+from limpet._errors import HookError, NonRetryableError
 from limpet._instances import _failure
 from limpet._instances._entries import Entries, Entry
 from limpet._instances._fences import Fences
@@ -331,7 +331,7 @@ class Instances:
         return output
 
     async def free(self, task: Task, reason: str = "") -> None:
-        """Executes one attempt of a free run. After a failed `save`, it keeps the instance if an attempt follows."""
+        """Executes one attempt of a free run. After a failed `save`, it keeps the instance for the next attempt."""
         fence = self._fences.of_task(task)
         self._hooks.is_drained |= reason == "drained"
         self._cancel_outdated_work(task)
@@ -357,11 +357,14 @@ class Instances:
                         await entry.ports.drain(max(seconds, 0) / 2)
                     await self._hooks.save(entry, task)
             except BaseException as error:
-                if task.is_last_attempt or _failure.describe(error).is_final:
+                if _failure.gives_up_changes(error):
                     self._fences.forget(task.key, fence)
                     await self._hooks.drop(entry, task, "save has failed")
-                elif entry.instance is not None:
+                    raise
+                if entry.instance is not None:
                     entry.shared.open(entry.instance.fence)
+                if _failure.describe(error).is_final:  # the cluster would let the key go
+                    raise HookError(str(error)) from error
                 raise
             else:
                 self._fences.forget(task.key, fence)

@@ -23,7 +23,7 @@ from limpet._instances._hooks import Hooks
 from limpet._state._owners import owners
 from limpet._task import Task
 
-FREE_RETRIES = 3
+FREE_RETRIES = 1_000_000_000  # without end, because a key that leaves after a failed `save` loses its changes
 FREE_SECONDS = 600  # the timeout of each attempt
 _DEFAULT_IDLE_SECONDS = 15 * 60
 _RESCUES_AT_ONCE = 100
@@ -101,7 +101,7 @@ class Leftovers:
 
     async def _rescue(self, key: str) -> None:
         try:
-            for retries_left in range(FREE_RETRIES, -1, -1):
+            while True:  # until `close_all`
                 async with self._entries.lock(key) as entry, self._rescue_slots:
                     if not entry.needs_rescue:
                         return
@@ -111,7 +111,7 @@ class Leftovers:
                         await self._hooks.save(entry, None)
                         entry.needs_rescue = False
                     except Exception as error:  # run_hook has logged it
-                        entry.needs_rescue = retries_left > 0 and not _failure.describe(error).is_final
+                        entry.needs_rescue = not _failure.gives_up_changes(error)
                     if not entry.needs_rescue:
                         return
                 await asyncio.sleep(_RESCUE_PAUSE_SECONDS)

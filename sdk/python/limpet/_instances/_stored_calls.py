@@ -6,11 +6,11 @@
 from collections.abc import Callable
 from typing import Any
 
-from limpet._base import _log
 from limpet._base._times import Stopwatch
 from limpet._declare import Class, Method
 from limpet._instances._entries import Entry
-from limpet._instances._hooks import Hooks, Invoke, raise_if_cancelled
+from limpet._instances._failure import gives_up_changes
+from limpet._instances._hooks import Hooks, Invoke, discard_stray_change, raise_if_cancelled
 from limpet._state._key_state import KeyState, StateView
 from limpet._state._lists import NO_LISTS
 from limpet._stored import Stored
@@ -38,7 +38,11 @@ class StoredCalls:
             await self._roll_back(entry, entry.state, task, has_call=False)
         # The failed call can't do this itself: if it was cancelled, its key may have moved, and `save` is unsafe.
         if entry.state and entry.state.ownership.has_stale_reference(entry.instance):
-            await self._hooks.save(entry, task)
+            try:
+                await self._hooks.save(entry, task)
+            except Exception as error:
+                if not gives_up_changes(error):
+                    raise
             await self._hooks.drop_for_reload(entry, task, "it refers to an object that a rollback has replaced")
         return await self._follow_version(entry, task) if entry.instance is None else None
 
@@ -121,7 +125,7 @@ class StoredCalls:
             if type(instance).rollback is not Stored.rollback:
                 instance._limpet_task = task
                 await finish(self._hooks.run_hook("rollback", instance.rollback, task.key, task))
-                self._discard_stray_change(entry, "rollback")
+                discard_stray_change(entry.state, "rollback")
             state.has_replaced_objects = False
         except Exception:
             await self._hooks.drop_for_reload(entry, task, "rollback has failed")
@@ -130,11 +134,7 @@ class StoredCalls:
         """Must follow the last wait before a method, or the method's commit would include the change."""
         if entry.state:
             with task.times.save:
-                self._discard_stray_change(entry, "a hook or a background task")
-
-    def _discard_stray_change(self, entry: Entry, culprit: str) -> None:
-        if entry.state and (problem := entry.state.discard_stray_change(culprit)):
-            _log.error(problem)
+                discard_stray_change(entry.state)
 
 
 async def view_committed(state: KeyState, task: Task) -> StateView | None:

@@ -37,7 +37,6 @@ from limpet._errors import (
 )
 from limpet._instances import _failure, _shared_calls
 from limpet._instances._instances import Instances
-from limpet._instances._leftovers import FREE_RETRIES
 from limpet._instances._steps import MAX_STEPS, prepare_call
 from limpet._state._key_state import Commit
 from limpet._state._lists import Lists, ListVersion
@@ -73,7 +72,7 @@ _MAX_ROUNDS = 10_000
 _MAX_MESSAGE_BYTES = 4 << 20  # the default of a node's max-message
 _MAX_TEXT_BYTES = 8 << 20  # of one attempt, with one further byte for each chunk
 _MAX_RETRY_PAUSE = timedelta(days=1)
-_FREE_RUN = MethodOptions(retries=FREE_RETRIES, timeout=timedelta(days=365))
+_FREE_RUN = MethodOptions(retries=3, timeout=timedelta(days=365))  # a cluster tries without end
 
 
 def _grow_fences() -> Iterator[int]:
@@ -134,7 +133,6 @@ class _Attempt:
     key: str
     fence: int
     run_id: str
-    is_last_attempt: bool
     given_context: Any
     bound: dict[str, int]  # the fences of the class's keys
     peers: Iterable["_Attempt"]  # the unfinished attempts of all keys
@@ -407,9 +405,10 @@ class FakeCluster:
         await self._leave_replaced(cls, key, self._store.replace(_stored_key(cls, key), Row()))
 
     async def release(self, cls: type[Any], key: str | int) -> None:
-        """Lets a key leave after its unfinished calls: `save`, then `close`. It raises `CallError` if `save` fails.
+        """Lets a key leave after its unfinished calls: `save`, then `close`.
 
-        Shared calls then get 5 seconds. After that, they are cancelled, and start again with a new instance.
+        Shared calls then get 5 seconds. After that, they are cancelled, and start again with a new instance. If `save`
+        fails four times, it raises `CallError`, and the key stays in memory.
         """
         declared, key = declaration_of(cls).cls, _options.key(key)
         async with self._turn(declared, key):
@@ -665,7 +664,8 @@ class FakeCluster:
                     attempt.is_taken_back = attempt.is_cancelled = task.cancel()
                 await self._retry(_Run(), cls, key, Instances.free, None)
             finally:
-                self._fences[cls].pop(key, None)
+                if key not in self._instances_of(cls).loaded():
+                    self._fences[cls].pop(key, None)
                 self._leaving.remove((cls, key))
 
     async def _retry(
@@ -685,13 +685,12 @@ class FakeCluster:
             read_row = partial(self._store.get, (cls, key))
             version = read_row().version if cls.state_type else None
             bound, peers = self._fences[cls], self._attempts.values()
-            events, is_last = self._store.events[cls, key], retries == 0
+            events = self._store.events[cls, key]
             attempt = _Attempt(
                 run,
                 key,
                 fence,
                 run.id,
-                is_last,
                 self._context,
                 bound,
                 peers,
@@ -749,7 +748,9 @@ class FakeCluster:
             if may_evict and (idle := next((other for other in bound if self._is_idle((cls, other))), None)):
                 self._making_room.add((cls, key))
                 try:
-                    await self._release_quietly(cls, idle)
+                    await self.release(cls.type, idle)
+                except CallError:  # the failed save is logged; a cluster would wait, but a test must not hang
+                    break
                 finally:
                     self._making_room.remove((cls, key))
             else:

@@ -13,7 +13,6 @@ import { type Method, titleOf } from '../definition.js';
 import { codes, describeTooLarge, markError, NonRetryableError } from '../errors.js';
 import { describeFailure } from '../instances/failure.js';
 import type { Instances } from '../instances/instances.js';
-import { freeRetries } from '../instances/leftovers.js';
 import {
   type ChildCounter,
   type FolderStore,
@@ -335,9 +334,7 @@ export class Executor {
       attempt.store = { version, cursor, isLastCall, readSent, load, attach: (commit) => assignment.attach(commit) };
     }
     const execute = async (envelope: Envelope) =>
-      method
-        ? instances.call(method, envelope, attempt)
-        : instances.free(attempt, action.retryCount >= freeRetries, input.reason).then(() => ({}));
+      method ? instances.call(method, envelope, attempt) : instances.free(attempt, input.reason).then(() => ({}));
     const attributes = { 'limpet.run_id': runId, 'limpet.key': key };
     return withSpan(workflowName(space, method), metadata, attributes, instances.definition.isRecorded, () =>
       this.hasMiddleware() ? this.bridge().withMiddleware(attempt.context, input, execute) : execute(input),

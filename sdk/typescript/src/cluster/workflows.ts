@@ -1,5 +1,5 @@
 import type { Definition, Method } from '../definition.js';
-import { freeRetries, freeTimeoutSeconds } from '../instances/leftovers.js';
+import { freeTimeoutSeconds } from '../instances/leftovers.js';
 import type { Declarations } from '../trial.js';
 import { encodeRequest, type Request } from '../wire/connection.js';
 import type { CreateTaskOpts, ResourceOptions, WorkerClass } from '../wire/generated.js';
@@ -96,8 +96,13 @@ function workflowOf(space: string, definition: Definition, method: Method | unde
         ...(method.backoffSeconds && { backoffFactor: 2, backoffMaxSeconds: method.backoffSeconds }),
         ...(method.startTimeoutSeconds && { scheduleTimeout: `${method.startTimeoutSeconds}s` }),
       }
-    : // The factor 1 puts one second between attempts.
-      { retries: freeRetries, backoffFactor: 1, timeout: `${freeTimeoutSeconds}s`, scheduleTimeout: '86400s' };
+    : {
+        retries: 1_000_000_000, // without end, because a key that leaves after a failed save loses its changes
+        backoffFactor: 1.5,
+        backoffMaxSeconds: 15, // half of the default drainTimeout, so that a stopping worker gets a further attempt
+        timeout: `${freeTimeoutSeconds}s`,
+        scheduleTimeout: '86400s',
+      };
   const oneAtATime = {
     name: `limpet.key.${space}`,
     isTenantScoped: true,

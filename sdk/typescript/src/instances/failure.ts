@@ -31,3 +31,13 @@ export function describeFailure(error: unknown): Failure {
     retryAfterMs: error instanceof RetryAfterError ? error.afterMs : undefined,
   };
 }
+
+/**
+ * givesUpChanges reports whether the error of Hooks.save says that no retry can help, as a NonRetryableError does.
+ * Other final errors, such as an AppError from a helper that methods use too, must not cost an instance its changes.
+ */
+export function givesUpChanges(error: unknown): boolean {
+  if (!(error instanceof Error) || error instanceof AppError || error.cause instanceof CircleError) return false;
+  const { isFinal, code } = describeFailure(error.cause);
+  return isFinal && code === codes.crash;
+}

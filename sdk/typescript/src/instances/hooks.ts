@@ -11,6 +11,7 @@ import { amountFor, amountInThousandths, constructWithResource, type ResourcePol
 import { type FolderStore, type LockedFolder, type OpenPorts, Scope, type Task } from '../scope.js';
 import type { KeyState } from '../state/key-state.js';
 import { checkTextEnd, type Stateful } from '../stateful.js';
+import type { Stored } from '../stored.js';
 import { bindLists } from '../stored-list.js';
 import type { Declarations } from '../trial.js';
 import { type Entries, type Entry, stalledSeconds } from './entries.js';
@@ -202,8 +203,14 @@ export class Hooks {
   }
 
   async save(entry: Entry, task: Task): Promise<void> {
+    const instance = entry.instance as Stored<object> | undefined;
     try {
-      await this.during(entry, task, 'save', () => entry.instance?.save?.());
+      if (entry.state && instance?.save && !entry.isGivenUp) {
+        this.discardStrayChange(entry.state); // the hook must not get another key's change
+        if (entry.state.replaced.size > 0) await this.during(entry, task, 'rollback', () => instance.rollback?.());
+        this.discardStrayChange(entry.state, 'rollback');
+      }
+      await this.during(entry, task, 'save', () => instance?.save?.());
       entry.hasChanges = false;
     } catch (cause) {
       this.fences.retire(entry);
@@ -312,9 +319,10 @@ export class Hooks {
   /** reportFailure logs the failure of a hook, and returns the error for the task. */
   reportFailure(hook: Hook, entry: Entry, cause: unknown): Error {
     const isForCaller = cause instanceof AppError || cause instanceof StateError;
-    if (isForCaller && hook !== 'close' && hook !== 'rollback') return cause;
+    if (isForCaller && hook === 'load') return cause;
     const message = `${hook} of ${titleOf(this.definition, entry.key)} failed: ${reasonOf(cause)}`;
     this.log.error(`${message}\n${stackOf(cause)}`.trimEnd());
+    if (isForCaller && hook === 'save') return cause;
     return new (describeFailure(cause).isFinal ? NonRetryableError : Error)(message, { cause });
   }
 }

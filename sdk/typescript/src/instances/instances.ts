@@ -2,14 +2,14 @@ import { type Log, warnOnce } from '../base/log.js';
 import type { Envelope } from '../base/values.js';
 import { untilAborted } from '../base/waiting.js';
 import { type Definition, describeTimerOnly, type Method, titleOf } from '../definition.js';
-import { BadArgumentError, NonRetryableError, StateError } from '../errors.js';
+import { BadArgumentError, messageOf, NonRetryableError, StateError } from '../errors.js';
 import { type Task, throwIfAborted } from '../scope.js';
 import type { KeyState } from '../state/key-state.js';
 import { type Stateful, withText } from '../stateful.js';
 import { type Declarations, findDeclarations } from '../trial.js';
 import { hasArgument, parseArgument } from '../validation.js';
 import { Entries, type Entry } from './entries.js';
-import { describeFailure } from './failure.js';
+import { describeFailure, givesUpChanges } from './failure.js';
 import { Fences } from './fences.js';
 import { lostFolder } from './held-folder.js';
 import { Hooks, parseLastCall } from './hooks.js';
@@ -266,7 +266,7 @@ export class Instances {
   }
 
   /** free saves and closes the instance of a key. If the save fails, the instance stays for the next attempt. */
-  free(task: Task, isLastAttempt: boolean, reason = ''): Promise<void> {
+  free(task: Task, reason = ''): Promise<void> {
     this.#hooks.isDrained ||= reason === 'drained';
     // The cluster has taken these calls back, so they must not load the key again.
     const interruptShared = () =>
@@ -288,11 +288,23 @@ export class Instances {
           await this.#hooks.save(entry, task);
         }
       } catch (error) {
-        if (isLastAttempt || describeFailure(error).isFinal) await leave('save has failed');
-        else if (entry) this.#hooks.open(entry);
-        throw error;
+        if (givesUpChanges(error)) {
+          await leave('save has failed');
+          throw error;
+        }
+        if (entry) this.#hooks.open(entry);
+        // After a final error, the cluster would let the key go.
+        throw describeFailure(error).isFinal ? new Error(messageOf(error), { cause: error }) : error;
       }
       await leave(); // a saved instance has no changes to report
+    });
+  }
+
+  /** dropUnsaved closes the instance of a key whose save keeps failing. */
+  dropUnsaved(key: string): Promise<void> {
+    return this.#entries.queue.run(key, async () => {
+      const entry = this.#entries.get(key);
+      if (entry) await this.#hooks.drop(entry, 'save has failed', undefined);
     });
   }
 

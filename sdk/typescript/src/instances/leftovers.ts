@@ -7,13 +7,11 @@ import type { Definition } from '../definition.js';
 import { messageOf } from '../errors.js';
 import type { FencedKey } from '../scope.js';
 import type { Entries, Entry } from './entries.js';
-import { describeFailure } from './failure.js';
+import { givesUpChanges } from './failure.js';
 import type { Fences } from './fences.js';
 import type { Hooks } from './hooks.js';
 import type { SharedCalls } from './shared-calls.js';
 
-/** freeRetries is how often a failed free run is tried again. */
-export const freeRetries = 3;
 export const freeTimeoutSeconds = 600;
 
 const rescuesAtOnce = 100;
@@ -90,20 +88,20 @@ export class Leftovers {
     return [...this.#rescues.values()];
   }
 
-  /** rescue saves an instance outside of a task, with as many attempts as a free run has. */
+  /** rescue saves an instance outside of a task, and tries again until closeAll. */
   async #rescue(entry: Entry): Promise<void> {
     const { key, fence } = entry;
     const { signal } = this.#closing;
     setMaxListeners(0, signal); // all rescues share it
     const task = { key, fence, runId: randomUUID(), signal, stream: async () => {} };
-    for (let retriesLeft = freeRetries; ; retriesLeft--) {
+    for (;;) {
       const attempt = async () => {
         if (!entry.needsRescue || signal.aborted || this.entries.get(key) !== entry) return false;
         // If the report of this call is lost, the cluster sends the call again.
         if (entry.latestCall && entry.instance) entry.instance.lastCall = JSON.stringify(entry.latestCall);
         entry.needsRescue = await this.hooks.save(entry, task).then(
           () => false,
-          (error) => retriesLeft > 0 && !describeFailure(error).isFinal, // save has logged it
+          (error) => !givesUpChanges(error), // save has logged it
         );
         return entry.needsRescue;
       };

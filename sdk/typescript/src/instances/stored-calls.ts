@@ -12,6 +12,7 @@ import type { Stateful } from '../stateful.js';
 import type { Stored } from '../stored.js';
 import { parseArgument } from '../validation.js';
 import type { Entries, Entry } from './entries.js';
+import { givesUpChanges } from './failure.js';
 import type { Hooks } from './hooks.js';
 import { fieldsReach } from './reachable.js';
 import { sharedGraceMs } from './shared-calls.js';
@@ -86,7 +87,7 @@ export class StoredCalls {
     argument: unknown,
   ): Promise<Envelope | undefined> {
     timed(task.times, 'save', () => this.hooks.discardStrayChange(state));
-    if (state.replaced.size > 0 && !(await this.#letInstanceFollow(entry, state, task))) return undefined;
+    if (state.replaced.size > 0 && !(await this.#keepIfCurrent(entry, state, task))) return undefined;
     state.beginCall();
     try {
       const output = await this.hooks.runMethod(entry, task, method, argument);
@@ -115,30 +116,35 @@ export class StoredCalls {
   }
 
   /** rollBack returns to the committed state. Its result is false if it has closed the instance. */
-  #rollBack(entry: Entry, state: KeyState, task: Task): Promise<boolean> {
+  async #rollBack(entry: Entry, state: KeyState, task: Task): Promise<boolean> {
     state.rollBack();
-    return this.#letInstanceFollow(entry, state, task);
+    const isOpen = await this.#runRollbackHook(entry, state, task);
+    if (isOpen && !isStale(entry, state)) state.replaced.clear();
+    return isOpen;
   }
 
   /**
-   * letInstanceFollow runs the hook rollback. It closes the instance and returns false if the hook fails, or if a field still
-   * reaches an object that the state has replaced, because writes to that object would be confirmed but never stored.
+   * keepIfCurrent saves and closes a stale instance, and then returns false. The failed call can't do this itself: if it was
+   * cancelled, its key may have moved. After a failed save, it throws the error, and the next call tries again.
    */
-  async #letInstanceFollow(entry: Entry, state: KeyState, task: Task): Promise<boolean> {
-    const instance = entry.instance as Stored<object> | undefined;
-    if (!instance || entry.isGivenUp) return true;
-    if (instance.rollback && !(await this.#runRollbackHook(entry, instance, state, task))) return false;
-    const isStale = state.replaced.size > 0 && fieldsReach(instance, state.replaced);
-    state.replaced.clear();
-    if (!isStale) return true;
+  async #keepIfCurrent(entry: Entry, state: KeyState, task: Task): Promise<boolean> {
+    if (!(await this.#runRollbackHook(entry, state, task))) return false;
+    if (!isStale(entry, state)) {
+      state.replaced.clear();
+      return true;
+    }
     await this.hooks.dismissShared(entry, sharedGraceMs);
-    // The hook's failure is logged, and must not hide the error of the method.
-    await this.hooks.save(entry, task).catch(() => {});
+    await this.hooks.save(entry, task).catch((error: unknown) => {
+      if (!givesUpChanges(error)) throw error;
+    });
     await this.hooks.drop(entry, 'save has failed', task); // a saved instance has no changes to report
     return false;
   }
 
-  async #runRollbackHook(entry: Entry, instance: Stored<object>, state: KeyState, task: Task): Promise<boolean> {
+  /** runRollbackHook closes the instance and returns false if the hook fails. */
+  async #runRollbackHook(entry: Entry, state: KeyState, task: Task): Promise<boolean> {
+    const instance = entry.instance as Stored<object> | undefined;
+    if (!instance?.rollback || entry.isGivenUp) return true;
     this.hooks.discardStrayChange(state);
     try {
       await this.hooks.during(entry, task, 'rollback', () => instance.rollback?.());
@@ -157,4 +163,9 @@ export class StoredCalls {
     state.events.begin(current.cursor);
     return state;
   }
+}
+
+/** isStale reports whether a field still reaches an object that the state has replaced. Writes to it would be confirmed, but never stored. */
+function isStale({ instance, isGivenUp }: Entry, state: KeyState): boolean {
+  return !!instance && !isGivenUp && state.replaced.size > 0 && fieldsReach(instance, state.replaced);
 }

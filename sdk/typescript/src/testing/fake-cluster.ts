@@ -249,7 +249,7 @@ export class FakeCluster {
     return this.#spaceOf(definition).instances.get(checkKey(definition, key)) as T | undefined;
   }
 
-  /** Makes a key leave the worker after its earlier calls, as an eviction does. Rejects if `save` keeps failing. */
+  /** Makes a key leave the worker after its earlier calls, as an eviction does. If `save` fails four times, it rejects, and the key stays. */
   async release(declared: StatefulClass<Stateful>, key: string | number): Promise<void> {
     const definition = this.app.definitionOf(declared);
     await this.#enqueueFree(definition, checkKey(definition, key));
@@ -310,9 +310,12 @@ export class FakeCluster {
     do {
       await this.#queue.whenIdle();
       while (this.#sharedCalls.size > 0 || this.#timerCalls.size > 0) await this.#nextChange();
-      for (const [definition, { bindings }] of this.#spaces) {
-        for (const key of [...bindings.keys()]) {
-          await this.#enqueueFree(definition, key).catch((error) => failures.push(error));
+      for (const [definition, space] of this.#spaces) {
+        for (const key of [...space.bindings.keys()]) {
+          await this.#enqueueFree(definition, key).catch((error) => {
+            failures.push(error);
+            return space.giveUp(key);
+          });
         }
       }
     } while (this.#sharedCalls.size > 0 || [...this.#spaces.values()].some(({ bindings }) => bindings.size > 0));

@@ -6,7 +6,6 @@ import type { Definition } from '../definition.js';
 import { stalledSeconds } from '../instances/entries.js';
 import { describeFailure } from '../instances/failure.js';
 import { Instances } from '../instances/instances.js';
-import { freeRetries } from '../instances/leftovers.js';
 import { sharedGraceMs } from '../instances/shared-calls.js';
 import type { Task } from '../scope.js';
 import type { FakeCall } from './fake-call.js';
@@ -14,6 +13,9 @@ import { FakePorts } from './fake-ports.js';
 
 /** keyLeft aborts the attempts of shared calls that the cluster takes back before a free run. */
 export const keyLeft = new Error('the key has left the worker');
+
+/** freeRetries is how often the fake tries a failed save again. A cluster tries without end. */
+const freeRetries = 3;
 
 // Like a cluster's fences, these begin at the time in microseconds, so a store can outlive a test.
 let lastFence = Date.now() * 1000;
@@ -84,6 +86,12 @@ export class FakeSpace {
     return binding;
   }
 
+  /** giveUp closes the instance of a key without a save, as a worker does at the end of its stop. */
+  async giveUp(key: string): Promise<void> {
+    this.bindings.delete(key);
+    await this.instances.dropUnsaved(key);
+  }
+
   /** free takes the shared calls of a key back, and executes its free run. No ordinary call of the key may be running. */
   async free(
     key: string,
@@ -109,7 +117,7 @@ export class FakeSpace {
     try {
       for (let retries = freeRetries; ; retries--) {
         try {
-          const freeing = this.instances.free(task, retries === 0);
+          const freeing = this.instances.free(task);
           // The timers that give up a stalled method don't keep the process alive, but this one does.
           await within(2 * stalledSeconds * 1000, freeing);
           return await freeing;
@@ -118,7 +126,8 @@ export class FakeSpace {
         }
       }
     } finally {
-      this.bindings.delete(key);
+      if (this.instances.get(key)) binding.isLeaving = false;
+      else this.bindings.delete(key);
     }
   }
 }

@@ -27,6 +27,7 @@ function beginHook(key, hook) {
   if (later.length > 0) writeFileSync(file, later.join(' '));
   else if (how) rmSync(file);
   const message = 'the store is down';
+  if (how === 'app') throw new limpet.AppError('store', message);
   throw how === 'crash' ? message : new (how === 'final' ? limpet.NonRetryableError : Error)(message);
 }
 

@@ -125,6 +125,8 @@ func (p *probe) record(hook string) error {
 		panic(failure)
 	case "final":
 		return limpet.NonRetryable(failure)
+	case "app":
+		return &limpet.AppError{Code: "store", Message: failure.Error()}
 	}
 	return failure
 }
