@@ -71,7 +71,7 @@ func DecodeInto(text string, v reflect.Value) *Problem {
 	case (kind == reflect.Slice || kind == reflect.Array) && text[0] == '[':
 		return decodeList(text, v)
 	case (kind == reflect.Map || kind == reflect.Struct) && text[0] == '{':
-		return decodeMembers(MembersOf(text), v)
+		return decodeObject(text, v)
 	case kind == reflect.String && text[0] == '"':
 		if escape := jsontype.FindHalfCharacter(text); escape != "" {
 			return NewProblem("contains %s, which is half of a character", escape)
@@ -174,6 +174,24 @@ func decodeList(text string, v reflect.Value) *Problem {
 		setDefaults(v.Index(i))
 		if p := DecodeInto(item, v.Index(i)); p != nil {
 			return p.In(i)
+		}
+	}
+	return nil
+}
+
+// decodeObject is like decodeMembers. It needs no map for a struct that has all its fields in their order, as most structs do.
+func decodeObject(text string, v reflect.Value) *Problem {
+	info, parts := InfoOf(v.Type()), jsontext.Split(text)
+	isInOrder := v.Kind() == reflect.Struct && info.unfit == "" && len(parts) == 2*len(info.Fields)
+	for i := 0; isInOrder && i < len(info.Fields); i++ {
+		isInOrder = unquote(parts[2*i]) == info.Fields[i].Name
+	}
+	if !isInOrder {
+		return decodeMembers(pairUp(parts), v)
+	}
+	for i, f := range info.Fields {
+		if p := decodeField(parts[2*i+1], v.FieldByIndex(f.Index), f); p != nil {
+			return p.In(f.Name)
 		}
 	}
 	return nil

@@ -12,9 +12,11 @@ import (
 // The functions in this file need valid JSON without white space. Their results share the memory of the text.
 
 // MembersOf returns the members of a JSON object.
-func MembersOf(object string) Fields {
+func MembersOf(object string) Fields { return pairUp(jsontext.Split(object)) }
+
+func pairUp(namesAndValues []string) Fields {
 	members := Fields{}
-	for pair := range slices.Chunk(jsontext.Split(object), 2) {
+	for pair := range slices.Chunk(namesAndValues, 2) {
 		members[unquote(pair[0])] = pair[1]
 	}
 	return members
