@@ -77,8 +77,9 @@ const (
 )
 
 // claimMemory records that owner has the memory m, and returns the claim that covers m. With onlyIfFree, it leaves the claim of
-// another owner as it is, and returns that claim.
-func claimMemory(m memory, owner any, isDecoded, onlyIfFree bool) (*claim, outcome) {
+// another owner as it is, and returns that claim. If batch isn't nil, Go must manage m, and a new claim is appended to batch
+// instead of getting a cleanup.
+func claimMemory(m memory, owner any, isDecoded, onlyIfFree bool, batch *[]*claim) (*claim, outcome) {
 	registry.Lock()
 	defer registry.Unlock()
 	var buffer [2]*claim
@@ -95,7 +96,7 @@ func claimMemory(m memory, owner any, isDecoded, onlyIfFree bool) (*claim, outco
 	var covering *claim
 	if len(earlier) == 1 && earlier[0].start <= m.address() && m.end() <= earlier[0].end {
 		covering = earlier[0]
-	} else if covering = addClaim(m, owner, isDecoded, earlier); covering == nil {
+	} else if covering = addClaim(m, owner, isDecoded, earlier, batch); covering == nil {
 		return nil, unmanaged
 	}
 	if result == taken && !covering.hasSecondOwner {
@@ -127,9 +128,11 @@ func findClaims(m memory, found []*claim) []*claim {
 
 // addClaim replaces the earlier claims with one claim that covers them and m. They overlap m, so they are parts of the same
 // allocation. It returns nil for memory that Go doesn't manage, and needs the mutex.
-func addClaim(m memory, owner any, isDecoded bool, earlier []*claim) *claim {
+func addClaim(m memory, owner any, isDecoded bool, earlier []*claim, batch *[]*claim) *claim {
 	c := &claim{start: m.address(), end: m.end(), owner: owner, isDecoded: isDecoded && len(earlier) == 0}
-	if !addCleanup(m, c) {
+	if batch != nil {
+		*batch = append(*batch, c)
+	} else if !addCleanup(m, c) {
 		return nil
 	}
 	c.object = weak.Make((*byte)(m.start)) // for a package variable, it never becomes nil
@@ -146,6 +149,17 @@ func addCleanup(m memory, c *claim) (isManaged bool) {
 	defer func() { _ = recover() }()
 	runtime.AddCleanup((*byte)(m.start), removeClaim, c)
 	return true
+}
+
+// releaseBatch runs when a Set is unreachable. Most of its objects have ended with it, and only the others need a cleanup.
+func releaseBatch(batch *[]*claim) {
+	for _, c := range *batch {
+		if object := c.object.Value(); object != nil {
+			runtime.AddCleanup(object, removeClaim, c)
+		} else {
+			removeClaim(c)
+		}
+	}
 }
 
 func removeClaim(c *claim) {

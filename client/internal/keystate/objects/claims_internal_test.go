@@ -26,3 +26,20 @@ func TestClaimsEndWithTheirObjects(t *testing.T) {
 		runtime.GC()
 	}
 }
+
+func TestClaimOfALoadedObjectOutlastsItsSet(t *testing.T) {
+	lists := [][]string{{"kept"}, {"dropped"}}
+	kept := lists[0]
+	if err := NewSet(Owner{ID: "ann"}, reflect.ValueOf(new(lists)).Elem()).ClaimDecoded(); err != nil {
+		t.Fatal(err)
+	}
+	for countClaims() > 1 {
+		runtime.GC()
+	}
+	if NewSet(Owner{ID: "bob"}, reflect.ValueOf(new(kept)).Elem()).ClaimAssigned() == nil {
+		t.Error("a second key has got the loaded list")
+	}
+	for countClaims() > 0 {
+		runtime.GC()
+	}
+}

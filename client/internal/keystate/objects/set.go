@@ -3,6 +3,7 @@ package objects
 import (
 	"cmp"
 	"reflect"
+	"runtime"
 	"slices"
 
 	"github.com/limpet-dev/limpet/client/internal/statejson"
@@ -79,7 +80,15 @@ func (set *Set) ClaimAfterCall() error {
 }
 
 // ClaimDecoded is like ClaimAssigned, but the library has created all objects that the key hasn't had before.
-func (set *Set) ClaimDecoded() error { return set.claim(&walk{isDecoded: true}) }
+func (set *Set) ClaimDecoded() error {
+	w := &walk{isDecoded: true}
+	// A cleanup for each object would slow down a load. Later walks have no batch, because a batch lasts as long as the set.
+	if set.walks == 0 {
+		w.batch = new([]*claim)
+		runtime.AddCleanup(set, releaseBatch, w.batch)
+	}
+	return set.claim(w)
+}
 
 func (set *Set) claim(w *walk) error {
 	conflicts := registry.conflicts.Load()

@@ -132,5 +132,5 @@ func (set *Set) replaceWithCopy(v reflect.Value, l *layout, o *object) {
 	}
 	delete(set.byMemory, o.memory)
 	o.memory, set.byMemory[copied] = copied, o
-	o.claim, _ = claimMemory(copied, set.owner.ID, true, false) // the memory is new
+	o.claim, _ = claimMemory(copied, set.owner.ID, true, false, nil) // the memory is new
 }

@@ -15,6 +15,8 @@ type walk struct {
 
 	// isDecoded is true if the library has created the new objects.
 	isDecoded bool
+	// batch collects the claims of a load, or is nil.
+	batch *[]*claim
 	// checksClaims is true if a known object may have got a second owner.
 	checksClaims bool
 	// A trial claims nothing. It finds the place of the object wanted, and sets hasLinks if an object has two places.
@@ -218,13 +220,17 @@ func (w *walk) claimObject(o *object, whole memory, v reflect.Value) {
 	if w.isTrial {
 		return
 	}
-	c, result := claimMemory(whole, w.owner.ID, w.isDecoded, w.own != nil)
+	batch := w.batch
+	if w.own != nil {
+		batch = nil // UnmarshalJSON can return memory that Go doesn't manage
+	}
+	c, result := claimMemory(whole, w.owner.ID, w.isDecoded, w.own != nil, batch)
 	if result == taken && w.own != nil {
 		if w.isConstant(c, o.memory) {
 			o.claim = c
 			return
 		}
-		c, result = claimMemory(whole, w.owner.ID, w.isDecoded, false)
+		c, result = claimMemory(whole, w.owner.ID, w.isDecoded, false, nil)
 	}
 	o.claim, o.mayOverlap = c, result == reused
 	w.reusesMemory = w.reusesMemory || o.mayOverlap
