@@ -258,6 +258,38 @@ test("a key that returns first doesn't store the item of a waiting key", async (
   assert.deepEqual([await read('ann'), await read('bob')], [undefined, undefined]);
 });
 
+const lateChanges: Record<string, (state: Loose, list: string[]) => unknown> = {
+  'replaces an object': (state, list) => (state.lines = list),
+  'replaces a text': (state, list) => (state.items[0].text = list),
+  'becomes a new member': (state, list) => (state.items[1].extra = { list }),
+  'becomes the first item': (state, list) => state.items.unshift(list),
+  'goes into an object of this call': (state, list) => state.items[2].push(list),
+  'goes beside a getter': (state, list) => (state.sums.list = list),
+  'goes behind a new getter that throws': (state, list) => {
+    Object.defineProperty(state.items[1], 'total', { enumerable: true, get: () => assert.fail() }).list = list;
+  },
+};
+for (const [name, change] of Object.entries(lateChanges)) {
+  // The listener runs in the context of the test, and doesn't read `this.state`. So nothing shows that an earlier scan is outdated.
+  test(`a second scan finds an object that ${name} in a listener of a waiting call`, async () => {
+    const sums = {
+      get total() {
+        return Object.keys(this).length;
+      },
+    };
+    const [{ run }, list] = [scripted({ lines: [], items: [{ text: '' }, {}], sums }), ['b']];
+    let listener = () => {};
+    const endBob = await begin(run, 'bob', ({ state }) => {
+      state.items.push([]);
+      listener = () => void change(state, list);
+    });
+    await run('ann', take([], 'a'));
+    listener();
+    await assert.rejects(run('ann', take(list, 'a')), refusal);
+    await assert.rejects(endBob(), { code: 'limpet.bad_state' });
+  });
+}
+
 for (const isBobWaiting of [true, false]) {
   test(`a running call doesn't store what a ${isBobWaiting ? 'waiting' : 'refused'} key has written`, async () => {
     const { run, read } = scripted({ lines: [] });

@@ -1,4 +1,5 @@
 import { messageOf, StateError } from '../errors.js';
+import { Links } from './links.js';
 import {
   Accessor,
   type Content,
@@ -22,12 +23,8 @@ import type { Owner } from './state-type.js';
 
 const defaultsHave = "a class's defaults have";
 
-/** Sighting is an object's place, and its content when the library has found it. */
-interface Sighting extends Place {
+interface Entry extends Place {
   content: Content;
-}
-
-interface Entry extends Sighting {
   /** The default that the class has in this place. */
   readonly shape: Shape | undefined;
   /** False if the program has assigned the object. Other code may then use it too, so a rollback must not write into it. */
@@ -40,8 +37,10 @@ export class StateObjects {
   /** True if this record is the result of normalize, and the code has added an object, or has changed an assigned object. */
   hasAssignedChanges = false;
   readonly #entries = new Map<object, Entry>();
-  /** The objects that claimNew has found. A later scan only compares them, which is much cheaper than reading them again. */
-  readonly #added = new Map<object, Sighting>();
+  /** The objects that claimNew has found. */
+  readonly #added = new Map<object, Place>();
+  /** Watches the recorded and the added objects, from the first call of claimNew on. */
+  #links: Links | undefined;
   /** The newly claimed objects from which a schema could make a default. */
   readonly #unprobed = new Map<object, Place>();
   /** The result of countLosses when no recorded object was lost. */
@@ -87,24 +86,18 @@ export class StateObjects {
    */
   claimNew(state: unknown): string | undefined {
     let refusal: string | undefined;
-    const add = (object: object, parent: Place | undefined, name: Place['name']) => {
-      if (this.#entries.has(object) || this.#added.has(object)) return object;
-      const sighting = { parent, name, content: contentOf(object) };
-      this.#added.set(object, sighting);
-      unread.push(sighting);
-      const problem = this.#claim(object, sighting);
+    this.#links ??= this.#watchEntries();
+    const add = (object: object, holder: object | undefined, name: Place['name']) => {
+      if (this.#entries.has(object) || this.#added.has(object)) return;
+      const place = { parent: holder && (this.#entries.get(holder) ?? this.#added.get(holder)), name };
+      this.#links?.watch(object, contentOf(object));
+      this.#added.set(object, place);
+      const problem = this.#claim(object, place);
       refusal ??= problem;
-      return object;
-    };
-    const unread: Sighting[] = [];
-    const compare = (sighting: Sighting, object: object) => {
-      if (!hasContent(object, sighting.content)) unread.push({ ...sighting, content: contentOf(object) });
     };
     try {
-      this.#entries.forEach(compare);
-      this.#added.forEach(compare);
       if (isContainer(state)) add(state, undefined, rootPlace.name);
-      for (const parent of unread) mapChildren(parent.content, (child, name) => add(child, parent, name));
+      this.#links.scan(add);
       const problem = this.#probeDefaults();
       refusal ??= problem;
     } catch (error) {
@@ -191,6 +184,15 @@ export class StateObjects {
   membersOf(object: unknown): ReadonlyMap<string, unknown> {
     const entry = this.#entries.get(object as object);
     return entry ? membersIn(entry.content) : new Map();
+  }
+
+  #watchEntries(): Links {
+    const links = new Links();
+    this.#entries.forEach(({ content }, object) => {
+      links.watch(object, content);
+      links.expect(content);
+    });
+    return links;
   }
 
   /** claim returns the reason why the key can't have an object, if there is one. */
