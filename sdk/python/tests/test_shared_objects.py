@@ -17,6 +17,7 @@ import pydantic_core
 import pytest
 from limpet._state import _owners, _ownership, _running_calls
 from limpet._state._key_state import KeyState
+from limpet._state._objects import find_objects, find_places
 from limpet._state._owners import Owners, owners
 from limpet._state._references import can_instance_reach
 from limpet._state._state_type import StateType
@@ -478,6 +479,16 @@ def test_search_finds_each_part_that_only_two_states_refer_to(part: str) -> None
     exec(f"bob.value{part} = ann.value{part}" if part != "['a'][0]" else "bob.value['a'] = (ann.value['a'][0],)")
     bob.find_conflicts()
     assert ann.find_taken()
+
+
+def test_search_reads_the_same_objects_as_the_end_of_a_call() -> None:
+    cart = create_model("Open", __base__=Cart, __cls_kwargs__={"extra": "allow"})(groups={"g": []}, extra=[{1}])
+    tree = Tree(children=[Tree()])
+    tree._parent = ["private"]
+    root: list[Any] = [cart, tree, deque([Hashable(), Bag([[]])]), {Hashable(): (Tagged(), Plan())}, CachedDefault([])]
+    root += [root, cart, Unhashable.ONE]
+    found = {key for key, value in find_objects(root).items() if type(value) not in (tuple, Tagged, Plan)}
+    assert found == find_places(root).keys()
 
 
 def test_walks_stop_in_a_large_model_but_see_what_is_beside_it(monkeypatch: pytest.MonkeyPatch) -> None:

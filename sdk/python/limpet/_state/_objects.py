@@ -4,9 +4,11 @@ import copy
 import dataclasses
 import enum
 import functools
+import operator
 import types
 from collections import deque
 from collections.abc import Callable, Container, Iterable
+from itertools import chain, repeat
 from typing import Any
 
 import pydantic_core
@@ -55,6 +57,7 @@ def _is_mutable_leaf(cls: Any) -> bool:
     return cls.__hash__ is None or (cls.__hash__ is object.__hash__ and bool(cls.__dictoffset__))
 
 
+@functools.lru_cache(maxsize=1000)
 def can_be_changed(cls: Any) -> bool:
     """Reports whether an instance is mutable, or can have a mutable part."""
     return _shape_of_class(cls) is not None or _is_mutable_leaf(cls)
@@ -112,6 +115,35 @@ def find_places(root: Any, earlier: Places | None = None) -> Places:
                 old = find_earlier(id(part))
                 queue.append(old if old and old[1] is place and old[2] == name else (part, place, name))
     return places
+
+
+def find_objects(root: Any) -> dict[int, Any]:
+    """Returns the objects of `find_places` by ID, and also the immutable objects with parts.
+
+    It is several times as fast, because native code reads the parts of all objects with the same depth and class.
+    """
+    found: dict[int, Any] = {}
+    level = [root]
+    while level:
+        parts: list[Any] = []
+        for cls in filter(can_be_changed, set(map(type, level))):
+            group = {key: value for value in level if type(value) is cls and (key := id(value)) not in found}
+            found |= group
+            if shape := _shape_of_class(cls):
+                parts += _chain_parts(group.values(), shape)
+        level = parts
+    return found
+
+
+def _chain_parts(values: Iterable[Any], shape: Shape) -> Iterable[Any]:
+    """Like `parts_of`, but for several objects, and without the names."""
+    if shape.kind == "model":
+        values = chain(map(vars, values), filter(None, map(operator.attrgetter("__pydantic_extra__"), values)))
+    if shape.kind in ("model", "dict"):
+        values = map(dict.values, values)
+    elif shape.kind != "sequence":
+        return chain.from_iterable(map(getattr, values, repeat(name), repeat(None)) for name in shape.field_names)
+    return chain.from_iterable(values)
 
 
 def place_of_root(root: Any, earlier: Places) -> Place:

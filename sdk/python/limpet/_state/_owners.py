@@ -77,9 +77,9 @@ class Owners:
         """Takes over a list of recorded objects, with parents before their parts. A finalizer can call it."""
         self._released.append(objects)
 
-    def forget_unreachable(self) -> None:
+    def forget_unreachable(self, *, only_after_release: bool = False) -> None:
         """Drops released objects. Its amortized cost is constant for each call of it, and for each such object."""
-        if not self._released and not self._survivors:
+        if not self._released and (only_after_release or not self._survivors):
             return
         with self.lock:
             self._credit += 1

@@ -17,7 +17,7 @@ from collections.abc import Container
 from typing import Any
 
 from limpet._errors import StateError
-from limpet._state._objects import Place, Places, code_of, find_places, name_of, path_of, shape_of
+from limpet._state._objects import Place, Places, code_of, find_objects, find_places, name_of, path_of, shape_of
 from limpet._state._owners import NoKey, Owner, owners
 from limpet._state._references import (
     can_instance_reach,
@@ -66,7 +66,7 @@ class Ownership:
             left, self._left = [place[0] for place in self._left if id(place[0]) not in self.places], []
             self._assigned.difference_update(map(id, left))
             owners.release(left)
-        owners.forget_unreachable()
+        owners.forget_unreachable(only_after_release=not self.places)  # a shared call has recorded nothing
         running[id(self)] = weakref.ref(self)
 
     def end_call(self) -> None:
@@ -163,9 +163,9 @@ class Ownership:
 
     def find_conflicts(self) -> None:
         """Compares the new objects of a running call with the record."""
-        new = self._find_places().keys() - self.places.keys()
+        objects = find_objects(self.value)
         with owners.lock:
-            owners.find_conflicts(new, self._owner)
+            owners.find_conflicts(objects.keys() - self.places.keys(), self._owner)
 
     def _is_inside_assigned(self, place: Place) -> bool:
         return place[1] is not None and (id(place[1][0]) in self._assigned or self._is_inside_assigned(place[1]))

@@ -49,14 +49,13 @@ def is_referenced_elsewhere(place: Place) -> bool:
 
 def has_only_private_parts(root: Any) -> bool:
     """Reports whether only its parent refers to each object inside a value. It is much quicker than `find_places`."""
-    level = [root]
-    while level:
-        level = gc.get_referents(*level)
-        kinds = list(map(type, level))
+    level = gc.get_referents(root)
+    while not PLAIN_TYPES.issuperset(kinds := list(map(type, level))):
         wanted = set(filter(can_be_changed, set(kinds)))
         level = list(itertools.compress(level, map(wanted.__contains__, kinds)))
-        if max(map(sys.getrefcount, level), default=0) > _USUAL_REFERENCES_IN_LIST:
+        if level and max(map(sys.getrefcount, level)) > _USUAL_REFERENCES_IN_LIST:
             return False
+        level = gc.get_referents(*level)
     return True
 
 
@@ -86,7 +85,8 @@ def can_others_reach(
 def _parts_of_holder(value: Any) -> dict[Any, Any]:
     if shape := shape_of(value):
         return parts_of(value, shape)
-    return vars(value) if can_be_changed(type(value)) and type(value).__dictoffset__ else {}
+    cls: Any = type(value)
+    return vars(value) if can_be_changed(cls) and cls.__dictoffset__ else {}
 
 
 def _count_items(value: Any) -> int:
