@@ -47,7 +47,7 @@ help:
 	awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-15s %s\n", $$1, $$2 }' Makefile
 
 run: build ## start a cluster of three nodes on this machine
-	bin/limpet dev --nodes 3 --data-dir .limpet-dev $(ARGS)
+	bin/limpet dev --nodes 3 $(ARGS)
 
 coder: build ## start examples/coder, a coding agent with a live preview
 	$(NEED) coder
