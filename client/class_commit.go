@@ -29,7 +29,7 @@ import (
 // followStoredState brings an instance to the stored version, or closes it. If there is no instance afterwards, it returns the
 // state for a new one. It updates key if it reads the state from a node.
 func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, key *assignedKey) (_ *keystate.State, err error) {
-	if s.discardStrayChange(e, "a hook or a goroutine") {
+	if s.discardStrayChange(e, "a hook or a goroutine") || e.isRollbackDue {
 		s.followRollback(task, e, nil)
 	}
 	if e.state != nil && e.reported == task.reported { // an interceptor repeats the method
@@ -242,6 +242,7 @@ func (s *instanceSet) rollBack(task *taskContext, e *instanceEntry) {
 // followRollback calls the hook Rollback, unless the rollback of the state has failed with err. After any error, it closes the
 // instance.
 func (s *instanceSet) followRollback(task *taskContext, e *instanceEntry, err error) {
+	e.isRollbackDue = false
 	if handler, ok := e.instance.(RollbackHandler); ok && err == nil {
 		// The call may have failed because its context has ended.
 		ctx, cancel := context.WithCancel(context.WithoutCancel(task))

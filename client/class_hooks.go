@@ -1,6 +1,7 @@
 package limpet
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -137,20 +138,31 @@ func (s *instanceSet) openScope(task *taskContext, e *instanceEntry) *taskContex
 }
 
 func (s *instanceSet) save(task *taskContext, e *instanceEntry) error {
-	if s.class.hasSave && s.discardStrayChange(e, "a hook or a goroutine") { // Save must not get another key's change
-		if s.followRollback(task, e, nil); e.instance == nil {
-			return NonRetryable(fmt.Errorf("%s is dropped without being saved: the rollback has failed", s.title(e)))
-		}
-	}
 	if saver, ok := e.instance.(Saver); ok {
 		defer task.times.addSince(savePart, time.Now())
-		if err := s.runHook(task, e, "Save", saver.Save); err != nil {
+		if err := s.runHook(task, e, "Save", func(ctx Context) error { return s.saveOwnState(ctx, e, saver) }); err != nil {
 			s.renewals.require(e.key, e.fence)
 			return err
 		}
 	}
 	e.hasChanges.Store(false)
 	return nil
+}
+
+// saveOwnState calls Save, but first undoes what another key or a goroutine has written into the state. If Rollback fails here, the
+// instance stays, because it has unsaved changes.
+func (s *instanceSet) saveOwnState(ctx Context, e *instanceEntry, saver Saver) error {
+	e.isRollbackDue = s.discardStrayChange(e, "a hook or a goroutine") || e.isRollbackDue
+	if handler, ok := e.instance.(RollbackHandler); ok && e.isRollbackDue {
+		if err := handler.Rollback(ctx); err != nil {
+			return err
+		}
+		s.discardStrayChange(e, "Rollback")
+	}
+	if e.isRollbackDue = false; e.instance == nil {
+		return NonRetryable(errors.New("the state can't be restored"))
+	}
+	return saver.Save(ctx)
 }
 
 // runHook calls Load, Save, Rollback or the function of [Class.SetAmount], and logs its error.

@@ -112,6 +112,8 @@ type instanceEntry struct {
 	calls int
 	// mayHaveStaleReference is true if the instance must be loaded again before its next method. The lock protects it.
 	mayHaveStaleReference bool
+	// isRollbackDue is true if Rollback has failed before a Save, and must run again. The lock protects it.
+	isRollbackDue bool
 	// times belongs to the attempt that holds the lock. It is nil at other times.
 	times *callTimes
 	// callFence is the fence of the latest call that has got the lock.

@@ -2,9 +2,11 @@ package limpet_test
 
 import (
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/client/limpettest"
@@ -74,6 +76,19 @@ type exportingStock struct {
 	starterStock
 
 	exported *string
+	// outages is how often Rollback fails.
+	outages *int
+}
+
+func (s *exportingStock) Rollback(limpet.Context) error {
+	if s.Key != "ann" {
+		return nil
+	}
+	if s.State.Counts["never confirmed"]++; *s.outages > 0 {
+		*s.outages--
+		return errors.New("the store is down")
+	}
+	return nil
 }
 
 func (s *exportingStock) Save(limpet.Context) error {
@@ -82,8 +97,8 @@ func (s *exportingStock) Save(limpet.Context) error {
 }
 
 func TestSaveDoesNotGetTheChangeOfARefusedKey(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		cluster, instance := limpettest.New(t), exportingStock{starterStock{starter: map[string]int{}}, new("")}
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		cluster, instance := limpettest.New(t), exportingStock{starterStock{starter: map[string]int{}}, new(""), new(2)}
 		class := limpet.NewClass(cluster.Client(), "cart", func() *exportingStock { return new(instance) }, limpet.ClassOptions{Saves: limpet.OnLeave})
 		add := limpet.NewMethod(class, "add", (*exportingStock).add)
 		cluster.StartWorker(limpet.WithClasses(class))
@@ -91,8 +106,8 @@ func TestSaveDoesNotGetTheChangeOfARefusedKey(t *testing.T) {
 		wantNoError(t, err)
 		_, err = add.Call(t.Context(), "bob", "b")
 		wantCode(t, err, limpet.CodeBadState)
-		if wantNoError(t, cluster.Release("cart", "ann")); *instance.exported != "map[a:1]" {
-			t.Errorf("Save has got %s", *instance.exported)
+		if wantNoError(t, cluster.Release("cart", "ann")); *instance.exported != "map[a:1]" || *instance.outages > 0 {
+			t.Errorf("Save has got %s, and Rollback has %d failures left", *instance.exported, *instance.outages)
 		}
 	})
 }

@@ -231,9 +231,6 @@ func (m *Machine) fenceOffFolder(id state.KeyID) {
 		next := *b
 		next.Fence, next.HasNewFence, next.FolderHolder = s.NextFence(), true, ""
 		s.SetBinding(&next)
-		if b.Phase == state.BindingStuck { // its free run has the old fence, so it would save what was deleted
-			m.cancelFreeRun(b, cause.Because(cause.KeyWasDeleted))
-		}
 	}
 }
 

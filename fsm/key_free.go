@@ -159,8 +159,11 @@ func (m *Machine) noteFailedFreeRun(r *state.Run, t *state.TaskRun) {
 	if !isBound || b.FreeRun != r.ID || t.Failures < failuresUntilStuck || !m.st.Has(feature.StuckKeys) {
 		return
 	}
-	if mustSave(m.st.View, r) {
-		m.st.DeleteChildKeys(t.ID, nil) // each attempt of a hook makes new calls, so their keys would pile up
+	if mustSave(m.st.View, r) { // each attempt of a hook makes new calls, so their keys would pile up
+		m.st.DeleteChildKeys(t.ID, func(id state.RunID) bool {
+			child, exists := m.st.Run(id)
+			return !exists || child.Status.Final()
+		})
 	}
 	if b.Phase == state.BindingStuck {
 		m.addKeyNews(News{Kind: KeyStillStuck, Key: b.ID})

@@ -77,11 +77,12 @@ func TestOnlyItsHookOrAnOperatorEndsTheFreeRunOfAClass(t *testing.T) {
 		{"each attempt makes new calls", `
 			sleep 2s
 			name-free c/1
-			trigger one audit parent=free.a key=k` + failSaves("c/1", 1) + `
+			trigger one audit parent=free.a key=k
+			cancel one` + failSaves("c/1", 1) + `
 			sleep 2s
 			trigger two audit parent=free.a key=k
-			cancel one
 			? two => QUEUED...`},
+		{"not the loss of its folder", "forget-disk a c/1\n? folder c/1 => none" + isStuck},
 		{"a deletion does", "delete-key c/1\n? key c/1 => none"},
 	})
 }

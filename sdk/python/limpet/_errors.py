@@ -93,6 +93,8 @@ class BadArgumentError(NonRetryableError):
 class StateError(NonRetryableError):
     """The stored state of a key doesn't fit its type, or a method has made a change that can't be stored."""
 
+    _gives_up_changes = False  # true if no retry of the hook `save` can avoid this error
+
     def __init__(self, message: str, code: str = BAD_STATE) -> None:
         super().__init__(message)
         self.code = code

@@ -188,8 +188,10 @@ class StoredList(Generic[T]):
         instance = self._bound_instance()
         stored_version = task.stored_version if task and task.key == instance.key else None
         candidates = [lists.get(self._name) for lists in instance._limpet_state.possible_lists(stored_version)]
-        if not candidates:  # a retry can't help
-            raise StateError(f"can't read {self._title()}, because its key was deleted or replaced")
+        if not candidates:
+            error = StateError(f"can't read {self._title()}, because its key was deleted or replaced")
+            error._gives_up_changes = True
+            raise error
         if candidates[0] is not candidates[-1]:
             self._refuse_read("the instance may no longer have its key")
         return candidates[0]

@@ -2,7 +2,7 @@
 // biome-ignore-all lint/suspicious/noAssignInExpressions: an expression is the body of an action
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { App, Stored } from 'limpet';
+import { App, Stored, StoredList } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { fail, type Loose, scripted } from './scripted.mjs';
 
@@ -82,15 +82,17 @@ test('save does not get the item of a refused key', async () => {
   const starter: string[] = [];
   const saved: Record<string, string[]> = {};
   class Cart extends Stored<{ items: string[] }> {
+    log = new StoredList<string>();
     add(item: string) {
+      this.log.append(item);
       this.state.items = starter;
       starter.push(item);
     }
     override save() {
       saved[this.key] = [...this.state.items];
     }
-    override rollback() {
-      this.state.items.push('never confirmed');
+    override async rollback() {
+      this.state.items.push(...(await this.log.last(5)), 'never confirmed');
     }
   }
   const app = new App();

@@ -448,3 +448,14 @@ test("the record doesn't keep an object alive", async () => {
   runInNewContext('gc')();
   assert.equal(reference?.deref(), undefined);
 });
+
+test("a Proxy that wraps its members doesn't hide a global in them", async () => {
+  const reactive = (target: Loose): Loose =>
+    new Proxy(target, { get: (one, name) => (typeof one[name] === 'object' ? reactive(one[name]) : one[name]) });
+  const [{ run }, list] = [scripted({ lines: [] }), ['b']];
+  await assert.rejects(
+    run('bob', ({ state }) => void (state.cart = reactive({ list }))),
+    { code: 'limpet.bad_state' },
+  );
+  await assert.rejects(run('ann', take(list, 'a')), refusal);
+});

@@ -85,7 +85,7 @@ func (set *Set) ClaimDecoded() error {
 	// A cleanup for each object would slow down a load. Later walks have no batch, because a batch lasts as long as the set.
 	if set.walks == 0 {
 		w.batch = new([]*claim)
-		runtime.AddCleanup(set, releaseBatch, w.batch)
+		defer runtime.AddCleanup(set, releaseBatch, w.batch)
 	}
 	return set.claim(w)
 }

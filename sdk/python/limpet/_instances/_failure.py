@@ -45,8 +45,10 @@ def gives_up_changes(error: BaseException) -> bool:
     """
     if isinstance(error, AppError) or error.__cause__ is None or isinstance(error.__cause__, CircleError):
         return False
+    if isinstance(error.__cause__, StateError):
+        return error.__cause__._gives_up_changes
     failure = describe(error.__cause__)
-    return isinstance(error.__cause__, StateError) or (failure.is_final and failure.code == CRASH)
+    return failure.is_final and failure.code == CRASH
 
 
 def reason_of(error: BaseException) -> str:

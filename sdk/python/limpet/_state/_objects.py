@@ -140,7 +140,7 @@ def _chain_parts(values: Iterable[Any], shape: Shape) -> Iterable[Any]:
     if shape.kind == "model":
         values = chain(map(vars, values), filter(None, map(operator.attrgetter("__pydantic_extra__"), values)))
     if shape.kind in ("model", "dict"):
-        values = map(dict.values, values)
+        values = map(operator.methodcaller("values"), values)  # a subclass can keep its items elsewhere
     elif shape.kind != "sequence":
         return chain.from_iterable(map(getattr, values, repeat(name), repeat(None)) for name in shape.field_names)
     return chain.from_iterable(values)

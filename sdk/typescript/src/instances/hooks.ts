@@ -204,11 +204,12 @@ export class Hooks {
 
   async save(entry: Entry, task: Task): Promise<void> {
     const instance = entry.instance as Stored<object> | undefined;
+    const state = instance?.save && !entry.isGivenUp ? entry.state : undefined;
     try {
-      if (entry.state && instance?.save && !entry.isGivenUp) {
-        this.discardStrayChange(entry.state); // the hook must not get another key's change
-        if (entry.state.replaced.size > 0) await this.during(entry, task, 'rollback', () => instance.rollback?.());
-        this.discardStrayChange(entry.state, 'rollback');
+      this.discardStrayChange(state); // the hook must not get another key's change
+      if (state?.replaced.size && instance?.rollback) {
+        await this.during(entry, task, 'save', () => instance.rollback?.()); // it must see the lists as save does
+        this.discardStrayChange(state, 'rollback');
       }
       await this.during(entry, task, 'save', () => instance?.save?.());
       entry.hasChanges = false;

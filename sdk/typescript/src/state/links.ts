@@ -1,3 +1,4 @@
+import { types } from 'node:util';
 import { Accessor, type Content, contentOf, isContainer, membersIn, type Place } from './object-content.js';
 
 type OnLink = (child: object, parent: object, name: Place['name']) => void;
@@ -14,6 +15,7 @@ export class Links {
 
   watch(object: object, { bytes, values }: Content): void {
     if (!bytes) this.#parents.push(object);
+    if (types.isProxy(object)) this.#withGetters.add(object); // its trap can wrap the real members
     for (let at = 0; at < values.length; at++) if (values[at] instanceof Accessor) this.#withGetters.add(object);
   }
 
