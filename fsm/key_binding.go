@@ -97,8 +97,8 @@ func (m *Machine) noteChangeOfWorker(w *state.Worker) {
 	}
 	old := s.MustWorker(w.ID)
 	mayBeOutdated := old.Process != w.Process && s.Has(feature.WorkerClasses) // see hasOutdatedProcess
-	shortensGrace := old.DrainBy != w.DrainBy && w.HasPorts()
-	if keyHostOf(old) == keyHostOf(w) && !mayBeOutdated && !shortensGrace {
+	shortensWaits := old.DrainBy != w.DrainBy && (w.HasPorts() || s.CountInPhase(w.ID, state.BindingStuck, "") > 0)
+	if keyHostOf(old) == keyHostOf(w) && !mayBeOutdated && !shortensWaits {
 		return
 	}
 	quiet := slices.DeleteFunc(openKeysWithTraffic(s.View, old), func(b *state.Binding) bool { return b.Phase != state.BindingIdle })
@@ -434,6 +434,8 @@ func deferralReason(v state.View, id state.KeyID) cause.Reason {
 	if b, isBound := v.Binding(id); isBound {
 		w, known := v.Worker(b.Worker)
 		switch {
+		case known && b.Phase == state.BindingStuck:
+			return cause.Because(cause.KeyStuck, id.Name(), truncate(w.Name, maxQuotedValue), string(w.ID))
 		case known && b.End != 0:
 			return cause.Because(cause.KeyClosing, id.Name(), truncate(w.Name, maxQuotedValue), string(w.ID), b.ReportedEnd().String())
 		case keyHostOf(w).restarts:

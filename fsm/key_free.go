@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -124,6 +125,7 @@ func (m *Machine) continueClosing(b *state.Binding, options definition.KeyOption
 	b.WakeAt = b.SharedUntil
 	switch {
 	case b.FreeRun != "":
+		m.hurrySave(b)
 		free := s.MustRun(b.FreeRun)
 		if free.Status.Final() {
 			// Even after a failure, a part of the state may be gone, so the key can't stay warm.
@@ -152,11 +154,30 @@ func mustSave(v state.View, r *state.Run) bool {
 	return class != ""
 }
 
+// hurrySave shortens the pause after a failed save while the key's worker drains, so that attempts continue until its deadline.
+func (m *Machine) hurrySave(b *state.Binding) {
+	s := m.st
+	w, isKnown := s.Worker(b.Worker)
+	free := s.MustRun(b.FreeRun)
+	if !isKnown || w.DrainBy == 0 || !mustSave(s.View, free) {
+		return
+	}
+	latest := s.Now().Add(max(time.Second, w.DrainBy.Sub(s.Now())/4))
+	for _, t := range taskRunsWhere(s.View, free, func(t *state.TaskRun) bool { return t.Status == state.Backoff && t.Deadline > latest }) {
+		next := *t
+		next.Deadline = latest
+		s.SetTaskRun(&next)
+	}
+}
+
 // noteFailedFreeRun is called when the task run t of the free run r has failed, and will be tried again. A class tries until its save
 // succeeds, which can take days. So a key that is stuck doesn't count towards the worker's free runs, or as room that will come.
 func (m *Machine) noteFailedFreeRun(r *state.Run, t *state.TaskRun) {
 	b, isBound := m.st.Binding(r.Sticky.ID)
-	if !isBound || b.FreeRun != r.ID || t.Failures < failuresUntilStuck || !m.st.Has(feature.StuckKeys) {
+	if !isBound || b.FreeRun != r.ID || !m.st.Has(feature.StuckKeys) {
+		return
+	}
+	if m.hurrySave(b); t.Failures < failuresUntilStuck {
 		return
 	}
 	if mustSave(m.st.View, r) { // each attempt of a hook makes new calls, so their keys would pile up

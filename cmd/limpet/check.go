@@ -27,7 +27,7 @@ func newCheck(c *client) *cobra.Command {
 	var node, healthcheck bool
 	cmd := &cobra.Command{
 		Use: "check", Short: "Check the health of the cluster, for Nagios and other monitoring", Args: cobra.NoArgs,
-		Long: "Check the health of the cluster, and print the result in one line. The command checks the leader, the number of nodes that\nanswer, disks, certificates, load, versions, and the limits at which the cluster refuses work. It also warns about\ncalls and tasks that wait long, schedules that can't start runs, timers that are late, keep failing or have no worker,\nstored keys that are nearly full or whose class has no worker, damaged files, failing erasures and backups, stored state\nwithout a recent backup, and sticky keys that a node of an older release has ignored.\n\nA disk that makes calls fail is critical, whatever --disk-critical is.\n\n" +
+		Long: "Check the health of the cluster, and print the result in one line. The command checks the leader, the number of nodes that\nanswer, disks, certificates, load, versions, and the limits at which the cluster refuses work. It also warns about\ncalls and tasks that wait long, keys that can't be saved,\nschedules that can't start runs, timers that are late, keep failing or have no worker,\nstored keys that are nearly full or whose class has no worker, damaged files, failing erasures and backups, stored state\nwithout a recent backup, and sticky keys that a node of an older release has ignored.\n\nA disk that makes calls fail is critical, whatever --disk-critical is.\n\n" +
 			"On a terminal, each problem has its own line.\n\n" +
 			"If you set only one of --limit-warning and --limit-critical, the default of the other follows it where necessary.\n\n" +
 			"The exit codes are those of Nagios plugins: 0 OK, 1 warning, 2 critical, 3 unknown.",
@@ -320,6 +320,8 @@ func checkWorkflows(st *limpetv1.GetClusterStatusResponse) (out []finding) {
 			noun = "method"
 		case limpetv1.ProblemCallsTimeOut, limpetv1.ProblemTimersLate, limpetv1.ProblemCallsWait:
 			noun = "class"
+		case limpetv1.ProblemKeysStuck:
+			noun = "class or key space"
 		}
 		out = append(out, finding{gradeWarning, fmt.Sprintf("%s %q of tenant %s %s", noun, p.GetWorkflow(), p.GetTenant(), describeWorkflowProblem(p))})
 	}
@@ -351,6 +353,8 @@ func describeWorkflowProblem(p *limpetv1.WorkflowProblem) string {
 		return "has timers that keep failing; see `" + commandWithValue("limpet key list --stored {} --failing", class) + "`"
 	case limpetv1.ProblemTimersLate, limpetv1.ProblemCallsWait, limpetv1.ProblemTasksWait:
 		return describeLongWait(p)
+	case limpetv1.ProblemKeysStuck:
+		return "has keys that can't be saved, and lose their changes if their worker stops; see `limpet key list --state stuck`"
 	case limpetv1.ProblemTimerWaits:
 		return "has timers that are due, but no connected worker has this method; start one, or delete their keys if the class is gone"
 	case limpetv1.ProblemCallsTimeOut:

@@ -96,6 +96,9 @@ func TestClusterGrades(t *testing.T) {
 			{Tenant: "shop", Workflow: "bell", Code: limpetv1.ProblemTimersLate, Run: "r3", Reason: "SLOTS_FULL", WaitMs: 40_000},
 			{Tenant: "shop", Workflow: "old", Code: limpetv1.ProblemTimersLate, WaitMs: 60_000},
 		}}, gradeWarning},
+		{"keys are stuck", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{Leader: "a", Problems: []*limpetv1.WorkflowProblem{
+			{Tenant: "shop", Workflow: "account", Code: limpetv1.ProblemKeysStuck},
+		}}, gradeWarning},
 		{"erasure is overdue", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Storage = &limpetv1.NodeStorage{IsErasureOverdue: true} }}, nil, gradeWarning},
 		{"files were set aside", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) {
 			n.Storage = &limpetv1.NodeStorage{SetAside: []string{"/data/incomplete-1"}}

@@ -39,7 +39,9 @@ func explainWaitReason(reason string) string {
 	case cause.WorkersAtMax:
 		return "the workers have no room for another key; add workers, or raise max_keys"
 	case cause.KeyClosing:
-		return "the key is leaving its worker, which must first finish its calls and save it; look for a save that keeps failing"
+		return "the key is leaving its worker, which must first finish its calls and save it"
+	case cause.KeyStuck:
+		return "the key must leave its worker, but saving it keeps failing"
 	case cause.HardDiskGone:
 		return "no worker with the disk of the key's folder can take the key; start one, or see `limpet disk list`"
 	case cause.CallsInLine:

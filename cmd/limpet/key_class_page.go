@@ -20,6 +20,7 @@ func (c *client) showClassKeyPage(p *keyPage) error {
 		c.printField("worker", fmt.Sprintf("%s (%s, %s), for %s", orDash(k.GetWorkerName()), worker, k.GetWorkerStatus(), formatAge(k.GetSinceMs())))
 		c.printField("instance", describeInstance(k))
 		c.printField("leaves", describeLeaving(p, "call"))
+		c.showStuckKey(k)
 		if style.Wide || !p.GetIsStoredClass() { // the class may use a store of its own, which checks the fence
 			c.printField("saved", describeSaving(p))
 			c.printField("fence", fmt.Sprint(k.GetFence()))

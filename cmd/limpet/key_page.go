@@ -7,6 +7,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 // This file prints the page of `limpet key get` for a sticky key of workflows, and the parts that the page of a class's key
@@ -81,6 +82,15 @@ func (c *client) showBoundKey(p *keyPage) {
 	c.printField("leaves", describeLeaving(p, "run"))
 	c.printField("saved", describeSaving(p))
 	c.printField("free run", k.GetFreeRun())
+	c.showStuckKey(k)
+}
+
+// showStuckKey prints nothing unless the key is stuck.
+func (c *client) showStuckKey(k *limpetv1.StickyKeyInfo) {
+	if k.GetState() == call.StuckKey {
+		c.printField("stuck", "saving it keeps failing, and is tried again; `"+commandWithValue("limpet run get {}", k.GetFreeRun())+"` shows the errors")
+		c.printField("give up", "`"+commandWithValue("limpet run cancel {} --discard-state", k.GetFreeRun())+"` discards its unsaved changes")
+	}
 }
 
 // describeLeaving returns when a key leaves its worker, or "" if it is leaving already. noun is "run" or "call".

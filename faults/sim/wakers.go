@@ -108,7 +108,7 @@ func queueWaker(t *state.TaskRun) waker {
 	case t.Paused:
 		return waker{what: "the end of the workflow's pause", codes: []cause.Code{cause.WorkflowPaused, cause.PausedUntil}}
 	case t.WaitsForKey:
-		return waker{what: "its sticky key", codes: []cause.Code{cause.KeyClosing, cause.KeyWorkerAway, cause.KeyLineFull, cause.KeyOnDisk}}
+		return waker{what: "its sticky key", codes: []cause.Code{cause.KeyClosing, cause.KeyStuck, cause.KeyWorkerAway, cause.KeyLineFull, cause.KeyOnDisk}}
 	case t.WaitsForLimit:
 		return waker{what: "a limit"}
 	}

@@ -381,6 +381,7 @@ const (
 // Reasons why a task run with a sticky key waits.
 const (
 	KeyClosing      Code = "KEY_CLOSING"
+	KeyStuck        Code = "KEY_STUCK"
 	KeyWorkerAway   Code = "KEY_WORKER_AWAY"
 	KeyLineFull     Code = "BEHIND_IN_QUEUE/KEY"
 	WorkersAtMax    Code = "NO_ROOM_FOR_KEY"

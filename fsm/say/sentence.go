@@ -48,6 +48,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.PinStepStreamClosed: {text: pinnedToWorkerText + ", whose stream of steps has been closed for {5}{advice}; restart the worker if it does not open the stream again"},
 	cause.NoStepStream:        {text: "{1 live worker has|live workers have} the action {2q}, but no open stream of steps; restart workers that do not open it again"},
 
+	cause.KeyStuck:               {text: "its key {1q} can't leave worker {2q} ({3}), because saving it keeps failing"},
 	cause.KeyClosing:             {text: "its key {1q} is leaving worker {2q} ({3}) for the reason {4q}, and can't start anywhere before that worker has freed it"},
 	cause.KeyWorkerAway:          {text: "its key {1q} stays with worker {2q} ({3}), whose program is restarting"},
 	cause.KeyOnDisk:              {text: "the leader has not loaded its key {1q} from the disk yet"},
@@ -85,7 +86,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.WorkerAtMax:            {text: "has no room for another key of the space {1q}"},
 
 	cause.KeyStillUsed:  {text: "a new run needs the state of the key {1q}, so the worker keeps it"},
-	cause.KeyWorkerLost: {text: "the worker was lost before it had freed the key {1q}"},
+	cause.KeyWorkerLost: {text: "the worker was lost, or its drain has ended, before it had freed the key {1q}"},
 
 	cause.FreeWorkflowNotRun:    {"can't free the keys of this worker, which {*}", "register the workflow in the same worker"},
 	cause.FreeWorkflowUnfit:     {"can't free keys", "the code of a free workflow must not declare a sticky key, a batch task, or an option that the cluster lacks"},
@@ -105,7 +106,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.KeyMaxOutOfRange:      {"has {1q}, but max must be a whole number from 1 to {2}", "leave it out for no limit"},
 	cause.KeyTimeOutOfRange:     {"has {1q}, but this time must be from 1s to {2}", "write it with a unit, as in 30m"},
 	cause.DrainKeysUnknown:      {text: "is not a known way to drain sticky keys"},
-	cause.FreeRunNotCancelled:   {"is the free run that saves the sticky key {1q}", "to drop the key's state unsaved, use `limpet run cancel --discard-state`"},
+	cause.FreeRunNotCancelled:   {"is the free run that saves the sticky key {1q}", "to drop the key's state unsaved, add --discard-state to `limpet run cancel`"},
 	cause.FreeWorkflowStarted:   {"frees the sticky keys of workers, so only the cluster can start it", "`limpet key release` frees a key"},
 	cause.FreeWorkflowNeeded:    {"saves the sticky keys of worker {1q}", "drain or stop this worker first"},
 	cause.FreeRunNotRepeated:    {"is the free run of the sticky key {1q}, and can't be replayed, because the key may be in use again", "`limpet key release` frees a key"},

@@ -100,6 +100,10 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 		Wait, "its key {1q} is leaving {2} ({4})", "the started runs of the key have ended, and the worker has freed it", diagnosticCommand("limpet key get {1}"),
 		"The sticky key of the run is leaving its worker, for example because of a drain. No other worker gets it before its started runs and its free run have ended, so that the state is saved first.",
 	},
+	cause.KeyStuck: {
+		Blocked, "its key {1q} can't leave {2}, because saving it keeps failing", "the key is saved, or somebody gives up its changes", diagnosticCommand("limpet key get {1}"),
+		"The sticky key of the run must leave its worker, but saving it has failed four times or more. The worker keeps the key and tries again. If it stops before a try succeeds, the key's changes are lost.",
+	},
 	cause.KeyWorkerAway: {
 		Blocked, "its key {1q} stays with {2}, whose program is restarting", "the worker is back", diagnosticCommand(getPinnedWorkerCommand),
 		"An agent with `--state disk` restarts the program that has the state of the key. If the worker doesn't return, `limpet key release` lets the key go to another worker.",

@@ -1,6 +1,7 @@
 package fsm_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 )
@@ -34,7 +35,7 @@ func TestKeyStaysWhileItsFreeRunFails(t *testing.T) {
 			worker two 2 say forget keys.c=free=forget
 			free c/2
 			trigger next say sticky=c/1` + failSaves("c/1", 20) + `
-			? why next.a => KEY_CLOSING...
+			? why next.a => KEY_STUCK...
 			sleep 2s
 			free c/1
 			? next.a => ASSIGNED...`},
@@ -84,5 +85,16 @@ func TestOnlyItsHookOrAnOperatorEndsTheFreeRunOfAClass(t *testing.T) {
 			? two => QUEUED...`},
 		{"not the loss of its folder", "forget-disk a c/1\n? folder c/1 => none" + isStuck},
 		{"a deletion does", "delete-key c/1\n? key c/1 => none"},
+	})
+}
+
+func TestDrainShortensThePausesOfAFailingSave(t *testing.T) {
+	const failsAfter = "\nname-free c/1\n? free.a => BACKOFF...\nsleep %s\n? free.a => ASSIGNED...\nfree c/1 failed"
+	given := strings.Replace(firstLoad("hard"), "c-free NONE a:", "c-free NONE a:retries=1000;backoff=20;", 1) +
+		"complete first.a\nrelease-key c/1\nfree c/1 failed\nsleep 1s\nname-free c/1"
+	playWithRestores(t, given, []scenario{
+		{"without a drain", "sleep 15s\n? free.a => BACKOFF..."},
+		{"to a quarter of the time left", "drain one 16s" + fmt.Sprintf(failsAfter, "4s") + fmt.Sprintf(failsAfter, "3s")},
+		{"but to no less than a second", "drain one 2s\nsleep 900ms" + fmt.Sprintf(failsAfter, "100ms")},
 	})
 }

@@ -380,7 +380,11 @@ func fullWorkerText(v state.View, w *state.Worker, id state.KeyID) string {
 	}
 	keys, busy := v.CountKeysOn(w.ID, space), v.CountInPhase(w.ID, state.BindingBusy, space)
 	closing := keys - busy - v.CountInPhase(w.ID, state.BindingIdle, space)
-	return fmt.Sprintf("holds %d of at most %d keys: %d busy, %d closing", keys, w.KeyOptions(space).Max, busy, closing)
+	text := fmt.Sprintf("holds %d of at most %d keys: %d busy, %d closing", keys, w.KeyOptions(space).Max, busy, closing)
+	if stuck := v.CountInPhase(w.ID, state.BindingStuck, space); stuck > 0 {
+		text += fmt.Sprintf("; saving keeps failing for %d, see `limpet key list --state stuck`", stuck)
+	}
+	return text
 }
 
 // versionFacts lists the workers that have the newest version of a class.

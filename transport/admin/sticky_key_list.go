@@ -29,7 +29,7 @@ const (
 )
 
 // KeyStates returns the states of sticky keys.
-func KeyStates() []string { return []string{"idle", "busy", "closing", UnboundKey} }
+func KeyStates() []string { return []string{"idle", "busy", "closing", call.StuckKey, UnboundKey} }
 
 // keyFilter selects sticky keys of a tenant. Other empty fields select all keys.
 type keyFilter struct {

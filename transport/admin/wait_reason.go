@@ -159,7 +159,7 @@ func waitDetail(why cause.Reason) string {
 		return strings.Join(parts, ", ")
 	case strings.HasPrefix(name, "PIN_"), name == cause.HardDiskGone.Name():
 		return arg(1)
-	case why.Code == cause.KeyClosing, why.Code == cause.KeyWorkerAway, why.Code == cause.KeyLineFull, why.Code == cause.KeyOnDisk,
+	case why.Code == cause.KeyClosing, why.Code == cause.KeyStuck, why.Code == cause.KeyWorkerAway, why.Code == cause.KeyLineFull, why.Code == cause.KeyOnDisk,
 		name == cause.WorkersAtMax.Name(), why.Code == cause.WorkersOutdated, why.Code == cause.KeyTooLarge, why.Code == cause.NoWorkerHasResource:
 		return arg(0)
 	case why.Code == cause.LimitFull, name == cause.RateLimited.Name(), why.Code == cause.NoWorkerRegistered:

@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -23,6 +24,22 @@ const (
 	maxScheduleCheckTime = time.Second
 )
 
+// findStuckKeys returns one problem for each space with keys that can't be saved.
+func findStuckKeys(v state.View) (out []*limpetv1.WorkflowProblem) {
+	for _, t := range v.Tenants() {
+		spaces := map[string]bool{}
+		for _, w := range v.WorkersOf(t.ID) {
+			for b := range v.BindingsOn(w.ID, state.BindingStuck) {
+				spaces[b.ID.Space()] = true
+			}
+		}
+		for _, space := range slices.Sorted(maps.Keys(spaces)) {
+			out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: space, Code: limpetv1.ProblemKeysStuck})
+		}
+	}
+	return out
+}
+
 // findWorkflowProblems returns up to maxProblems problems of all tenants, and whether there are more.
 // The problems contain no texts of errors, because these can quote the inputs of other tenants.
 func (s *Service) findWorkflowProblems(ctx context.Context, keys state.KeyReader) (out []*limpetv1.WorkflowProblem, more bool, _ error) {
@@ -33,7 +50,7 @@ func (s *Service) findWorkflowProblems(ctx context.Context, keys state.KeyReader
 			out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: w.Name, Code: code, Schedule: string(schedule)})
 		}
 	}
-	out = append(findClassesWithoutWorker(v), findBlockedKeys(v)...)
+	out = slices.Concat(findStuckKeys(v), findClassesWithoutWorker(v), findBlockedKeys(v))
 	unserved := map[state.KeyID]bool{}
 	for _, t := range v.Tenants() {
 		for w := range v.Workflows(t.ID) {

@@ -24,9 +24,14 @@ func ParseKeyName(field string, tenant state.TenantID, name string) (state.KeyID
 	return state.NewKeyID(tenant, space, key), nil
 }
 
-// BindingState returns "idle", "busy" or "closing".
+// StuckKey is the state of a closing key whose free run keeps failing.
+const StuckKey = "stuck"
+
+// BindingState returns "idle", "busy", "closing" or [StuckKey].
 func BindingState(b *state.Binding) string {
 	switch {
+	case b.Phase == state.BindingStuck:
+		return StuckKey
 	case b.End != 0:
 		return "closing"
 	case b.Phase == state.BindingIdle:

@@ -298,6 +298,7 @@ type WorkflowProblem struct {
 	// CALLS_WAIT if a call of this class has been queued for a minute.
 	// TASKS_WAIT if a task run of this workflow has been queued for two minutes.
 	// CLASS_WITHOUT_WORKER if a class has stored keys, but no worker has it as a stored class. workflow is then the class.
+	// KEYS_STUCK if keys can't leave their worker, because saving them keeps failing. workflow is their class or space.
 	// CALLS_TIME_OUT if a call has timed out after an interrupted call of its key, and none has returned since.
 	// It ends when the key has had no call for a minute. workflow is the class.
 	Code string `protobuf:"bytes,3,opt,name=code,proto3" json:"code,omitempty"`
@@ -6590,7 +6591,7 @@ type ListStickyKeysRequest struct {
 	Limit int32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Value of next in an earlier response, to continue that list.
 	Cursor string `protobuf:"bytes,4,opt,name=cursor,proto3" json:"cursor,omitempty"`
-	// Return only keys in this state: idle, busy, closing or unbound.
+	// Return only keys in this state: idle, busy, closing, stuck or unbound.
 	State string `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`
 	// Return only keys whose name begins with this text, such as chat/1.
 	Prefix string `protobuf:"bytes,6,opt,name=prefix,proto3" json:"prefix,omitempty"`
@@ -6826,8 +6827,8 @@ type StickyKeyInfo struct {
 	Name  string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Space string `protobuf:"bytes,2,opt,name=space,proto3" json:"space,omitempty"`
 	Key   string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	// idle: it has no unfinished run and no active traffic. busy: it has either. closing: it is leaving its worker. unbound: no
-	// worker holds it. stored: see ListStickyKeysRequest.by_last_use.
+	// idle: it has no unfinished run and no active traffic. busy: it has either. closing: it is leaving its worker. stuck: it
+	// must leave, but saving it keeps failing. unbound: no worker holds it. stored: see ListStickyKeysRequest.by_last_use.
 	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
 	// ID of the worker that holds the key.
 	Worker     string `protobuf:"bytes,5,opt,name=worker,proto3" json:"worker,omitempty"`

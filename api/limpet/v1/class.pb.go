@@ -1050,7 +1050,7 @@ func (x *GetClassResponse) GetWaitingForResource() []*KeyResource {
 // CapacityAdvice says whether more workers would shorten the waits of a class.
 type CapacityAdvice struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// NO_WORKER, NO_ROOM, NO_SLOTS, NO_DISK, TOO_LARGE, EVICTING or ENOUGH.
+	// NO_WORKER, STUCK, NO_ROOM, NO_SLOTS, NO_DISK, TOO_LARGE, EVICTING or ENOUGH.
 	Code string `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
 	// One or two sentences, with the figures.
 	Text          string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`

@@ -89,7 +89,7 @@ type Explanation struct {
 	// Name of the task, worker, node or key. For runs and pins, name of the workflow.
 	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	// State of the object: for task runs and runs the status, such as QUEUED; for workers the lease, and the mode if it
-	// isn't active; for nodes the role, such as leader; for pins the strategy; for keys idle, busy, closing or unbound.
+	// isn't active; for nodes the role, such as leader; for pins the strategy; for keys idle, busy, closing, stuck or unbound.
 	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
 	// Time since the state last changed; negative if unknown.
 	StateSeconds float64 `protobuf:"fixed64,5,opt,name=state_seconds,json=stateSeconds,proto3" json:"state_seconds,omitempty"`

@@ -92,6 +92,9 @@ const MetadataResumed = "limpet.resumed"
 // gives runs their sticky key. It is also the name of the label with a worker's options for this space.
 const StickyKeyPrefix = "limpet.key."
 
+// ProblemKeysStuck is the code of [WorkflowProblem] for keys that can't be saved.
+const ProblemKeysStuck = "KEYS_STUCK"
+
 // ProblemPlainKeyLimit is a code of [WorkflowProblem].
 const ProblemPlainKeyLimit = "PLAIN_KEY_LIMIT"
 

@@ -669,7 +669,7 @@ type DrainKey struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Space and key, written like chat/17.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// idle, busy or closing.
+	// idle, busy, closing or stuck.
 	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	// ID of the unfinished run that frees the state of the key; empty if there is none.
 	FreeRun string `protobuf:"bytes,3,opt,name=free_run,json=freeRun,proto3" json:"free_run,omitempty"`

@@ -37,6 +37,8 @@ type Room struct {
 	Keys, Idle, Waiting int
 	// Away and AwayIdle are the parts of Keys and Idle whose worker is away; see [IsAway].
 	Away, AwayIdle int
+	// Stuck is the part of Keys that can't leave, because saving them keeps failing.
+	Stuck int
 	// WaitingForDisk is the part of Waiting that can go only to a worker of the disk that has the key's folder.
 	WaitingForDisk int
 	// Needed counts the waiting keys, and the keys that can't be evicted from the workers that can get new keys. A further worker
@@ -55,6 +57,7 @@ func (r *Room) Add(other Room) {
 	r.Idle += other.Idle
 	r.Waiting += other.Waiting
 	r.WaitingForDisk += other.WaitingForDisk
+	r.Stuck += other.Stuck
 	r.Away += other.Away
 	r.AwayIdle += other.AwayIdle
 	r.Needed += other.Needed
@@ -83,7 +86,9 @@ func RoomOf(v state.View, tenant state.TenantID, class string) Room {
 	room.Needed = room.Waiting
 	for w := range v.WorkersOfClass(tenant, class) {
 		idle := v.CountInPhase(w.ID, state.BindingIdle, class)
+		stuck := v.CountInPhase(w.ID, state.BindingStuck, class)
 		room.Idle += idle
+		room.Stuck += stuck
 		if IsAway(w) {
 			room.Away += v.CountKeysOn(w.ID, class)
 			room.AwayIdle += idle
@@ -96,7 +101,7 @@ func RoomOf(v state.View, tenant state.TenantID, class string) Room {
 		room.Max += limit
 		room.IsUnlimited = room.IsUnlimited || limit == 0
 		// A key that is being freed makes room, so it doesn't count.
-		room.Needed += v.CountInPhase(w.ID, state.BindingBusy, class) + v.CountInPhase(w.ID, state.BindingFinishing, class)
+		room.Needed += stuck + v.CountInPhase(w.ID, state.BindingBusy, class) + v.CountInPhase(w.ID, state.BindingFinishing, class)
 		if w.Class(class).NeverEvicts {
 			room.Needed += idle
 		}
@@ -189,6 +194,9 @@ func Advise(v state.View, tenant state.TenantID, c state.Class, room Room, stats
 	recent, forAnyWorker := stats.Total.LastMinute, room.waitingForAnyWorker()
 	resource := room.Resource
 	switch full, withQueue := countWorkersWithoutSlot(v, tenant, c); {
+	case room.Stuck > 0:
+		return Advice{"STUCK", fmt.Sprintf("Saving keeps failing for %s; see `limpet key list --state stuck`. "+
+			"Don't restart their workers, because that loses the unsaved changes.", count(room.Stuck, "key", "keys"))}
 	case room.Workers == 0 && room.Waiting == 0:
 		return Advice{"NO_WORKER", "No worker accepts new keys of this class. " + resource.startAdvice()}
 	case room.Workers == 0 && room.WaitingForDisk > 0:

@@ -85,6 +85,8 @@ def test_operator_sees_a_key_that_cannot_be_saved_and_gives_it_up(bed, language,
         assert "without being saved" not in worker.output()
         [cure] = set(re.findall(r"`limpet (run cancel \S+ --discard-state)`", bed.cluster.run("explain", waiting)))
         assert cure in bed.cluster.run("key", "get", name)
+        assert name in bed.cluster.run("key", "list", "--state", "stuck", "-o", "json")
+        assert "Saving keeps failing for 1 key" in bed.cluster.run("class", "get", key.cls)
         bed.cluster.run(*cure.split())
         assert one_caller.ask("result", run=waiting)["lines"] == ["2"]
         assert unsaved_line(worker, key)

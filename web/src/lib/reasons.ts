@@ -24,6 +24,7 @@ const labels: Record<string, string> = {
   PIN_WORKER_PAUSED: 'Pinned worker paused',
   PIN_WORKER_FULL: 'Pinned worker full',
   KEY_CLOSING: 'Key closing',
+  KEY_STUCK: 'Key can’t be saved',
   KEY_WORKER_AWAY: 'Worker of key away',
   NO_ROOM_FOR_KEY: 'No room for key',
   KEY_TOO_LARGE: 'Key too large',

@@ -32,6 +32,7 @@ const signs: Record<string, [Tone, IconName, string]> = {
   busy: ['run', 'running', 'busy'],
   idle: ['idle', 'pause', 'idle'],
   closing: ['wait', 'queue', 'closing'],
+  stuck: ['bad', 'alert', 'can’t be saved'],
   unbound: ['wait', 'waiting', 'no worker'],
   wait: ['idle', 'waiting', 'Resolves by itself'],
   blocked: ['wait', 'alert', 'Blocked until something changes'],

@@ -10,7 +10,7 @@ import type { DescribeKeyResponse, GetStickyKeyResponse, KeyDeparture, KeyFolder
 import { ask } from '../ui/dialog';
 import { DiskId, DiskWorkers } from '../ui/disk';
 import { KeyHolder, Traffic } from '../ui/key';
-import { Ago, Card, Empty, Facts, Head, Lasting, Pending } from '../ui/parts';
+import { Ago, Card, Command, Empty, Facts, Head, Lasting, Pending } from '../ui/parts';
 import { amount, ResourceWait } from '../ui/resource';
 import { Status } from '../ui/status';
 import { sentence, Why } from '../ui/why';
@@ -101,6 +101,7 @@ function showLog(e: Event): void {
 
 function KeyStatus({ k, isClass }: { k?: StickyKeyInfo | null; isClass: boolean }) {
   if (!k) return <Status value="stopped" label={isClass ? 'not in memory' : 'no worker'} />;
+  if (k.state === 'stuck') return <Status value={k.state} />;
   if (k.closingReason) return <Status value={k.state} label={`${isClass ? 'leaving memory' : 'closing'}: ${k.closingReason}`} />;
   if (k.workerLost) return <Status value={k.state === 'idle' ? 'stopped' : 'suspect'} label="worker unavailable" />;
   return <Status value={k.state} label={isClass ? (k.worker ? `in memory, ${k.state}` : 'waiting for a worker') : undefined} />;
@@ -121,7 +122,16 @@ function Holder({ k, inUse, isClass, data, at }: { k: StickyKeyInfo; inUse: GetS
       ['Saved by', !isClass && (inUse.notSaved ? `nothing, because ${inUse.notSaved}` : <a href={href(['workflows', inUse.freeWorkflow])}>{inUse.freeWorkflow}</a>)],
     ]} />
   );
-  return <>{facts}{k.workerLost && <p>{afterLoss(k, data, run)}</p>}</>;
+  return <>{facts}{k.workerLost && <p>{afterLoss(k, data, run)}</p>}{k.state === 'stuck' && <StuckKey freeRun={k.freeRun} />}</>;
+}
+
+function StuckKey({ freeRun }: { freeRun: string }) {
+  return (
+    <>
+      <p>The key must leave its worker, but <a href={href(['runs', freeRun])}>saving it</a> keeps failing. If the worker stops before a try succeeds, the key’s changes are lost. To give them up now:</p>
+      <Command text={`limpet run cancel ${freeRun} --discard-state`} />
+    </>
+  );
 }
 
 function Folder({ folder: { hard, waitMs, disk }, name }: { folder: KeyFolderInfo; name: string }) {

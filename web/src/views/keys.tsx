@@ -15,7 +15,7 @@ import { Status } from '../ui/status';
 import { Pages, Table, type Column } from '../ui/table';
 
 const pageKeys = 25;
-const states = [['busy', 'busy'], ['idle', 'idle'], ['closing', 'leaving its worker'], ['unbound', 'waiting for a worker'], ['stored', 'not in memory']];
+const states = [['busy', 'busy'], ['idle', 'idle'], ['closing', 'leaving its worker'], ['stuck', 'can’t be saved'], ['unbound', 'waiting for a worker'], ['stored', 'not in memory']];
 
 function KeyState({ k }: { k: StickyKeyInfo }) {
   const note = k.closingReason || (k.waitsFor && reasonLabel(k.waitsFor));

@@ -22,7 +22,7 @@ const (
 // so that users who can't see them miss nothing.
 func statusColour(word string) string {
 	switch strings.ToLower(word) {
-	case "failed", "lost", "critical", "revoked", "timed_out":
+	case "failed", "lost", "critical", "revoked", "timed_out", "stuck":
 		return red
 	case "suspect", "draining", "paused", "warning", "expired", "backoff", "joining", "non-member", "deleted", "closing", "unbound":
 		return yellow

@@ -99,7 +99,6 @@ def method_workflow(space: str, method: Method) -> Message:
 
 
 def free_workflow(space: str) -> Message:
-    # The longest pause is half of the default `drain_timeout`, so that a stopping worker gets a further attempt.
     options = {"retries": FREE_RETRIES, "backoff_factor": 1.5, "backoff_max_seconds": 15, "schedule_timeout": "86400s"}
     return _workflow(f"{space}-free", "free", timeout=f"{FREE_SECONDS}s", **options)
 

@@ -99,7 +99,7 @@ function workflowOf(space: string, definition: Definition, method: Method | unde
     : {
         retries: 1_000_000_000, // without end, because a key that leaves after a failed save loses its changes
         backoffFactor: 1.5,
-        backoffMaxSeconds: 15, // half of the default drainTimeout, so that a stopping worker gets a further attempt
+        backoffMaxSeconds: 15,
         timeout: `${freeTimeoutSeconds}s`,
         scheduleTimeout: '86400s',
       };

@@ -111,6 +111,7 @@ export interface WorkflowProblem {
    * CALLS_WAIT if a call of this class has been queued for a minute.
    * TASKS_WAIT if a task run of this workflow has been queued for two minutes.
    * CLASS_WITHOUT_WORKER if a class has stored keys, but no worker has it as a stored class. workflow is then the class.
+   * KEYS_STUCK if keys can't leave their worker, because saving them keeps failing. workflow is their class or space.
    * CALLS_TIME_OUT if a call has timed out after an interrupted call of its key, and none has returned since.
    * It ends when the key has had no call for a minute. workflow is the class.
    */
@@ -1185,7 +1186,7 @@ export interface ListStickyKeysRequest {
   limit: number;
   /** Value of next in an earlier response, to continue that list. */
   cursor: string;
-  /** Return only keys in this state: idle, busy, closing or unbound. */
+  /** Return only keys in this state: idle, busy, closing, stuck or unbound. */
   state: string;
   /** Return only keys whose name begins with this text, such as chat/1. */
   prefix: string;
@@ -1240,8 +1241,8 @@ export interface StickyKeyInfo {
   space: string;
   key: string;
   /**
-   * idle: it has no unfinished run and no active traffic. busy: it has either. closing: it is leaving its worker. unbound: no
-   * worker holds it. stored: see ListStickyKeysRequest.by_last_use.
+   * idle: it has no unfinished run and no active traffic. busy: it has either. closing: it is leaving its worker. stuck: it
+   * must leave, but saving it keeps failing. unbound: no worker holds it. stored: see ListStickyKeysRequest.by_last_use.
    */
   state: string;
   /** ID of the worker that holds the key. */

@@ -191,7 +191,7 @@ export interface GetClassResponse {
 
 /** CapacityAdvice says whether more workers would shorten the waits of a class. */
 export interface CapacityAdvice {
-  /** NO_WORKER, NO_ROOM, NO_SLOTS, NO_DISK, TOO_LARGE, EVICTING or ENOUGH. */
+  /** NO_WORKER, STUCK, NO_ROOM, NO_SLOTS, NO_DISK, TOO_LARGE, EVICTING or ENOUGH. */
   code: string;
   /** One or two sentences, with the figures. */
   text: string;

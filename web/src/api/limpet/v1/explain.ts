@@ -30,7 +30,7 @@ export interface Explanation {
   name: string;
   /**
    * State of the object: for task runs and runs the status, such as QUEUED; for workers the lease, and the mode if it
-   * isn't active; for nodes the role, such as leader; for pins the strategy; for keys idle, busy, closing or unbound.
+   * isn't active; for nodes the role, such as leader; for pins the strategy; for keys idle, busy, closing, stuck or unbound.
    */
   state: string;
   /** Time since the state last changed; negative if unknown. */

@@ -120,7 +120,7 @@ export interface DrainInfo {
 export interface DrainKey {
   /** Space and key, written like chat/17. */
   name: string;
-  /** idle, busy or closing. */
+  /** idle, busy, closing or stuck. */
   state: string;
   /** ID of the unfinished run that frees the state of the key; empty if there is none. */
   freeRun: string;
