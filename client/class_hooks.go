@@ -139,8 +139,7 @@ func (s *instanceSet) openScope(task *taskContext, e *instanceEntry) *taskContex
 
 func (s *instanceSet) save(task *taskContext, e *instanceEntry) error {
 	if saver, ok := e.instance.(Saver); ok {
-		defer task.times.addSince(savePart, time.Now())
-		if err := s.runHook(task, e, "Save", func(ctx Context) error { return s.saveOwnState(ctx, e, saver) }); err != nil {
+		if err := s.runHook(task, e, "Save", func(ctx Context) error { return s.saveOwnState(ctx, task.times, e, saver) }); err != nil {
 			s.renewals.require(e.key, e.fence)
 			return err
 		}
@@ -149,19 +148,20 @@ func (s *instanceSet) save(task *taskContext, e *instanceEntry) error {
 	return nil
 }
 
-// saveOwnState calls Save, but first undoes what another key or a goroutine has written into the state. If Rollback fails here, the
-// instance stays, because it has unsaved changes.
-func (s *instanceSet) saveOwnState(ctx Context, e *instanceEntry, saver Saver) error {
+// saveOwnState calls Save, but first undoes what another key or a goroutine has written into the state. An error of Rollback counts
+// as an error of Save, because the instance has unsaved changes.
+func (s *instanceSet) saveOwnState(ctx Context, times *callTimes, e *instanceEntry, saver Saver) error {
 	e.isRollbackDue = s.discardStrayChange(e, "a hook or a goroutine") || e.isRollbackDue
 	if handler, ok := e.instance.(RollbackHandler); ok && e.isRollbackDue {
 		if err := handler.Rollback(ctx); err != nil {
-			return err
+			return fmt.Errorf("in Rollback: %w", err)
 		}
 		s.discardStrayChange(e, "Rollback")
 	}
 	if e.isRollbackDue = false; e.instance == nil {
 		return NonRetryable(errors.New("the state can't be restored"))
 	}
+	defer times.addSince(savePart, time.Now())
 	return saver.Save(ctx)
 }
 

@@ -224,7 +224,7 @@ func (m *Machine) deleteFolder(id state.KeyID) {
 func (m *Machine) fenceOffFolder(id state.KeyID) {
 	s := m.st
 	b, isBound := s.Binding(id)
-	if !isBound {
+	if !isBound || b.Phase == state.BindingStuck { // a stuck key gets no more calls, and a higher fence would drop it unsaved
 		return
 	}
 	if w, known := s.Worker(b.Worker); known && w.Class(id.Space()).Folder != nil {

@@ -170,8 +170,8 @@ func (m *Machine) hurrySave(b *state.Binding) {
 	}
 }
 
-// noteFailedFreeRun is called when the task run t of the free run r has failed, and will be tried again. A class tries until its save
-// succeeds, which can take days. So a key that is stuck doesn't count towards the worker's free runs, or as room that will come.
+// noteFailedFreeRun is called when the task run t of the free run r has failed, and will be tried again. It adjusts the pause, and
+// marks the key as stuck. A save can fail for days, so a stuck key doesn't count towards the worker's free runs, or as room that will come.
 func (m *Machine) noteFailedFreeRun(r *state.Run, t *state.TaskRun) {
 	b, isBound := m.st.Binding(r.Sticky.ID)
 	if !isBound || b.FreeRun != r.ID || !m.st.Has(feature.StuckKeys) {

@@ -354,7 +354,7 @@ func describeWorkflowProblem(p *limpetv1.WorkflowProblem) string {
 	case limpetv1.ProblemTimersLate, limpetv1.ProblemCallsWait, limpetv1.ProblemTasksWait:
 		return describeLongWait(p)
 	case limpetv1.ProblemKeysStuck:
-		return "has keys that can't be saved, and lose their changes if their worker stops; see `limpet key list --state stuck`"
+		return "has keys that can't be saved; they lose their changes if their worker stops; see `limpet key list --state stuck`"
 	case limpetv1.ProblemTimerWaits:
 		return "has timers that are due, but no connected worker has this method; start one, or delete their keys if the class is gone"
 	case limpetv1.ProblemCallsTimeOut:

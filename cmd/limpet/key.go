@@ -30,10 +30,10 @@ func newListKeys(c *client) *cobra.Command {
 		long: `List the keys that workers hold or that have unfinished runs, sorted by name. Each call of a class is a run, and the
 name of the class is the space of its keys.
 
-A key is busy while it has unfinished runs or traffic at its ports, and idle otherwise. A closing key is leaving its worker.\nA stuck key can't leave, because saving it keeps failing.
-An unbound key waits for a worker. REASON says why a key is closing or unbound. A key is warm if one of its tasks has completed
-on this worker, unless the worker is away. STARTED and WAITING count its unfinished runs. Names are quoted for the shell if
-necessary.
+A key is busy while it has unfinished runs or traffic at its ports, and idle otherwise. A closing key is leaving its worker.
+A stuck key can't leave, because saving it keeps failing. An unbound key waits for a worker. REASON says why a key must leave,
+or is unbound. A key is warm if one of its tasks has completed on this worker, unless the worker is away. STARTED and WAITING
+count its unfinished runs. Names are quoted for the shell if necessary.
 
 With --recent, list the most recently used keys first, as the dashboard does. With the role client, the list then also has the
 stored keys that no worker holds, in the state stored. For these keys, LAST-USED shows the last completed call or import;

@@ -86,7 +86,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.WorkerAtMax:            {text: "has no room for another key of the space {1q}"},
 
 	cause.KeyStillUsed:  {text: "a new run needs the state of the key {1q}, so the worker keeps it"},
-	cause.KeyWorkerLost: {text: "the worker was lost, or its drain has ended, before it had freed the key {1q}"},
+	cause.KeyWorkerLost: {text: "the worker was lost, or its drain ended, before it freed the key {1q}"},
 
 	cause.FreeWorkflowNotRun:    {"can't free the keys of this worker, which {*}", "register the workflow in the same worker"},
 	cause.FreeWorkflowUnfit:     {"can't free keys", "the code of a free workflow must not declare a sticky key, a batch task, or an option that the cluster lacks"},

@@ -86,6 +86,12 @@ func TestOnlyItsHookOrAnOperatorEndsTheFreeRunOfAClass(t *testing.T) {
 		{"not the loss of its folder", "forget-disk a c/1\n? folder c/1 => none" + isStuck},
 		{"a deletion does", "delete-key c/1\n? key c/1 => none"},
 	})
+
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(given + "forget-disk a c/1")
+	if b, _ := p.m.Peek().Binding(testKeyID("c/1")); b.Fence != p.task("first.a").Fence {
+		t.Error("the loss of its folder has raised the key's fence, so its worker would drop the instance as stale")
+	}
 }
 
 func TestDrainShortensThePausesOfAFailingSave(t *testing.T) {

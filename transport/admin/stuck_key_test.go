@@ -28,8 +28,8 @@ func TestOperatorSeesAKeyThatCannotBeSaved(t *testing.T) {
 		if err != nil || len(stuck.GetKeys()) != 1 || stuck.GetKeys()[0].GetKey() != "ann" {
 			t.Errorf("got the stuck keys %v and the error %v, want ann", stuck.GetKeys(), err)
 		}
-		if got := class.get().GetAdvice(); got.GetCode() != "STUCK" {
-			t.Errorf("got %v, want the advice STUCK", got)
+		if got := class.get().GetAdvice(); got.GetCode() != "NO_ROOM" || !strings.Contains(got.GetText(), "--state stuck") {
+			t.Errorf("got %v, want NO_ROOM with a warning about the stuck key", got)
 		}
 		if got := class.explainAsText("chat/bob"); !strings.Contains(got, "--state stuck") {
 			t.Errorf("the explanation for the waiting key doesn't lead to the stuck key: %s", got)

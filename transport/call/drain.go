@@ -54,15 +54,16 @@ func (d *Cluster) workerOfProcess(p WorkerProcess) (state.View, *state.Worker, e
 // worker's mode and the progress, with up to limit blockers. The process repeats the call until the worker is drained.
 //
 // A drain that is going on keeps its deadline and its owner, but no longer keeps keys. deadline applies only to a drain
-// that this call starts, or in which a class keeps its keys until they are idle; 0 sets none.
+// that this call starts, in which a class keeps its keys until they are idle, or which waits for a stuck key; 0 sets none.
 func (d *Cluster) HandOver(ctx context.Context, p WorkerProcess, deadline time.Duration, reason string, limit int) (state.Mode, *limpetv1.DrainInfo, error) {
 	view, w, err := d.currentWorker(ctx, p)
 	if err != nil {
 		return 0, nil, err
 	}
 	isDraining := w.Mode == state.ModeDraining
-	// The keys that a class keeps must leave before the process ends. Its repeated calls have about the same deadline.
-	needsDeadline := w.KeepsKeys && deadline > 0 && (w.DrainBy == 0 || w.DrainBy.Sub(view.Now()) > deadline+time.Second)
+	// These keys must leave before the process ends. Its repeated calls have about the same deadline.
+	hasSlowKeys := w.KeepsKeys || view.CountInPhase(w.ID, state.BindingStuck, "") > 0
+	needsDeadline := hasSlowKeys && deadline > 0 && (w.DrainBy == 0 || w.DrainBy.Sub(view.Now()) > deadline+time.Second)
 	handsOverAlready := w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER && !needsDeadline
 	switch {
 	case isDraining && (handsOverAlready || w.Drained || w.HasUnsubscribed()):

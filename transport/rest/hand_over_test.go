@@ -190,6 +190,20 @@ func TestHandOverKeepsItsDeadline(t *testing.T) {
 	})
 }
 
+func TestStopGivesItsDeadlineToADrainThatWaitsForAStuckKey(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		w, retried := newKeyWorker(t, "free=w"), oneTaskWorkflow()
+		retried.Tasks[0].Retries = 100
+		w.client.PutWorkflow(t, retried)
+		w.setMode(limpetv1.WorkerMode_WORKER_MODE_DRAINING, limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER)
+		for range 4 {
+			w.wantHandOver(handOverState{Mode: "draining", StickyKeys: 1})
+			w.stream.Failed(t, w.stream.Next(t), "the store is down")
+		}
+		w.wantHandOver(handOverState{Mode: "draining", StickyKeys: 1, DeadlineSeconds: 30})
+	})
+}
+
 func TestHandOverUnderAgent(t *testing.T) {
 	t.Run("state in memory", func(t *testing.T) {
 		testkit.AtOnce(t, func(t *testing.T) {

@@ -191,12 +191,22 @@ type Advice struct{ Code, Text string }
 
 // Advise returns the advice for a class, based on its current room and its calls in the last minute.
 func Advise(v state.View, tenant state.TenantID, c state.Class, room Room, stats *Stats) Advice {
+	advice := adviseOnWorkers(v, tenant, c, room, stats)
+	if room.Stuck == 0 {
+		return advice
+	}
+	warning := fmt.Sprintf("Saving keeps failing for %s; see `limpet key list --state stuck`. "+
+		"Don't restart their workers, because that loses the unsaved changes.", count(room.Stuck, "key", "keys"))
+	if advice.Code == "ENOUGH" {
+		return Advice{"STUCK", warning}
+	}
+	return Advice{advice.Code, warning + " " + advice.Text}
+}
+
+func adviseOnWorkers(v state.View, tenant state.TenantID, c state.Class, room Room, stats *Stats) Advice {
 	recent, forAnyWorker := stats.Total.LastMinute, room.waitingForAnyWorker()
 	resource := room.Resource
 	switch full, withQueue := countWorkersWithoutSlot(v, tenant, c); {
-	case room.Stuck > 0:
-		return Advice{"STUCK", fmt.Sprintf("Saving keeps failing for %s; see `limpet key list --state stuck`. "+
-			"Don't restart their workers, because that loses the unsaved changes.", count(room.Stuck, "key", "keys"))}
 	case room.Workers == 0 && room.Waiting == 0:
 		return Advice{"NO_WORKER", "No worker accepts new keys of this class. " + resource.startAdvice()}
 	case room.Workers == 0 && room.WaitingForDisk > 0:
