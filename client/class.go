@@ -253,7 +253,7 @@ func (c *class) workerOptions(resource *limpetv1.ResourceOptions) *limpetv1.Work
 // configureFreeWorkflow sets the options of the class's free workflow.
 func (c *class) configureFreeWorkflow(free *workflow) {
 	task := free.request.GetTasks()[0]
-	task.Retries = 1_000_000_000                                    // without end, because a key that leaves after a failed Save loses its changes
+	task.Retries = 1_000_000_000 // without end, because a key that leaves after a failed Save loses its changes
 	WithBackoff(1.5, 15*time.Second).applyToTask(free, task)
 	free.classOptions = &limpetv1.ClassOptions{Unrecorded: c.options.Unrecorded}
 }

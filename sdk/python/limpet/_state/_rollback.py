@@ -60,7 +60,8 @@ def _is_same(old: Any, new: Any, pairs: _Pairs) -> bool:
         return pairs[id(new)][0] is old
     if (shape := shape_of(old)) and not shape.is_mutable:
         return _has_same_members(old, new, shape, pairs)
-    return not can_be_changed(type(old)) and (old == new) is True and (type(old) is str or repr(old) == repr(new))
+    cls: Any = type(old)
+    return not can_be_changed(cls) and (old == new) is True and (cls is str or repr(old) == repr(new))
 
 
 def _redirect(value: Any, pairs: _Pairs, visited: dict[int, Any]) -> Any:
