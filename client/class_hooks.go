@@ -158,7 +158,8 @@ func (s *instanceSet) saveOwnState(ctx Context, times *callTimes, e *instanceEnt
 		}
 		s.discardStrayChange(e, "Rollback")
 	}
-	if e.isRollbackDue = false; e.instance == nil {
+	e.isRollbackDue = false
+	if e.instance == nil {
 		return NonRetryable(errors.New("the state can't be restored"))
 	}
 	defer times.addSince(savePart, time.Now())

@@ -342,7 +342,7 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 		}
 		if err != nil && !givesUpChanges(err) {
 			if isFinalMethodError(err) {
-				return errors.New(err.Error()) // the cluster would let the key go
+				return errors.New(err.Error()) // after a final error, the cluster would let the key go
 			}
 			return err
 		}

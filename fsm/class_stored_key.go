@@ -200,7 +200,7 @@ func (m *Machine) deleteStoredKeys(c *limpetv1.DeleteStoredKeys) (res Result, _ 
 			m.endTicketCalls(id)
 		}
 		if b, isBound := m.st.Binding(id); isBound && b.Phase == state.BindingStuck && m.st.IsStoredClass(tenant, c.GetSpace()) {
-			m.cancelFreeRun(b, cause.Because(cause.KeyWasDeleted)) // or its worker would keep the data, and save it later
+			m.cancelFreeRun(b, cause.Because(cause.KeyWasDeleted)) // otherwise, its worker would save the deleted data later
 		}
 		if _, exists := m.st.StoredKey(id); exists || m.st.LastKeyEvent(id).Index > 0 {
 			m.replaceStoredKey(id, nil)

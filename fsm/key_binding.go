@@ -69,9 +69,6 @@ const (
 	maxReadyRuns = 1000
 	// maxKeysPerStep limits how many keys a change of their worker settles at once. Timers continue with the others.
 	maxKeysPerStep = 128
-	// failuresUntilStuck is how often a free run fails before its key is stuck. With a lower number, a short outage of a store would
-	// make one key after the other leave for the same waiting key.
-	failuresUntilStuck = 4
 )
 
 // noteKey makes the end of the command settle a key.

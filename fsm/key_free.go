@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -125,7 +124,7 @@ func (m *Machine) continueClosing(b *state.Binding, options definition.KeyOption
 	b.WakeAt = b.SharedUntil
 	switch {
 	case b.FreeRun != "":
-		m.hurrySave(b)
+		m.shortenSavePause(b)
 		free := s.MustRun(b.FreeRun)
 		if free.Status.Final() {
 			// Even after a failure, a part of the state may be gone, so the key can't stay warm.
@@ -143,59 +142,6 @@ func (m *Machine) continueClosing(b *state.Binding, options definition.KeyOption
 		b.Phase = state.BindingDue
 	}
 	return true
-}
-
-// mustSave reports whether r is the free run of a class. Only its hook, an operator or the loss of its worker may end such a run.
-func mustSave(v state.View, r *state.Run) bool {
-	if !r.FreesKey() || !v.Has(feature.StuckKeys) {
-		return false
-	}
-	class, _ := v.CallOf(r)
-	return class != ""
-}
-
-// hurrySave shortens the pause after a failed save while the key's worker drains, so that attempts continue until its deadline.
-func (m *Machine) hurrySave(b *state.Binding) {
-	s := m.st
-	w, isKnown := s.Worker(b.Worker)
-	free := s.MustRun(b.FreeRun)
-	if !isKnown || w.DrainBy == 0 || !mustSave(s.View, free) {
-		return
-	}
-	latest := s.Now().Add(max(time.Second, w.DrainBy.Sub(s.Now())/4))
-	for _, t := range taskRunsWhere(s.View, free, func(t *state.TaskRun) bool { return t.Status == state.Backoff && t.Deadline > latest }) {
-		next := *t
-		next.Deadline = latest
-		s.SetTaskRun(&next)
-	}
-}
-
-// noteFailedFreeRun is called when the task run t of the free run r has failed, and will be tried again. It adjusts the pause, and
-// marks the key as stuck. A save can fail for days, so a stuck key doesn't count towards the worker's free runs, or as room that will come.
-func (m *Machine) noteFailedFreeRun(r *state.Run, t *state.TaskRun) {
-	b, isBound := m.st.Binding(r.Sticky.ID)
-	if !isBound || b.FreeRun != r.ID || !m.st.Has(feature.StuckKeys) {
-		return
-	}
-	if m.hurrySave(b); t.Failures < failuresUntilStuck {
-		return
-	}
-	if mustSave(m.st.View, r) { // each attempt of a hook makes new calls, so their keys would pile up
-		m.st.DeleteChildKeys(t.ID, func(id state.RunID) bool {
-			child, exists := m.st.Run(id)
-			return !exists || child.Status.Final()
-		})
-	}
-	if b.Phase == state.BindingStuck {
-		m.addKeyNews(News{Kind: KeyStillStuck, Key: b.ID})
-		return
-	}
-	stuck := *b
-	stuck.Phase = state.BindingStuck
-	m.st.SetBinding(&stuck)
-	m.noteWorkerOfKeys(b.Worker)
-	m.addEffect(WorkerChanged, string(b.Worker))
-	m.addKeyNews(News{Kind: KeyStuck, Key: b.ID, Worker: b.Worker, Run: r.ID, FreeFailed: true})
 }
 
 // IsLastCall reports whether the worker may drop the instance of a stored key when it commits t, a task run of r. The key then leaves

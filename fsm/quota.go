@@ -256,7 +256,9 @@ func (m *Machine) checkRoomForEvents(tenant state.TenantID, events []*limpetv1.E
 			}
 		}
 		reached += len(s.StepListeners(tenant, e.GetKey(), e.GetScope()))
-		mustKeepRuns = mustKeepRuns || starts > started && reached == told && s.Has(feature.EventsKeepRuns)
+		if onlyStartsRuns := starts > started && reached == told; onlyStartsRuns && s.Has(feature.EventsKeepRuns) {
+			mustKeepRuns = true
+		}
 		bytes := len(e.GetKey()) + len(e.GetPayload()) + len(e.GetMetadata())
 		size, heard = size+(starts-started)*bytes, heard+(reached-told)*bytes
 		mustBeSplit := tasks+idle+reached > maxTaskRunsPerCommand && len(events) > 1

@@ -41,7 +41,7 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 			}
 			return
 		}
-		if r := s.MustRun(t.Run); s.HoldOf(t) != nil || r.IsTimerCall() || mustSave(s.View, r) {
+		if r := s.MustRun(t.Run); s.HoldOf(t) != nil || r.IsTimerCall() || isFreeRunOfClass(s.View, r) {
 			m.extendScheduleTimeout(t)
 			return
 		}

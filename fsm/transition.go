@@ -481,7 +481,7 @@ func (m *Machine) retryTaskRun(t *state.TaskRun, why endReason, delay time.Durat
 		m.withdrawLastRefusals(t.ID)
 	}
 	r := s.MustRun(t.Run)
-	if mustSave(s.View, r) {
+	if isFreeRunOfClass(s.View, r) {
 		next.Requeues = 0 // rare requeues would add up during a long outage, and end the run
 	}
 	m.endAttempt(t, &next, attemptFailed)

@@ -370,7 +370,8 @@ func (n *node) fail(r *run, message string, isFinal bool) {
 	r.stepList().forgetRaisedErrors()
 	r.failures++
 	mayRetry := !isFinal && r.failures <= r.task.GetRetries()
-	if r.isStuck = mayRetry && r.freesKey && r.failures > freeRetries; mayRetry && !r.isStuck {
+	r.isStuck = mayRetry && r.freesKey && r.failures > freeRetries
+	if mayRetry && !r.isStuck {
 		r.isRetry = true
 		n.pause(r)
 		return

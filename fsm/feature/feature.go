@@ -348,7 +348,7 @@ var (
 	UnfiredSchedules = Feature{11, "one-time schedules that wait until their run can start"}
 	// WaitsFailAfterDrops fails a wait instead of letting it skip an event that was dropped.
 	WaitsFailAfterDrops = Feature{11, "waits that fail after dropped events"}
-	// StuckKeys lets other keys leave a worker in place of a key whose free run keeps failing.
+	// StuckKeys keeps a class's free run going until it succeeds. If a free run keeps failing, other keys leave in place of its key.
 	StuckKeys = Feature{11, "keys that stay until they are saved"}
 
 	// Unsupported stands for options of workflows that no level of this build has.

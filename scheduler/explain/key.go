@@ -1,7 +1,6 @@
 package explain
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -337,17 +336,17 @@ func freeingFacts(v state.View, b *state.Binding) (out []string) {
 	return out
 }
 
-// stuckFacts says how often the free run of a stuck key has failed, and how to give it up. It returns nil for other keys.
+// stuckFacts returns the number of failed saves of a stuck key, and the command that discards its changes. It returns nil for other keys.
 func stuckFacts(v state.View, b *state.Binding) []string {
 	if b.Phase != state.BindingStuck {
 		return nil
 	}
-	tasks := v.MustRun(b.FreeRun).Tasks
-	t := v.MustTaskRun(slices.MaxFunc(tasks, func(a, b state.TaskRunID) int {
-		return cmp.Compare(v.MustTaskRun(a).Failures, v.MustTaskRun(b).Failures)
-	}))
+	var failures int32
+	for _, id := range v.MustRun(b.FreeRun).Tasks {
+		failures = max(failures, v.MustTaskRun(id).Failures)
+	}
 	return []string{
-		fmt.Sprintf("saving the key has failed %d times, and is tried again; `limpet run get %s` shows the errors", t.Failures, b.FreeRun),
+		fmt.Sprintf("saving the key has failed %d times, and is tried again; `limpet run get %s` shows the errors", failures, b.FreeRun),
 		fmt.Sprintf("to give up its unsaved changes, use `limpet run cancel %s --discard-state`", b.FreeRun),
 	}
 }

@@ -53,17 +53,17 @@ func (d *Cluster) workerOfProcess(p WorkerProcess) (state.View, *state.Worker, e
 // HandOver drains a worker whose process is about to stop, so that free runs save all its sticky keys. It returns the
 // worker's mode and the progress, with up to limit blockers. The process repeats the call until the worker is drained.
 //
-// A drain that is going on keeps its deadline and its owner, but no longer keeps keys. deadline applies only to a drain
-// that this call starts, in which a class keeps its keys until they are idle, or which waits for a stuck key; 0 sets none.
+// deadline applies to a drain that this call starts; 0 sets none. A drain that is going on keeps its owner, but no longer keeps
+// keys. It gets the deadline only if it waits for a stuck key, or for keys that a class keeps until they are idle.
 func (d *Cluster) HandOver(ctx context.Context, p WorkerProcess, deadline time.Duration, reason string, limit int) (state.Mode, *limpetv1.DrainInfo, error) {
 	view, w, err := d.currentWorker(ctx, p)
 	if err != nil {
 		return 0, nil, err
 	}
 	isDraining := w.Mode == state.ModeDraining
-	// These keys must leave before the process ends. Its repeated calls have about the same deadline.
-	hasSlowKeys := w.KeepsKeys || view.CountInPhase(w.ID, state.BindingStuck, "") > 0
-	needsDeadline := hasSlowKeys && deadline > 0 && (w.DrainBy == 0 || w.DrainBy.Sub(view.Now()) > deadline+time.Second)
+	// Kept and stuck keys must leave before the process ends. Its repeated calls have about the same deadline.
+	hasKeptOrStuckKeys := w.KeepsKeys || view.CountInPhase(w.ID, state.BindingStuck, "") > 0
+	needsDeadline := hasKeptOrStuckKeys && deadline > 0 && (w.DrainBy == 0 || w.DrainBy.Sub(view.Now()) > deadline+time.Second)
 	handsOverAlready := w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER && !needsDeadline
 	switch {
 	case isDraining && (handsOverAlready || w.Drained || w.HasUnsubscribed()):

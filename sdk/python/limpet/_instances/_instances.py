@@ -363,7 +363,7 @@ class Instances:
                     raise
                 if entry.instance is not None:
                     entry.shared.open(entry.instance.fence)
-                if _failure.describe(error).is_final:  # the cluster would let the key go
+                if _failure.describe(error).is_final:  # after a final error, the cluster would let the key go
                     raise HookError(str(error)) from error
                 raise
             else:
