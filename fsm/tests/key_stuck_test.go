@@ -104,3 +104,24 @@ func TestDrainShortensThePausesOfAFailingSave(t *testing.T) {
 		{"but to no less than a second", "drain one 2s\nsleep 900ms" + fmt.Sprintf(failsAfter, "100ms")},
 	})
 }
+
+func TestLaterDeadlineOfADrainShortensThePauseOfAStuckKey(t *testing.T) {
+	given := strings.Replace(firstLoad("hard"), "c-free NONE a:", "c-free NONE a:retries=1000;backoff=2;", 1) +
+		"complete first.a\ndrain one" + strings.Repeat("\nsleep 9s\nfree c/1 failed", 4) + "\nname-free c/1\n? key c/1 => one stuck drained"
+	playWithRestores(t, given, []scenario{
+		{"without a deadline", "sleep 2s\n? free.a => BACKOFF..."},
+		{"with a deadline", "drain one 8s\nsleep 2s\n? free.a => ASSIGNED..."},
+	})
+}
+
+// The cluster has no data of such a class, so a deletion only ends the key's tickets.
+func TestDeletionKeepsTheStuckKeyOfAClassWithItsOwnStore(t *testing.T) {
+	given := strings.Replace(classWorkflows, "c-free NONE a:", "c-free NONE a:retries=1000;backoff=1;", 1) + "worker one 2" + classWorker + `
+		trigger r c.a sticky=c/1
+		complete r.a
+		release-key c/1` + failSaves("c/1", 4)
+	playWithRestores(t, given, []scenario{{"so it can still be saved", `
+		delete-key c/1
+		? refusal => none
+		? key c/1 => one stuck released`}})
+}
