@@ -144,13 +144,15 @@ const (
 	MetadataPinLast = "limpet.pin.last"
 	// MetadataPinUser is the user in the ticket that has started the call. It is missing for other calls.
 	MetadataPinUser = "limpet.pin.user"
-	// MetadataPinCall is a UUID that is the same in all tries of a timer, each of which is a new run. Only the calls of timers
-	// have this entry.
+	// MetadataPinCall is a UUID that is the same in all tries of a timer, each of which is a new run. A call that continues
+	// a failed call has that call's ID here. Other calls don't have this entry.
 	MetadataPinCall = "limpet.pin.call"
 	// MetadataPinSteps is "true" if a call has stored steps, and MetadataPinChildren if it can find earlier calls of other keys.
 	// Otherwise, the entries are missing, and the library needn't ask a node.
 	MetadataPinSteps    = "limpet.pin.steps"
 	MetadataPinChildren = "limpet.pin.children"
+	// MetadataPinNote is the note of a stored key, if it has one; see PutNoteRequest.
+	MetadataPinNote = "limpet.pin.note"
 )
 
 // LoadMethod is a method that the libraries add to each class with a port. It has no argument and does nothing, so a node calls it to

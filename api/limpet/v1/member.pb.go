@@ -2904,7 +2904,9 @@ type LoadStepsResponse struct {
 	// 0 on the last page.
 	Next int64 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`
 	// True from level 10 on. PutStep then accepts the statuses RAISED and UNSTORABLE, inner steps, and values over 1 MiB.
-	StoresErrors  bool `protobuf:"varint,4,opt,name=stores_errors,json=storesErrors,proto3" json:"stores_errors,omitempty"`
+	StoresErrors bool `protobuf:"varint,4,opt,name=stores_errors,json=storesErrors,proto3" json:"stores_errors,omitempty"`
+	// If it isn't empty, the attempt must not use its steps. The call must fail with this text and the code limpet.step_refused.
+	Refusal       string `protobuf:"bytes,5,opt,name=refusal,proto3" json:"refusal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2965,6 +2967,13 @@ func (x *LoadStepsResponse) GetStoresErrors() bool {
 		return x.StoresErrors
 	}
 	return false
+}
+
+func (x *LoadStepsResponse) GetRefusal() string {
+	if x != nil {
+		return x.Refusal
+	}
+	return ""
 }
 
 type PutStepRequest struct {
@@ -3343,7 +3352,12 @@ type ChildKeyInfo struct {
 	// The name of the called workflow, with its namespace.
 	Workflow string `protobuf:"bytes,1,opt,name=workflow,proto3" json:"workflow,omitempty"`
 	// The child_key of its trigger.
-	Key           string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Key   string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	RunId string `protobuf:"bytes,3,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
+	// True if the call has failed, and a trigger with this key continues it in a new run. Otherwise, the trigger finds the run.
+	IsContinued bool `protobuf:"varint,4,opt,name=is_continued,json=isContinued,proto3" json:"is_continued,omitempty"`
+	// True if the called method runs at most once.
+	IsAtMostOnce  bool `protobuf:"varint,5,opt,name=is_at_most_once,json=isAtMostOnce,proto3" json:"is_at_most_once,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3392,6 +3406,234 @@ func (x *ChildKeyInfo) GetKey() string {
 	return ""
 }
 
+func (x *ChildKeyInfo) GetRunId() string {
+	if x != nil {
+		return x.RunId
+	}
+	return ""
+}
+
+func (x *ChildKeyInfo) GetIsContinued() bool {
+	if x != nil {
+		return x.IsContinued
+	}
+	return false
+}
+
+func (x *ChildKeyInfo) GetIsAtMostOnce() bool {
+	if x != nil {
+		return x.IsAtMostOnce
+	}
+	return false
+}
+
+type GetMethodRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the method's workflow, with its namespace.
+	Workflow      string `protobuf:"bytes,1,opt,name=workflow,proto3" json:"workflow,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetMethodRequest) Reset() {
+	*x = GetMethodRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetMethodRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetMethodRequest) ProtoMessage() {}
+
+func (x *GetMethodRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetMethodRequest.ProtoReflect.Descriptor instead.
+func (*GetMethodRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *GetMethodRequest) GetWorkflow() string {
+	if x != nil {
+		return x.Workflow
+	}
+	return ""
+}
+
+type GetMethodResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// False also if no worker has registered the method.
+	IsAtMostOnce  bool `protobuf:"varint,1,opt,name=is_at_most_once,json=isAtMostOnce,proto3" json:"is_at_most_once,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetMethodResponse) Reset() {
+	*x = GetMethodResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetMethodResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetMethodResponse) ProtoMessage() {}
+
+func (x *GetMethodResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetMethodResponse.ProtoReflect.Descriptor instead.
+func (*GetMethodResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{54}
+}
+
+func (x *GetMethodResponse) GetIsAtMostOnce() bool {
+	if x != nil {
+		return x.IsAtMostOnce
+	}
+	return false
+}
+
+// A stored key has at most one note. The adapters for agents use it for the effects of a call that may never commit. Each call of
+// the key gets the note in the entry limpet.pin.note. It is deleted by the commit of the call that has stored it last. Since level 11.
+type PutNoteRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// These fields are as in CommitCallRequest.
+	TaskRunId string `protobuf:"bytes,1,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	Attempt   int32  `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Proof     string `protobuf:"bytes,3,opt,name=proof,proto3" json:"proof,omitempty"`
+	// JSON of up to 64 KiB.
+	Note          string `protobuf:"bytes,4,opt,name=note,proto3" json:"note,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutNoteRequest) Reset() {
+	*x = PutNoteRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutNoteRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutNoteRequest) ProtoMessage() {}
+
+func (x *PutNoteRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutNoteRequest.ProtoReflect.Descriptor instead.
+func (*PutNoteRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *PutNoteRequest) GetTaskRunId() string {
+	if x != nil {
+		return x.TaskRunId
+	}
+	return ""
+}
+
+func (x *PutNoteRequest) GetAttempt() int32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *PutNoteRequest) GetProof() string {
+	if x != nil {
+		return x.Proof
+	}
+	return ""
+}
+
+func (x *PutNoteRequest) GetNote() string {
+	if x != nil {
+		return x.Note
+	}
+	return ""
+}
+
+type PutNoteResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if the attempt is over, so that nothing was stored. The worker must stop it, and report nothing.
+	IsStale       bool `protobuf:"varint,1,opt,name=is_stale,json=isStale,proto3" json:"is_stale,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutNoteResponse) Reset() {
+	*x = PutNoteResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[56]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutNoteResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutNoteResponse) ProtoMessage() {}
+
+func (x *PutNoteResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[56]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutNoteResponse.ProtoReflect.Descriptor instead.
+func (*PutNoteResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{56}
+}
+
+func (x *PutNoteResponse) GetIsStale() bool {
+	if x != nil {
+		return x.IsStale
+	}
+	return false
+}
+
 type LoadStateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	WorkerId      string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
@@ -3402,7 +3644,7 @@ type LoadStateRequest struct {
 
 func (x *LoadStateRequest) Reset() {
 	*x = LoadStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[53]
+	mi := &file_limpet_v1_member_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3414,7 +3656,7 @@ func (x *LoadStateRequest) String() string {
 func (*LoadStateRequest) ProtoMessage() {}
 
 func (x *LoadStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[53]
+	mi := &file_limpet_v1_member_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3427,7 +3669,7 @@ func (x *LoadStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStateRequest.ProtoReflect.Descriptor instead.
 func (*LoadStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{53}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *LoadStateRequest) GetWorkerId() string {
@@ -3460,7 +3702,7 @@ type LoadStateResponse struct {
 
 func (x *LoadStateResponse) Reset() {
 	*x = LoadStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[54]
+	mi := &file_limpet_v1_member_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3472,7 +3714,7 @@ func (x *LoadStateResponse) String() string {
 func (*LoadStateResponse) ProtoMessage() {}
 
 func (x *LoadStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[54]
+	mi := &file_limpet_v1_member_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3485,7 +3727,7 @@ func (x *LoadStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStateResponse.ProtoReflect.Descriptor instead.
 func (*LoadStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{54}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *LoadStateResponse) GetVersion() string {
@@ -3535,7 +3777,7 @@ type LoadItemsRequest struct {
 
 func (x *LoadItemsRequest) Reset() {
 	*x = LoadItemsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[55]
+	mi := &file_limpet_v1_member_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3547,7 +3789,7 @@ func (x *LoadItemsRequest) String() string {
 func (*LoadItemsRequest) ProtoMessage() {}
 
 func (x *LoadItemsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[55]
+	mi := &file_limpet_v1_member_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3560,7 +3802,7 @@ func (x *LoadItemsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadItemsRequest.ProtoReflect.Descriptor instead.
 func (*LoadItemsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{55}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *LoadItemsRequest) GetTaskRunId() string {
@@ -3624,7 +3866,7 @@ type LoadItemsResponse struct {
 
 func (x *LoadItemsResponse) Reset() {
 	*x = LoadItemsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[56]
+	mi := &file_limpet_v1_member_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3636,7 +3878,7 @@ func (x *LoadItemsResponse) String() string {
 func (*LoadItemsResponse) ProtoMessage() {}
 
 func (x *LoadItemsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[56]
+	mi := &file_limpet_v1_member_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3649,7 +3891,7 @@ func (x *LoadItemsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadItemsResponse.ProtoReflect.Descriptor instead.
 func (*LoadItemsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{56}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *LoadItemsResponse) GetIsStale() bool {
@@ -3676,7 +3918,7 @@ type GetFolderRequest struct {
 
 func (x *GetFolderRequest) Reset() {
 	*x = GetFolderRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[57]
+	mi := &file_limpet_v1_member_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3688,7 +3930,7 @@ func (x *GetFolderRequest) String() string {
 func (*GetFolderRequest) ProtoMessage() {}
 
 func (x *GetFolderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[57]
+	mi := &file_limpet_v1_member_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3701,7 +3943,7 @@ func (x *GetFolderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFolderRequest.ProtoReflect.Descriptor instead.
 func (*GetFolderRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{57}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *GetFolderRequest) GetWorkerId() string {
@@ -3737,7 +3979,7 @@ type GetFolderResponse struct {
 
 func (x *GetFolderResponse) Reset() {
 	*x = GetFolderResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[58]
+	mi := &file_limpet_v1_member_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3749,7 +3991,7 @@ func (x *GetFolderResponse) String() string {
 func (*GetFolderResponse) ProtoMessage() {}
 
 func (x *GetFolderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[58]
+	mi := &file_limpet_v1_member_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3762,7 +4004,7 @@ func (x *GetFolderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFolderResponse.ProtoReflect.Descriptor instead.
 func (*GetFolderResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{58}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetFolderResponse) GetIsStale() bool {
@@ -3818,7 +4060,7 @@ type PutFolderRequest struct {
 
 func (x *PutFolderRequest) Reset() {
 	*x = PutFolderRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[59]
+	mi := &file_limpet_v1_member_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3830,7 +4072,7 @@ func (x *PutFolderRequest) String() string {
 func (*PutFolderRequest) ProtoMessage() {}
 
 func (x *PutFolderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[59]
+	mi := &file_limpet_v1_member_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3843,7 +4085,7 @@ func (x *PutFolderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutFolderRequest.ProtoReflect.Descriptor instead.
 func (*PutFolderRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{59}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *PutFolderRequest) GetWorkerId() string {
@@ -3877,7 +4119,7 @@ type PutFolderResponse struct {
 
 func (x *PutFolderResponse) Reset() {
 	*x = PutFolderResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[60]
+	mi := &file_limpet_v1_member_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3889,7 +4131,7 @@ func (x *PutFolderResponse) String() string {
 func (*PutFolderResponse) ProtoMessage() {}
 
 func (x *PutFolderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[60]
+	mi := &file_limpet_v1_member_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3902,7 +4144,7 @@ func (x *PutFolderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutFolderResponse.ProtoReflect.Descriptor instead.
 func (*PutFolderResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{60}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *PutFolderResponse) GetIsStale() bool {
@@ -3924,7 +4166,7 @@ type ClaimResourceRequest struct {
 
 func (x *ClaimResourceRequest) Reset() {
 	*x = ClaimResourceRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[61]
+	mi := &file_limpet_v1_member_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3936,7 +4178,7 @@ func (x *ClaimResourceRequest) String() string {
 func (*ClaimResourceRequest) ProtoMessage() {}
 
 func (x *ClaimResourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[61]
+	mi := &file_limpet_v1_member_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3949,7 +4191,7 @@ func (x *ClaimResourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimResourceRequest.ProtoReflect.Descriptor instead.
 func (*ClaimResourceRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{61}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ClaimResourceRequest) GetWorkerId() string {
@@ -3984,7 +4226,7 @@ type ClaimResourceResponse struct {
 
 func (x *ClaimResourceResponse) Reset() {
 	*x = ClaimResourceResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[62]
+	mi := &file_limpet_v1_member_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3996,7 +4238,7 @@ func (x *ClaimResourceResponse) String() string {
 func (*ClaimResourceResponse) ProtoMessage() {}
 
 func (x *ClaimResourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[62]
+	mi := &file_limpet_v1_member_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4009,7 +4251,7 @@ func (x *ClaimResourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimResourceResponse.ProtoReflect.Descriptor instead.
 func (*ClaimResourceResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{62}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ClaimResourceResponse) GetIsStale() bool {
@@ -4036,7 +4278,7 @@ type CheckFoldersRequest struct {
 
 func (x *CheckFoldersRequest) Reset() {
 	*x = CheckFoldersRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[63]
+	mi := &file_limpet_v1_member_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4048,7 +4290,7 @@ func (x *CheckFoldersRequest) String() string {
 func (*CheckFoldersRequest) ProtoMessage() {}
 
 func (x *CheckFoldersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[63]
+	mi := &file_limpet_v1_member_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4061,7 +4303,7 @@ func (x *CheckFoldersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFoldersRequest.ProtoReflect.Descriptor instead.
 func (*CheckFoldersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{63}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *CheckFoldersRequest) GetWorkerId() string {
@@ -4111,7 +4353,7 @@ type LocalFolder struct {
 
 func (x *LocalFolder) Reset() {
 	*x = LocalFolder{}
-	mi := &file_limpet_v1_member_proto_msgTypes[64]
+	mi := &file_limpet_v1_member_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4123,7 +4365,7 @@ func (x *LocalFolder) String() string {
 func (*LocalFolder) ProtoMessage() {}
 
 func (x *LocalFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[64]
+	mi := &file_limpet_v1_member_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4136,7 +4378,7 @@ func (x *LocalFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalFolder.ProtoReflect.Descriptor instead.
 func (*LocalFolder) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{64}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *LocalFolder) GetSpace() string {
@@ -4178,7 +4420,7 @@ type CheckFoldersResponse struct {
 
 func (x *CheckFoldersResponse) Reset() {
 	*x = CheckFoldersResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[65]
+	mi := &file_limpet_v1_member_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4190,7 +4432,7 @@ func (x *CheckFoldersResponse) String() string {
 func (*CheckFoldersResponse) ProtoMessage() {}
 
 func (x *CheckFoldersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[65]
+	mi := &file_limpet_v1_member_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4203,7 +4445,7 @@ func (x *CheckFoldersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFoldersResponse.ProtoReflect.Descriptor instead.
 func (*CheckFoldersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{65}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *CheckFoldersResponse) GetHome() string {
@@ -4253,7 +4495,7 @@ type DeletedKey struct {
 
 func (x *DeletedKey) Reset() {
 	*x = DeletedKey{}
-	mi := &file_limpet_v1_member_proto_msgTypes[66]
+	mi := &file_limpet_v1_member_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4265,7 +4507,7 @@ func (x *DeletedKey) String() string {
 func (*DeletedKey) ProtoMessage() {}
 
 func (x *DeletedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[66]
+	mi := &file_limpet_v1_member_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4278,7 +4520,7 @@ func (x *DeletedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletedKey.ProtoReflect.Descriptor instead.
 func (*DeletedKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{66}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DeletedKey) GetHash() string {
@@ -4304,7 +4546,7 @@ type RequireLevelRequest struct {
 
 func (x *RequireLevelRequest) Reset() {
 	*x = RequireLevelRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[67]
+	mi := &file_limpet_v1_member_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4316,7 +4558,7 @@ func (x *RequireLevelRequest) String() string {
 func (*RequireLevelRequest) ProtoMessage() {}
 
 func (x *RequireLevelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[67]
+	mi := &file_limpet_v1_member_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4329,7 +4571,7 @@ func (x *RequireLevelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequireLevelRequest.ProtoReflect.Descriptor instead.
 func (*RequireLevelRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{67}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RequireLevelRequest) GetLevel() int32 {
@@ -4347,7 +4589,7 @@ type RequireLevelResponse struct {
 
 func (x *RequireLevelResponse) Reset() {
 	*x = RequireLevelResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[68]
+	mi := &file_limpet_v1_member_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4359,7 +4601,7 @@ func (x *RequireLevelResponse) String() string {
 func (*RequireLevelResponse) ProtoMessage() {}
 
 func (x *RequireLevelResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[68]
+	mi := &file_limpet_v1_member_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4372,7 +4614,7 @@ func (x *RequireLevelResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequireLevelResponse.ProtoReflect.Descriptor instead.
 func (*RequireLevelResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{68}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{72}
 }
 
 type ReadListRequest struct {
@@ -4393,7 +4635,7 @@ type ReadListRequest struct {
 
 func (x *ReadListRequest) Reset() {
 	*x = ReadListRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[69]
+	mi := &file_limpet_v1_member_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4405,7 +4647,7 @@ func (x *ReadListRequest) String() string {
 func (*ReadListRequest) ProtoMessage() {}
 
 func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[69]
+	mi := &file_limpet_v1_member_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4418,7 +4660,7 @@ func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListRequest.ProtoReflect.Descriptor instead.
 func (*ReadListRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{69}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ReadListRequest) GetSpace() string {
@@ -4478,7 +4720,7 @@ type ReadListResponse struct {
 
 func (x *ReadListResponse) Reset() {
 	*x = ReadListResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[70]
+	mi := &file_limpet_v1_member_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4490,7 +4732,7 @@ func (x *ReadListResponse) String() string {
 func (*ReadListResponse) ProtoMessage() {}
 
 func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[70]
+	mi := &file_limpet_v1_member_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4503,7 +4745,7 @@ func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListResponse.ProtoReflect.Descriptor instead.
 func (*ReadListResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{70}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ReadListResponse) GetItems() []string {
@@ -4545,7 +4787,7 @@ type GetStateRequest struct {
 
 func (x *GetStateRequest) Reset() {
 	*x = GetStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[71]
+	mi := &file_limpet_v1_member_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4557,7 +4799,7 @@ func (x *GetStateRequest) String() string {
 func (*GetStateRequest) ProtoMessage() {}
 
 func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[71]
+	mi := &file_limpet_v1_member_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4570,7 +4812,7 @@ func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateRequest.ProtoReflect.Descriptor instead.
 func (*GetStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{71}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *GetStateRequest) GetSpace() string {
@@ -4597,7 +4839,7 @@ type GetStateResponse struct {
 
 func (x *GetStateResponse) Reset() {
 	*x = GetStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[72]
+	mi := &file_limpet_v1_member_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4609,7 +4851,7 @@ func (x *GetStateResponse) String() string {
 func (*GetStateResponse) ProtoMessage() {}
 
 func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[72]
+	mi := &file_limpet_v1_member_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4622,7 +4864,7 @@ func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateResponse.ProtoReflect.Descriptor instead.
 func (*GetStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{72}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *GetStateResponse) GetStored() *StoredKeyInfo {
@@ -4653,7 +4895,7 @@ type ListStatesRequest struct {
 
 func (x *ListStatesRequest) Reset() {
 	*x = ListStatesRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[73]
+	mi := &file_limpet_v1_member_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4665,7 +4907,7 @@ func (x *ListStatesRequest) String() string {
 func (*ListStatesRequest) ProtoMessage() {}
 
 func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[73]
+	mi := &file_limpet_v1_member_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4678,7 +4920,7 @@ func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesRequest.ProtoReflect.Descriptor instead.
 func (*ListStatesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{73}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListStatesRequest) GetSpace() string {
@@ -4741,7 +4983,7 @@ type ListStatesResponse struct {
 
 func (x *ListStatesResponse) Reset() {
 	*x = ListStatesResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[74]
+	mi := &file_limpet_v1_member_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4753,7 +4995,7 @@ func (x *ListStatesResponse) String() string {
 func (*ListStatesResponse) ProtoMessage() {}
 
 func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[74]
+	mi := &file_limpet_v1_member_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4766,7 +5008,7 @@ func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesResponse.ProtoReflect.Descriptor instead.
 func (*ListStatesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{74}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ListStatesResponse) GetKeys() []*StoredKeyInfo {
@@ -4996,12 +5238,13 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\n" +
 	"only_check\x18\x05 \x01(\bR\tonlyCheck\x12\x1f\n" +
 	"\vwith_errors\x18\x06 \x01(\bR\n" +
-	"withErrors\"\x94\x01\n" +
+	"withErrors\"\xae\x01\n" +
 	"\x11LoadStepsResponse\x12\x19\n" +
 	"\bis_stale\x18\x01 \x01(\bR\aisStale\x12+\n" +
 	"\x05steps\x18\x02 \x03(\v2\x15.limpet.v1.MethodStepR\x05steps\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\x03R\x04next\x12#\n" +
-	"\rstores_errors\x18\x04 \x01(\bR\fstoresErrors\"\xb4\x01\n" +
+	"\rstores_errors\x18\x04 \x01(\bR\fstoresErrors\x12\x18\n" +
+	"\arefusal\x18\x05 \x01(\tR\arefusal\"\xb4\x01\n" +
 	"\x0ePutStepRequest\x12\x1e\n" +
 	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x14\n" +
@@ -5025,10 +5268,24 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x15LoadChildKeysResponse\x12\x19\n" +
 	"\bis_stale\x18\x01 \x01(\bR\aisStale\x123\n" +
 	"\bchildren\x18\x02 \x03(\v2\x17.limpet.v1.ChildKeyInfoR\bchildren\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"<\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\x9d\x01\n" +
 	"\fChildKeyInfo\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\tR\x03key\"O\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x15\n" +
+	"\x06run_id\x18\x03 \x01(\tR\x05runId\x12!\n" +
+	"\fis_continued\x18\x04 \x01(\bR\visContinued\x12%\n" +
+	"\x0fis_at_most_once\x18\x05 \x01(\bR\fisAtMostOnce\".\n" +
+	"\x10GetMethodRequest\x12\x1a\n" +
+	"\bworkflow\x18\x01 \x01(\tR\bworkflow\":\n" +
+	"\x11GetMethodResponse\x12%\n" +
+	"\x0fis_at_most_once\x18\x01 \x01(\bR\fisAtMostOnce\"t\n" +
+	"\x0ePutNoteRequest\x12\x1e\n" +
+	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x18\n" +
+	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x14\n" +
+	"\x05proof\x18\x03 \x01(\tR\x05proof\x12\x12\n" +
+	"\x04note\x18\x04 \x01(\tR\x04note\",\n" +
+	"\x0fPutNoteResponse\x12\x19\n" +
+	"\bis_stale\x18\x01 \x01(\bR\aisStale\"O\n" +
 	"\x10LoadStateRequest\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\"\x9f\x01\n" +
@@ -5128,7 +5385,7 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"with_items\x18\a \x01(\bR\twithItems\"V\n" +
 	"\x12ListStatesResponse\x12,\n" +
 	"\x04keys\x18\x01 \x03(\v2\x18.limpet.v1.StoredKeyInfoR\x04keys\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next2\xdf\x14\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next2\xe9\x15\n" +
 	"\x06Member\x12C\n" +
 	"\bGetNodes\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12I\n" +
 	"\n" +
@@ -5154,6 +5411,8 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\aPutStep\x12\x19.limpet.v1.PutStepRequest\x1a\x1a.limpet.v1.PutStepResponse\x12^\n" +
 	"\x11ReportUnusedSteps\x12#.limpet.v1.ReportUnusedStepsRequest\x1a$.limpet.v1.ReportUnusedStepsResponse\x12R\n" +
 	"\rLoadChildKeys\x12\x1f.limpet.v1.LoadChildKeysRequest\x1a .limpet.v1.LoadChildKeysResponse\x12F\n" +
+	"\tGetMethod\x12\x1b.limpet.v1.GetMethodRequest\x1a\x1c.limpet.v1.GetMethodResponse\x12@\n" +
+	"\aPutNote\x12\x19.limpet.v1.PutNoteRequest\x1a\x1a.limpet.v1.PutNoteResponse\x12F\n" +
 	"\tLoadState\x12\x1b.limpet.v1.LoadStateRequest\x1a\x1c.limpet.v1.LoadStateResponse\x12F\n" +
 	"\tLoadItems\x12\x1b.limpet.v1.LoadItemsRequest\x1a\x1c.limpet.v1.LoadItemsResponse\x12F\n" +
 	"\tGetFolder\x12\x1b.limpet.v1.GetFolderRequest\x1a\x1c.limpet.v1.GetFolderResponse\x12F\n" +
@@ -5184,7 +5443,7 @@ func file_limpet_v1_member_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_member_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
+var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 79)
 var file_limpet_v1_member_proto_goTypes = []any{
 	(StreamedCall_Kind)(0),            // 0: limpet.v1.StreamedCall.Kind
 	(*GetNodesRequest)(nil),           // 1: limpet.v1.GetNodesRequest
@@ -5240,53 +5499,57 @@ var file_limpet_v1_member_proto_goTypes = []any{
 	(*LoadChildKeysRequest)(nil),      // 51: limpet.v1.LoadChildKeysRequest
 	(*LoadChildKeysResponse)(nil),     // 52: limpet.v1.LoadChildKeysResponse
 	(*ChildKeyInfo)(nil),              // 53: limpet.v1.ChildKeyInfo
-	(*LoadStateRequest)(nil),          // 54: limpet.v1.LoadStateRequest
-	(*LoadStateResponse)(nil),         // 55: limpet.v1.LoadStateResponse
-	(*LoadItemsRequest)(nil),          // 56: limpet.v1.LoadItemsRequest
-	(*LoadItemsResponse)(nil),         // 57: limpet.v1.LoadItemsResponse
-	(*GetFolderRequest)(nil),          // 58: limpet.v1.GetFolderRequest
-	(*GetFolderResponse)(nil),         // 59: limpet.v1.GetFolderResponse
-	(*PutFolderRequest)(nil),          // 60: limpet.v1.PutFolderRequest
-	(*PutFolderResponse)(nil),         // 61: limpet.v1.PutFolderResponse
-	(*ClaimResourceRequest)(nil),      // 62: limpet.v1.ClaimResourceRequest
-	(*ClaimResourceResponse)(nil),     // 63: limpet.v1.ClaimResourceResponse
-	(*CheckFoldersRequest)(nil),       // 64: limpet.v1.CheckFoldersRequest
-	(*LocalFolder)(nil),               // 65: limpet.v1.LocalFolder
-	(*CheckFoldersResponse)(nil),      // 66: limpet.v1.CheckFoldersResponse
-	(*DeletedKey)(nil),                // 67: limpet.v1.DeletedKey
-	(*RequireLevelRequest)(nil),       // 68: limpet.v1.RequireLevelRequest
-	(*RequireLevelResponse)(nil),      // 69: limpet.v1.RequireLevelResponse
-	(*ReadListRequest)(nil),           // 70: limpet.v1.ReadListRequest
-	(*ReadListResponse)(nil),          // 71: limpet.v1.ReadListResponse
-	(*GetStateRequest)(nil),           // 72: limpet.v1.GetStateRequest
-	(*GetStateResponse)(nil),          // 73: limpet.v1.GetStateResponse
-	(*ListStatesRequest)(nil),         // 74: limpet.v1.ListStatesRequest
-	(*ListStatesResponse)(nil),        // 75: limpet.v1.ListStatesResponse
-	(DrainKeys)(0),                    // 76: limpet.v1.DrainKeys
-	(*ClassOptions)(nil),              // 77: limpet.v1.ClassOptions
-	(*Commit)(nil),                    // 78: limpet.v1.Commit
-	(*MethodStep)(nil),                // 79: limpet.v1.MethodStep
-	(*LateStep)(nil),                  // 80: limpet.v1.LateStep
-	(*StepName)(nil),                  // 81: limpet.v1.StepName
-	(*StateField)(nil),                // 82: limpet.v1.StateField
-	(*ListInfo)(nil),                  // 83: limpet.v1.ListInfo
-	(*FolderChange)(nil),              // 84: limpet.v1.FolderChange
-	(*StoredKeyInfo)(nil),             // 85: limpet.v1.StoredKeyInfo
-	(*WatchKeyRequest)(nil),           // 86: limpet.v1.WatchKeyRequest
-	(*CreateTicketRequest)(nil),       // 87: limpet.v1.CreateTicketRequest
-	(*CreateUrlRequest)(nil),          // 88: limpet.v1.CreateUrlRequest
-	(*TunnelData)(nil),                // 89: limpet.v1.TunnelData
-	(*WatchKeyResponse)(nil),          // 90: limpet.v1.WatchKeyResponse
-	(*CreateTicketResponse)(nil),      // 91: limpet.v1.CreateTicketResponse
-	(*CreateUrlResponse)(nil),         // 92: limpet.v1.CreateUrlResponse
+	(*GetMethodRequest)(nil),          // 54: limpet.v1.GetMethodRequest
+	(*GetMethodResponse)(nil),         // 55: limpet.v1.GetMethodResponse
+	(*PutNoteRequest)(nil),            // 56: limpet.v1.PutNoteRequest
+	(*PutNoteResponse)(nil),           // 57: limpet.v1.PutNoteResponse
+	(*LoadStateRequest)(nil),          // 58: limpet.v1.LoadStateRequest
+	(*LoadStateResponse)(nil),         // 59: limpet.v1.LoadStateResponse
+	(*LoadItemsRequest)(nil),          // 60: limpet.v1.LoadItemsRequest
+	(*LoadItemsResponse)(nil),         // 61: limpet.v1.LoadItemsResponse
+	(*GetFolderRequest)(nil),          // 62: limpet.v1.GetFolderRequest
+	(*GetFolderResponse)(nil),         // 63: limpet.v1.GetFolderResponse
+	(*PutFolderRequest)(nil),          // 64: limpet.v1.PutFolderRequest
+	(*PutFolderResponse)(nil),         // 65: limpet.v1.PutFolderResponse
+	(*ClaimResourceRequest)(nil),      // 66: limpet.v1.ClaimResourceRequest
+	(*ClaimResourceResponse)(nil),     // 67: limpet.v1.ClaimResourceResponse
+	(*CheckFoldersRequest)(nil),       // 68: limpet.v1.CheckFoldersRequest
+	(*LocalFolder)(nil),               // 69: limpet.v1.LocalFolder
+	(*CheckFoldersResponse)(nil),      // 70: limpet.v1.CheckFoldersResponse
+	(*DeletedKey)(nil),                // 71: limpet.v1.DeletedKey
+	(*RequireLevelRequest)(nil),       // 72: limpet.v1.RequireLevelRequest
+	(*RequireLevelResponse)(nil),      // 73: limpet.v1.RequireLevelResponse
+	(*ReadListRequest)(nil),           // 74: limpet.v1.ReadListRequest
+	(*ReadListResponse)(nil),          // 75: limpet.v1.ReadListResponse
+	(*GetStateRequest)(nil),           // 76: limpet.v1.GetStateRequest
+	(*GetStateResponse)(nil),          // 77: limpet.v1.GetStateResponse
+	(*ListStatesRequest)(nil),         // 78: limpet.v1.ListStatesRequest
+	(*ListStatesResponse)(nil),        // 79: limpet.v1.ListStatesResponse
+	(DrainKeys)(0),                    // 80: limpet.v1.DrainKeys
+	(*ClassOptions)(nil),              // 81: limpet.v1.ClassOptions
+	(*Commit)(nil),                    // 82: limpet.v1.Commit
+	(*MethodStep)(nil),                // 83: limpet.v1.MethodStep
+	(*LateStep)(nil),                  // 84: limpet.v1.LateStep
+	(*StepName)(nil),                  // 85: limpet.v1.StepName
+	(*StateField)(nil),                // 86: limpet.v1.StateField
+	(*ListInfo)(nil),                  // 87: limpet.v1.ListInfo
+	(*FolderChange)(nil),              // 88: limpet.v1.FolderChange
+	(*StoredKeyInfo)(nil),             // 89: limpet.v1.StoredKeyInfo
+	(*WatchKeyRequest)(nil),           // 90: limpet.v1.WatchKeyRequest
+	(*CreateTicketRequest)(nil),       // 91: limpet.v1.CreateTicketRequest
+	(*CreateUrlRequest)(nil),          // 92: limpet.v1.CreateUrlRequest
+	(*TunnelData)(nil),                // 93: limpet.v1.TunnelData
+	(*WatchKeyResponse)(nil),          // 94: limpet.v1.WatchKeyResponse
+	(*CreateTicketResponse)(nil),      // 95: limpet.v1.CreateTicketResponse
+	(*CreateUrlResponse)(nil),         // 96: limpet.v1.CreateUrlResponse
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
-	76, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
+	80, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
 	8,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	11, // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
 	9,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
-	76, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
+	80, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
 	10, // 6: limpet.v1.DrainKey.traffic:type_name -> limpet.v1.TrafficInfo
 	12, // 7: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
 	12, // 8: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
@@ -5301,24 +5564,24 @@ var file_limpet_v1_member_proto_depIdxs = []int32{
 	38, // 17: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
 	40, // 18: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
 	38, // 19: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
-	77, // 20: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
-	78, // 21: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
-	79, // 22: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
-	79, // 23: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
-	80, // 24: limpet.v1.PutStepRequest.late:type_name -> limpet.v1.LateStep
-	79, // 25: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
-	81, // 26: limpet.v1.ReportUnusedStepsRequest.steps:type_name -> limpet.v1.StepName
+	81, // 20: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
+	82, // 21: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
+	83, // 22: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
+	83, // 23: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
+	84, // 24: limpet.v1.PutStepRequest.late:type_name -> limpet.v1.LateStep
+	83, // 25: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
+	85, // 26: limpet.v1.ReportUnusedStepsRequest.steps:type_name -> limpet.v1.StepName
 	53, // 27: limpet.v1.LoadChildKeysResponse.children:type_name -> limpet.v1.ChildKeyInfo
-	82, // 28: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
-	83, // 29: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
+	86, // 28: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
+	87, // 29: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
 	12, // 30: limpet.v1.GetFolderRequest.key:type_name -> limpet.v1.FencedKey
 	12, // 31: limpet.v1.PutFolderRequest.key:type_name -> limpet.v1.FencedKey
-	84, // 32: limpet.v1.PutFolderRequest.change:type_name -> limpet.v1.FolderChange
+	88, // 32: limpet.v1.PutFolderRequest.change:type_name -> limpet.v1.FolderChange
 	12, // 33: limpet.v1.ClaimResourceRequest.key:type_name -> limpet.v1.FencedKey
-	65, // 34: limpet.v1.CheckFoldersRequest.folders:type_name -> limpet.v1.LocalFolder
-	67, // 35: limpet.v1.CheckFoldersResponse.deleted_keys:type_name -> limpet.v1.DeletedKey
-	85, // 36: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	85, // 37: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
+	69, // 34: limpet.v1.CheckFoldersRequest.folders:type_name -> limpet.v1.LocalFolder
+	71, // 35: limpet.v1.CheckFoldersResponse.deleted_keys:type_name -> limpet.v1.DeletedKey
+	89, // 36: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	89, // 37: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
 	1,  // 38: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
 	4,  // 39: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
 	6,  // 40: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
@@ -5340,57 +5603,61 @@ var file_limpet_v1_member_proto_depIdxs = []int32{
 	47, // 56: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
 	49, // 57: limpet.v1.Member.ReportUnusedSteps:input_type -> limpet.v1.ReportUnusedStepsRequest
 	51, // 58: limpet.v1.Member.LoadChildKeys:input_type -> limpet.v1.LoadChildKeysRequest
-	54, // 59: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
-	56, // 60: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
-	58, // 61: limpet.v1.Member.GetFolder:input_type -> limpet.v1.GetFolderRequest
-	60, // 62: limpet.v1.Member.PutFolder:input_type -> limpet.v1.PutFolderRequest
-	64, // 63: limpet.v1.Member.CheckFolders:input_type -> limpet.v1.CheckFoldersRequest
-	62, // 64: limpet.v1.Member.ClaimResource:input_type -> limpet.v1.ClaimResourceRequest
-	68, // 65: limpet.v1.Member.RequireLevel:input_type -> limpet.v1.RequireLevelRequest
-	70, // 66: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
-	72, // 67: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
-	74, // 68: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
-	86, // 69: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
-	87, // 70: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
-	88, // 71: limpet.v1.Member.CreateUrl:input_type -> limpet.v1.CreateUrlRequest
-	89, // 72: limpet.v1.Member.OpenTunnel:input_type -> limpet.v1.TunnelData
-	2,  // 73: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	5,  // 74: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	7,  // 75: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	14, // 76: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	17, // 77: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
-	19, // 78: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
-	21, // 79: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	24, // 80: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
-	2,  // 81: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
-	27, // 82: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
-	29, // 83: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
-	31, // 84: limpet.v1.Member.ListCalls:output_type -> limpet.v1.ListCallsResponse
-	36, // 85: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
-	36, // 86: limpet.v1.Member.PutTexts:output_type -> limpet.v1.PutTextResponse
-	39, // 87: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
-	42, // 88: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
-	44, // 89: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
-	46, // 90: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
-	48, // 91: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
-	50, // 92: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
-	52, // 93: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
-	55, // 94: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
-	57, // 95: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
-	59, // 96: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
-	61, // 97: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
-	66, // 98: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
-	63, // 99: limpet.v1.Member.ClaimResource:output_type -> limpet.v1.ClaimResourceResponse
-	69, // 100: limpet.v1.Member.RequireLevel:output_type -> limpet.v1.RequireLevelResponse
-	71, // 101: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
-	73, // 102: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
-	75, // 103: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
-	90, // 104: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
-	91, // 105: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
-	92, // 106: limpet.v1.Member.CreateUrl:output_type -> limpet.v1.CreateUrlResponse
-	89, // 107: limpet.v1.Member.OpenTunnel:output_type -> limpet.v1.TunnelData
-	73, // [73:108] is the sub-list for method output_type
-	38, // [38:73] is the sub-list for method input_type
+	54, // 59: limpet.v1.Member.GetMethod:input_type -> limpet.v1.GetMethodRequest
+	56, // 60: limpet.v1.Member.PutNote:input_type -> limpet.v1.PutNoteRequest
+	58, // 61: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
+	60, // 62: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
+	62, // 63: limpet.v1.Member.GetFolder:input_type -> limpet.v1.GetFolderRequest
+	64, // 64: limpet.v1.Member.PutFolder:input_type -> limpet.v1.PutFolderRequest
+	68, // 65: limpet.v1.Member.CheckFolders:input_type -> limpet.v1.CheckFoldersRequest
+	66, // 66: limpet.v1.Member.ClaimResource:input_type -> limpet.v1.ClaimResourceRequest
+	72, // 67: limpet.v1.Member.RequireLevel:input_type -> limpet.v1.RequireLevelRequest
+	74, // 68: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
+	76, // 69: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
+	78, // 70: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
+	90, // 71: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
+	91, // 72: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
+	92, // 73: limpet.v1.Member.CreateUrl:input_type -> limpet.v1.CreateUrlRequest
+	93, // 74: limpet.v1.Member.OpenTunnel:input_type -> limpet.v1.TunnelData
+	2,  // 75: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 76: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 77: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	14, // 78: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	17, // 79: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
+	19, // 80: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
+	21, // 81: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	24, // 82: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	2,  // 83: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
+	27, // 84: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
+	29, // 85: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
+	31, // 86: limpet.v1.Member.ListCalls:output_type -> limpet.v1.ListCallsResponse
+	36, // 87: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
+	36, // 88: limpet.v1.Member.PutTexts:output_type -> limpet.v1.PutTextResponse
+	39, // 89: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
+	42, // 90: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
+	44, // 91: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
+	46, // 92: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
+	48, // 93: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
+	50, // 94: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
+	52, // 95: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
+	55, // 96: limpet.v1.Member.GetMethod:output_type -> limpet.v1.GetMethodResponse
+	57, // 97: limpet.v1.Member.PutNote:output_type -> limpet.v1.PutNoteResponse
+	59, // 98: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
+	61, // 99: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
+	63, // 100: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
+	65, // 101: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
+	70, // 102: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
+	67, // 103: limpet.v1.Member.ClaimResource:output_type -> limpet.v1.ClaimResourceResponse
+	73, // 104: limpet.v1.Member.RequireLevel:output_type -> limpet.v1.RequireLevelResponse
+	75, // 105: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
+	77, // 106: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
+	79, // 107: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
+	94, // 108: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
+	95, // 109: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
+	96, // 110: limpet.v1.Member.CreateUrl:output_type -> limpet.v1.CreateUrlResponse
+	93, // 111: limpet.v1.Member.OpenTunnel:output_type -> limpet.v1.TunnelData
+	75, // [75:112] is the sub-list for method output_type
+	38, // [38:75] is the sub-list for method input_type
 	38, // [38:38] is the sub-list for extension type_name
 	38, // [38:38] is the sub-list for extension extendee
 	0,  // [0:38] is the sub-list for field type_name
@@ -5406,14 +5673,14 @@ func file_limpet_v1_member_proto_init() {
 	file_limpet_v1_stored_proto_init()
 	file_limpet_v1_watch_proto_init()
 	file_limpet_v1_member_proto_msgTypes[32].OneofWrappers = []any{}
-	file_limpet_v1_member_proto_msgTypes[63].OneofWrappers = []any{}
+	file_limpet_v1_member_proto_msgTypes[67].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_member_proto_rawDesc), len(file_limpet_v1_member_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   75,
+			NumMessages:   79,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -43,6 +43,8 @@ const (
 	Member_PutStep_FullMethodName           = "/limpet.v1.Member/PutStep"
 	Member_ReportUnusedSteps_FullMethodName = "/limpet.v1.Member/ReportUnusedSteps"
 	Member_LoadChildKeys_FullMethodName     = "/limpet.v1.Member/LoadChildKeys"
+	Member_GetMethod_FullMethodName         = "/limpet.v1.Member/GetMethod"
+	Member_PutNote_FullMethodName           = "/limpet.v1.Member/PutNote"
 	Member_LoadState_FullMethodName         = "/limpet.v1.Member/LoadState"
 	Member_LoadItems_FullMethodName         = "/limpet.v1.Member/LoadItems"
 	Member_GetFolder_FullMethodName         = "/limpet.v1.Member/GetFolder"
@@ -115,8 +117,12 @@ type MemberClient interface {
 	PutStep(ctx context.Context, in *PutStepRequest, opts ...grpc.CallOption) (*PutStepResponse, error)
 	// Reports the steps of earlier attempts that a method hasn't asked for, after it has returned and before its call completes.
 	ReportUnusedSteps(ctx context.Context, in *ReportUnusedStepsRequest, opts ...grpc.CallOption) (*ReportUnusedStepsResponse, error)
-	// Returns the child keys of the calls that an attempt can find again. A library needs it only if its keys depend on their order.
+	// Returns the child keys of the calls that an attempt can find again.
 	LoadChildKeys(ctx context.Context, in *LoadChildKeysRequest, opts ...grpc.CallOption) (*LoadChildKeysResponse, error)
+	// Returns the options of a method that a caller can't know from its own code.
+	GetMethod(ctx context.Context, in *GetMethodRequest, opts ...grpc.CallOption) (*GetMethodResponse, error)
+	// Stores a note with the key of a call at once, so that the note stays if the call fails or is cancelled.
+	PutNote(ctx context.Context, in *PutNoteRequest, opts ...grpc.CallOption) (*PutNoteResponse, error)
 	// Returns the state of the key of a task run that the calling worker holds. It includes all earlier commits.
 	LoadState(ctx context.Context, in *LoadStateRequest, opts ...grpc.CallOption) (*LoadStateResponse, error)
 	// Returns items of a stored list for an attempt that has the list's key. If the list has another generation by now, the call
@@ -372,6 +378,26 @@ func (c *memberClient) LoadChildKeys(ctx context.Context, in *LoadChildKeysReque
 	return out, nil
 }
 
+func (c *memberClient) GetMethod(ctx context.Context, in *GetMethodRequest, opts ...grpc.CallOption) (*GetMethodResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetMethodResponse)
+	err := c.cc.Invoke(ctx, Member_GetMethod_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *memberClient) PutNote(ctx context.Context, in *PutNoteRequest, opts ...grpc.CallOption) (*PutNoteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PutNoteResponse)
+	err := c.cc.Invoke(ctx, Member_PutNote_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *memberClient) LoadState(ctx context.Context, in *LoadStateRequest, opts ...grpc.CallOption) (*LoadStateResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LoadStateResponse)
@@ -580,8 +606,12 @@ type MemberServer interface {
 	PutStep(context.Context, *PutStepRequest) (*PutStepResponse, error)
 	// Reports the steps of earlier attempts that a method hasn't asked for, after it has returned and before its call completes.
 	ReportUnusedSteps(context.Context, *ReportUnusedStepsRequest) (*ReportUnusedStepsResponse, error)
-	// Returns the child keys of the calls that an attempt can find again. A library needs it only if its keys depend on their order.
+	// Returns the child keys of the calls that an attempt can find again.
 	LoadChildKeys(context.Context, *LoadChildKeysRequest) (*LoadChildKeysResponse, error)
+	// Returns the options of a method that a caller can't know from its own code.
+	GetMethod(context.Context, *GetMethodRequest) (*GetMethodResponse, error)
+	// Stores a note with the key of a call at once, so that the note stays if the call fails or is cancelled.
+	PutNote(context.Context, *PutNoteRequest) (*PutNoteResponse, error)
 	// Returns the state of the key of a task run that the calling worker holds. It includes all earlier commits.
 	LoadState(context.Context, *LoadStateRequest) (*LoadStateResponse, error)
 	// Returns items of a stored list for an attempt that has the list's key. If the list has another generation by now, the call
@@ -686,6 +716,12 @@ func (UnimplementedMemberServer) ReportUnusedSteps(context.Context, *ReportUnuse
 }
 func (UnimplementedMemberServer) LoadChildKeys(context.Context, *LoadChildKeysRequest) (*LoadChildKeysResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method LoadChildKeys not implemented")
+}
+func (UnimplementedMemberServer) GetMethod(context.Context, *GetMethodRequest) (*GetMethodResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetMethod not implemented")
+}
+func (UnimplementedMemberServer) PutNote(context.Context, *PutNoteRequest) (*PutNoteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PutNote not implemented")
 }
 func (UnimplementedMemberServer) LoadState(context.Context, *LoadStateRequest) (*LoadStateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method LoadState not implemented")
@@ -1117,6 +1153,42 @@ func _Member_LoadChildKeys_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Member_GetMethod_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetMethodRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).GetMethod(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_GetMethod_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).GetMethod(ctx, req.(*GetMethodRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Member_PutNote_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PutNoteRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).PutNote(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_PutNote_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).PutNote(ctx, req.(*PutNoteRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Member_LoadState_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(LoadStateRequest)
 	if err := dec(in); err != nil {
@@ -1437,6 +1509,14 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "LoadChildKeys",
 			Handler:    _Member_LoadChildKeys_Handler,
+		},
+		{
+			MethodName: "GetMethod",
+			Handler:    _Member_GetMethod_Handler,
+		},
+		{
+			MethodName: "PutNote",
+			Handler:    _Member_PutNote_Handler,
 		},
 		{
 			MethodName: "LoadState",

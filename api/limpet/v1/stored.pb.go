@@ -156,13 +156,18 @@ const (
 	MethodStep_DONE    MethodStep_Status = 2
 	// The function of a step that runs at most once has raised an error.
 	MethodStep_FAILED MethodStep_Status = 3
-	// The following two are errors of an ordinary step. They are not its outcome: the step keeps its count and its ID, and can have
+	// The following three are errors of a step. They are not its outcome: the step keeps its count and its ID, and can have
 	// several errors before its outcome. A later attempt gets one of them for each use of the step, in their order. Since level 10.
 	//
-	// The function has raised an error, and the method has gone on. The cluster forgets it when an attempt fails.
+	// The function of an ordinary step has raised an error, and the method has gone on.
 	MethodStep_RAISED MethodStep_Status = 4
 	// The function has returned, but its result can't be stored. Only an operator removes this error.
 	MethodStep_UNSTORABLE MethodStep_Status = 5
+	// The method has cancelled the step, and has gone on. A later attempt waits until it cancels the step again. Since level 11.
+	MethodStep_CANCELLED MethodStep_Status = 6
+	// This is no step: a call of another key has failed, and the method has gone on. All later attempts get the same failure.
+	// The name is the ID of the call's run, count and order are 1, and error describes the call. LoadSteps omits it. Since level 11.
+	MethodStep_CALL_FAILED MethodStep_Status = 7
 )
 
 // Enum value maps for MethodStep_Status.
@@ -174,6 +179,8 @@ var (
 		3: "FAILED",
 		4: "RAISED",
 		5: "UNSTORABLE",
+		6: "CANCELLED",
+		7: "CALL_FAILED",
 	}
 	MethodStep_Status_value = map[string]int32{
 		"STATUS_UNSPECIFIED": 0,
@@ -182,6 +189,8 @@ var (
 		"FAILED":             3,
 		"RAISED":             4,
 		"UNSTORABLE":         5,
+		"CANCELLED":          6,
+		"CALL_FAILED":        7,
 	}
 )
 
@@ -1787,14 +1796,19 @@ type MethodStep struct {
 	// The error for people. The node cuts it off after 4 KiB.
 	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
 	// The chunks that the function has streamed, as a JSON array of up to 2 MiB, or empty. A string in it is text.
-	// null as its last element means that the remaining chunks were dropped. RAISED and UNSTORABLE have none.
+	// null as its last element means that the remaining chunks were dropped. The errors of a step have none.
 	Streamed string `protobuf:"bytes,6,opt,name=streamed,proto3" json:"streamed,omitempty"`
 	// The microseconds for which the function has run. Nodes don't return it.
 	DurationUs int64 `protobuf:"varint,7,opt,name=duration_us,json=durationUs,proto3" json:"duration_us,omitempty"`
 	// The position among the results and errors of the call's steps, in the order in which the method gets them. The library counts
 	// from 1, and a later attempt continues after the highest stored number. It is 0 for STARTED, for older libraries, and below
-	// level 10. RAISED and UNSTORABLE need it, because it tells the errors of one step apart.
-	Order         int64 `protobuf:"varint,8,opt,name=order,proto3" json:"order,omitempty"`
+	// level 10. The errors of a step need it, because it tells the errors of one step apart.
+	Order int64 `protobuf:"varint,8,opt,name=order,proto3" json:"order,omitempty"`
+	// Only for RAISED and CANCELLED. If it is false, the cluster forgets the error when an attempt fails. Storing a kept error again
+	// with false clears the flag. Since level 11.
+	IsKept bool `protobuf:"varint,9,opt,name=is_kept,json=isKept,proto3" json:"is_kept,omitempty"`
+	// Nodes set it in the start and the outcome of a step that runs at most once.
+	IsAtMostOnce  bool `protobuf:"varint,10,opt,name=is_at_most_once,json=isAtMostOnce,proto3" json:"is_at_most_once,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1883,6 +1897,20 @@ func (x *MethodStep) GetOrder() int64 {
 		return x.Order
 	}
 	return 0
+}
+
+func (x *MethodStep) GetIsKept() bool {
+	if x != nil {
+		return x.IsKept
+	}
+	return false
+}
+
+func (x *MethodStep) GetIsAtMostOnce() bool {
+	if x != nil {
+		return x.IsAtMostOnce
+	}
+	return false
 }
 
 // StepName identifies a step of a call, like the same fields of MethodStep.
@@ -2212,7 +2240,7 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\x06commit\x18\x03 \x01(\v2\x11.limpet.v1.CommitR\x06commit\x12&\n" +
 	"\x0fexpires_unix_ms\x18\x04 \x01(\x03R\rexpiresUnixMs\x12-\n" +
 	"\x06upload\x18\x05 \x01(\v2\x15.limpet.v1.UploadPartR\x06upload\x12\x1a\n" +
-	"\brevision\x18\x06 \x01(\tR\brevision\"\xcc\x02\n" +
+	"\brevision\x18\x06 \x01(\tR\brevision\"\xac\x03\n" +
 	"\n" +
 	"MethodStep\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
@@ -2223,7 +2251,10 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\bstreamed\x18\x06 \x01(\tR\bstreamed\x12\x1f\n" +
 	"\vduration_us\x18\a \x01(\x03R\n" +
 	"durationUs\x12\x14\n" +
-	"\x05order\x18\b \x01(\x03R\x05order\"_\n" +
+	"\x05order\x18\b \x01(\x03R\x05order\x12\x17\n" +
+	"\ais_kept\x18\t \x01(\bR\x06isKept\x12%\n" +
+	"\x0fis_at_most_once\x18\n" +
+	" \x01(\bR\fisAtMostOnce\"\x7f\n" +
 	"\x06Status\x12\x16\n" +
 	"\x12STATUS_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aSTARTED\x10\x01\x12\b\n" +
@@ -2233,7 +2264,9 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\n" +
 	"\x06RAISED\x10\x04\x12\x0e\n" +
 	"\n" +
-	"UNSTORABLE\x10\x05\"4\n" +
+	"UNSTORABLE\x10\x05\x12\r\n" +
+	"\tCANCELLED\x10\x06\x12\x0f\n" +
+	"\vCALL_FAILED\x10\a\"4\n" +
 	"\bStepName\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x05R\x05count\"@\n" +

@@ -40,7 +40,7 @@ var methodNames = []protoreflect.FullName{ //nolint:gochecknoglobals // a consta
 	"limpet.v1.Member.FindStaleAttempts", "limpet.v1.Admin.DeleteStoredKeys",
 	"limpet.v1.Member.CreateTicket", "limpet.v1.Member.CreateUrl", "limpet.v1.Member.LoadSteps", "limpet.v1.Member.PutStep", "limpet.v1.Member.LoadItems",
 	"limpet.v1.Member.ReadList", "limpet.v1.Member.ReportUnusedSteps", "limpet.v1.Member.LoadChildKeys", "limpet.v1.Member.ClaimResource",
-	"limpet.v1.Member.RequireLevel",
+	"limpet.v1.Member.RequireLevel", "limpet.v1.Member.GetMethod", "limpet.v1.Member.PutNote",
 	"limpet.v1.Member.ListCalls", "limpet.v1.Member.PutTexts",
 }
 

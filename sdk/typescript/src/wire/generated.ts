@@ -811,6 +811,7 @@ export interface LoadStepsResponse {
   steps: MethodStep[];
   next: number;
   storesErrors: boolean;
+  refusal: string;
 }
 
 export interface MethodStep {
@@ -822,6 +823,8 @@ export interface MethodStep {
   streamed: string;
   durationUs: number;
   order: number;
+  isKept: boolean;
+  isAtMostOnce: boolean;
 }
 
 export interface PutStepRequest {
@@ -904,6 +907,9 @@ export interface LoadChildKeysResponse {
 export interface ChildKeyInfo {
   workflow: string;
   key: string;
+  runId: string;
+  isContinued: boolean;
+  isAtMostOnce: boolean;
 }
 
 export interface ClaimResourceRequest {
@@ -921,6 +927,25 @@ export interface RequireLevelRequest {
 }
 
 export interface RequireLevelResponse {
+}
+
+export interface GetMethodRequest {
+  workflow: string;
+}
+
+export interface GetMethodResponse {
+  isAtMostOnce: boolean;
+}
+
+export interface PutNoteRequest {
+  taskRunId: string;
+  attempt: number;
+  proof: string;
+  note: string;
+}
+
+export interface PutNoteResponse {
+  isStale: boolean;
 }
 
 export interface ListCallsRequest {
@@ -989,6 +1014,8 @@ export interface Methods {
   LoadChildKeys: [LoadChildKeysRequest, LoadChildKeysResponse];
   ClaimResource: [ClaimResourceRequest, ClaimResourceResponse];
   RequireLevel: [RequireLevelRequest, RequireLevelResponse];
+  GetMethod: [GetMethodRequest, GetMethodResponse];
+  PutNote: [PutNoteRequest, PutNoteResponse];
   ListCalls: [ListCallsRequest, ListCallsResponse];
   PutTexts: [PutTextsRequest, PutTextResponse];
 }
@@ -1035,6 +1062,8 @@ export const methods = {
   LoadChildKeys: ['/limpet.v1.Member/LoadChildKeys', 'LoadChildKeysRequest', 'LoadChildKeysResponse'],
   ClaimResource: ['/limpet.v1.Member/ClaimResource', 'ClaimResourceRequest', 'ClaimResourceResponse'],
   RequireLevel: ['/limpet.v1.Member/RequireLevel', 'RequireLevelRequest', 'RequireLevelResponse'],
+  GetMethod: ['/limpet.v1.Member/GetMethod', 'GetMethodRequest', 'GetMethodResponse'],
+  PutNote: ['/limpet.v1.Member/PutNote', 'PutNoteRequest', 'PutNoteResponse'],
   ListCalls: ['/limpet.v1.Member/ListCalls', 'ListCallsRequest', 'ListCallsResponse'],
   PutTexts: ['/limpet.v1.Member/PutTexts', 'PutTextsRequest', 'PutTextResponse'],
 } as const;
@@ -1758,6 +1787,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [2, 'steps', 'MethodStep', 'repeated'],
     [3, 'next', 'int', 'single'],
     [4, 'storesErrors', 'bool', 'single'],
+    [5, 'refusal', 'string', 'single'],
   ],
   MethodStep: [
     [1, 'name', 'string', 'single'],
@@ -1768,6 +1798,8 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [6, 'streamed', 'string', 'single'],
     [7, 'durationUs', 'int', 'single'],
     [8, 'order', 'int', 'single'],
+    [9, 'isKept', 'bool', 'single'],
+    [10, 'isAtMostOnce', 'bool', 'single'],
   ],
   PutStepRequest: [
     [1, 'taskRunId', 'string', 'single'],
@@ -1837,6 +1869,9 @@ export const fields: Record<string, [number: number, name: string, kind: string,
   ChildKeyInfo: [
     [1, 'workflow', 'string', 'single'],
     [2, 'key', 'string', 'single'],
+    [3, 'runId', 'string', 'single'],
+    [4, 'isContinued', 'bool', 'single'],
+    [5, 'isAtMostOnce', 'bool', 'single'],
   ],
   ClaimResourceRequest: [
     [1, 'workerId', 'string', 'single'],
@@ -1850,6 +1885,21 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [1, 'level', 'int', 'single'],
   ],
   RequireLevelResponse: [
+  ],
+  GetMethodRequest: [
+    [1, 'workflow', 'string', 'single'],
+  ],
+  GetMethodResponse: [
+    [1, 'isAtMostOnce', 'bool', 'single'],
+  ],
+  PutNoteRequest: [
+    [1, 'taskRunId', 'string', 'single'],
+    [2, 'attempt', 'int', 'single'],
+    [3, 'proof', 'string', 'single'],
+    [4, 'note', 'string', 'single'],
+  ],
+  PutNoteResponse: [
+    [1, 'isStale', 'bool', 'single'],
   ],
   ListCallsRequest: [
     [1, 'space', 'string', 'single'],

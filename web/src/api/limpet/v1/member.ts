@@ -455,6 +455,8 @@ export interface LoadStepsResponse {
   next: string;
   /** True from level 10 on. PutStep then accepts the statuses RAISED and UNSTORABLE, inner steps, and values over 1 MiB. */
   storesErrors: boolean;
+  /** If it isn't empty, the attempt must not use its steps. The call must fail with this text and the code limpet.step_refused. */
+  refusal: string;
 }
 
 export interface PutStepRequest {
@@ -513,6 +515,39 @@ export interface ChildKeyInfo {
   workflow: string;
   /** The child_key of its trigger. */
   key: string;
+  runId: string;
+  /** True if the call has failed, and a trigger with this key continues it in a new run. Otherwise, the trigger finds the run. */
+  isContinued: boolean;
+  /** True if the called method runs at most once. */
+  isAtMostOnce: boolean;
+}
+
+export interface GetMethodRequest {
+  /** The name of the method's workflow, with its namespace. */
+  workflow: string;
+}
+
+export interface GetMethodResponse {
+  /** False also if no worker has registered the method. */
+  isAtMostOnce: boolean;
+}
+
+/**
+ * A stored key has at most one note. The adapters for agents use it for the effects of a call that may never commit. Each call of
+ * the key gets the note in the entry limpet.pin.note. It is deleted by the commit of the call that has stored it last. Since level 11.
+ */
+export interface PutNoteRequest {
+  /** These fields are as in CommitCallRequest. */
+  taskRunId: string;
+  attempt: number;
+  proof: string;
+  /** JSON of up to 64 KiB. */
+  note: string;
+}
+
+export interface PutNoteResponse {
+  /** True if the attempt is over, so that nothing was stored. The worker must stop it, and report nothing. */
+  isStale: boolean;
 }
 
 export interface LoadStateRequest {
@@ -784,8 +819,12 @@ export interface Member {
   PutStep(request: PutStepRequest): Promise<PutStepResponse>;
   /** Reports the steps of earlier attempts that a method hasn't asked for, after it has returned and before its call completes. */
   ReportUnusedSteps(request: ReportUnusedStepsRequest): Promise<ReportUnusedStepsResponse>;
-  /** Returns the child keys of the calls that an attempt can find again. A library needs it only if its keys depend on their order. */
+  /** Returns the child keys of the calls that an attempt can find again. */
   LoadChildKeys(request: LoadChildKeysRequest): Promise<LoadChildKeysResponse>;
+  /** Returns the options of a method that a caller can't know from its own code. */
+  GetMethod(request: GetMethodRequest): Promise<GetMethodResponse>;
+  /** Stores a note with the key of a call at once, so that the note stays if the call fails or is cancelled. */
+  PutNote(request: PutNoteRequest): Promise<PutNoteResponse>;
   /** Returns the state of the key of a task run that the calling worker holds. It includes all earlier commits. */
   LoadState(request: LoadStateRequest): Promise<LoadStateResponse>;
   /**

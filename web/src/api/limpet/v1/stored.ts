@@ -352,7 +352,7 @@ export interface MethodStep {
   error: string;
   /**
    * The chunks that the function has streamed, as a JSON array of up to 2 MiB, or empty. A string in it is text.
-   * null as its last element means that the remaining chunks were dropped. RAISED and UNSTORABLE have none.
+   * null as its last element means that the remaining chunks were dropped. The errors of a step have none.
    */
   streamed: string;
   /** The microseconds for which the function has run. Nodes don't return it. */
@@ -360,9 +360,16 @@ export interface MethodStep {
   /**
    * The position among the results and errors of the call's steps, in the order in which the method gets them. The library counts
    * from 1, and a later attempt continues after the highest stored number. It is 0 for STARTED, for older libraries, and below
-   * level 10. RAISED and UNSTORABLE need it, because it tells the errors of one step apart.
+   * level 10. The errors of a step need it, because it tells the errors of one step apart.
    */
   order: string;
+  /**
+   * Only for RAISED and CANCELLED. If it is false, the cluster forgets the error when an attempt fails. Storing a kept error again
+   * with false clears the flag. Since level 11.
+   */
+  isKept: boolean;
+  /** Nodes set it in the start and the outcome of a step that runs at most once. */
+  isAtMostOnce: boolean;
 }
 
 export const MethodStep_Status = {
@@ -373,14 +380,21 @@ export const MethodStep_Status = {
   /** FAILED - The function of a step that runs at most once has raised an error. */
   FAILED: "FAILED",
   /**
-   * RAISED - The following two are errors of an ordinary step. They are not its outcome: the step keeps its count and its ID, and can have
+   * RAISED - The following three are errors of a step. They are not its outcome: the step keeps its count and its ID, and can have
    * several errors before its outcome. A later attempt gets one of them for each use of the step, in their order. Since level 10.
    *
-   * The function has raised an error, and the method has gone on. The cluster forgets it when an attempt fails.
+   * The function of an ordinary step has raised an error, and the method has gone on.
    */
   RAISED: "RAISED",
   /** UNSTORABLE - The function has returned, but its result can't be stored. Only an operator removes this error. */
   UNSTORABLE: "UNSTORABLE",
+  /** CANCELLED - The method has cancelled the step, and has gone on. A later attempt waits until it cancels the step again. Since level 11. */
+  CANCELLED: "CANCELLED",
+  /**
+   * CALL_FAILED - This is no step: a call of another key has failed, and the method has gone on. All later attempts get the same failure.
+   * The name is the ID of the call's run, count and order are 1, and error describes the call. LoadSteps omits it. Since level 11.
+   */
+  CALL_FAILED: "CALL_FAILED",
 } as const;
 
 export type MethodStep_Status = typeof MethodStep_Status[keyof typeof MethodStep_Status];
@@ -392,6 +406,8 @@ export namespace MethodStep_Status {
   export type FAILED = typeof MethodStep_Status.FAILED;
   export type RAISED = typeof MethodStep_Status.RAISED;
   export type UNSTORABLE = typeof MethodStep_Status.UNSTORABLE;
+  export type CANCELLED = typeof MethodStep_Status.CANCELLED;
+  export type CALL_FAILED = typeof MethodStep_Status.CALL_FAILED;
 }
 
 /** StepName identifies a step of a call, like the same fields of MethodStep. */
