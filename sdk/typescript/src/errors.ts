@@ -10,9 +10,11 @@ export const codes = {
   circle: 'limpet.circle',
   crash: 'limpet.crash',
   noMethod: 'limpet.no_method',
+  notRecorded: 'limpet.not_recorded',
   notStarted: 'limpet.not_started',
   stateLimit: 'limpet.state_limit',
   stepInterrupted: 'limpet.step_interrupted',
+  stepRefused: 'limpet.step_refused',
   timeout: 'limpet.timeout',
   workerLost: 'limpet.worker_lost',
 } as const;

@@ -17,6 +17,7 @@ import type {
   LoadItemsResponse,
   LoadStepsResponse,
   MethodStep,
+  PutNoteResponse,
   PutStepResponse,
   StepName,
 } from './wire/generated.js';
@@ -64,6 +65,8 @@ export interface Task extends FencedKey {
   readonly steps?: StepStore;
   /** True if earlier attempts had stored steps when this one was assigned. */
   readonly hasSteps?: boolean;
+  /** The JSON of the key's note when the task was assigned. See putNote. */
+  readonly note?: string | undefined;
   /** Only calls and free runs have it. */
   readonly items?: ItemStore;
   /** Only calls have it. */
@@ -109,6 +112,7 @@ export interface StepStore {
   /** Stores a result although the attempt's signal has aborted, and gives up after limitMs. */
   putLate(step: MethodStep, limitMs: number): Promise<void>;
   reportUnused(steps: StepName[]): Promise<void>;
+  putNote(json: string): Promise<PutNoteResponse>;
   /** Aborts the attempt's signal, after an answer has said that the attempt is over. */
   cancelAttempt(): void;
 }

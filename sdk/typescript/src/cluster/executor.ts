@@ -65,6 +65,7 @@ export class Attempt implements Task {
   user: string | undefined;
   callId: string | undefined;
   hasSteps = false;
+  note: string | undefined;
   store: TaskStore | undefined;
   freedVersion: string | undefined;
   readonly runId: string;
@@ -319,6 +320,7 @@ export class Executor {
     Object.assign(attempt, { key, fence: Number(fence), user: metadata['limpet.pin.user'] || undefined });
     attempt.callId = metadata['limpet.pin.call'] || undefined;
     attempt.hasSteps = metadata['limpet.pin.steps'] === 'true';
+    attempt.note = metadata['limpet.pin.note'] || undefined;
     this.#cancelOutdated(attempt);
     const version = metadata['limpet.pin.version'];
     if (!method) attempt.freedVersion = version;

@@ -9,6 +9,7 @@ import type {
   LateStep,
   LoadStepsResponse,
   MethodStep,
+  PutNoteResponse,
   PutStepResponse,
   StepName,
 } from '../wire/generated.js';
@@ -51,6 +52,14 @@ export class ClusterStepStore extends AttemptStore implements StepStore {
 
   async reportUnused(steps: StepName[]): Promise<void> {
     await this.nodes.call('ReportUnusedSteps', { ...this.attempt, steps }, { ...this.tries, patienceMs: reportMs });
+  }
+
+  async putNote(note: string): Promise<PutNoteResponse> {
+    try {
+      return await this.send(() => this.nodes.call('PutNote', { ...this.attempt, note }, this.tries));
+    } catch (error) {
+      throw publicError("can't store the note of the key", error);
+    }
   }
 
   async put(step: MethodStep, late?: LateStep): Promise<PutStepResponse> {

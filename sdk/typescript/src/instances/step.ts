@@ -17,6 +17,16 @@ export interface StepOptions {
    * If the function has thrown an error, later attempts get a copy of that error.
    */
   atMostOnce?: boolean | undefined;
+  /**
+   * Says that this is the same work as the step with this name that has just failed. The step then keeps its ID, its inner
+   * steps and its calls. Without this option, the call fails if it uses the name of a failed step again.
+   */
+  retry?: boolean | undefined;
+  /**
+   * Says that later steps don't depend on this step's error, as in a loop that sends 20 mails. If the attempt fails, the
+   * next one runs the function again. Without this option, the error stays once another step or call has begun after it.
+   */
+  independent?: boolean | undefined;
 }
 
 /** RunningStep is the argument of a function that `CurrentCall.step` or a yielding step runs. */
@@ -28,7 +38,7 @@ export interface RunningStep {
 // biome-ignore lint/suspicious/noConfusingVoidType: functions without a result return void
 export type StepResult<T> = unknown extends T ? T : T extends undefined | void ? null : T;
 
-const stepRules = { atMostOnce: aBoolean };
+const stepRules = { atMostOnce: aBoolean, retry: aBoolean, independent: aBoolean };
 const tasksWithCancelledSteps = new WeakSet<Task>();
 
 /**
@@ -115,6 +125,12 @@ export function stepId(): string {
   if (!running) throw new NonRetryableError('stepId is available only inside the function that is passed to step');
   return running.id;
 }
+
+/**
+ * forgetErrors lets the next attempt run failed steps again, as if they had the option `independent`. Adapters use it for
+ * the errors that have ended an agent's run. It never rejects.
+ */
+export async function forgetErrors(_place: Scope | StepScope, _names: Iterable<string>): Promise<void> {}
 
 /** hasCancelledStep reports whether a step has thrown the attempt's cancellation. Then the method's result doesn't count. */
 export function hasCancelledStep(task: Task): boolean {

@@ -304,7 +304,7 @@ export class Steps {
       const message = `${titleOfStep(name)} would exceed the limit of ${maxSteps} steps in a call`;
       throw new StateError(`${message}; continue in another call, for example with a timer`, codes.stateLimit);
     }
-    const empty = { name, count, value: '', error: '', streamed: '', durationUs: 0, order: 0 };
+    const empty = { name, count, value: '', error: '', streamed: '', durationUs: 0, order: 0, isKept: false, isAtMostOnce: false };
     this.#size++;
     try {
       if (atMostOnce) {

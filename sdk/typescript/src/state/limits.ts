@@ -14,6 +14,7 @@ export const maxStepValueBytes = 3 << 20;
 export const maxStepErrorBytes = 1 << 20;
 export const maxStepDepth = 8;
 export const maxStepStreamedBytes = 2 << 20;
+export const maxNoteBytes = 64 << 10;
 const nearlyFull = 0.8;
 const maxNamedFields = 3;
 

@@ -134,7 +134,7 @@ export class FakeCluster {
       },
       readList: async (definition, key, range) => readItems(this.#store.get(definition, key).lists, range),
       deleteKey: async (definition, key) => {
-        if (!hasData(this.#store.get(definition, key))) return false;
+        if (!hasData(this.#store.get(definition, key)) && !this.#store.noteOf(definition, key)) return false;
         const isBusy = this.#isBusy(definition, key);
         const closing = this.#replace(definition, key, {}).catch(() => {}); // the error is in this.errors
         if (!isBusy) await closing; // a running call may be waiting for the caller
@@ -603,6 +603,10 @@ export class FakeCluster {
         binding.isWarm ||= !method.shared && !signal.aborted;
         resolve(output);
       };
+      const putNote = async (json: string) => {
+        this.#store.putNote(call, json);
+        return { isStale: false };
+      };
       const { runId } = call;
       const task = {
         key,
@@ -616,7 +620,8 @@ export class FakeCluster {
         renewFence,
         store,
         checkCompletion: async (output: unknown) => void encodeOutput({ output }, maxMessage),
-        steps: this.#steps.storeFor(call, () => space.isKilled),
+        steps: { ...this.#steps.storeFor(call, () => space.isKilled), putNote },
+        note: this.#store.noteOf(definition, key),
         hasSteps: this.#steps.hasSteps(call),
         items: this.#store.itemStoreFor(definition, key, () => interrupt(stateReplaced)),
         folders: this.#folderStoreFor(call.request, space, () => interrupt(stateReplaced)),

@@ -43,7 +43,7 @@ export class FakeSteps {
    * storeFor returns the store of an attempt. An attempt that is over has an aborted signal, so no answer is stale. The next
    * attempt waits for the key at the same worker, so only a killed worker loses a late result.
    */
-  storeFor(call: FakeCall, isWorkerKilled: () => boolean): StepStore {
+  storeFor(call: FakeCall, isWorkerKilled: () => boolean): Omit<StepStore, 'putNote'> {
     return {
       maxRequestBytes: maxMessage,
       load: async ({ onlyCheck }) => ({
@@ -51,6 +51,7 @@ export class FakeSteps {
         steps: onlyCheck ? [] : this.#listOf(call),
         next: 0,
         storesErrors: true,
+        refusal: '',
       }),
       put: async (step) => {
         const kill = this.#takeKill(step);

@@ -42,6 +42,8 @@ export class FakeStore {
   nowMs = Date.now();
   readonly #rows = new Map<string, Row>();
   readonly #events = new Map<string, FakeEvents>();
+  /** The note of each key, and the ID of the call that has stored it. */
+  readonly #notes = new Map<string, { readonly json: string; readonly callId: string }>();
 
   constructor(private readonly onDeletedFolder: (row: Row, path: string, committing?: FakeCall) => void) {}
 
@@ -63,6 +65,14 @@ export class FakeStore {
     const events = this.#events.get(`${definition.name}/${key}`) ?? new FakeEvents(this);
     this.#events.set(`${definition.name}/${key}`, events);
     return events;
+  }
+
+  noteOf(definition: Definition, key: string): string | undefined {
+    return this.#notes.get(`${definition.name}/${key}`)?.json;
+  }
+
+  putNote({ request: { definition, key }, callId }: FakeCall, json: string): void {
+    this.#notes.set(`${definition.name}/${key}`, { json, callId });
   }
 
   /** itemStoreFor returns the store of an attempt. If a list is gone, a call restarts, and a free run gets an error. */
@@ -99,6 +109,8 @@ export class FakeStore {
       expiresMs: commit.isShared ? old.expiresMs : this.nowMs + (commit.keepMs || Number.POSITIVE_INFINITY),
     };
     this.#put(row, call);
+    const id = `${definition.name}/${key}`;
+    if (commit.destroy || this.#notes.get(id)?.callId === call.callId) this.#notes.delete(id);
     this.eventsOf(definition, key).commit(commit, hasData(row));
   }
 
@@ -106,6 +118,7 @@ export class FakeStore {
   replace(definition: Definition, key: string, stored: Fields): void {
     const imported = stored.size > 0 && { version: randomUUID(), folder: this.get(definition, key).folder };
     this.#put({ ...emptyRow(definition, key), ...imported, stored });
+    this.#notes.delete(`${definition.name}/${key}`);
     this.eventsOf(definition, key).replace({ isImport: stored.size > 0 });
   }
 
